@@ -167,6 +167,25 @@ def test_old_majority_that_started_alone_stops_and_keeps_its_writes(new_cluster,
 
 
 @NIGHTLY
+def test_majority_that_ran_alone_keeps_its_writes_although_it_never_met_the_new_cluster(new_cluster):
+    survivor, old = recover_from_first(new_cluster("etcd"))
+    survivor.kill()
+    for host in old:
+        host.start("server")
+    eventually(lambda: old[0].cluster.kind.write(old[0], 7))
+    eventually(lambda: all(record(host).with_name(".chronik-ejected").exists() for host in old))
+
+    for host in old:
+        host.kill()
+    survivor.start()
+    survivor.cluster.wait_for_voters([survivor])
+    for host in old:
+        host.start()
+        eventually(lambda host=host: ".chronik-ejected" in host.run("chronik-agent status").text)
+        assert not host.old_data()
+
+
+@NIGHTLY
 @pytest.mark.parametrize("version", ["system", "current"])
 def test_no_recovery_begins_beside_a_majority_without_agents(new_cluster, version):
     kept, *others = start(new_cluster("etcd", version))

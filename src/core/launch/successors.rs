@@ -3,7 +3,7 @@
 //! The launcher asks the other voters' servers. It remembers a voter that serves a newer cluster, because that server
 //! may be down at the next attempt, and it keeps looking after the start, because it may have been down at this one.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -24,16 +24,18 @@ impl Successors {
     /// Updates the set from the answers of all other voters.
     ///
     /// `agreeing` are the voters whose agents are in contact with the local one, while that allows the start. They would
-    /// have reported a recovery, so the operator has given theirs up.
+    /// have reported a recovery.
     pub fn observe(&mut self, answers: &[VoterAnswer], agreeing: &BTreeSet<String>) {
-        let mut successors = BTreeSet::new();
-        for VoterAnswer { name, answer } in answers {
-            let is_cleared = answer.is_own_cluster() || agreeing.contains(name);
-            if *answer == Answer::Successor || self.0.contains(name) && !is_cleared {
-                successors.insert(name.clone());
-            }
+        let is_refuted = |it: &VoterAnswer| {
+            it.answer.is_own_cluster() || it.answer != Answer::Successor && agreeing.contains(&it.name)
+        };
+        // The voters were seen together. If one is in this cluster after all, as after a rotation, so are the others.
+        if answers.iter().any(|it| self.0.contains(&it.name) && is_refuted(it)) {
+            self.0.clear();
         }
-        self.0 = successors;
+
+        let is_successor = |it: &&VoterAnswer| it.answer == Answer::Successor || self.0.contains(&it.name);
+        self.0 = answers.iter().filter(is_successor).map(|it| it.name.clone()).collect();
     }
 
     pub fn first(&self) -> Option<&str> {
@@ -41,46 +43,64 @@ impl Successors {
     }
 }
 
+/// How long a server stays in the care of an agent that has stopped responding, which may only be restarting.
+pub const AGENT_GRACE: Duration = Duration::from_secs(20);
+
 /// Looks for a newer cluster while the local server runs.
+///
+/// The server *is supervised* while its agent can decide, and for [`AGENT_GRACE`] afterwards.
 #[derive(Debug, Clone, Default)]
 pub struct Lookout {
     /// The voters that have answered as members of the same cluster since the start.
     seen: BTreeSet<String>,
-    /// True if a majority of the local server's cluster was running at the previous check.
-    had_majority: bool,
-}
-
-/// The reason why a running server must stop.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Replaced {
-    pub by: String,
-    /// True if its cluster may have accepted writes that the newer one lacks, so that its data must stay in place.
-    pub may_have_writes: bool,
+    /// If a majority was running at the previous check, the voters that were not part of it.
+    absent: Option<BTreeSet<String>>,
+    /// The voters without which a majority has run. Any of them may have been recovered in that time.
+    outlived: BTreeSet<String>,
 }
 
 impl Lookout {
     /// Returns true if the voters must be asked.
     ///
-    /// Once all have been seen, an agent that can decide takes over, and the server `is_supervised`.
-    /// It hears of a recovery through gossip, and
-    /// is not misled by an unrelated server that inherits a lost voter's address and host name.
+    /// Once all have been seen, the agent takes over. It hears of a recovery through gossip, and is not misled by an
+    /// unrelated server that inherits a lost voter's address and host name.
     pub fn is_due<'a>(&self, mut voters: impl Iterator<Item = &'a str>, is_supervised: bool) -> bool {
         !is_supervised || voters.any(|name| !self.seen.contains(name))
     }
 
-    /// Takes the answers of all other voters.
-    pub fn observe(&mut self, answers: &[VoterAnswer], is_supervised: bool) -> Option<Replaced> {
+    /// Takes the answers of all other voters. Returns a voter that serves a newer cluster, for which the server must stop.
+    pub fn observe(&mut self, answers: &[VoterAnswer], is_supervised: bool) -> Option<String> {
         let is_watched = |it: &VoterAnswer| !is_supervised || !self.seen.contains(&it.name);
         let successor = answers.iter().find(|it| it.answer == Answer::Successor && is_watched(it));
+        let successor = successor.map(|it| it.name.clone());
 
-        let peers: Vec<&VoterAnswer> = answers.iter().filter(|it| it.answer.is_own_cluster()).collect();
-        let has_majority = is_majority_with_local(peers.len(), answers.len());
+        let not_listing = answers.iter().filter(|it| it.answer != Answer::ListsServer);
+        let absent: BTreeSet<String> = not_listing.map(|it| it.name.clone()).collect();
+        let has_majority = is_majority_with_local(answers.len() - absent.len(), answers.len());
+
+        // One check is not enough, because servers that are stopped together do not stop at the same moment.
+        self.outlived.retain(|name| absent.contains(name));
+        if let Some(before) = &self.absent
+            && has_majority
+            && !is_supervised
+        {
+            self.outlived.extend(before.intersection(&absent).cloned());
+        }
         // Another voter may have found the newer cluster first, and stopped.
-        let may_have_writes = has_majority || self.had_majority;
+        if has_majority || self.absent.is_some() {
+            self.outlived.extend(successor.clone());
+        }
 
-        self.had_majority = has_majority;
-        self.seen.extend(peers.iter().map(|it| it.name.clone()));
-        successor.map(|it| Replaced { by: it.name.clone(), may_have_writes })
+        let peers = answers.iter().filter(|it| it.answer.is_own_cluster());
+        self.seen.extend(peers.map(|it| it.name.clone()));
+        self.absent = has_majority.then_some(absent);
+        successor
+    }
+
+    /// Returns true if the data may have writes that a recovered cluster lacks, so that it must stay in place. A running
+    /// agent keeps track of that itself.
+    pub fn may_have_unshared_writes(&self) -> bool {
+        !self.outlived.is_empty()
     }
 }
 
@@ -124,7 +144,33 @@ mod tests {
         assert_eq!(lookout.observe(&answers(Answer::ListsServer, Answer::Successor), true), None);
         assert!(!lookout.is_due(["b", "c"].into_iter(), true));
 
-        let replaced = lookout.observe(&answers(Answer::Closed, Answer::Successor), false);
-        assert_eq!(replaced, Some(Replaced { by: "c".to_owned(), may_have_writes: true }));
+        let successor = lookout.observe(&answers(Answer::Closed, Answer::Successor), false);
+        assert_eq!(successor.as_deref(), Some("c"));
+        assert!(lookout.may_have_unshared_writes());
+    }
+
+    #[test]
+    fn missed_rotation_is_explained_by_any_voter_that_it_named() {
+        let mut found = Successors::default();
+        found.observe(&answers(Answer::Successor, Answer::Successor), &BTreeSet::new());
+        found.observe(&answers(Answer::ListsServer, Answer::Silent), &BTreeSet::new());
+
+        assert_eq!(found.first(), None);
+    }
+
+    #[test]
+    fn data_is_kept_while_a_majority_has_run_without_a_voter_and_an_agent() {
+        let mut lookout = Lookout::default();
+        for (of_b, of_c, is_kept) in [
+            (Answer::ListsServer, Answer::Closed, false),
+            (Answer::Closed, Answer::Closed, false),
+            (Answer::ListsServer, Answer::Silent, false),
+            (Answer::ListsServer, Answer::Silent, true),
+            (Answer::Closed, Answer::OmitsServer, true),
+            (Answer::Closed, Answer::ListsServer, false),
+        ] {
+            lookout.observe(&answers(of_b, of_c), false);
+            assert_eq!(lookout.may_have_unshared_writes(), is_kept, "{of_b:?}, {of_c:?}");
+        }
     }
 }

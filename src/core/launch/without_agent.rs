@@ -113,7 +113,10 @@ impl Findings {
             (self.is_other_data, "its data is missing, unreadable or a copy"),
             (self.is_other_host, "its data was last used on another machine or address"),
             (self.is_running, "another process listens on its ports"),
-            (self.is_replaced, "another cluster runs at a voter's address, as after a recovery"),
+            (
+                self.is_replaced,
+                "a voter's address has shown another cluster or newer certificates, as after a recovery",
+            ),
             (self.is_removed, "the other voters no longer list it"),
             (self.is_isolated, "most voters' hosts are out of reach"),
         ];

@@ -31,6 +31,8 @@ pub struct UnmanagedMajority {
     pub ejected: Vec<String>,
     /// The others, whose ports accept connections.
     pub running: Vec<String>,
+    /// True if the voters are unknown, so that `running` has the addresses of seeds.
+    pub is_presumed: bool,
 }
 
 impl Unmanaged {
@@ -63,12 +65,15 @@ impl Unmanaged {
         (count > voters.len() / 2).then_some(majority)
     }
 
-    /// The same for an agent that knows only the number of voters, and so has checked its seeds instead.
+    /// The same for an agent that knows only the number of voters, and so has checked its seeds instead. They may be only
+    /// some of the voters, so one server is enough.
     pub(crate) fn majority_of_seeds(&self, voters: usize) -> Option<UnmanagedMajority> {
-        if voters == 0 || self.listening.len() <= voters / 2 {
+        if voters == 0 || self.listening.is_empty() {
             return None;
         }
-        Some(UnmanagedMajority { ejected: Vec::new(), running: self.listening.iter().cloned().collect() })
+
+        let running = self.listening.iter().cloned().collect();
+        Some(UnmanagedMajority { ejected: Vec::new(), running, is_presumed: true })
     }
 }
 
@@ -168,6 +173,13 @@ impl fmt::Display for UnmanagedMajority {
         let ejected = self.ejected.join(", ");
         let see_manual = "see \"While other hosts have agents\" in eject.md";
 
+        if self.is_presumed {
+            return write!(
+                f,
+                "a server answers at {running} without an agent in contact, so the cluster may be running, and a recovery \
+                 would make a second one: start the agents on its hosts, or stop its servers and keep them stopped"
+            );
+        }
         if running.is_empty() {
             return write!(
                 f,

@@ -146,7 +146,7 @@ pub(crate) async fn cancel(State(api): State<Api>) -> Result<Response, Problem> 
         }
         Err(CancelRefused::NotPending) => {
             return Err(Problem::conflict(
-                &"no recovery is pending on this host: cancel `voters recover` on the host that it keeps",
+                &"no recovery is pending on this host: it has ended or been cancelled, or `voters recover` keeps another host",
             ));
         }
     }

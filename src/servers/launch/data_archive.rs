@@ -140,7 +140,7 @@ impl DataEntries {
         let marker = self.dir.join(EJECTED_FILE);
         if exists(&marker) {
             return Err(io::Error::other(format!(
-                "the server has run without its agent since `eject` or beside a newer cluster, and may have writes that the cluster lacks; to give those up, delete {}",
+                "the server has run without its agent, as after `eject`, and may have writes that the cluster lacks; to give those up, delete {}",
                 marker.display()
             )));
         }

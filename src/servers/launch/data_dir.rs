@@ -41,7 +41,7 @@ pub(crate) const ARCHIVE_DIR: &str = ".chronik-old-data";
 pub(crate) const RESUME_FILE: &str = ".chronik-resume.json";
 /// The voters that `exec` has seen in a newer cluster than this data's.
 pub(crate) const SUCCESSORS_FILE: &str = ".chronik-successors.json";
-/// Marks data that may have writes that no agent knows of: its server has run after `eject`, or beside a newer cluster.
+/// Marks data that may have writes that no agent knows of: its server has run without an agent, as after `eject`.
 pub(crate) const EJECTED_FILE: &str = ".chronik-ejected";
 /// Directory entries that do not count as server data: the files of `exec`, and `lost+found` on a new file system.
 const IGNORED_ENTRIES: [&str; 12] = [

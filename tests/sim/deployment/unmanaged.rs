@@ -7,7 +7,7 @@ use chronik_core::{
     bootstrap::Decision,
     launch::{
         self, Answer, Facts, Instruction, Obstacle, ObstacleKind,
-        successors::{Lookout, Successors, VoterAnswer},
+        successors::{AGENT_GRACE, Lookout, Successors, VoterAnswer},
         without_agent::{Assessment, Findings},
     },
     membership::ReservedTag,
@@ -34,6 +34,7 @@ pub(super) struct WithoutAgent {
     /// The memory of `exec`.
     lookout: Lookout,
     waiting_since: Option<Duration>,
+    supervised_at: Option<Duration>,
     /// The memory of the agent, of which the ejections are on disk.
     pub(super) unmanaged: Unmanaged,
     majority: MajorityWatch,
@@ -53,6 +54,7 @@ impl WithoutAgent {
     pub(super) fn start_server(&mut self) {
         self.lookout = Lookout::default();
         self.waiting_since = None;
+        self.supervised_at = None;
     }
 }
 
@@ -205,7 +207,12 @@ impl Deployment {
     }
 
     fn look_for_successor(&mut self, host: HostIndex) {
-        let is_supervised = self.has_agent(host) && self.assessment(host) != Assessment::Unknown;
+        if self.has_agent(host) && self.assessment(host) != Assessment::Unknown {
+            self.hosts[host].alone.supervised_at = Some(self.now);
+        }
+        let is_supervised =
+            self.hosts[host].alone.supervised_at.is_some_and(|at| self.now < at + AGENT_GRACE);
+
         let answers = self.ask_voters(host);
         let lookout = &self.hosts[host].alone.lookout;
         if self.is_mutant(Mutant::NoLookout)
@@ -214,8 +221,8 @@ impl Deployment {
             return;
         }
 
-        if let Some(replaced) = self.hosts[host].alone.lookout.observe(&answers, is_supervised) {
-            self.note(format_args!("n{host} stops its server: {replaced:?}"));
+        if let Some(successor) = self.hosts[host].alone.lookout.observe(&answers, is_supervised) {
+            self.note(format_args!("n{host} stops its server for {successor}"));
             self.check_successors(host).unwrap_err();
             self.raft.servers[host].process = None;
         }

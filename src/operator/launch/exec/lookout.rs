@@ -2,14 +2,16 @@
 
 use std::{
     collections::BTreeSet,
+    fs,
     io::{self, Write as _},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
 
 use chronik_core::launch::{
     Answer,
-    successors::{Lookout, Replaced, VoterAnswer},
+    successors::{Lookout, VoterAnswer},
 };
 use tokio::{
     sync::watch,
@@ -26,12 +28,14 @@ use crate::{os::atomic_file, servers::launch::data_dir::EJECTED_FILE};
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a hung disk may keep the server running.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Tells the lookout's marker from that of `eject`, which is empty and must stay.
+const MARKER: &[u8] = b"ran without its agent\n";
 
 /// What the launcher last heard from its agent.
 #[derive(Debug, Clone)]
 pub(super) struct AgentView {
     pub(super) voters: Vec<OtherVoter>,
-    /// True if the agent responds and can decide. If it objects, it has the server stopped itself.
+    /// See [`Lookout`]. An agent that objects has the server stopped itself.
     pub(super) is_supervised: bool,
 }
 
@@ -57,13 +61,25 @@ pub(super) async fn watch(server: Arc<LocalServer>, mut agent: watch::Receiver<A
         if let Some(me) = &identity {
             let mut answers = voter_check::ask(&server, Some(me), &view.voters).await;
             disregard_former_members(&server, &view.voters, &mut answers);
+            let successor = lookout.observe(&answers, view.is_supervised);
 
-            if let Some(replaced) = lookout.observe(&answers, view.is_supervised) {
-                let reason = format!("{} runs another cluster, as after a recovery", replaced.by);
+            let dir = server.dirs.dir.clone();
+            let must_keep = lookout.may_have_unshared_writes();
+            if let Some(name) = successor {
                 let cluster = me.group.clone();
-                let stored = spawn_blocking(move || store(&server, &cluster, &answers, &replaced));
-                timeout(WRITE_TIMEOUT, stored).await.ok();
-                return reason;
+                write(move || {
+                    let remembered = voter_check::remember(&dir, &cluster, &answers, &BTreeSet::new());
+                    let kept = if must_keep { keep_data(&dir, true) } else { Ok(()) };
+                    kept.and(remembered.map(drop))
+                })
+                .await;
+                return format!("{name} runs another cluster, as after a recovery");
+            }
+
+            // A marker from an earlier run stays until every voter is back.
+            let has_all_voters = answers.iter().all(|it| it.answer == Answer::ListsServer);
+            if !view.is_supervised && (must_keep || has_all_voters) {
+                write(move || keep_data(&dir, must_keep)).await;
             }
         }
         sleep(CHECK_INTERVAL).await;
@@ -85,14 +101,19 @@ fn disregard_former_members(server: &LocalServer, voters: &[OtherVoter], answers
     }
 }
 
-fn store(server: &LocalServer, cluster: &str, answers: &[VoterAnswer], replaced: &Replaced) {
-    let dir = &server.dirs.dir;
-    let mut result = voter_check::remember(dir, cluster, answers, &BTreeSet::new()).map(drop);
-    if replaced.may_have_writes {
-        result = result.and(atomic_file::replace(&dir.join(EJECTED_FILE), b"", 0o644));
+/// Sets or removes the marker that keeps the data from being moved aside.
+pub(super) fn keep_data(dir: &Path, must_keep: bool) -> io::Result<()> {
+    let path = dir.join(EJECTED_FILE);
+    match fs::read(&path) {
+        Err(_) if must_keep => atomic_file::replace(&path, MARKER, 0o644),
+        Ok(content) if content == MARKER && !must_keep => fs::remove_file(&path),
+        Ok(_) | Err(_) => Ok(()),
     }
+}
 
-    if let Err(error) = result {
-        writeln!(io::stderr(), "chronik-agent: warning: cannot record the newer cluster: {error}").ok();
+async fn write(change: impl FnOnce() -> io::Result<()> + Send + 'static) {
+    if let Ok(Ok(Err(error))) = timeout(WRITE_TIMEOUT, spawn_blocking(change)).await {
+        writeln!(io::stderr(), "chronik-agent: warning: cannot record what the other voters show: {error}")
+            .ok();
     }
 }

@@ -226,9 +226,8 @@ async fn check_successors(
         return Ok(());
     };
     Err(Refused.because(format!(
-        "{name} runs another etcd cluster or has newer certificates, as after a recovery or a rotation, so this server \
-         could cause a split brain: give this agent the gossip key, secrets and --cluster of {name}, and check port \
-         7946; to keep this cluster instead, stop that server and delete {}",
+        "{name} was seen in another etcd cluster or with newer certificates, as after a recovery, so this server could \
+         cause a split brain: see \"A newer cluster\" in restart-without-agent.md, which says when to delete {}",
         file.display()
     )))
 }

@@ -3,10 +3,10 @@
 use std::{
     io::{self, Write as _},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use chronik_core::launch::without_agent::Assessment;
+use chronik_core::launch::{successors::AGENT_GRACE, without_agent::Assessment};
 use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
@@ -25,7 +25,7 @@ use crate::{
         api_flags::ApiFlags,
         client::{BOOTSTRAP_PEEK_PATH, Client},
     },
-    os::atomic_file,
+    os::{atomic_file, clock::now},
     servers::{ServerFlag, launch::data_dir::RESUME_FILE},
 };
 
@@ -44,6 +44,8 @@ pub(super) struct Recorder {
     stored: Option<(Decision, Value)>,
     has_warned: bool,
     agent: watch::Sender<AgentView>,
+    /// The time since which the agent has been missing or unable to decide.
+    silent_since: Option<Instant>,
 }
 
 impl Recorder {
@@ -55,7 +57,15 @@ impl Recorder {
     ) -> Box<Self> {
         let voters = other_voters(&server, decision);
         let agent = watch::Sender::new(AgentView { voters, is_supervised: is_confirmed });
-        Box::new(Self { server, has_store, is_confirmed, stored: None, has_warned: false, agent })
+        Box::new(Self {
+            server,
+            has_store,
+            is_confirmed,
+            stored: None,
+            has_warned: false,
+            agent,
+            silent_since: None,
+        })
     }
 
     /// Returns only if the server must stop, with the reason.
@@ -67,13 +77,17 @@ impl Recorder {
         }
     }
 
-    fn inform_lookout(&self, decision: Option<&Decision>) {
+    fn inform_lookout(&mut self, decision: Option<&Decision>) {
+        let can_decide = decision.is_some_and(|it| it.assessment() != Assessment::Unknown);
+        self.silent_since = if can_decide { None } else { self.silent_since.or(Some(now())) };
+        let is_given_up = self.silent_since.is_some_and(|since| now() >= since + AGENT_GRACE);
+
         let allowing = decision.filter(|it| it.allows_start());
         let listing = allowing.filter(|it| it.response.config_index > 0);
         let voters = listing.map(|it| other_voters(&self.server, it));
 
         self.agent.send_modify(|view| {
-            view.is_supervised = decision.is_some_and(|it| it.assessment() != Assessment::Unknown);
+            view.is_supervised = can_decide || view.is_supervised && !is_given_up;
             if let Some(voters) = voters {
                 view.voters = voters;
             }
@@ -104,6 +118,9 @@ impl Recorder {
                 }
                 if assessment == Assessment::Confirmed {
                     self.is_confirmed = true;
+                    // From here on, the agent knows which voters this server outlives.
+                    let dir = self.server.dirs.dir.clone();
+                    spawn_blocking(move || lookout::keep_data(&dir, false)).await.ok();
                     index = Box::pin(self.store(&client, decision)).await.and(index);
                 }
             }
