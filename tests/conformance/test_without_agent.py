@@ -100,11 +100,15 @@ def test_isolated_cloned_and_removed_voter_waits(new_cluster):
     host.kill()
     host.network(up=False)
     assert_held(host.start("server"), "out of reach")
+    machine = host.check("cat /etc/machine-id")
+    host.write("/etc/machine-id", "0123456789abcdef0123456789abcdef\n")
+    assert_held(host, "another machine or address")
+    host.write("/etc/machine-id", machine)
+
     eventually(lambda: first.check(f"chronik-agent voters remove {host} --yes"))
     host.network(up=True)
     assert_held(host, "no longer list it")
-    host.write("/etc/machine-id", "0123456789abcdef0123456789abcdef\n")
-    assert_held(host, "another machine or address")
+    assert not record(host).exists()
 
 
 @NIGHTLY
@@ -128,7 +132,6 @@ def test_old_majority_waits_after_a_recovery(new_cluster):
 
 
 def recover_from_first(cluster):
-    cluster.agent_flags = "--replace-failed never"
     survivor, *old = start(cluster)
     for host in old:
         host.kill()
