@@ -67,6 +67,12 @@ pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
     Ok(Outcome::Done)
 }
 
+/// Returns the id of the voter `name`. An agent that has restarted lists no member for a voter that has been gone since.
+async fn find_voter(client: &Client, name: &str) -> Option<NodeId> {
+    let status: api::status::ClusterStatus = client.get_json("/v1/status").await.ok()?;
+    status.voters.iter().find(|voter| voter.name == name)?.id
+}
+
 /// Resolves an id or name to the members to forget, each with a display label. The inner error explains an unknown or
 /// ambiguous name.
 async fn find(client: &Client, node: &str) -> Result<Result<Vec<(NodeId, String)>, String>, CliError> {
@@ -83,9 +89,12 @@ async fn find(client: &Client, node: &str) -> Result<Result<Vec<(NodeId, String)
         ([_, _, ..], _) if !inactive.is_empty() => Ok(inactive.iter().map(named).collect()),
         // A node that is no longer a member may still be known through its server's reports.
         ([], Ok(id)) => Ok(vec![(id, id.to_string())]),
-        ([], Err(_)) => {
-            Err(format!("no member is called {node:?}: `chronik-agent members` lists their names and ids"))
-        }
+        ([], Err(_)) => match find_voter(client, node).await {
+            Some(id) => Ok(vec![(id, format!("{node} ({id})"))]),
+            None => Err(format!(
+                "no member is called {node:?}: `chronik-agent members` lists their names and ids"
+            )),
+        },
         (several, _) => {
             let several: Vec<String> = several.iter().map(|member| named(member).1).collect();
             Err(format!(

@@ -19,6 +19,8 @@ use crate::{
     servers::{Identity, launch::data_dir::SUCCESSORS_FILE},
 };
 
+/// How long a voter may take to answer before its ports are checked. etcd logs each of those bare connections.
+const PORT_CHECK_DELAY: Duration = Duration::from_millis(300);
 /// How long a voter that accepts the connection may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const VERSION: u32 = 1;
@@ -79,18 +81,26 @@ pub(super) async fn ask(
 }
 
 async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVoter) -> Answer {
-    let port = port_check::check(voter.endpoints.values()).await;
-    if !port.is_listening() {
-        return port;
-    }
+    let check_port = || port_check::check(voter.endpoints.values());
     let (Some(me), Some(peers)) = (me, server.peer_inspection()) else {
-        return port;
+        return check_port().await;
     };
 
-    let listed = timeout(ANSWER_TIMEOUT, peers.members_at(&voter.endpoints, &server.command)).await;
-    let Ok(Some((cluster, members))) = listed else {
+    let mut request = Box::pin(timeout(ANSWER_TIMEOUT, peers.members_at(&voter.endpoints, &server.command)));
+    let listed = match timeout(PORT_CHECK_DELAY, &mut request).await {
+        Ok(Ok(Some(listed))) => Some(listed),
+        early => {
+            let port = check_port().await;
+            if !port.is_listening() {
+                return port;
+            }
+            if early.is_err() { request.await.ok().flatten() } else { None }
+        }
+    };
+
+    let Some((cluster, members)) = listed else {
         let has_newer_ca = tls::serves_under_newer_ca(server, &voter.name, &voter.endpoints).await;
-        return if has_newer_ca { Answer::Successor } else { port };
+        return if has_newer_ca { Answer::Successor } else { Answer::Open };
     };
     if cluster == me.group {
         let lists_server = members.iter().any(|it| it.member == me.member);
