@@ -54,7 +54,6 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             Test("older_agent_rejoins_seeds_that_were_reinstalled_at_their_addresses"),
         ),
         ("run `chronik-agent config reload` to reload", Test("invalid_config_file_changes_nothing")),
-        ("if this persists, run `chronik-agent status` on {name}", Informational),
         ("which cannot become the only voter", Test("test_cluster_is_restored_from_a_spare")),
         ("run `chronik-agent clone detach`", Test("test_copies_wait_and_become_an_independent_cluster")),
         ("no server with data is waiting here", Test("test_copies_wait_and_become_an_independent_cluster")),
