@@ -626,6 +626,10 @@ impl Machine {
         self.bootstrap.cluster().map(|cluster| cluster.voters.clone()).unwrap_or_default()
     }
 
+    pub(crate) fn is_forgotten(&self, id: NodeId) -> bool {
+        self.bootstrap.has_forget_directive(id)
+    }
+
     pub(crate) fn is_recovery_held(&self) -> bool {
         self.bootstrap.is_recovery_held()
     }

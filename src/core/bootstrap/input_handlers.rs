@@ -384,6 +384,11 @@ impl Bootstrap {
         }
     }
 
+    pub(crate) fn has_forget_directive(&self, id: NodeId) -> bool {
+        let mut directives = self.paxos.record().knowledge.words.values();
+        directives.any(|it| matches!(&it.said, DirectiveAction::Forgotten(node) if node.id == id))
+    }
+
     /// Returns true while a recovery from before the agent's restart is held back.
     pub(crate) fn is_recovery_held(&self) -> bool {
         self.inputs.recovery().is_some_and(|pending| pending.held_until.is_some())

@@ -8,7 +8,8 @@ use std::{collections::BTreeSet, fmt};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    bootstrap::{Attestation, DirectiveAction, Status, Voter},
+    bootstrap::{Attestation, Status, Voter},
+    machine::Machine,
     membership::{Member, MemberStatus, Membership, ReservedTag},
     node::NodeId,
 };
@@ -112,7 +113,7 @@ fn announces_ejection(agent: &Member) -> bool {
 }
 
 impl Ejected {
-    /// Adds the announced ejections, and drops the members that have returned to their agents or are gone for good.
+    /// Adds the announced ejections, and drops the members that have returned to their agents or left the cluster.
     pub fn observe(&mut self, me: NodeId, membership: &Membership, status: &Status) {
         self.0.retain(|id| is_still_ejected(*id, membership, status));
 
@@ -121,6 +122,11 @@ impl Ejected {
                 self.0.insert(member.id);
             }
         }
+    }
+
+    /// Drops the members that an operator has declared gone with `forget`, on any host.
+    pub fn drop_forgotten(&mut self, machine: &Machine) {
+        self.0.retain(|id| machine.membership().members.contains_key(id) || !machine.is_forgotten(*id));
     }
 
     /// Returns the tag that tells the agents which are being ejected that this set, which is on disk, includes them.
@@ -160,10 +166,7 @@ fn is_still_ejected(id: NodeId, membership: &Membership, status: &Status) -> boo
         return announces_ejection(member) || !has_agent_again;
     }
 
-    let mut directives = status.words.iter().map(|directive| &directive.said);
-    let is_forgotten = directives.any(|it| matches!(it, DirectiveAction::Forgotten(node) if node.id == id));
-    let may_vote = status.cluster.as_ref().is_none_or(|cluster| cluster.has_voter(id));
-    may_vote && !is_forgotten
+    status.cluster.as_ref().is_none_or(|cluster| cluster.has_voter(id))
 }
 
 /// The reason why every kind of recovery is refused, with the fix.

@@ -83,6 +83,7 @@ impl Repair {
             survivors::addresses_to_check(&machine.voters_before_recovery(), machine.membership());
         let mut ejected = last.absent.unmanaged.ejected.clone();
         ejected.observe(machine.me().id, machine.membership(), machine.founding());
+        ejected.drop_forgotten(machine);
 
         if addresses != last.absent.addresses || ejected != last.absent.unmanaged.ejected {
             self.state.update(|state| {
