@@ -53,7 +53,10 @@ struct Args {
 fn main() {
     let args = Args::parse();
     let (agents, joined) = start_cluster(args.members);
-    eprintln!("{} agents list each other {joined:?} after the last start", args.members);
+    eprintln!(
+        "{} agents list each other {joined:?} after the last start",
+        args.members
+    );
     let line = BenchResultLine::begin();
     line.print("api", measure_members(agents[0].http, &args));
     let line = BenchResultLine::begin();
@@ -66,12 +69,16 @@ fn start_cluster(count: usize) -> (Vec<AgentProcess>, Duration) {
     let flags = ["--join", &addrs[0]];
     let agents: Vec<_> = (0..)
         .zip(&addrs)
-        .map(|(number, addr): (usize, _)| support::cluster::start(&format!("n{number}"), addr, &flags))
+        .map(|(number, addr): (usize, _)| {
+            support::cluster::start(&format!("n{number}"), addr, &flags)
+        })
         .collect();
     let all = || {
         for agent in [&agents[0], &agents[count - 1]] {
-            let alive =
-                support::cluster::statuses(agent).values().filter(|status| *status == "alive").count();
+            let alive = support::cluster::statuses(agent)
+                .values()
+                .filter(|status| *status == "alive")
+                .count();
             if alive != count {
                 return Err(format!("{alive} of {count} are alive"));
             }
@@ -105,7 +112,10 @@ fn measure_members(http: SocketAddr, args: &Args) -> Value {
 /// Starts a blocking query on one connection and makes a change on another. Measures from before the change request
 /// until the query returns.
 fn measure_long_poll_latency(http: SocketAddr, args: &Args) -> Value {
-    let (mut reader, mut writer) = (KeepAliveConnection::open(http), KeepAliveConnection::open(http));
+    let (mut reader, mut writer) = (
+        KeepAliveConnection::open(http),
+        KeepAliveConnection::open(http),
+    );
     let mut micros = Vec::new();
     let mut index = index_of(&reader.get("/v1/bootstrap"));
     for change in 0..args.changes {
@@ -119,7 +129,11 @@ fn measure_long_poll_latency(http: SocketAddr, args: &Args) -> Value {
         micros.push(micros_since(changed));
         writer.receive();
         let before = std::mem::replace(&mut index, index_of(&body));
-        assert!(index > before, "change {change} was not seen: {}", String::from_utf8_lossy(&body));
+        assert!(
+            index > before,
+            "change {change} was not seen: {}",
+            String::from_utf8_lossy(&body)
+        );
     }
     micros.sort_by(f64::total_cmp);
     json!({"scenario": "wake", "n": args.members, "changes": micros.len(), "p50_us": quantile(&micros, 0.5),

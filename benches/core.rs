@@ -128,7 +128,10 @@ fn measure_busy_second(size: usize) {
     let second = |_| {
         let mut hub = HubCluster::with_size(size, now());
         // At most 32 member announcements are queued, whatever the cluster size.
-        assert!(hub.node.backlog().updates > size.min(32) / 2, "expected queued rumours");
+        assert!(
+            hub.node.backlog().updates > size.min(32) / 2,
+            "expected queued rumours"
+        );
         let end = hub.now + Duration::from_secs(1);
         let begin = now();
         while let Some(due) = hub.node.poll_timeout().filter(|due| *due <= end) {
@@ -138,7 +141,12 @@ fn measure_busy_second(size: usize) {
         }
         begin.elapsed().as_secs_f64()
     };
-    print(&line, "busy_second", size, (0..SAMPLES / 3).map(second).collect());
+    print(
+        &line,
+        "busy_second",
+        size,
+        (0..SAMPLES / 3).map(second).collect(),
+    );
 }
 
 /// Measures both sides of a join, in which the new node fetches all members and verifies their signatures.
@@ -164,7 +172,10 @@ fn measure_publish(size: usize) {
     let hub = HubCluster::with_size(size, now());
     let mut membership = hub.node.membership();
     measure("publish", size, || {
-        membership.members.values_mut().for_each(|member| hub.node.refresh_contact(member));
+        membership
+            .members
+            .values_mut()
+            .for_each(|member| hub.node.refresh_contact(member));
         std::hint::black_box(membership.clone());
     });
 }
@@ -172,7 +183,10 @@ fn measure_publish(size: usize) {
 /// Measures the once-a-second bootstrap step with ten servers that are waiting for one more.
 fn measure_decision_turn(size: usize) {
     let start = now();
-    let expect = u16::try_from(size + 1).ok().and_then(NonZeroU16::new).unwrap();
+    let expect = u16::try_from(size + 1)
+        .ok()
+        .and_then(NonZeroU16::new)
+        .unwrap();
     let mut machine = nodes::machine(size, expect, start);
     let mut at: Instant = start;
     measure("decision_turn", size, || {

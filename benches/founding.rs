@@ -68,13 +68,18 @@ struct TimedDecision {
 fn main() -> ExitCode {
     let args = Args::parse();
     let mut rng = StdRng::seed_from_u64(args.seed);
-    let mut took: Vec<f64> = (0..args.starts).map(|run| measure_bootstrap(run, &args, &mut rng)).collect();
+    let mut took: Vec<f64> = (0..args.starts)
+        .map(|run| measure_bootstrap(run, &args, &mut rng))
+        .collect();
     took.sort_by(f64::total_cmp);
     let Some(worst) = took.last().copied() else {
         return ExitCode::SUCCESS;
     };
     let (median, p99) = (quantile(&took, 0.5), quantile(&took, 0.99));
-    eprintln!("{} runs: median {median} s, p99 {p99} s, worst {worst} s", took.len());
+    eprintln!(
+        "{} runs: median {median} s, p99 {p99} s, worst {worst} s",
+        took.len()
+    );
     if worst > TARGET_SECONDS {
         eprintln!("a bootstrap took longer than {TARGET_SECONDS} s");
         return ExitCode::FAILURE;
@@ -85,7 +90,8 @@ fn main() -> ExitCode {
 /// Runs one bootstrap and returns the seconds from the last start until every agent has decided.
 fn measure_bootstrap(run: u64, args: &Args, rng: &mut StdRng) -> f64 {
     let line = BenchResultLine::begin();
-    let mut offsets: [f64; SERVERS] = std::array::from_fn(|_| rng.random_range(0.0..=args.spread_s));
+    let mut offsets: [f64; SERVERS] =
+        std::array::from_fn(|_| rng.random_range(0.0..=args.spread_s));
     offsets[0] = 0.0;
     offsets.shuffle(rng);
     let decision = read_decisions(&offsets);
@@ -97,9 +103,15 @@ fn measure_bootstrap(run: u64, args: &Args, rng: &mut StdRng) -> f64 {
         answers.iter().all(|answer| *answer == answers[0]),
         "the agents bootstrapped different clusters: {answers:?}"
     );
-    let last = decision.iter().map(|decision| decision.started).max().unwrap();
-    let each: Vec<f64> =
-        decision.iter().map(|decision| rounded((decision.decided - last).as_secs_f64(), 4)).collect();
+    let last = decision
+        .iter()
+        .map(|decision| decision.started)
+        .max()
+        .unwrap();
+    let each: Vec<f64> = decision
+        .iter()
+        .map(|decision| rounded((decision.decided - last).as_secs_f64(), 4))
+        .collect();
     let seconds = each.iter().copied().fold(0.0, f64::max);
     let offsets = offsets.map(|offset| rounded(offset, 3));
     line.print(
@@ -124,7 +136,10 @@ fn read_decisions(offsets: &[f64]) -> Vec<TimedDecision> {
                 scope.spawn(move || read_decision(number, addr, seeds, start, done))
             })
             .collect();
-        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap())
+            .collect()
     })
 }
 
@@ -135,15 +150,30 @@ fn read_decision(
     start: Instant,
     done: &AtomicUsize,
 ) -> TimedDecision {
-    poll_until(TIMEOUT, || if now() >= start { Ok(()) } else { Err("too early".to_owned()) });
+    poll_until(TIMEOUT, || {
+        if now() >= start {
+            Ok(())
+        } else {
+            Err("too early".to_owned())
+        }
+    });
     let started = now();
     let expect = SERVERS.to_string();
     let endpoint = format!("raft=:{}", 5001 + number);
-    let flags = ["--join", seeds, "--bootstrap-expect", &expect, "--endpoint", &endpoint];
+    let flags = [
+        "--join",
+        seeds,
+        "--bootstrap-expect",
+        &expect,
+        "--endpoint",
+        &endpoint,
+    ];
     let agent = support::cluster::start(&format!("n{number}"), addr, &flags);
     let mut index = 0;
     let answer = loop {
-        let answer = agent.get(&format!("/v1/bootstrap?index={index}&wait=20s")).json();
+        let answer = agent
+            .get(&format!("/v1/bootstrap?index={index}&wait=20s"))
+            .json();
         if answer["decision"] == "bootstrap" {
             break answer;
         }
@@ -158,5 +188,9 @@ fn read_decision(
         SERVERS => Ok(()),
         count => Err(format!("{count} have decided")),
     });
-    TimedDecision { started, decided, answer }
+    TimedDecision {
+        started,
+        decided,
+        answer,
+    }
 }

@@ -13,7 +13,9 @@ impl KeepAliveConnection {
     pub(crate) fn open(http: SocketAddr) -> Self {
         let stream = TcpStream::connect(http).unwrap();
         stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .unwrap();
         Self(BufReader::new(stream))
     }
 
@@ -28,7 +30,10 @@ impl KeepAliveConnection {
             "{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n"
         );
         // Send the headers and the body in one packet, as a typical client does.
-        self.0.get_mut().write_all(format!("{head}\r\n{body}").as_bytes()).unwrap();
+        self.0
+            .get_mut()
+            .write_all(format!("{head}\r\n{body}").as_bytes())
+            .unwrap();
     }
 
     pub(crate) fn receive(&mut self) -> Vec<u8> {

@@ -11,7 +11,9 @@ pub(crate) struct BenchResultLine {
 
 impl BenchResultLine {
     pub(crate) fn begin() -> Self {
-        Self { load_before: load() }
+        Self {
+            load_before: load(),
+        }
     }
 
     /// Prints a result, which must be a JSON object, together with the conditions of the measurement.
@@ -19,15 +21,23 @@ impl BenchResultLine {
         let mut line = Map::from_iter([
             ("suite".to_owned(), json!(suite)),
             ("agent".to_owned(), json!("chronik")),
-            ("version".to_owned(), json!(format!("chronik-agent {}", env!("CARGO_PKG_VERSION")))),
+            (
+                "version".to_owned(),
+                json!(format!("chronik-agent {}", env!("CARGO_PKG_VERSION"))),
+            ),
         ]);
         let Value::Object(figures) = figures else {
             panic!("the result must be a JSON object, not {figures}");
         };
         line.extend(figures);
         line.insert("machine".to_owned(), machine());
-        line.insert("noise".to_owned(), json!({"load1_start": self.load_before, "load1_end": load()}));
-        let now = jiff::Timestamp::now().round(jiff::Unit::Second).expect("no rounding reaches year 9999");
+        line.insert(
+            "noise".to_owned(),
+            json!({"load1_start": self.load_before, "load1_end": load()}),
+        );
+        let now = jiff::Timestamp::now()
+            .round(jiff::Unit::Second)
+            .expect("no rounding reaches year 9999");
         line.insert("at".to_owned(), json!(now.to_string()));
         println!("{}", Value::Object(line));
     }
@@ -35,16 +45,27 @@ impl BenchResultLine {
 
 /// Load average of the last minute.
 fn load() -> Option<f64> {
-    fs::read_to_string("/proc/loadavg").ok()?.split(' ').next()?.parse().ok()
+    fs::read_to_string("/proc/loadavg")
+        .ok()?
+        .split(' ')
+        .next()?
+        .parse()
+        .ok()
 }
 
 /// Returns the CPU model, core count, memory and kernel version, if available.
 fn machine() -> Value {
     let processors = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = processors.lines().find_map(|line| line.strip_prefix("model name")?.split(": ").nth(1));
+    let model = processors
+        .lines()
+        .find_map(|line| line.strip_prefix("model name")?.split(": ").nth(1));
     let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let memory = memory.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next());
-    let gib = memory.and_then(|kib| kib.parse::<f64>().ok()).map(|kib| (kib / f64::from(1 << 20)).round());
+    let memory = memory
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next());
+    let gib = memory
+        .and_then(|kib| kib.parse::<f64>().ok())
+        .map(|kib| (kib / f64::from(1 << 20)).round());
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     json!({
         "cpu": model,

@@ -8,7 +8,9 @@ use std::{fs, io, path::Path, process::ExitCode};
 
 fn main() -> ExitCode {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    match page::render(root).map_err(io::Error::other).and_then(|text| fs::write(root.join(page::PATH), text))
+    match page::render(root)
+        .map_err(io::Error::other)
+        .and_then(|text| fs::write(root.join(page::PATH), text))
     {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

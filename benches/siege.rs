@@ -22,7 +22,10 @@ mod support {
     pub(crate) mod process;
     pub(crate) mod wait;
 }
-#[expect(dead_code, reason = "shared with other benchmarks, which use more of it")]
+#[expect(
+    dead_code,
+    reason = "shared with other benchmarks, which use more of it"
+)]
 mod line;
 
 use std::{path::PathBuf, process::ExitCode};
@@ -58,21 +61,38 @@ fn main() -> ExitCode {
         faults::dos::envelope::CORPUS.set(corpus).unwrap();
     }
     let mut all_hold = true;
-    let key_modes =
-        [(AttackKeyMode::None, "none"), (AttackKeyMode::Set, "set"), (AttackKeyMode::Stolen, "stolen")];
-    for (keys, name) in
-        key_modes.into_iter().filter(|(_, name)| args.keys.as_deref().is_none_or(|keys| keys == *name))
+    let key_modes = [
+        (AttackKeyMode::None, "none"),
+        (AttackKeyMode::Set, "set"),
+        (AttackKeyMode::Stolen, "stolen"),
+    ];
+    for (keys, name) in key_modes
+        .into_iter()
+        .filter(|(_, name)| args.keys.as_deref().is_none_or(|keys| keys == *name))
     {
         let line = BenchResultLine::begin();
         let rows = run_attacks(args.seconds, keys);
-        eprintln!("{} seconds, keys: {name}\n{:<46} {:>10} {:>10}", args.seconds, "", "measured", "limit");
+        eprintln!(
+            "{} seconds, keys: {name}\n{:<46} {:>10} {:>10}",
+            args.seconds, "", "measured", "limit"
+        );
         rows.iter().for_each(|row| eprintln!("{row}"));
         all_hold &= rows.iter().all(LimitMeasurement::holds);
-        for LimitMeasurement { name: what, measured, limit, unit } in &rows {
+        for LimitMeasurement {
+            name: what,
+            measured,
+            limit,
+            unit,
+        } in &rows
+        {
             let figures = json!({"scenario": "siege", "n": AGENTS, "keys": name, "seconds": args.seconds, "what": what,
                 "measured": rounded(*measured, 3), "bound": limit, "unit": unit});
             line.print("siege", figures);
         }
     }
-    if all_hold { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if all_hold {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }

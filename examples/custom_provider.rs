@@ -28,11 +28,18 @@ struct Inventory {
 #[async_trait]
 impl Discover for Inventory {
     async fn discover(&self) -> std::result::Result<Seeds, DiscoverError> {
-        Ok(Seeds { addrs: self.hosts.clone(), ..Seeds::default() })
+        Ok(Seeds {
+            addrs: self.hosts.clone(),
+            ..Seeds::default()
+        })
     }
 
     fn cadence(&self) -> Cadence {
-        Cadence { floor: Duration::from_secs(1), settled: Duration::from_secs(60), rationed: false }
+        Cadence {
+            floor: Duration::from_secs(1),
+            settled: Duration::from_secs(60),
+            rationed: false,
+        }
     }
 }
 
@@ -55,12 +62,17 @@ async fn run(dir: &Path) -> Result<String> {
     let rack_7 = vec![first.handle().snapshot().about.advertised];
 
     let mut registry = Registry::default();
-    registry.register("inventory", &["rack", "password"], &["password"], move |options| {
-        match options.get("rack") {
-            Some("7") => Ok(Inventory { hosts: rack_7.clone() }),
+    registry.register(
+        "inventory",
+        &["rack", "password"],
+        &["password"],
+        move |options| match options.get("rack") {
+            Some("7") => Ok(Inventory {
+                hosts: rack_7.clone(),
+            }),
             _ => Err("there is no such rack: write rack=7".to_owned()),
-        }
-    });
+        },
+    );
     let spec = registry.parse("provider=inventory rack=7 password=s3cret")?;
 
     let second = bind("second", vec![spec], dir).await?;
@@ -83,10 +95,17 @@ fn run_in_temporary_directory() -> Result<String> {
 }
 
 fn main() -> Result<()> {
-    Ok(writeln!(io::stdout(), "joined through {}", run_in_temporary_directory()?)?)
+    Ok(writeln!(
+        io::stdout(),
+        "joined through {}",
+        run_in_temporary_directory()?
+    )?)
 }
 
 #[test]
 fn agent_joins_through_the_registered_provider() {
-    assert_eq!(run_in_temporary_directory().unwrap(), "provider=inventory password=<redacted> rack=7");
+    assert_eq!(
+        run_in_temporary_directory().unwrap(),
+        "provider=inventory password=<redacted> rack=7"
+    );
 }

@@ -20,36 +20,60 @@ struct PanicInputPrinter<'a> {
 impl Drop for PanicInputPrinter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let hex: String = self.input.iter().map(|byte| format!("{byte:02x}")).collect();
+            let hex: String = self
+                .input
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect();
             println!("{} panicked on input {hex}", self.target);
         }
     }
 }
 
 /// Runs `target` on the corpus called `name`, and on mutations of it.
-#[expect(clippy::disallowed_methods, reason = "slow inputs are measured in real time")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "slow inputs are measured in real time"
+)]
 pub(crate) fn replay(name: &str, target: fn(&[u8])) {
     let run = |input: &[u8]| {
-        let running = PanicInputPrinter { target: name, input };
+        let running = PanicInputPrinter {
+            target: name,
+            input,
+        };
         let start = std::time::Instant::now();
         target(input);
-        assert!(start.elapsed() < MAX_RUN_TIME, "{name} took {:?}", start.elapsed());
+        assert!(
+            start.elapsed() < MAX_RUN_TIME,
+            "{name} took {:?}",
+            start.elapsed()
+        );
         drop(running);
     };
     let corpus = read_corpus(name);
     assert!(!corpus.is_empty(), "fuzz/corpus/{name} is empty");
     corpus.iter().for_each(|input| run(input));
     let seed = 20_261_125;
-    println!("{name}: {} inputs, {MUTATED_INPUTS} more from seed {seed}", corpus.len());
+    println!(
+        "{name}: {} inputs, {MUTATED_INPUTS} more from seed {seed}",
+        corpus.len()
+    );
     let mut rng = StdRng::seed_from_u64(seed);
     (0..MUTATED_INPUTS).for_each(|_| run(&mutate_input(&corpus, &mut rng)));
 }
 
 fn read_corpus(name: &str) -> Vec<Vec<u8>> {
     let root = fs::canonicalize(".").unwrap();
-    let mut folders = root.ancestors().map(|place| place.join("fuzz/corpus").join(name));
-    let folder = folders.find(|folder| folder.is_dir()).unwrap_or_else(|| panic!("no fuzz/corpus/{name}"));
-    let mut paths: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut folders = root
+        .ancestors()
+        .map(|place| place.join("fuzz/corpus").join(name));
+    let folder = folders
+        .find(|folder| folder.is_dir())
+        .unwrap_or_else(|| panic!("no fuzz/corpus/{name}"));
+    let mut paths: Vec<_> = fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     paths.sort();
     paths.iter().map(|path| fs::read(path).unwrap()).collect()
 }
@@ -59,7 +83,9 @@ fn mutate_input(corpus: &[Vec<u8>], rng: &mut StdRng) -> Vec<u8> {
     let mut input = corpus[rng.random_range(0..corpus.len())].clone();
     for _ in 0..rng.random_range(1..6) {
         let at = rng.random_range(0..=input.len());
-        let byte = *[0, 1, 0x7f, 0x80, 0xff, rng.next_u32() as u8].get(rng.random_range(0..6)).unwrap();
+        let byte = *[0, 1, 0x7f, 0x80, 0xff, rng.next_u32() as u8]
+            .get(rng.random_range(0..6))
+            .unwrap();
         match rng.random_range(0..5) {
             0 => input.truncate(at),
             1 if at < input.len() => input[at] = byte,

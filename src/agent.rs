@@ -102,7 +102,11 @@ const CHANNEL_CAPACITY: usize = 256;
 ///
 /// # Errors
 /// Fails if the agent cannot start, or if a second signal interrupts the graceful leave.
-pub async fn run(config: Config, sources: Sources, (log, levels): (&Log, Levels)) -> Result<(), AgentError> {
+pub async fn run(
+    config: Config,
+    sources: Sources,
+    (log, levels): (&Log, Levels),
+) -> Result<(), AgentError> {
     run_boxed(config, sources, log, levels).await
 }
 
@@ -129,8 +133,13 @@ async fn run_until_left(
     let (mut reloader, configuration) = ConfigReloader::new(config, sources, levels)?;
     let mut preferred = None;
     loop {
-        let running =
-            run_until_restart(configuration.clone(), &mut reloader, &mut preferred, log, &mut signals);
+        let running = run_until_restart(
+            configuration.clone(),
+            &mut reloader,
+            &mut preferred,
+            log,
+            &mut signals,
+        );
         match Box::pin(running).await? {
             AgentExit::Left => return Ok(()),
             AgentExit::StartOver => tracing::info!("starting over as a new node"),
@@ -151,11 +160,14 @@ async fn run_until_restart(
     let config = configuration.now().config.clone();
     let previous_ip = LocationRecord::read(&config.state_dir).map(|record| record.home.addr.ip());
     let mut agent = Agent::bind_with(configuration, preferred.clone()).await?;
-    let may_return = advertise::is_automatic(config.advertise.as_ref(), config.bind) && preferred.is_none();
+    let may_return =
+        advertise::is_automatic(config.advertise.as_ref(), config.bind) && preferred.is_none();
     let follows_seeds = agent.may_change_address && preferred.is_none();
     let handle = agent.handle();
     let at = handle.snapshot().about.advertised;
-    agent.event_loop.set_service_manager(ServiceManager::of_this_process());
+    agent
+        .event_loop
+        .set_service_manager(ServiceManager::of_this_process());
     watchdog::watch(agent.event_loop.heartbeat(), log.clone())?;
     let (stop, stopping) = watch::channel(false);
     let running = agent.run(async move {
@@ -247,23 +259,47 @@ impl Agent {
     /// Returns the first problem found, with its flag, value and a suggested fix.
     pub async fn bind(config: impl Into<Arc<Config>>) -> Result<Self, AgentError> {
         let config = config.into();
-        let token = config.http_token_file.as_deref().map(Token::read).transpose()?;
+        let token = config
+            .http_token_file
+            .as_deref()
+            .map(Token::read)
+            .transpose()?;
         Self::bind_with(LiveConfig::fixed(config, token), None).await
     }
 
-    async fn bind_with(configuration: LiveConfig, preferred: Option<Advertised>) -> Result<Self, AgentError> {
+    async fn bind_with(
+        configuration: LiveConfig,
+        preferred: Option<Advertised>,
+    ) -> Result<Self, AgentError> {
         let config = configuration.now().config.clone();
-        let (state, listeners) = (StateDir::open(&config.state_dir)?, bind_listeners(&config).await?);
-        let (Sockets { datagrams, tcp, addr }, advertised, clearance) =
-            bind_gossip(&config, &state, preferred).await?;
+        let (state, listeners) = (
+            StateDir::open(&config.state_dir)?,
+            bind_listeners(&config).await?,
+        );
+        let (
+            Sockets {
+                datagrams,
+                tcp,
+                addr,
+            },
+            advertised,
+            clearance,
+        ) = bind_gossip(&config, &state, preferred).await?;
         let (quarantine, started) = (clearance.quarantine(), clock());
         let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
         let metadata = core_settings::metadata(&config, advertised.addr);
-        state.migrate(|old| old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints))?;
-        let StartupState { node, previous_epoch, cached, stored } =
-            load_startup_state(&state, &config, &clearance, started)?;
+        state.migrate(|old| {
+            old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints)
+        })?;
+        let StartupState {
+            node,
+            previous_epoch,
+            cached,
+            stored,
+        } = load_startup_state(&state, &config, &clearance, started)?;
         let settings = Settings {
-            cluster: quarantine.map_or_else(|| config.cluster.clone(), |it| it.cluster_name(&config)),
+            cluster: quarantine
+                .map_or_else(|| config.cluster.clone(), |it| it.cluster_name(&config)),
             timing: core_settings::timing(&config),
             key: node.founding.key.clone(),
             addr: advertised.addr,
@@ -281,9 +317,21 @@ impl Agent {
         let mut bootstrap = core_settings::bootstrap_config(&config, &settings, driver);
         bootstrap.admission = clearance.restrict(config.admission);
         let gossip = start_gossip(settings, &config, started.instant)?;
-        let mut machine = Machine::new(gossip, bootstrap, node, StdRng::from_rng(&mut rng), started.instant);
+        let mut machine = Machine::new(
+            gossip,
+            bootstrap,
+            node,
+            StdRng::from_rng(&mut rng),
+            started.instant,
+        );
         let sources = seed_polling::create_pollers(&config, addr, &mut rng)?;
-        let about = Arc::new(log_startup(&config, machine.me(), addr, &advertised, started));
+        let about = Arc::new(log_startup(
+            &config,
+            machine.me(),
+            addr,
+            &advertised,
+            started,
+        ));
         prepare_machine(&mut machine, &config, &about, stored);
         restore_recovery(&mut machine, &state, driver, started);
         let (commands, queued) = mpsc::channel(CHANNEL_CAPACITY);
@@ -298,18 +346,34 @@ impl Agent {
             requests: requested,
             provider_updates: updated,
             crash_watch: driver.is_none().then(Default::default),
-            succession_store: SuccessionStore::open(&config, &mut machine, rng.next_u64(), started.instant),
+            succession_store: SuccessionStore::open(
+                &config,
+                &mut machine,
+                rng.next_u64(),
+                started.instant,
+            ),
         };
         let (key_changes, changed_keys) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
-        let outputs = EventLoopOutputs { key_changes, change_requests: to_reconciler };
+        let outputs = EventLoopOutputs {
+            key_changes,
+            change_requests: to_reconciler,
+        };
         let channels = (change_requests, PlannerLink(link));
-        let (operator, hooks) = Operator::new(&config, &mut machine, server, channels, quarantine.is_some());
+        let (operator, hooks) = Operator::new(
+            &config,
+            &mut machine,
+            server,
+            channels,
+            quarantine.is_some(),
+        );
         let reports = sources.iter().map(ProviderPoller::report).collect();
         let (publisher, snapshots) = Publisher::new(&machine, about.clone(), reports, hooks);
         Ok(Self {
             handle: operator.attach(create_handle(snapshots, commands, &publisher, &config)),
             configuration,
-            event_loop: Box::new(EventLoop::new(machine, state, inputs, about, publisher, outputs, new_key)),
+            event_loop: Box::new(EventLoop::new(
+                machine, state, inputs, about, publisher, outputs, new_key,
+            )),
             pollers: (sources, rng),
             operator,
             listeners,
@@ -331,13 +395,21 @@ impl Agent {
     ///
     /// # Errors
     /// Fails if a task exits unexpectedly or panics.
-    pub async fn run(self, stop: impl Future<Output = ()> + Send + 'static) -> Result<AgentExit, AgentError> {
+    pub async fn run(
+        self,
+        stop: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<AgentExit, AgentError> {
         let (api_stop_tx, mut api_stop_rx) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let config = self.configuration.now().config.clone();
         let stop = self.operator.delay_stop(stop, self.handle.clone(), &config);
-        let operator = self.operator.start(self.handle.clone(), self.configuration.clone());
-        let key_file = config.encrypt_key_file.clone().zip(self.event_loop.keyring().cloned());
+        let operator = self
+            .operator
+            .start(self.handle.clone(), self.configuration.clone());
+        let key_file = config
+            .encrypt_key_file
+            .clone()
+            .zip(self.event_loop.keyring().cloned());
         let mut core = self.event_loop;
         let quotas = core.quotas();
         tasks.spawn(async move {
@@ -361,18 +433,22 @@ impl Agent {
         if let Some(dns) = self.listeners.dns {
             tasks.spawn(dns.serve(self.handle.clone()).map(|never| match never {}));
         }
-        let checks = endpoint_checks::run_checks(config.draft.endpoint_checks.clone(), self.handle.clone());
+        let checks =
+            endpoint_checks::run_checks(config.draft.endpoint_checks.clone(), self.handle.clone());
         tasks.spawn(checks.map(|never| match never {}));
         // The hooks of a copy would act on the original's behalf.
         if self.clearance.quarantine().is_none() {
             let hooks = event_hooks::run_hooks(config.draft.hooks(), self.handle.clone());
             tasks.spawn(hooks.map(|_| FinishedTask::Other("reactions")));
         }
-        let quarantine = self.clearance.watch(self.handle.clone(), self.configuration.clone());
+        let quarantine = self
+            .clearance
+            .watch(self.handle.clone(), self.configuration.clone());
         tasks.spawn(join(operator.watchers, quarantine).map(|(never, _)| match never {}));
         let ((sources, rng), handle) = (self.pollers, self.handle.clone());
         tasks.spawn(async move {
-            seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates).await;
+            seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates)
+                .await;
             FinishedTask::Other("retry-join")
         });
         tasks.spawn(operator.reconciler.map(|()| FinishedTask::Other("server")));
@@ -432,11 +508,20 @@ async fn bind_gossip(
     let bound = sockets::bind(advertise::bound_for(config.bind, &interfaces)).await?;
     let (addr, rng) = (bound.addr, StdRng::from_rng(&mut system_rng()));
     let advertised = choose_address(config, state, addr, &interfaces, preferred)?;
-    let arrival = Arrival::read(state, config, (advertised.addr, &interfaces), clock().unix_ms())?;
+    let arrival = Arrival::read(
+        state,
+        config,
+        (advertised.addr, &interfaces),
+        clock().unix_ms(),
+    )?;
     // During the search, a node that had this address before would take an open port for its own original.
     let kept = (!arrival.is_displaced()).then_some(bound);
     let clearance = Box::pin(arrival.clear(state, config, rng)).await?;
-    let bound = if let Some(kept) = kept { kept } else { sockets::bind(addr).await? };
+    let bound = if let Some(kept) = kept {
+        kept
+    } else {
+        sockets::bind(addr).await?
+    };
     Ok((bound, advertised, clearance))
 }
 
@@ -457,12 +542,21 @@ fn choose_address(
     if let Some(Advertised { addr, because }) = preferred
         && interfaces.iter().any(|interface| interface.ip == addr.ip())
     {
-        return Ok(Advertised { addr: SocketAddr::new(addr.ip(), bound.port()), because });
+        return Ok(Advertised {
+            addr: SocketAddr::new(addr.ip(), bound.port()),
+            because,
+        });
     }
 
     let previous = LocationRecord::read(&config.state_dir).map(|record| record.home.addr.ip());
-    let Some(previous) = previous.filter(|ip| *ip != default.addr.ip()) else { return Ok(default) };
-    let is_configured = state.node().ok().flatten().is_some_and(|node| is_configured(&node));
+    let Some(previous) = previous.filter(|ip| *ip != default.addr.ip()) else {
+        return Ok(default);
+    };
+    let is_configured = state
+        .node()
+        .ok()
+        .flatten()
+        .is_some_and(|node| is_configured(&node));
     Ok(advertise::keep_previous(previous, is_configured, bound, interfaces).unwrap_or(default))
 }
 
@@ -497,17 +591,29 @@ fn start_gossip(
     let has_providers = !config.retry_join.is_empty();
     let mut gossip = Gossip::new(settings, now)?;
     gossip.remember(&remembered, has_providers, now);
-    gossip.set_seed_listings(SeedListings { finds_all_hosts: has_providers, ..SeedListings::default() }, now);
+    gossip.set_seed_listings(
+        SeedListings {
+            finds_all_hosts: has_providers,
+            ..SeedListings::default()
+        },
+        now,
+    );
     Ok(gossip)
 }
 
 /// Tells a new state machine what it must know before its first input.
-fn prepare_machine(machine: &mut Machine, config: &Config, about: &AgentStartupInfo, stored: Stored) {
+fn prepare_machine(
+    machine: &mut Machine,
+    config: &Config,
+    about: &AgentStartupInfo,
+    stored: Stored,
+) {
     let started = about.started;
     machine.offset_indexes(about.index_base());
     machine.note_unheard_providers(!config.retry_join.is_empty());
     machine.note_first_poll_running(!config.retry_join.is_empty());
-    if config.seed_gate == SeedGate::Strict && about.bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
+    if config.seed_gate == SeedGate::Strict && about.bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED)
+    {
         machine.await_both_families();
     }
     match stored {
@@ -519,10 +625,20 @@ fn prepare_machine(machine: &mut Machine, config: &Config, about: &AgentStartupI
 }
 
 /// Continues a `voters recover` request from before the restart, if it takes effect at the server's next start.
-fn restore_recovery(machine: &mut Machine, state: &StateDir, driver: Option<&dyn Driver>, started: Clock) {
-    let needs_start = driver.is_some_and(|driver| driver.kind().facts().recovery == Some(Recovery::Start));
-    if let Some((request, has_expired)) = recovery::load(state, started.wall).filter(|_| needs_start) {
-        machine.bootstrap().restore_recovery(request, has_expired, started.instant);
+fn restore_recovery(
+    machine: &mut Machine,
+    state: &StateDir,
+    driver: Option<&dyn Driver>,
+    started: Clock,
+) {
+    let needs_start =
+        driver.is_some_and(|driver| driver.kind().facts().recovery == Some(Recovery::Start));
+    if let Some((request, has_expired)) =
+        recovery::load(state, started.wall).filter(|_| needs_start)
+    {
+        machine
+            .bootstrap()
+            .restore_recovery(request, has_expired, started.instant);
         machine.finish_input(started.instant);
     }
 }
@@ -562,9 +678,16 @@ fn load_startup_state(
 ) -> Result<StartupState, StateError> {
     let unix_ms = started.unix_ms();
     let temporary = |fault, cached| {
-        let node =
-            NodeRecord { epoch: Epoch::next(None, unix_ms), founding: BootstrapRecord::blank(new_key()) };
-        Ok(StartupState { node, previous_epoch: None, cached, stored: Stored::Unused(fault) })
+        let node = NodeRecord {
+            epoch: Epoch::next(None, unix_ms),
+            founding: BootstrapRecord::blank(new_key()),
+        };
+        Ok(StartupState {
+            node,
+            previous_epoch: None,
+            cached,
+            stored: Stored::Unused(fault),
+        })
     };
     let (known, location, is_copy) = match (clearance, load_node(state, config)) {
         (Clearance::Free { record, is_copy }, Ok(known)) => (known, record, *is_copy),
@@ -581,9 +704,15 @@ fn load_startup_state(
     let previous_epoch = known.as_ref().map(|known| known.epoch);
     let epoch = Epoch::next(previous_epoch, unix_ms);
     let mut record = known.map(|known| known.founding);
-    if let Some(renewed) = record.as_ref().filter(|_| is_copy).and_then(|it| it.afresh(new_key())) {
+    if let Some(renewed) = record
+        .as_ref()
+        .filter(|_| is_copy)
+        .and_then(|it| it.afresh(new_key()))
+    {
         // Copies of one state directory, for example from a machine image, would otherwise share a node id.
-        tracing::info!("the state directory was copied, so this agent starts as a new node with a new id");
+        tracing::info!(
+            "the state directory was copied, so this agent starts as a new node with a new id"
+        );
         record = Some(renewed);
         if !config.retry_join.is_empty() {
             // The original's peers would connect this agent's seeds to the original's cluster.
@@ -591,7 +720,10 @@ fn load_startup_state(
         }
     }
     let record = record.unwrap_or_else(|| BootstrapRecord::blank(new_key()));
-    let node = NodeRecord { epoch, founding: record };
+    let node = NodeRecord {
+        epoch,
+        founding: record,
+    };
     let stored = match state.keep_node(&node) {
         Ok(()) => Stored::Saved,
         Err(_) if node.founding.has_started_server() => Stored::Unsaved,
@@ -599,7 +731,12 @@ fn load_startup_state(
     };
     state.record_location(state.locations());
     quarantine::settle(location, &config.state_dir);
-    Ok(StartupState { node, previous_epoch, cached: state.peers(), stored })
+    Ok(StartupState {
+        node,
+        previous_epoch,
+        cached: state.peers(),
+        stored,
+    })
 }
 
 /// Reads the stored node. Without a server, its record of the voters must be readable too: the node would otherwise count
@@ -643,9 +780,15 @@ fn log_startup(
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the shell reads both clocks, once and together")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the shell reads both clocks, once and together"
+)]
 fn clock() -> Clock {
-    Clock { instant: Instant::now(), wall: SystemTime::now() }
+    Clock {
+        instant: Instant::now(),
+        wall: SystemTime::now(),
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the only source of randomness")]

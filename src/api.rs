@@ -305,7 +305,10 @@ pub struct BootstrapOverview {
 
 /// The configuration in use. Each field holds the value of the flag with the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[expect(missing_docs, reason = "each field is the flag of that name, which `--help` explains")]
+#[expect(
+    missing_docs,
+    reason = "each field is the flag of that name, which `--help` explains"
+)]
 pub struct Settings {
     pub retry_join: Vec<String>,
     pub bootstrap_expect: Option<u16>,

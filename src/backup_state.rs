@@ -82,16 +82,34 @@ pub(crate) struct RecoveryPlan {
 }
 
 impl From<Plan> for RecoveryPlan {
-    fn from(Plan { cluster_id, backup, host, index, copies, warnings, undo_backup }: Plan) -> Self {
+    fn from(
+        Plan {
+            cluster_id,
+            backup,
+            host,
+            index,
+            copies,
+            warnings,
+            undo_backup,
+        }: Plan,
+    ) -> Self {
         let summary = describe_source(backup.as_ref(), &host, index);
-        Self { cluster_id, summary, copies, warnings, undo_backup }
+        Self {
+            cluster_id,
+            summary,
+            copies,
+            warnings,
+            undo_backup,
+        }
     }
 }
 
 impl Listing {
     /// Returns a cluster's latest intact backup.
     pub(crate) fn latest(&self, cluster_id: ClusterId) -> Option<&Backup> {
-        let id = latest_backup(&backup_store::intact(&self.backups), cluster_id)?.id.clone();
+        let id = latest_backup(&backup_store::intact(&self.backups), cluster_id)?
+            .id
+            .clone();
         self.backups.iter().find(|backup| backup.id == id)
     }
 }
@@ -101,39 +119,63 @@ impl Listing {
 pub(crate) fn seed_digests(specs: &[Spec], statefulset: Option<&String>) -> BTreeSet<String> {
     let namespace = kubernetes::namespace_identity().unwrap_or_default();
     let digest = |spec: String| {
-        let mut words: Vec<_> = spec.split([' ', ',', '=', '"']).filter(|word| !word.is_empty()).collect();
+        let mut words: Vec<_> = spec
+            .split([' ', ',', '=', '"'])
+            .filter(|word| !word.is_empty())
+            .collect();
         words.sort_unstable();
-        data_encoding::HEXLOWER.encode(&Sha256::digest(format!("{namespace}\n{}", words.join(" ")))[..8])
+        data_encoding::HEXLOWER
+            .encode(&Sha256::digest(format!("{namespace}\n{}", words.join(" ")))[..8])
     };
     match statefulset {
         // The chart's spec changes with its other values.
         Some(name) => [digest(name.clone())].into(),
-        None => {
-            specs.iter().map(Spec::to_string).chain(specs.is_empty().then(String::new)).map(digest).collect()
-        }
+        None => specs
+            .iter()
+            .map(Spec::to_string)
+            .chain(specs.is_empty().then(String::new))
+            .map(digest)
+            .collect(),
     }
 }
 
 /// Names a backup, or else the data of `host`, and says what a recovery from it loses.
 fn describe_source(backup: Option<&(String, u64)>, host: &str, index: Option<u64>) -> String {
-    let index = index.map(|index| format!(" (index {index})")).unwrap_or_default();
+    let index = index
+        .map(|index| format!(" (index {index})"))
+        .unwrap_or_default();
     match backup {
         Some((id, unix_ms)) => {
-            format!("the backup {id}{index}; any writes after {} are lost", format_time(*unix_ms))
+            format!(
+                "the backup {id}{index}; any writes after {} are lost",
+                format_time(*unix_ms)
+            )
         }
         None => format!("the data of {host}{index}; any writes that it had not applied are lost"),
     }
 }
 
 pub(crate) fn describe_recovery(
-    Recovered { unix_ms, requested_at, host, backup, index, undo_backup, .. }: &Recovered,
+    Recovered {
+        unix_ms,
+        requested_at,
+        host,
+        backup,
+        index,
+        undo_backup,
+        ..
+    }: &Recovered,
 ) -> String {
     let how = requested_at
         .as_ref()
-        .map_or("automatically".to_owned(), |node| format!("on a request made at {node}"));
+        .map_or("automatically".to_owned(), |node| {
+            format!("on a request made at {node}")
+        });
     let source = describe_source(backup.as_ref(), host, *index);
-    let undo =
-        undo_backup.as_ref().map(|id| format!("; the backup {id} has the replaced data")).unwrap_or_default();
+    let undo = undo_backup
+        .as_ref()
+        .map(|id| format!("; the backup {id} has the replaced data"))
+        .unwrap_or_default();
     format!("{how} at {}, from {source}{undo}", format_time(*unix_ms))
 }
 
@@ -142,7 +184,9 @@ fn format_time(unix_ms: u64) -> String {
 }
 
 pub(crate) fn timestamp(unix_ms: u64) -> jiff::Timestamp {
-    (UNIX_EPOCH + Duration::from_millis(unix_ms)).try_into().unwrap_or_default()
+    (UNIX_EPOCH + Duration::from_millis(unix_ms))
+        .try_into()
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -125,7 +125,9 @@ impl BackupStore {
             #[cfg(feature = "backup")]
             Location::Bucket(address) => Arc::new(bucket::Bucket::new(address, folder)),
             #[cfg(not(feature = "backup"))]
-            Location::Bucket(_) => unreachable!("a bucket is rejected without the feature `backup`"),
+            Location::Bucket(_) => {
+                unreachable!("a bucket is rejected without the feature `backup`")
+            }
         };
         Self {
             url: url.to_string().into(),
@@ -137,7 +139,9 @@ impl BackupStore {
 
     /// Identifies the store, without a request to a bucket. Two stores are the same if they share a name.
     pub(crate) async fn names(&self) -> Result<BTreeSet<String>, StoreError> {
-        self.request("read the cluster's record", self.backend.names()).await.map(BTreeSet::from_iter)
+        self.request("read the cluster's record", self.backend.names())
+            .await
+            .map(BTreeSet::from_iter)
     }
 
     /// Tries each kind of request on a probe object, and deletes it. Returns warnings.
@@ -150,14 +154,21 @@ impl BackupStore {
         let is_retained = matches!(deleted, Err(Failure::Retained));
         let deleted = deleted.map_err(|failure| self.error("delete a probe", &failure));
         probed.and(if is_retained { Ok(()) } else { deleted.clone() })?;
-        let large =
-            self.request("begin and abort a large upload", self.backend.probe_large_upload(&name)).await;
+        let large = self
+            .request(
+                "begin and abort a large upload",
+                self.backend.probe_large_upload(&name),
+            )
+            .await;
         Ok(deleted.err().into_iter().chain(large.err()).collect())
     }
 
     /// Checks that this host has the keys for the recorded cluster's next backup, and for its latest one.
     pub(crate) async fn check_keys(&self, record: &ClusterRecord) -> Result<(), StoreError> {
-        drop(self.encoder(&record.encoding, "use the current backup key").await?);
+        drop(
+            self.encoder(&record.encoding, "use the current backup key")
+                .await?,
+        );
         if record.encoding.key().is_some()
             && let Some(backup) = latest(record, &self.list().await?)
         {
@@ -170,11 +181,20 @@ impl BackupStore {
     pub(crate) async fn head(&self) -> Result<StoreHead, StoreError> {
         let (stored, names) = (self.read_record().await?, self.names().await?);
         let Some((number, body)) = stored else {
-            return Ok(StoreHead { names, backups: intact(&self.list().await?), ..StoreHead::default() });
+            return Ok(StoreHead {
+                names,
+                backups: intact(&self.list().await?),
+                ..StoreHead::default()
+            });
         };
         let latest = parse_record(number, &body)?;
         let counts = latest.counts_in(&names);
-        let mut head = StoreHead { names, number, latest: Some(latest), ..StoreHead::default() };
+        let mut head = StoreHead {
+            names,
+            number,
+            latest: Some(latest),
+            ..StoreHead::default()
+        };
         if counts {
             return Ok(head);
         }
@@ -183,7 +203,10 @@ impl BackupStore {
             return Ok(cached);
         }
         for number in (1..number).rev().take(MAX_BURIED_RECORDS) {
-            let record = self.read_record_at(number).await?.and_then(|body| parse_record(number, &body).ok());
+            let record = self
+                .read_record_at(number)
+                .await?
+                .and_then(|body| parse_record(number, &body).ok());
             if let Some(own) = record.filter(|record| record.names(&head.names)) {
                 head.earlier = Some((number, own));
                 break;
@@ -201,18 +224,24 @@ impl BackupStore {
             if latest.is_none() && known > 0 {
                 latest = self.latest_record_from(0).await?;
             }
-            self.cache.send_modify(|cache| cache.latest_record = latest.unwrap_or(0));
-            let Some(number) = latest else { return Ok(None) };
+            self.cache
+                .send_modify(|cache| cache.latest_record = latest.unwrap_or(0));
+            let Some(number) = latest else {
+                return Ok(None);
+            };
             Ok(Some((number, self.fetch_record(number).await?)))
         };
-        read.await.map_err(|it| self.error("read the cluster's record", &it))
+        read.await
+            .map_err(|it| self.error("read the cluster's record", &it))
     }
 
     /// Returns the record with this number, if there is one.
     pub(crate) async fn read_record_at(&self, number: u64) -> Result<Option<Bytes>, StoreError> {
         match self.fetch_record(number).await {
             Err(Failure::Missing) => Ok(None),
-            read => read.map(Some).map_err(|it| self.error(&format!("read record {number}"), &it)),
+            read => read
+                .map(Some)
+                .map_err(|it| self.error(&format!("read record {number}"), &it)),
         }
     }
 
@@ -221,7 +250,11 @@ impl BackupStore {
     pub(crate) async fn write_record(&self, number: u64, body: Bytes) -> Result<bool, StoreError> {
         let name = layout::record_name(number);
         // A bucket is probed first, with up to two more requests.
-        let created = within(3 * REQUEST_TIMEOUT, self.backend.create(Folder::Records, &name, body)).await;
+        let created = within(
+            3 * REQUEST_TIMEOUT,
+            self.backend.create(Folder::Records, &name, body),
+        )
+        .await;
         created.map_err(|it| self.error("write the cluster's record", &it))
     }
 
@@ -229,8 +262,13 @@ impl BackupStore {
     pub(crate) async fn list(&self) -> Result<Vec<Backup>, StoreError> {
         let mut objects = self.backup_objects().await?;
         objects.retain(|_, objects| objects.contains_key(&Kind::Manifest));
-        self.cache.send_modify(|cache| cache.manifests.retain(|key, _| objects.contains_key(key)));
-        let reads: Vec<_> = objects.iter().rev().map(|(key, objects)| self.describe(key, objects)).collect();
+        self.cache
+            .send_modify(|cache| cache.manifests.retain(|key, _| objects.contains_key(key)));
+        let reads: Vec<_> = objects
+            .iter()
+            .rev()
+            .map(|(key, objects)| self.describe(key, objects))
+            .collect();
         let mut reads = stream::iter(reads).buffered(CONCURRENT_READS);
         let mut backups: Vec<Backup> = Vec::new();
         for key in objects.keys().rev() {
@@ -239,7 +277,9 @@ impl BackupStore {
                 Some(Ok(backup)) => backups.push(backup),
                 // Leaving out the newest backup would make a recovery choose an older one.
                 Some(Err(failure)) if !backups.iter().any(supersedes) => {
-                    return Err(self.error(&format!("read the manifest of backup {}", key.id), &failure));
+                    return Err(
+                        self.error(&format!("read the manifest of backup {}", key.id), &failure)
+                    );
                 }
                 Some(Err(_)) | None => {}
             }
@@ -256,7 +296,10 @@ impl BackupStore {
         data: BoxStream<'_, io::Result<Bytes>>,
     ) -> Result<Backup, StoreError> {
         let objects = self.backup_objects().await?;
-        let (encode, format) = (self.encoder(&encoding, "write a backup").await?, Format::of(&encoding));
+        let (encode, format) = (
+            self.encoder(&encoding, "write a backup").await?,
+            Format::of(&encoding),
+        );
         // Before the upload, because leftovers may be what fills the store.
         let mut retained = BTreeMap::new();
         for (key, kind) in retention::leftovers(&objects, &origin) {
@@ -264,13 +307,22 @@ impl BackupStore {
             if *retained < MAX_RETAINED {
                 match self.delete(key, kind).await {
                     Ok(is_deleted) => *retained += usize::from(!is_deleted),
-                    Err(error) => tracing::warn!(%error, "an interrupted backup still takes up space"),
+                    Err(error) => {
+                        tracing::warn!(%error, "an interrupted backup still takes up space")
+                    }
                 }
             }
         }
         let key = BackupKey::next(origin.cluster_id, &objects);
-        let writer = self.backend.writer(&key.name(Kind::Snapshot(format)), &key.name(Kind::Partial(format)));
-        let Uploaded { bytes, sha256, stored_bytes } = match transfer::upload(data, encode, writer).await {
+        let writer = self.backend.writer(
+            &key.name(Kind::Snapshot(format)),
+            &key.name(Kind::Partial(format)),
+        );
+        let Uploaded {
+            bytes,
+            sha256,
+            stored_bytes,
+        } = match transfer::upload(data, encode, writer).await {
             Ok(written) => written,
             Err(failure) => {
                 // If this fails too, a later upload removes the leftover.
@@ -290,8 +342,12 @@ impl BackupStore {
             is_corrupt: false,
         };
         // The name is unique, so a manifest that exists was written by an earlier attempt of this request.
-        self.request("write a backup", self.backend.create(Folder::Backups, &name, backup.to_manifest()))
-            .await?;
+        self.request(
+            "write a backup",
+            self.backend
+                .create(Folder::Backups, &name, backup.to_manifest()),
+        )
+        .await?;
         Ok(backup)
     }
 
@@ -302,10 +358,11 @@ impl BackupStore {
         backup: &Backup,
     ) -> Result<BoxStream<'static, Result<Bytes, StoreError>>, StoreError> {
         let (store, key) = (self.clone(), backup.key());
-        let data = match transfer::download(&*self.backend, backup, self.decoder(backup).await?).await {
-            Ok(data) => data,
-            Err(failure) => return Err(store.download_error(key, failure).await),
-        };
+        let data =
+            match transfer::download(&*self.backend, backup, self.decoder(backup).await?).await {
+                Ok(data) => data,
+                Err(failure) => return Err(store.download_error(key, failure).await),
+            };
         let explain = move |failure| {
             let error = store.clone().download_error(key.clone(), failure);
             async { Err(error.await) }
@@ -321,7 +378,11 @@ impl BackupStore {
     }
 
     /// Deletes the backups of one cluster id that the retention rule does not keep.
-    pub(crate) async fn expire(&self, cluster_id: ClusterId, retention: Duration) -> Result<(), StoreError> {
+    pub(crate) async fn expire(
+        &self,
+        cluster_id: ClusterId,
+        retention: Duration,
+    ) -> Result<(), StoreError> {
         let backups = self.list().await?;
         let (mut expired, mut retained) = (retention::expired(&backups, cluster_id, retention), 0);
         expired.sort_by_key(|backup| backup.number);
@@ -336,23 +397,37 @@ impl BackupStore {
     }
 
     async fn encoder(&self, encoding: &Encoding, action: &str) -> Result<Converter, StoreError> {
-        let found = self.keys.converter(Direction::Encode, Format::of(encoding), encoding.key());
+        let found = self
+            .keys
+            .converter(Direction::Encode, Format::of(encoding), encoding.key());
         self.request(action, found).await
     }
 
     async fn decoder(&self, Backup { id, encoding, .. }: &Backup) -> Result<Converter, StoreError> {
-        let found = self.keys.converter(Direction::Decode, Format::of(encoding), encoding.key());
+        let found = self
+            .keys
+            .converter(Direction::Decode, Format::of(encoding), encoding.key());
         self.request(&format!("read backup {id}"), found).await
     }
 
     async fn probe(&self, name: &str) -> Result<(), StoreError> {
-        self.request("write a probe", self.backend.require_exclusive_create(name)).await?;
-        self.request("read a probe", self.backend.read(Folder::Probes, name)).await?;
+        self.request("write a probe", self.backend.require_exclusive_create(name))
+            .await?;
+        self.request("read a probe", self.backend.read(Folder::Probes, name))
+            .await?;
         let listed = async {
-            if self.backend.list(Folder::Probes, None).await?.iter().any(|entry| entry.name == name) {
+            if self
+                .backend
+                .list(Folder::Probes, None)
+                .await?
+                .iter()
+                .any(|entry| entry.name == name)
+            {
                 return Ok(());
             }
-            Err(Failure::Other("a new object is not listed: use a store with consistent listings".to_owned()))
+            Err(Failure::Other(
+                "a new object is not listed: use a store with consistent listings".to_owned(),
+            ))
         };
         self.request("list a probe", listed).await
     }
@@ -365,12 +440,17 @@ impl BackupStore {
     async fn latest_record_from(&self, first: u64) -> Result<Option<u64>, Failure> {
         let after = first.checked_sub(1).map(layout::record_name);
         let entries = hedged(|| self.backend.list(Folder::Records, after.as_deref())).await?;
-        Ok(entries.iter().filter_map(|entry| layout::record_number(&entry.name)).max())
+        Ok(entries
+            .iter()
+            .filter_map(|entry| layout::record_number(&entry.name))
+            .max())
     }
 
     async fn backup_objects(&self) -> Result<BTreeMap<BackupKey, BackupObjects>, StoreError> {
         let listed = hedged(|| self.backend.list(Folder::Backups, None)).await;
-        listed.map(layout::group).map_err(|it| self.error("list the backups", &it))
+        listed
+            .map(layout::group)
+            .map_err(|it| self.error("list the backups", &it))
     }
 
     async fn describe(&self, key: &BackupKey, objects: &BackupObjects) -> Result<Backup, Failure> {
@@ -384,12 +464,17 @@ impl BackupStore {
                 Err(Failure::Corrupt(_)) => None,
                 Err(failure) => return Err(failure),
             };
-            let Some(backup) = parsed else { return Ok(Backup::without_manifest(key, objects)) };
-            self.cache.send_modify(|cache| drop(cache.manifests.insert(key.clone(), backup.clone())));
+            let Some(backup) = parsed else {
+                return Ok(Backup::without_manifest(key, objects));
+            };
+            self.cache
+                .send_modify(|cache| drop(cache.manifests.insert(key.clone(), backup.clone())));
             backup
         };
         backup.is_corrupt = objects.contains_key(&Kind::CorruptMark)
-            || objects.get(&backup.snapshot_kind()).is_none_or(|it| it.bytes != backup.stored_bytes)
+            || objects
+                .get(&backup.snapshot_kind())
+                .is_none_or(|it| it.bytes != backup.stored_bytes)
             || self.cache.borrow().unmarked.contains(key);
         Ok(backup)
     }
@@ -401,18 +486,29 @@ impl BackupStore {
             return self.error(&action, &failure);
         }
         let name = key.name(Kind::CorruptMark);
-        let mark = self.backend.create(Folder::Backups, &name, format!("{failure}\n").into());
+        let mark = self
+            .backend
+            .create(Folder::Backups, &name, format!("{failure}\n").into());
         if within(REQUEST_TIMEOUT, mark).await.is_err() {
             self.cache.send_modify(|cache| cache.unmarked.extend([key]));
         }
-        self.error(&action, &Failure::Other(format!("it is corrupt, because {failure}: use another backup")))
+        self.error(
+            &action,
+            &Failure::Other(format!(
+                "it is corrupt, because {failure}: use another backup"
+            )),
+        )
     }
 
     /// Returns false if the store retains the object for now.
     async fn delete(&self, key: &BackupKey, kind: Kind) -> Result<bool, StoreError> {
         let name = key.name(kind);
         let deleted = if let Kind::Partial(format) = kind {
-            within(REQUEST_TIMEOUT, self.backend.abort(&key.name(Kind::Snapshot(format)), &name)).await
+            within(
+                REQUEST_TIMEOUT,
+                self.backend.abort(&key.name(Kind::Snapshot(format)), &name),
+            )
+            .await
         } else {
             within(REQUEST_TIMEOUT, self.backend.delete(Folder::Backups, &name)).await
         };
@@ -428,34 +524,52 @@ impl BackupStore {
         action: &str,
         request: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, StoreError> {
-        within(REQUEST_TIMEOUT, request).await.map_err(|failure| self.error(action, &failure))
+        within(REQUEST_TIMEOUT, request)
+            .await
+            .map_err(|failure| self.error(action, &failure))
     }
 
     fn error(&self, action: &str, failure: &Failure) -> StoreError {
-        StoreError(escape::shown(&format!("cannot {action} in {}: {failure}", self.url)).into_owned())
+        StoreError(
+            escape::shown(&format!("cannot {action} in {}: {failure}", self.url)).into_owned(),
+        )
     }
 }
 
 /// Returns the backup that a recovery of the recorded cluster would choose.
 fn latest<'a>(record: &ClusterRecord, backups: &'a [Backup]) -> Option<&'a Backup> {
     let intact = intact(backups);
-    let latest = record.generations.iter().flatten().filter_map(|id| latest_backup(&intact, *id));
+    let latest = record
+        .generations
+        .iter()
+        .flatten()
+        .filter_map(|id| latest_backup(&intact, *id));
     let chosen = latest.max_by_key(|it| (record.generation(it.cluster_id), it.index))?;
     backups.iter().find(|backup| backup.id == chosen.id)
 }
 
 /// Only the store gets a later version. After a rollback, release 0.3.0 must still obey the copy in the state directory.
 pub(crate) fn format_record(record: ClusterRecord) -> Bytes {
-    let stored = ClusterRecord { version: layout::version(&record.encoding), ..record };
-    serde_json::to_vec_pretty(&stored).expect("all keys are strings").into()
+    let stored = ClusterRecord {
+        version: layout::version(&record.encoding),
+        ..record
+    };
+    serde_json::to_vec_pretty(&stored)
+        .expect("all keys are strings")
+        .into()
 }
 
 fn parse_record(number: u64, body: &[u8]) -> Result<ClusterRecord, StoreError> {
     let damaged = |error| {
-        StoreError(format!("the store's record {number} is unreadable ({error}): restore it, or delete it"))
+        StoreError(format!(
+            "the store's record {number} is unreadable ({error}): restore it, or delete it"
+        ))
     };
     let value: serde_json::Value = serde_json::from_slice(body).map_err(damaged)?;
-    match value["version"].as_u64().filter(|version| !matches!(version, 1 | 2)) {
+    match value["version"]
+        .as_u64()
+        .filter(|version| !matches!(version, 1 | 2))
+    {
         Some(version) => Err(StoreError(format!(
             "the store's record has the unknown version {version}: upgrade this agent"
         ))),

@@ -9,14 +9,18 @@ use chronik_core::string_enum::StringEnum;
 use clap::{ValueEnum, builder::PossibleValue};
 
 use crate::{
-    config::{Config, ConfigBuilder, ConfigError, Host, LogFormat, Options, Profile, sources::Sources},
+    config::{
+        Config, ConfigBuilder, ConfigError, Host, LogFormat, Options, Profile, sources::Sources,
+    },
     net::advertise::{AdvertiseError, Advertised},
 };
 
 impl crate::snapshot::ProviderReport {
     /// Providers mark a partial list with a warning, because the released `Seeds` cannot gain a field.
     pub(crate) fn is_partial(warnings: &[String]) -> bool {
-        warnings.iter().any(|warning| warning.starts_with(chronik_providers::Seeds::PARTIAL))
+        warnings
+            .iter()
+            .any(|warning| warning.starts_with(chronik_providers::Seeds::PARTIAL))
     }
 }
 
@@ -65,9 +69,9 @@ pub(crate) mod cli {
         KeyInstallInputError as KeyFault, VerifyInputError as ProofFault, commands::bootstrap,
         commands::check as plan, commands::completions_and_man as generate,
         commands::config_and_tags as settings, commands::debug, commands::demo, commands::discover,
-        commands::exec, commands::forget, commands::join_leave as act, commands::keys, commands::members,
-        commands::monitor, commands::reachability, commands::rtt, commands::show_endpoint as show,
-        commands::voters, commands::wait,
+        commands::exec, commands::forget, commands::join_leave as act, commands::keys,
+        commands::members, commands::monitor, commands::reachability, commands::rtt,
+        commands::show_endpoint as show, commands::voters, commands::wait,
     };
 }
 
@@ -86,7 +90,8 @@ pub(crate) mod config_flags {
 
 pub(crate) mod handle {
     pub use crate::handle::{
-        ClusterResolution as Verdict, HandleError as NotDone, MembershipRpcCommand as CouncilCommand,
+        ClusterResolution as Verdict, HandleError as NotDone,
+        MembershipRpcCommand as CouncilCommand,
     };
     use chronik_core::node::NodeId;
 

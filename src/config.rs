@@ -100,7 +100,10 @@ impl Config {
     pub fn resolve(options: &Options, host: &Host) -> Result<Self, ConfigError> {
         let mut draft = ParsedFlags::default();
         options.apply_to(&mut draft)?;
-        Ok(Self { origins: options.origins(), ..Self::from_parsed(draft, host)? })
+        Ok(Self {
+            origins: options.origins(),
+            ..Self::from_parsed(draft, host)?
+        })
     }
 
     /// Checks that the settings are consistent, and fills in host-dependent defaults from `host`.
@@ -155,18 +158,27 @@ impl Config {
 
 /// Adds the default endpoints for the kind of server, except those that the builder already sets.
 fn with_default_endpoints(mut draft: ParsedFlags) -> ParsedFlags {
-    for endpoint in draft.server.as_ref().map_or(&[][..], |server| server.kind().facts().endpoints) {
+    for endpoint in draft
+        .server
+        .as_ref()
+        .map_or(&[][..], |server| server.kind().facts().endpoints)
+    {
         let is_named = |given: &EndpointFlag| endpoint.names.contains(&given.name.as_str());
         let name = endpoint.names.first().and_then(|name| name.parse().ok());
         if let Some(name) = name.filter(|_| !draft.endpoints.iter().any(is_named)) {
-            draft.endpoints.push(EndpointFlag { name, host: None, port: endpoint.port });
+            draft.endpoints.push(EndpointFlag {
+                name,
+                host: None,
+                port: endpoint.port,
+            });
         }
     }
     draft
 }
 
 fn check_enable_auth(draft: &ParsedFlags) -> Result<(), ConfigError> {
-    let is_possible = matches!(draft.server, Some(ServerFlag::Etcd(_))) && draft.server_tls.secret.is_some();
+    let is_possible =
+        matches!(draft.server, Some(ServerFlag::Etcd(_))) && draft.server_tls.secret.is_some();
     if draft.etcd_enable_auth && !is_possible {
         let message = "--etcd-enable-auth needs --server etcd and --server-secret-file";
         return Err(ConfigError::Together(message.to_owned()));
@@ -177,26 +189,55 @@ fn check_enable_auth(draft: &ParsedFlags) -> Result<(), ConfigError> {
 /// Rejects flags that this build could not act on.
 fn check_features(draft: &ParsedFlags) -> Result<(), ConfigError> {
     for (flag, value, feature, is_built) in [
-        ("aws-lifecycle-hook", draft.aws_hooks.termination.clone(), "aws", cfg!(feature = "aws")),
-        ("aws-launch-hook", draft.aws_hooks.launch.clone(), "aws", cfg!(feature = "aws")),
+        (
+            "aws-lifecycle-hook",
+            draft.aws_hooks.termination.clone(),
+            "aws",
+            cfg!(feature = "aws"),
+        ),
+        (
+            "aws-launch-hook",
+            draft.aws_hooks.launch.clone(),
+            "aws",
+            cfg!(feature = "aws"),
+        ),
         (
             "aws-report-unhealthy",
             draft.aws_hooks.reports_unhealthy.then(|| "true".to_owned()),
             "aws",
             cfg!(feature = "aws"),
         ),
-        ("backup", draft.backup.url.as_ref().map(ToString::to_string), "backup", cfg!(feature = "backup")),
+        (
+            "backup",
+            draft.backup.url.as_ref().map(ToString::to_string),
+            "backup",
+            cfg!(feature = "backup"),
+        ),
         (
             "tls-ca-file",
-            draft.tls.ca_file.as_ref().map(|it| it.display().to_string()),
+            draft
+                .tls
+                .ca_file
+                .as_ref()
+                .map(|it| it.display().to_string()),
             "tls",
             cfg!(feature = "tls"),
         ),
-        ("dns", draft.dns.map(|addr| addr.to_string()), "dns", cfg!(feature = "dns")),
+        (
+            "dns",
+            draft.dns.map(|addr| addr.to_string()),
+            "dns",
+            cfg!(feature = "dns"),
+        ),
     ] {
         if let Some(value) = value.filter(|_| !is_built) {
             let problem = format!("needs a build with the `{feature}` feature");
-            return Err(ConfigError::Value { flag, value, origin: String::new(), problem });
+            return Err(ConfigError::Value {
+                flag,
+                value,
+                origin: String::new(),
+                problem,
+            });
         }
     }
     Ok(())
@@ -218,7 +259,9 @@ fn check_pod_name(draft: &ParsedFlags, node: &NodeName) -> Result<(), ConfigErro
 }
 
 fn replace_failed(draft: &ConfigBuilder) -> ReplaceFailed {
-    draft.replace_failed.unwrap_or_else(|| ReplaceFailed::default_for(draft.server.as_ref()))
+    draft
+        .replace_failed
+        .unwrap_or_else(|| ReplaceFailed::default_for(draft.server.as_ref()))
 }
 
 fn node_name(draft: &ConfigBuilder, host: &Host) -> Result<NodeName, ConfigError> {
@@ -253,7 +296,10 @@ fn retry_join(draft: &ConfigBuilder) -> Result<Vec<Spec>, ConfigError> {
 
 fn check_recovery(draft: &ParsedFlags) -> Result<(), ConfigError> {
     let (backup, source) = (&draft.backup, draft.backup.restore_from.as_ref());
-    for (flag, is_set) in [("--auto-recover", backup.auto_recover), ("--restore-from", source.is_some())] {
+    for (flag, is_set) in [
+        ("--auto-recover", backup.auto_recover),
+        ("--restore-from", source.is_some()),
+    ] {
         if is_set && let Some(obstacle) = draft.recovery_obstacle() {
             return Err(ConfigError::Together(format!("{flag} {obstacle}")));
         }
@@ -282,9 +328,13 @@ fn check_recovery(draft: &ParsedFlags) -> Result<(), ConfigError> {
 /// In a StatefulSet, only the first `--bootstrap-expect` pods bootstrap. Later ones could otherwise form a second cluster
 /// while the first have no address yet.
 fn admission(draft: &ParsedFlags, node: &NodeName) -> BootstrapPolicy {
-    let ordinal = draft.statefulset.as_ref().and_then(|name| pod_ordinal(node.as_str(), name));
-    let is_later_pod =
-        ordinal.zip(draft.bootstrap_expect).is_some_and(|(ordinal, n)| ordinal >= n.get().into());
+    let ordinal = draft
+        .statefulset
+        .as_ref()
+        .and_then(|name| pod_ordinal(node.as_str(), name));
+    let is_later_pod = ordinal
+        .zip(draft.bootstrap_expect)
+        .is_some_and(|(ordinal, n)| ordinal >= n.get().into());
     match (draft.cluster_id, draft.join_only || is_later_pod) {
         (Some(id), _) => BootstrapPolicy::Only(id),
         (None, true) => BootstrapPolicy::JoinOnly,
@@ -299,7 +349,13 @@ mod tests {
 
     fn host() -> Host {
         let home = Some("/home/me".into());
-        Host { name: "box".to_owned(), is_root: false, xdg_state_home: None, home, variables: vec![] }
+        Host {
+            name: "box".to_owned(),
+            is_root: false,
+            xdg_state_home: None,
+            home,
+            variables: vec![],
+        }
     }
 
     const ID: &str = "0191b3a0-0000-7000-8000-000000000001";
@@ -307,12 +363,25 @@ mod tests {
     #[test]
     fn bootstrap_flags_restrict_founders_and_policy() {
         let config = resolve([("founders", ID), ("seed-gate", "strict")]).unwrap();
-        assert_eq!(config.terms().map(|expectation| expectation.expect()), Some(1));
-        assert_eq!((config.seed_gate, config.admission), (SeedGate::Strict, BootstrapPolicy::Found));
+        assert_eq!(
+            config.terms().map(|expectation| expectation.expect()),
+            Some(1)
+        );
+        assert_eq!(
+            (config.seed_gate, config.admission),
+            (SeedGate::Strict, BootstrapPolicy::Found)
+        );
         let joins = |flags: &[(&str, &str)]| resolve(flags.iter().copied()).unwrap().admission;
         // All servers can share one config file: the count describes the cluster, not this node.
-        assert_eq!(joins(&[("join-only", "true"), ("bootstrap-expect", "3")]), BootstrapPolicy::JoinOnly);
-        let alone = [("join-only", "true"), ("bootstrap-expect", "1"), ("join", "10.0.0.1")];
+        assert_eq!(
+            joins(&[("join-only", "true"), ("bootstrap-expect", "3")]),
+            BootstrapPolicy::JoinOnly
+        );
+        let alone = [
+            ("join-only", "true"),
+            ("bootstrap-expect", "1"),
+            ("join", "10.0.0.1"),
+        ];
         assert_eq!(joins(&alone), BootstrapPolicy::JoinOnly);
         assert_eq!(joins(&[("join-only", "false")]), BootstrapPolicy::Found);
         let only = BootstrapPolicy::Only(ID.parse().unwrap());
@@ -333,7 +402,13 @@ mod tests {
     fn non_loopback_api_requires_token_file() {
         let guarded = |http: &str| resolve([("http", http), ("http-token-file", "/t")]).is_ok();
         let open = |http: &str| resolve([("http", http)]).is_ok();
-        for http in ["127.0.0.1:1", "127.9.9.9:1", "[::1]:1", "[::ffff:127.0.0.1]:1", "unix:/x"] {
+        for http in [
+            "127.0.0.1:1",
+            "127.9.9.9:1",
+            "[::1]:1",
+            "[::ffff:127.0.0.1]:1",
+            "unix:/x",
+        ] {
             assert!(open(http) && guarded(http), "{http}");
         }
         for http in ["0.0.0.0:1", "[::]:1", "10.0.0.1:1", "[::ffff:10.0.0.1]:1"] {
@@ -344,11 +419,15 @@ mod tests {
 
     #[test]
     fn debug_output_contains_no_secrets() {
-        let spec = "provider=aws tag_key=a tag_value=b access_key_id=AKIA secret_access_key=hush-hush";
+        let spec =
+            "provider=aws tag_key=a tag_value=b access_key_id=AKIA secret_access_key=hush-hush";
         // A build without the AWS provider rejects the spec, and its error must not leak the secret either.
         let config = resolve([("retry-join", spec), ("http-token-file", "/t")]);
         let printed = format!("{config:?}");
-        assert!(printed.contains("retry") && !printed.contains("hush-hush"), "{printed}");
+        assert!(
+            printed.contains("retry") && !printed.contains("hush-hush"),
+            "{printed}"
+        );
     }
 
     #[test]
@@ -357,47 +436,105 @@ mod tests {
         assert_eq!(config.cluster.as_str(), "chronik");
         assert_eq!(config.node_name.as_str(), "box");
         assert_eq!(config.bind, "0.0.0.0:7946".parse().unwrap());
-        assert_eq!(config.http, [HttpAddr::Tcp("127.0.0.1:7947".parse().unwrap())]);
-        assert_eq!(config.state_dir, PathBuf::from("/home/me/.local/state/chronik-agent"));
+        assert_eq!(
+            config.http,
+            [HttpAddr::Tcp("127.0.0.1:7947".parse().unwrap())]
+        );
+        assert_eq!(
+            config.state_dir,
+            PathBuf::from("/home/me/.local/state/chronik-agent")
+        );
         assert_eq!(config.bootstrap_expect, None);
         assert!(config.retry_join.is_empty());
         let draft = Config::new(ConfigBuilder::default(), &host()).unwrap();
-        assert_eq!(format!("{draft:?}"), format!("{config:?}"), "the builder has the same defaults");
+        assert_eq!(
+            format!("{draft:?}"),
+            format!("{config:?}"),
+            "the builder has the same defaults"
+        );
     }
 
     #[test]
     fn builder_is_validated_like_the_command_line() {
         let exposed = vec![HttpAddr::Tcp("10.0.0.1:1".parse().unwrap())];
-        let error =
-            Config::new(ConfigBuilder { http: exposed, ..ConfigBuilder::default() }, &host()).unwrap_err();
-        assert!(error.to_string().starts_with("--http 10.0.0.1:1 is not a loopback address"), "{error}");
+        let error = Config::new(
+            ConfigBuilder {
+                http: exposed,
+                ..ConfigBuilder::default()
+            },
+            &host(),
+        )
+        .unwrap_err();
+        assert!(
+            error
+                .to_string()
+                .starts_with("--http 10.0.0.1:1 is not a loopback address"),
+            "{error}"
+        );
         let join = vec!["10.0.0.1:0".parse().unwrap()];
-        let error = Config::new(ConfigBuilder { join, ..ConfigBuilder::default() }, &host()).unwrap_err();
-        let expected =
-            "--join: provider=static: addrs: `10.0.0.1:0` has a bad port: a port is a number from 1 to 65535";
+        let error = Config::new(
+            ConfigBuilder {
+                join,
+                ..ConfigBuilder::default()
+            },
+            &host(),
+        )
+        .unwrap_err();
+        let expected = "--join: provider=static: addrs: `10.0.0.1:0` has a bad port: a port is a number from 1 to 65535";
         assert_eq!(error.to_string(), expected);
     }
 
     #[test]
     fn node_name_and_state_dir_default_from_host() {
-        let draft = || ConfigBuilder { node_name: Some("n1".parse().unwrap()), ..ConfigBuilder::default() };
-        let bad_name = Host { name: "\n".to_owned(), ..host() };
-        assert_eq!(Config::new(draft(), &bad_name).unwrap().node_name.as_str(), "n1");
-        let error = Config::new(ConfigBuilder::default(), &bad_name).unwrap_err().to_string();
-        assert_eq!(error, "the host's name \"\\n\" cannot be a node name: give one with --node-name");
-        let elsewhere = ConfigBuilder { state_dir: Some("/s".into()), ..ConfigBuilder::default() };
-        assert_eq!(Config::new(elsewhere, &host()).unwrap().state_dir, PathBuf::from("/s"));
+        let draft = || ConfigBuilder {
+            node_name: Some("n1".parse().unwrap()),
+            ..ConfigBuilder::default()
+        };
+        let bad_name = Host {
+            name: "\n".to_owned(),
+            ..host()
+        };
+        assert_eq!(
+            Config::new(draft(), &bad_name).unwrap().node_name.as_str(),
+            "n1"
+        );
+        let error = Config::new(ConfigBuilder::default(), &bad_name)
+            .unwrap_err()
+            .to_string();
+        assert_eq!(
+            error,
+            "the host's name \"\\n\" cannot be a node name: give one with --node-name"
+        );
+        let elsewhere = ConfigBuilder {
+            state_dir: Some("/s".into()),
+            ..ConfigBuilder::default()
+        };
+        assert_eq!(
+            Config::new(elsewhere, &host()).unwrap().state_dir,
+            PathBuf::from("/s")
+        );
     }
 
     #[test]
     fn default_state_dir_depends_on_user() {
         let xdg = Some(PathBuf::from("/xdg"));
-        let user = Host { xdg_state_home: xdg, ..host() };
+        let user = Host {
+            xdg_state_home: xdg,
+            ..host()
+        };
         assert_eq!(user.state_dir(), Some("/xdg/chronik-agent".into()));
-        let root = Host { is_root: true, ..user };
+        let root = Host {
+            is_root: true,
+            ..user
+        };
         assert_eq!(root.state_dir(), Some("/var/lib/chronik-agent".into()));
-        let nobody = Host { home: None, ..host() };
-        let error = Config::resolve(&Options::default(), &nobody).unwrap_err().to_string();
+        let nobody = Host {
+            home: None,
+            ..host()
+        };
+        let error = Config::resolve(&Options::default(), &nobody)
+            .unwrap_err()
+            .to_string();
         assert!(error.ends_with("give --state-dir DIR"), "{error}");
     }
 
@@ -414,7 +551,12 @@ mod tests {
     fn server_kind_supplies_default_endpoints() {
         let endpoints = |flags: &[(&str, &str)]| {
             let config = resolve(flags.iter().copied()).unwrap();
-            config.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+            config
+                .endpoints
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         assert_eq!(endpoints(&[("server", "etcd")]), "peer=:2380 client=:2379");
         assert_eq!(
@@ -423,31 +565,53 @@ mod tests {
         );
         assert_eq!(endpoints(&[]), "");
         let error = resolve([("server", "ectd")]).unwrap_err();
-        assert_eq!(error, "--server \"ectd\" is not a known kind of server: did you mean `etcd`?");
+        assert_eq!(
+            error,
+            "--server \"ectd\" is not a known kind of server: did you mean `etcd`?"
+        );
         let error = resolve([("server", "etcd"), ("role", "observer")]).unwrap_err();
-        assert!(error.starts_with("--server etcd=http://127.0.0.1:2379 sets a local server"), "{error}");
+        assert!(
+            error.starts_with("--server etcd=http://127.0.0.1:2379 sets a local server"),
+            "{error}"
+        );
         let error = resolve([("server", "etcd=https://127.0.0.1:1")]).unwrap_err();
-        let needs =
-            if cfg!(feature = "tls") { "needs --server-ca-file FILE" } else { "needs TLS, which this build" };
+        let needs = if cfg!(feature = "tls") {
+            "needs --server-ca-file FILE"
+        } else {
+            "needs TLS, which this build"
+        };
         assert!(error.contains(needs), "{error}");
         let error = resolve([("server-key-file", "/k")]).unwrap_err();
-        assert!(error.starts_with("--server-cert-file and --server-key-file go together"), "{error}");
+        assert!(
+            error.starts_with("--server-cert-file and --server-key-file go together"),
+            "{error}"
+        );
     }
 
     #[test]
     fn join_flag_adds_a_static_provider() {
-        let flags = [("retry-join", "10.0.0.9"), ("join", "10.0.0.1"), ("join", "10.0.0.2:9")];
+        let flags = [
+            ("retry-join", "10.0.0.9"),
+            ("join", "10.0.0.1"),
+            ("join", "10.0.0.2:9"),
+        ];
         let specs = resolve(flags).unwrap().seed_specs();
         assert_eq!(
             specs,
-            ["provider=static addrs=10.0.0.9", "provider=static addrs=10.0.0.1:7946,10.0.0.2:9"]
+            [
+                "provider=static addrs=10.0.0.9",
+                "provider=static addrs=10.0.0.1:7946,10.0.0.2:9"
+            ]
         );
     }
 
     #[test]
     fn invalid_spec_is_identified_by_position() {
-        let error =
-            resolve([("retry-join", "10.0.0.9"), ("retry-join", "provider=sttic addrs=a")]).unwrap_err();
+        let error = resolve([
+            ("retry-join", "10.0.0.9"),
+            ("retry-join", "provider=sttic addrs=a"),
+        ])
+        .unwrap_err();
         let expected = "--retry-join number 2: unknown provider `sttic`";
         assert!(error.starts_with(expected), "{error}");
     }
@@ -460,8 +624,16 @@ mod tests {
                 "two words",
                 r#"--cluster "two words" is not a valid cluster name: write 1 to 32 of the characters a-z A-Z 0-9 - _ ."#,
             ),
-            ("role", "sever", r#"--role "sever" is not one of server, observer: did you mean `server`?"#),
-            ("profile", "moon", r#"--profile "moon" is not one of local, lan, wan"#),
+            (
+                "role",
+                "sever",
+                r#"--role "sever" is not one of server, observer: did you mean `server`?"#,
+            ),
+            (
+                "profile",
+                "moon",
+                r#"--profile "moon" is not one of local, lan, wan"#,
+            ),
             (
                 "bootstrap-expect",
                 "0",
@@ -496,7 +668,10 @@ mod tests {
                 vec![("require-encryption", "true")],
                 "--require-encryption needs --encrypt-key-file: make a key with `chronik-agent keygen`",
             ),
-            (vec![("bootstrap-expect", "3"), ("role", "observer")], "--bootstrap-expect is for servers, but"),
+            (
+                vec![("bootstrap-expect", "3"), ("role", "observer")],
+                "--bootstrap-expect is for servers, but",
+            ),
             (
                 vec![("founders", ID), ("role", "observer")],
                 "--founders is for servers, but this agent is an observer",
@@ -521,7 +696,10 @@ mod tests {
                 vec![("http", "127.0.0.1:7946")],
                 "--http 127.0.0.1:7946 and --bind 0.0.0.0:7946 use the same port",
             ),
-            (vec![("tag", "zone=a"), ("tag", "zone=b")], "--tag zone=b: `zone` is given twice"),
+            (
+                vec![("tag", "zone=a"), ("tag", "zone=b")],
+                "--tag zone=b: `zone` is given twice",
+            ),
             (
                 vec![("endpoint", "raft=:1"), ("endpoint", "raft=h:2")],
                 "--endpoint raft=h:2: `raft` is given twice",

@@ -98,14 +98,20 @@ impl VolumeSpace {
 }
 
 impl LauncherSpace {
-    pub(crate) fn handle_report(&mut self, mut report: SpaceReport, now: Instant) -> SpaceInstruction {
+    pub(crate) fn handle_report(
+        &mut self,
+        mut report: SpaceReport,
+        now: Instant,
+    ) -> SpaceInstruction {
         let defragment = self.order == Order::Given;
         match (&self.order, report.defrag) {
             (Order::Given, _) => self.order = Order::Taken,
             (Order::Taken, Some(DefragStage::Finished)) => {
                 self.order = Order::Ended(report.error.take().map_or(Ok(()), Err));
             }
-            (Order::Taken, None) => self.order = Order::Ended(Err("`exec` was interrupted".to_owned())),
+            (Order::Taken, None) => {
+                self.order = Order::Ended(Err("`exec` was interrupted".to_owned()))
+            }
             _ => {}
         }
         if let Some(copies) = report.old_copies.take() {
@@ -116,7 +122,10 @@ impl LauncherSpace {
     }
 
     pub(crate) fn report(&self, now: Instant) -> Option<&SpaceReport> {
-        self.report.as_ref().filter(|(at, _)| now < *at + REPORT_TTL).map(|(_, report)| report)
+        self.report
+            .as_ref()
+            .filter(|(at, _)| now < *at + REPORT_TTL)
+            .map(|(_, report)| report)
     }
 
     pub(crate) fn launcher(&self, now: Instant) -> Option<Launcher> {

@@ -37,16 +37,24 @@ impl DnsServer {
     /// Binds UDP and TCP to the same port, if there is an address.
     pub(crate) async fn bind(addr: Option<SocketAddr>) -> io::Result<Option<Self>> {
         let Some(addr) = addr else { return Ok(None) };
-        let tcp = TcpListener::bind(addr).await.map_err(|error| bind_error(addr, &error))?;
+        let tcp = TcpListener::bind(addr)
+            .await
+            .map_err(|error| bind_error(addr, &error))?;
         let addr = tcp.local_addr()?;
-        let udp = UdpSocket::bind(addr).await.map_err(|error| bind_error(addr, &error))?;
+        let udp = UdpSocket::bind(addr)
+            .await
+            .map_err(|error| bind_error(addr, &error))?;
         Ok(Some(Self { udp, tcp, addr }))
     }
 
     /// Answers queries until it is dropped.
     pub(crate) async fn serve(self, handle: Handle) -> Infallible {
         let about = handle.snapshot().about.clone();
-        let reached_at = if self.addr.ip().is_unspecified() { about.advertised } else { self.addr };
+        let reached_at = if self.addr.ip().is_unspecified() {
+            about.advertised
+        } else {
+            self.addr
+        };
         let zone = Zone::new(&about.cluster, reached_at.ip(), handle);
         tracing::info!(at = %self.addr, zone = %zone.origin, "serving DNS");
         tokio::join!(serve_udp(&self.udp, &zone), serve_tcp(&self.tcp, &zone)).0
@@ -55,8 +63,9 @@ impl DnsServer {
 
 /// Checks that the address can be bound, without keeping it.
 pub(crate) fn try_bind(addr: SocketAddr) -> io::Result<()> {
-    let bound =
-        [Type::STREAM, Type::DGRAM].into_iter().try_for_each(|kind| sockets::try_bind_socket(addr, kind));
+    let bound = [Type::STREAM, Type::DGRAM]
+        .into_iter()
+        .try_for_each(|kind| sockets::try_bind_socket(addr, kind));
     bound.map_err(|error| bind_error(addr, &error))
 }
 
@@ -122,7 +131,11 @@ async fn exchange(stream: &mut TcpStream, zone: &Zone) -> io::Result<()> {
     }
     let mut query = vec![0; length.into()];
     stream.read_exact(&mut query).await?;
-    let response = zone.respond(&query, Transport::Tcp).ok_or(io::ErrorKind::InvalidData)?;
+    let response = zone
+        .respond(&query, Transport::Tcp)
+        .ok_or(io::ErrorKind::InvalidData)?;
     let length = u16::try_from(response.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), &response[..]].concat()).await
+    stream
+        .write_all(&[&length.to_be_bytes(), &response[..]].concat())
+        .await
 }

@@ -21,7 +21,8 @@ impl FromStr for EndpointCheck {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        const SHAPE: &str = "is not NAME=tcp or NAME=http:/PATH, such as kafka=tcp or api=http:/health";
+        const SHAPE: &str =
+            "is not NAME=tcp or NAME=http:/PATH, such as kafka=tcp or api=http:/health";
 
         let (name, method) = text.split_once('=').ok_or(SHAPE)?;
         let endpoint = name.parse().map_err(|error| format!("{SHAPE}: {error}"))?;
@@ -33,16 +34,22 @@ impl FromStr for EndpointCheck {
         };
         if let Some(path) = http_path {
             if !path.starts_with('/') || path.starts_with("//") {
-                return Err(format!("{SHAPE}; the host and port are those of the endpoint"));
+                return Err(format!(
+                    "{SHAPE}; the host and port are those of the endpoint"
+                ));
             }
             if path.parse::<hyper::Uri>().is_err() {
                 return Err(
-                    "has an invalid path: percent-encode spaces and other special characters".to_owned()
+                    "has an invalid path: percent-encode spaces and other special characters"
+                        .to_owned(),
                 );
             }
         }
 
-        Ok(Self { endpoint, http_path: http_path.map(str::to_owned) })
+        Ok(Self {
+            endpoint,
+            http_path: http_path.map(str::to_owned),
+        })
     }
 }
 
@@ -82,11 +89,17 @@ pub(crate) fn encode(results: &CheckResults) -> Option<String> {
 
 /// Returns the results that `member` announces.
 pub(crate) fn results_of(member: &Member) -> CheckResults {
-    let Some(announced) = ReservedTag::Checks.of(&member.tags) else { return CheckResults::new() };
+    let Some(announced) = ReservedTag::Checks.of(&member.tags) else {
+        return CheckResults::new();
+    };
 
     let parse = |entry: &str| {
         let (endpoint, state) = entry.split_once('=')?;
-        let state = if state == "passing" { CheckState::Passing } else { CheckState::Failing };
+        let state = if state == "passing" {
+            CheckState::Passing
+        } else {
+            CheckState::Failing
+        };
         Some((endpoint.parse().ok()?, state))
     };
     announced.split(',').filter_map(parse).collect()
@@ -101,7 +114,9 @@ pub(crate) fn usable_endpoints(member: &Member) -> Endpoints {
 }
 
 pub(crate) fn has_failing_check(member: &Member) -> bool {
-    results_of(member).values().any(|state| *state == CheckState::Failing)
+    results_of(member)
+        .values()
+        .any(|state| *state == CheckState::Failing)
 }
 
 #[cfg(test)]
@@ -110,9 +125,11 @@ mod tests {
 
     #[test]
     fn accepts_only_tcp_or_an_http_path() {
-        for (text, shown) in
-            [("a=tcp", "a=tcp"), ("a=http", "a=http:/"), ("a=http:/x?y=1,2", "a=http:/x?y=1,2")]
-        {
+        for (text, shown) in [
+            ("a=tcp", "a=tcp"),
+            ("a=http", "a=http:/"),
+            ("a=http:/x?y=1,2", "a=http:/x?y=1,2"),
+        ] {
             assert_eq!(text.parse::<EndpointCheck>().unwrap().to_string(), shown);
         }
         for text in [

@@ -73,7 +73,10 @@ impl Fingerprints {
             return;
         };
         let others = BTreeSet::from_iter(ids.filter(|id| *id != used && secret != Secret::Backup));
-        self.ids.insert(secret, [used].into_iter().chain(others).take(MAX_IDS).collect());
+        self.ids.insert(
+            secret,
+            [used].into_iter().chain(others).take(MAX_IDS).collect(),
+        );
     }
 
     /// Empty if the host has no such secret.
@@ -88,14 +91,23 @@ impl Fingerprints {
     /// Returns true if the running server accepts certificates that its host's CA file does not.
     pub(crate) fn needs_restart(&self) -> bool {
         let trusted = self.known(Secret::Ca).filter(|ids| ids.len() < MAX_IDS);
-        trusted.is_some_and(|ids| self.loaded.iter().any(|id| id != UNKNOWN && !ids.contains(id)))
+        trusted.is_some_and(|ids| {
+            self.loaded
+                .iter()
+                .any(|id| id != UNKNOWN && !ids.contains(id))
+        })
     }
 
     /// Returns the value of the reserved tag.
     pub(crate) fn encode(&self) -> Option<String> {
-        let lists = self.ids.iter().map(|(secret, ids)| (secret.letter(), ids)).chain([("s", &self.loaded)]);
+        let lists = self
+            .ids
+            .iter()
+            .map(|(secret, ids)| (secret.letter(), ids))
+            .chain([("s", &self.loaded)]);
         let lists = lists.filter(|(_, ids)| !ids.is_empty());
-        let fields = lists.map(|(key, ids)| format!("{key}={}", ids[..ids.len().min(MAX_IDS)].join(",")));
+        let fields =
+            lists.map(|(key, ids)| format!("{key}={}", ids[..ids.len().min(MAX_IDS)].join(",")));
         let revision = (self.revision > 0).then(|| format!("r={}", self.revision));
         Some(Vec::from_iter(fields.chain(revision)).join(" ")).filter(|it| !it.is_empty())
     }
@@ -132,7 +144,10 @@ pub(crate) struct History {
 impl History {
     /// Finds the comment in a file. Returns `None` if it is damaged.
     pub(crate) fn find(text: &str) -> Option<Self> {
-        let Some(line) = text.lines().find_map(|line| line.trim().strip_prefix(HISTORY)) else {
+        let Some(line) = text
+            .lines()
+            .find_map(|line| line.trim().strip_prefix(HISTORY))
+        else {
             return Some(Self::default());
         };
         let (revision, lists) = line.strip_suffix(']')?.split_once("replacing [")?;
@@ -157,21 +172,33 @@ impl fmt::Display for History {
             return Ok(());
         }
         let [replacing, retired] = [&self.replacing, &self.retired].map(|list| {
-            Vec::from_iter(list.iter().map(|(secret, id)| format!("{}={id}", secret.letter()))).join(" ")
+            Vec::from_iter(
+                list.iter()
+                    .map(|(secret, id)| format!("{}={id}", secret.letter())),
+            )
+            .join(" ")
         });
-        writeln!(f, "{HISTORY} {} replacing [{replacing}] retired [{retired}]", self.revision)
+        writeln!(
+            f,
+            "{HISTORY} {} replacing [{replacing}] retired [{retired}]",
+            self.revision
+        )
     }
 }
 
 /// Returns the id of a public key, or of a secret that is too long to be guessed.
 pub(crate) fn id(key: &[u8]) -> String {
-    let digest = Sha256::new_with_prefix("chronik-agent fingerprint\n").chain_update(key).finalize();
+    let digest = Sha256::new_with_prefix("chronik-agent fingerprint\n")
+        .chain_update(key)
+        .finalize();
     data_encoding::HEXLOWER.encode(&digest[..4])
 }
 
 pub(crate) fn describe(ids: &[String]) -> String {
     match ids {
-        [used, others @ ..] if !others.is_empty() => format!("{used} (also accepting {})", others.join(", ")),
+        [used, others @ ..] if !others.is_empty() => {
+            format!("{used} (also accepting {})", others.join(", "))
+        }
         _ => ids.concat(),
     }
 }
@@ -191,17 +218,31 @@ pub(crate) fn differences(hosts: &[(Fingerprints, Vec<&str>)]) -> Vec<Problem> {
     for secret in Secret::ALL {
         let mut groups = BTreeMap::<_, (u32, Vec<&str>)>::new();
         for (host, names) in hosts {
-            let Some(ids) = host.known(secret) else { continue };
+            let Some(ids) = host.known(secret) else {
+                continue;
+            };
             let (revision, group) = groups.entry(ids).or_default();
             *revision = host.revision.max(*revision);
             group.extend(names);
         }
         let mut groups = Vec::from_iter(groups);
         groups.sort_by_key(|(ids, (revision, names))| (*revision, names.len(), Reverse(ids.len())));
-        let Some((expected, (_, others))) = groups.pop() else { continue };
+        let Some((expected, (_, others))) = groups.pop() else {
+            continue;
+        };
         for (ids, (_, names)) in groups {
-            let detail = format!("the {} is {}, not {}", secret.name(), describe(ids), describe(expected));
-            let key = (secret == Secret::Admin, list_names(&names), names.len(), list_names(&others));
+            let detail = format!(
+                "the {} is {}, not {}",
+                secret.name(),
+                describe(ids),
+                describe(expected)
+            );
+            let key = (
+                secret == Secret::Admin,
+                list_names(&names),
+                names.len(),
+                list_names(&others),
+            );
             lagging.entry(key).or_default().push(detail);
         }
     }
@@ -223,7 +264,12 @@ mod tests {
     #[test]
     fn tag_and_history_keep_their_formats() {
         let tag = "g=02,01 c=0b,0a b=age1x s=0a r=2";
-        assert_eq!(Fingerprints::decode(&format!("{tag} later=1")).encode().unwrap(), tag);
+        assert_eq!(
+            Fingerprints::decode(&format!("{tag} later=1"))
+                .encode()
+                .unwrap(),
+            tag
+        );
         let line = "# chronik-agent revision 4 replacing [g=02] retired [g=01 c=0a b=age1x]\n";
         assert_eq!(History::find(line).unwrap().to_string(), line);
         assert!((HISTORY.len()..line.len() - 1).all(|cut| History::find(&line[..cut]).is_none()));
@@ -237,11 +283,22 @@ mod tests {
                 ["c=b", "c=b", "c=b,a"],
                 Some("z differ from those of x, y: the CA is b (also accepting a), not b"),
             ),
-            (["b=2 r=2", "b=1 r=1", "b=1"], Some("y, z differ from those of x: the backup key is 1, not 2")),
-            (["a=1", "a=2", "a=1"], Some("y differ from those of x, z: the admin API key is 2, not 1")),
+            (
+                ["b=2 r=2", "b=1 r=1", "b=1"],
+                Some("y, z differ from those of x: the backup key is 1, not 2"),
+            ),
+            (
+                ["a=1", "a=2", "a=1"],
+                Some("y differ from those of x, z: the admin API key is 2, not 1"),
+            ),
         ] {
-            let hosts = tags.map(Fingerprints::decode).into_iter().zip(["x", "y", "z"].map(|it| vec![it]));
-            let found = differences(&Vec::from_iter(hosts)).into_iter().map(|it| it.message);
+            let hosts = tags
+                .map(Fingerprints::decode)
+                .into_iter()
+                .zip(["x", "y", "z"].map(|it| vec![it]));
+            let found = differences(&Vec::from_iter(hosts))
+                .into_iter()
+                .map(|it| it.message);
             assert_eq!(
                 Vec::from_iter(found),
                 Vec::from_iter(expected.map(|it| format!("the secrets of {it}")))

@@ -13,8 +13,9 @@ use std::{collections::BTreeSet, convert::Infallible, net::SocketAddr, sync::Arc
 
 use chronik_core::{
     bootstrap::{
-        ClusterId, DataLoss, Decision, EstablishedReport, ForgetRefused, GoneTarget, OverrideRefused,
-        ReportRefused, ResetRefused, ResolveRefused, ServerId, ServerReport, VouchRefused,
+        ClusterId, DataLoss, Decision, EstablishedReport, ForgetRefused, GoneTarget,
+        OverrideRefused, ReportRefused, ResetRefused, ResolveRefused, ServerId, ServerReport,
+        VouchRefused,
     },
     node::{NodeId, PersonName},
     wire::{KeyChange, Keyring, MemberKeys},
@@ -209,7 +210,8 @@ pub(crate) struct LoopChannels {
     /// The results of `--endpoint-check`, which the event loop announces.
     pub(crate) endpoint_checks: watch::Sender<crate::endpoint_check::CheckResults>,
     /// An operator's latest request to change the voters of a cluster without a server.
-    pub(crate) succession_request: watch::Sender<Option<chronik_core::succession::SuccessionRequest>>,
+    pub(crate) succession_request:
+        watch::Sender<Option<chronik_core::succession::SuccessionRequest>>,
     /// The progress of `clone detach`, which the event loop announces.
     pub(crate) detach: watch::Sender<Option<&'static str>>,
 }
@@ -277,7 +279,10 @@ impl Handle {
     ///
     /// # Errors
     /// `Stopped` if the agent stops first.
-    pub async fn wait_for(&self, mut ready: impl FnMut(&Snapshot) -> bool) -> Result<Arc<Snapshot>, Stopped> {
+    pub async fn wait_for(
+        &self,
+        mut ready: impl FnMut(&Snapshot) -> bool,
+    ) -> Result<Arc<Snapshot>, Stopped> {
         let (mut snapshots, mut state) = (self.snapshots.clone(), self.operator.subscribe());
         loop {
             let snapshot = snapshots.borrow_and_update().clone();
@@ -305,7 +310,9 @@ impl Handle {
     pub async fn decision(&self) -> Result<Decision, HandleError<Infallible>> {
         let waits = |decision: &Decision| matches!(decision, Decision::Wait { .. });
         loop {
-            let decided = self.wait_for(|snapshot| !waits(&snapshot.founding.decision)).await?;
+            let decided = self
+                .wait_for(|snapshot| !waits(&snapshot.founding.decision))
+                .await?;
             let decision = decided.founding.decision.clone();
             if !matches!(decision, Decision::Bootstrap(_)) {
                 return Ok(decision);
@@ -322,7 +329,8 @@ impl Handle {
     /// # Errors
     /// `Stopped` if the agent has stopped.
     pub async fn join(&self, addrs: Vec<SocketAddr>) -> Result<Vec<JoinOutcome>, Stopped> {
-        self.send_command(|reply| Command::Join { addrs, reply }).await
+        self.send_command(|reply| Command::Join { addrs, reply })
+            .await
     }
 
     /// Tells the agent the local server's id and whether it has data. When repeated, this serves as the server's
@@ -347,7 +355,8 @@ impl Handle {
         &self,
         server_id: Option<ServerId>,
     ) -> Result<Decision, HandleError<Infallible>> {
-        self.send_command(|reply| Command::Ask { server_id, reply }).await?
+        self.send_command(|reply| Command::Ask { server_id, reply })
+            .await?
     }
 
     /// Records that the local server is about to start, and returns the decision on how it should start, such as
@@ -356,7 +365,8 @@ impl Handle {
     /// # Errors
     /// Fails if the agent has stopped or a needed write fails. The server must then not be started.
     pub async fn begin(&self, report: ServerReport) -> Result<Decision, HandleError<Infallible>> {
-        self.send_command(|reply| Command::Begin { report, reply }).await?
+        self.send_command(|reply| Command::Begin { report, reply })
+            .await?
     }
 
     /// Withdraws the cluster id and voter list that this agent published for its local server.
@@ -364,7 +374,8 @@ impl Handle {
     /// # Errors
     /// Fails if the agent has stopped or the disk write fails.
     pub async fn retract(&self) -> Result<(), HandleError<Infallible>> {
-        self.send_command(|reply| Command::Retract { reply }).await?
+        self.send_command(|reply| Command::Retract { reply })
+            .await?
     }
 
     /// Publishes the result of the latest poll of the local server, such as its leader and member list.
@@ -377,10 +388,17 @@ impl Handle {
         is_silent: bool,
         list: Option<EstablishedReport>,
     ) -> Result<(), Stopped> {
-        #[expect(clippy::disallowed_methods, reason = "the handle is outside the sans-IO core")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the handle is outside the sans-IO core"
+        )]
         let now = Instant::now();
         self.operator.handle_poll(&seen, now);
-        let command = Command::See { seen: Box::new(seen), is_silent, list };
+        let command = Command::See {
+            seen: Box::new(seen),
+            is_silent,
+            list,
+        };
         self.commands.send(command).await.map_err(|_| Stopped)
     }
 
@@ -395,7 +413,13 @@ impl Handle {
         verdict: ClusterResolution,
         by: Option<PersonName>,
     ) -> Result<(), HandleError<ResolveRefused>> {
-        self.send_command(|reply| Command::Resolve { cluster_id, verdict, by, reply }).await?
+        self.send_command(|reply| Command::Resolve {
+            cluster_id,
+            verdict,
+            by,
+            reply,
+        })
+        .await?
     }
 
     /// Declares a node or address permanently gone, so that it no longer counts in bootstrap.
@@ -407,7 +431,8 @@ impl Handle {
         gone: GoneTarget,
         by: Option<PersonName>,
     ) -> Result<(), HandleError<VouchRefused>> {
-        self.send_command(|reply| Command::Vouch { gone, by, reply }).await?
+        self.send_command(|reply| Command::Vouch { gone, by, reply })
+            .await?
     }
 
     /// Removes a failed or departed member from every node's member list, until it proves to be alive again. Returns
@@ -420,15 +445,20 @@ impl Handle {
         id: NodeId,
         by: Option<PersonName>,
     ) -> Result<bool, HandleError<ForgetRefused>> {
-        self.send_command(|reply| Command::Forget { id, by, reply }).await?
+        self.send_command(|reply| Command::Forget { id, by, reply })
+            .await?
     }
 
     /// Tells the agent that the local server's cluster is running, and who its voters are.
     ///
     /// # Errors
     /// Fails if the agent has stopped, the voter list contradicts known state, or the disk write fails (then retry).
-    pub async fn establish(&self, report: EstablishedReport) -> Result<(), HandleError<ReportRefused>> {
-        self.send_command(|reply| Command::Establish { report, reply }).await?
+    pub async fn establish(
+        &self,
+        report: EstablishedReport,
+    ) -> Result<(), HandleError<ReportRefused>> {
+        self.send_command(|reply| Command::Establish { report, reply })
+            .await?
     }
 
     /// Declares the local server the only voter from now on, so that it recovers as a single-server cluster.
@@ -436,8 +466,10 @@ impl Handle {
     /// # Errors
     /// Fails if the agent has stopped, this node has no authority over the voter list, or the disk write fails.
     pub async fn recover(&self, cluster_id: ClusterId) -> Result<(), HandleError<ReportRefused>> {
-        self.send_command(|reply| Command::Council(MembershipRpcCommand::Recover { cluster_id, reply }))
-            .await?
+        self.send_command(|reply| {
+            Command::Council(MembershipRpcCommand::Recover { cluster_id, reply })
+        })
+        .await?
     }
 
     /// Forces a new cluster to be bootstrapped with exactly these nodes as its initial members, overriding what the
@@ -451,7 +483,13 @@ impl Handle {
         data_loss: DataLoss,
         by: Option<PersonName>,
     ) -> Result<ClusterId, HandleError<OverrideRefused>> {
-        self.send_command(|reply| Command::Override { founders, data_loss, by, reply }).await?
+        self.send_command(|reply| Command::Override {
+            founders,
+            data_loss,
+            by,
+            reply,
+        })
+        .await?
     }
 
     /// Makes this node forget its cluster and restart as a new node. Returns the new node id.
@@ -463,7 +501,12 @@ impl Handle {
         data_loss: DataLoss,
         by: Option<PersonName>,
     ) -> Result<NodeId, HandleError<ResetRefused>> {
-        self.send_command(|reply| Command::Reset { data_loss, by, reply }).await?
+        self.send_command(|reply| Command::Reset {
+            data_loss,
+            by,
+            reply,
+        })
+        .await?
     }
 
     /// Replaces the gossip keyring, or records why it could not be loaded. Does nothing if the agent was started
@@ -472,7 +515,8 @@ impl Handle {
     /// # Errors
     /// `Stopped` if the agent has stopped.
     pub async fn set_keyring(&self, keyring: Result<Keyring, String>) -> Result<(), Stopped> {
-        self.send_command(|reply| Command::SetKeyring { keyring, reply }).await
+        self.send_command(|reply| Command::SetKeyring { keyring, reply })
+            .await
     }
 
     /// Queries every member's keyring, after asking it to apply `change`. Members apply the change asynchronously, so
@@ -480,8 +524,12 @@ impl Handle {
     ///
     /// # Errors
     /// `Stopped` if the agent has stopped.
-    pub async fn keys(&self, change: Option<KeyChange>) -> Result<Option<Vec<MemberKeys>>, Stopped> {
-        self.send_command(|reply| Command::Keys { change, reply }).await
+    pub async fn keys(
+        &self,
+        change: Option<KeyChange>,
+    ) -> Result<Option<Vec<MemberKeys>>, Stopped> {
+        self.send_command(|reply| Command::Keys { change, reply })
+            .await
     }
 
     /// Leaves the cluster at the current address, in order to rejoin at a new one.
@@ -503,7 +551,10 @@ impl Handle {
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, Stopped> {
         let (reply, answer) = oneshot::channel();
-        self.commands.send(command(reply)).await.map_err(|_| Stopped)?;
+        self.commands
+            .send(command(reply))
+            .await
+            .map_err(|_| Stopped)?;
         answer.await.map_err(|_| Stopped)
     }
 }

@@ -53,7 +53,10 @@ pub async fn serve(
     let stopping = ApiShutdownSignal::new(stopping);
     let limits = ApiConcurrencyLimits::from_fd_limit(fd_limit::soft_limit());
     let shared = Arc::new(SharedApiState::new(configuration, limits, stopping.clone()));
-    let middleware = Arc::new(ApiMiddleware::new(Api { handle: handle.into(), shared }));
+    let middleware = Arc::new(ApiMiddleware::new(Api {
+        handle: handle.into(),
+        shared,
+    }));
     let permits = || Arc::new(Semaphore::new(limits.connections));
     let (local, exposed) = (permits(), permits());
     let mut loops = JoinSet::new();
@@ -67,7 +70,12 @@ pub async fn serve(
             ListenerExposure::Local => &local,
             ListenerExposure::Exposed | ListenerExposure::MetricsOnly => &exposed,
         };
-        loops.spawn(server::accept(listener, middleware.clone(), permits.clone(), stopping.clone()));
+        loops.spawn(server::accept(
+            listener,
+            middleware.clone(),
+            permits.clone(),
+            stopping.clone(),
+        ));
     }
     tokio::select! {
         () = shutdown => {}

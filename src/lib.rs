@@ -35,8 +35,8 @@ pub mod snapshot;
 pub mod storage;
 
 pub use chronik_core::{
-    admission, backoff, bootstrap, counters, escape, gossip, machine, membership, membership_rpc, node,
-    quorum, signing, string_enum, wire,
+    admission, backoff, bootstrap, counters, escape, gossip, machine, membership, membership_rpc,
+    node, quorum, signing, string_enum, wire,
 };
 pub use chronik_providers as providers;
 

@@ -36,11 +36,17 @@ fn main() -> ExitCode {
         Err(error) => {
             // If standard output or error is closed, there is nothing left to do.
             error.print().ok();
-            return if error.use_stderr() { EXIT_USAGE.into() } else { ExitCode::SUCCESS };
+            return if error.use_stderr() {
+                EXIT_USAGE.into()
+            } else {
+                ExitCode::SUCCESS
+            };
         }
     };
     if let Err(error) = invocation.load_unit_environment() {
-        warn(&format_args!("cannot use the credentials of the agent's unit: {error}"));
+        warn(&format_args!(
+            "cannot use the credentials of the agent's unit: {error}"
+        ));
     }
     match invocation {
         Invocation::Command(command) => run_command(command),
@@ -50,13 +56,17 @@ fn main() -> ExitCode {
 
 fn run_agent(options: Options) -> ExitCode {
     let check = options.check;
-    let read = Sources::read(options, Host::here()).and_then(|sources| Ok((sources.config()?, sources)));
+    let read =
+        Sources::read(options, Host::here()).and_then(|sources| Ok((sources.config()?, sources)));
     let (config, sources) = match read {
         Ok(read) => read,
         Err(error) => return fail(&error, EXIT_USAGE),
     };
     if check && let Err(error) = restart_as_service_user(&config) {
-        return fail(&format_args!("cannot run setpriv ({error}): run --check as the agent's user"), 1);
+        return fail(
+            &format_args!("cannot run setpriv ({error}): run --check as the agent's user"),
+            1,
+        );
     }
     // The agent reads the token again later. This read only catches a mistake before anything starts.
     if let Some(Err(error)) = config.http_token_file.as_deref().map(Token::read) {
@@ -72,11 +82,13 @@ fn run_agent(options: Options) -> ExitCode {
         Ok(warning) => warning,
         Err(error) => return fail(&error, EXIT_USAGE),
     };
-    let (log, levels) = match log::subscriber::begin(config.log_format == LogFormat::Json, &config.log_level)
-    {
-        Ok(begun) => begun,
-        Err(error) => return fail(&format_args!("cannot start the logging thread: {error}"), 1),
-    };
+    let (log, levels) =
+        match log::subscriber::begin(config.log_format == LogFormat::Json, &config.log_level) {
+            Ok(begun) => begun,
+            Err(error) => {
+                return fail(&format_args!("cannot start the logging thread: {error}"), 1);
+            }
+        };
     for warning in sources.warnings().iter().chain(&no_backups) {
         tracing::warn!("possible configuration mistake: {warning}");
     }
@@ -96,7 +108,11 @@ fn run_agent(options: Options) -> ExitCode {
         }
         Err(error) => {
             tracing::error!("the agent is exiting: {error}");
-            if error.is_of_configuration() { EXIT_USAGE.into() } else { ExitCode::FAILURE }
+            if error.is_of_configuration() {
+                EXIT_USAGE.into()
+            } else {
+                ExitCode::FAILURE
+            }
         }
     };
     log.flush();
@@ -106,15 +122,26 @@ fn run_agent(options: Options) -> ExitCode {
 /// If root checks a service whose state and secrets belong to another user, runs this process again as that user.
 /// Root's own result would advise taking those files away from the service.
 fn restart_as_service_user(config: &Config) -> io::Result<()> {
-    let Ok(state) = config.state_dir.symlink_metadata() else { return Ok(()) };
-    let mut secrets =
-        config.http_token_file.iter().chain(&config.encrypt_key_file).flat_map(std::fs::metadata);
-    if !rustix::process::geteuid().is_root() || state.uid() == 0 || !secrets.any(|it| it.uid() == state.uid())
+    let Ok(state) = config.state_dir.symlink_metadata() else {
+        return Ok(());
+    };
+    let mut secrets = config
+        .http_token_file
+        .iter()
+        .chain(&config.encrypt_key_file)
+        .flat_map(std::fs::metadata);
+    if !rustix::process::geteuid().is_root()
+        || state.uid() == 0
+        || !secrets.any(|it| it.uid() == state.uid())
     {
         return Ok(());
     }
     Err(Command::new("setpriv")
-        .args([&format!("--reuid={}", state.uid()), &format!("--regid={}", state.gid()), "--init-groups"])
+        .args([
+            &format!("--reuid={}", state.uid()),
+            &format!("--regid={}", state.gid()),
+            "--init-groups",
+        ])
         .arg(std::env::current_exe()?)
         .args(std::env::args_os().skip(1))
         .env("CHRONIK_AGENT_STATE_DIR", &config.state_dir)
@@ -125,12 +152,18 @@ fn run_config_check(config: &Config) -> ExitCode {
     let interfaces = match advertise::interfaces() {
         Ok(interfaces) => interfaces,
         Err(error) => {
-            return fail(&format_args!("cannot list the addresses of this host: {error}"), 1);
+            return fail(
+                &format_args!("cannot list the addresses of this host: {error}"),
+                1,
+            );
         }
     };
     let bound = advertise::bound_for(config.bind, &interfaces);
     let advertised = advertise::choose(config.advertise.as_ref(), bound, &interfaces);
-    match advertised.as_ref().map(|advertised| agent::check_metadata(config, advertised.addr)) {
+    match advertised
+        .as_ref()
+        .map(|advertised| agent::check_metadata(config, advertised.addr))
+    {
         Ok(Ok(())) => {}
         Ok(Err(error)) => return fail(&error, EXIT_USAGE),
         Err(error) => return fail(error, EXIT_USAGE),
@@ -154,17 +187,28 @@ fn run_config_check(config: &Config) -> ExitCode {
     }
     let obstacles = obstacles(config, &interfaces);
     obstacles.iter().for_each(|obstacle| report(obstacle));
-    if obstacles.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if obstacles.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 fn run_command(command: AnyCommand) -> ExitCode {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    let runtime = match tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+    {
         Ok(runtime) => runtime,
         Err(error) => return fail(&format_args!("cannot start the runtime: {error}"), 1),
     };
     let terminal = io::stdout().is_terminal();
     let (mut out, mut err) = (io::stdout(), io::stderr());
-    let mut output = Output { out: &mut out, err: &mut err, terminal };
+    let mut output = Output {
+        out: &mut out,
+        err: &mut err,
+        terminal,
+    };
     let done = runtime.block_on(command.run_boxed(&mut output, Box::pin(interrupted())));
     // Do not wait for blocking DNS lookups or disk I/O, which cannot be cancelled.
     runtime.shutdown_background();
@@ -188,7 +232,9 @@ fn run_command(command: AnyCommand) -> ExitCode {
             | CliError::Exec(ExecError::Usage(_))),
         ) => fail(&error, EXIT_USAGE),
         // A closed pipe is not an error, as in `chronik-agent members | head -1`.
-        Err(CliError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
+        Err(CliError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+            ExitCode::SUCCESS
+        }
         Err(error) => fail(&error, 1),
     }
 }
@@ -196,9 +242,10 @@ fn run_command(command: AnyCommand) -> ExitCode {
 /// Completes on SIGINT or SIGTERM. The handlers are installed on the first poll, so a command that never polls this
 /// future is killed by either signal.
 async fn interrupted() {
-    let (Ok(mut terminate), Ok(mut interrupt)) =
-        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
+    let (Ok(mut terminate), Ok(mut interrupt)) = (
+        signal(SignalKind::terminate()),
+        signal(SignalKind::interrupt()),
+    ) else {
         return std::future::pending().await;
     };
     tokio::select! {
@@ -219,8 +266,10 @@ fn warn(warning: &dyn Display) {
 fn report(message: &dyn Display) {
     // The message may quote text from another host, so control characters are escaped.
     let message = message.to_string();
-    let lines: Vec<_> =
-        message.lines().map(|line| abridged(&shown(line), MAX_ERROR_LINE_LEN).into_owned()).collect();
+    let lines: Vec<_> = message
+        .lines()
+        .map(|line| abridged(&shown(line), MAX_ERROR_LINE_LEN).into_owned())
+        .collect();
     // If standard error is closed, there is nothing left to do.
     writeln!(io::stderr(), "chronik-agent: {}", lines.join("\n")).ok();
 }

@@ -8,7 +8,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::{membership::MemberStatus, node::NodeId, planner::ChangeRecord, string_enum::StringEnum};
+use chronik_core::{
+    membership::MemberStatus, node::NodeId, planner::ChangeRecord, string_enum::StringEnum,
+};
 use tracing::Level;
 
 use crate::server_list::ServerList;
@@ -179,20 +181,36 @@ pub struct EventTemplate {
 
 impl EventTemplate {
     const fn with_cause(self, cause: &'static str) -> Self {
-        Self { cause: Some(cause), ..self }
+        Self {
+            cause: Some(cause),
+            ..self
+        }
     }
 }
 
-const fn row(event: EventName, level: Level, message: &'static str, remedy: &'static str) -> EventTemplate {
-    EventTemplate { kind: EventKind::Notice(event), cause: None, level, sentence: message, remedy }
+const fn row(
+    event: EventName,
+    level: Level,
+    message: &'static str,
+    remedy: &'static str,
+) -> EventTemplate {
+    EventTemplate {
+        kind: EventKind::Notice(event),
+        cause: None,
+        level,
+        sentence: message,
+        remedy,
+    }
 }
 
 /// Notice that members joined.
-pub(crate) const JOINED: EventTemplate = row(EventName::MemberJoined, Level::INFO, "{names} joined", "");
+pub(crate) const JOINED: EventTemplate =
+    row(EventName::MemberJoined, Level::INFO, "{names} joined", "");
 /// Notice that members left gracefully.
 pub(crate) const LEFT: EventTemplate = row(EventName::MemberLeft, Level::INFO, "{names} left", "");
 /// Notice that members were declared failed.
-pub(crate) const FAILED: EventTemplate = row(EventName::MemberFailed, Level::INFO, "{names} failed", "");
+pub(crate) const FAILED: EventTemplate =
+    row(EventName::MemberFailed, Level::INFO, "{names} failed", "");
 /// Event for members whose tags, endpoints or check results changed.
 pub(crate) const UPDATED: EventTemplate = EventTemplate {
     kind: EventKind::MemberUpdated,
@@ -226,28 +244,41 @@ pub(crate) const DATACENTER_RECOVERED: EventTemplate = row(
 )
 .with_cause("datacenter_recovered");
 /// Suggested fix when agents are down.
-const START_AGENTS_FIX: &str = "run `systemctl start chronik-agent` on {hosts}, and start the server there";
+const START_AGENTS_FIX: &str =
+    "run `systemctl start chronik-agent` on {hosts}, and start the server there";
 /// Suggested fix when servers are unresponsive but their agents are alive.
-const START_SERVERS_FIX: &str = "start the server on {hosts}, or restart it if it is already running";
+const START_SERVERS_FIX: &str =
+    "start the server on {hosts}, or restart it if it is already running";
 /// Message for unavailable voters while quorum holds.
 const VOTER_UNAVAILABLE_MESSAGE: &str =
     "voter unavailable: {names}; {alive} of {voters} voters are alive, and {required} are needed";
 /// Message for lost quorum.
-const QUORUM_LOST_MESSAGE: &str =
-    "quorum is lost without {names}: {alive} of {voters} voters are alive, and {required} are needed";
+const QUORUM_LOST_MESSAGE: &str = "quorum is lost without {names}: {alive} of {voters} voters are alive, and {required} are needed";
 
 /// Notice that voters are unavailable while quorum holds.
-pub(crate) const VOTER_FAILED: EventTemplate =
-    row(EventName::VoterFailed, Level::WARN, VOTER_UNAVAILABLE_MESSAGE, START_AGENTS_FIX)
-        .with_cause("agent_down");
+pub(crate) const VOTER_FAILED: EventTemplate = row(
+    EventName::VoterFailed,
+    Level::WARN,
+    VOTER_UNAVAILABLE_MESSAGE,
+    START_AGENTS_FIX,
+)
+.with_cause("agent_down");
 /// Notice that voters are unavailable although their agents are all alive.
-pub(crate) const VOTER_SERVER_UNRESPONSIVE: EventTemplate =
-    row(EventName::VoterFailed, Level::WARN, VOTER_UNAVAILABLE_MESSAGE, START_SERVERS_FIX)
-        .with_cause("server_down");
+pub(crate) const VOTER_SERVER_UNRESPONSIVE: EventTemplate = row(
+    EventName::VoterFailed,
+    Level::WARN,
+    VOTER_UNAVAILABLE_MESSAGE,
+    START_SERVERS_FIX,
+)
+.with_cause("server_down");
 /// Notice that voters are unavailable because their datacenter is. Its own notice has the suggested fix.
-pub(crate) const VOTER_CUT_OFF: EventTemplate =
-    row(EventName::VoterFailed, Level::INFO, VOTER_UNAVAILABLE_MESSAGE, "")
-        .with_cause("datacenter_unreachable");
+pub(crate) const VOTER_CUT_OFF: EventTemplate = row(
+    EventName::VoterFailed,
+    Level::INFO,
+    VOTER_UNAVAILABLE_MESSAGE,
+    "",
+)
+.with_cause("datacenter_unreachable");
 /// Notice that quorum is lost while a missing voter's datacenter is unreachable.
 pub(crate) const QUORUM_CUT_OFF: EventTemplate = row(
     EventName::QuorumLost,
@@ -257,9 +288,13 @@ pub(crate) const QUORUM_CUT_OFF: EventTemplate = row(
 )
 .with_cause("datacenter_unreachable");
 /// Notice that a voter's server has lost its data.
-pub(crate) const VOTER_DATA_LOST: EventTemplate =
-    row(EventName::VoterFailed, Level::WARN, "the server of {names} has lost its data", "{fix}")
-        .with_cause("data_lost");
+pub(crate) const VOTER_DATA_LOST: EventTemplate = row(
+    EventName::VoterFailed,
+    Level::WARN,
+    "the server of {names} has lost its data",
+    "{fix}",
+)
+.with_cause("data_lost");
 /// Advice for a voter whose server must not start with the data that it has.
 const HELD_BACK_FIX: &str = "restore the current data of {hosts}, or replace that voter as `chronik-agent bootstrap` on its host explains";
 /// Notice that a voter's server has outdated or foreign data, or that its host was reinstalled.
@@ -279,12 +314,21 @@ pub(crate) const QUORUM_DATA_LOST: EventTemplate = row(
 )
 .with_cause("data_lost");
 /// Notice that quorum is lost.
-pub(crate) const QUORUM_LOST: EventTemplate =
-    row(EventName::QuorumLost, Level::ERROR, QUORUM_LOST_MESSAGE, START_AGENTS_FIX).with_cause("agent_down");
+pub(crate) const QUORUM_LOST: EventTemplate = row(
+    EventName::QuorumLost,
+    Level::ERROR,
+    QUORUM_LOST_MESSAGE,
+    START_AGENTS_FIX,
+)
+.with_cause("agent_down");
 /// Notice that quorum is lost although the missing voters' agents are all alive.
-pub(crate) const QUORUM_LOST_SERVERS_UNRESPONSIVE: EventTemplate =
-    row(EventName::QuorumLost, Level::ERROR, QUORUM_LOST_MESSAGE, START_SERVERS_FIX)
-        .with_cause("server_down");
+pub(crate) const QUORUM_LOST_SERVERS_UNRESPONSIVE: EventTemplate = row(
+    EventName::QuorumLost,
+    Level::ERROR,
+    QUORUM_LOST_MESSAGE,
+    START_SERVERS_FIX,
+)
+.with_cause("server_down");
 /// Notice that this node cannot see a quorum because it is cut off from the other members.
 pub(crate) const QUORUM_NOT_VISIBLE: EventTemplate = row(
     EventName::QuorumLost,
@@ -309,8 +353,12 @@ pub(crate) const QUORUM_RESTORED: EventTemplate = row(
     "",
 );
 /// Notice that the decision for the local server changed.
-pub(crate) const DECISION: EventTemplate =
-    row(EventName::Decision, Level::INFO, "the decision for the local server is `{decision}`{cluster}", "");
+pub(crate) const DECISION: EventTemplate = row(
+    EventName::Decision,
+    Level::INFO,
+    "the decision for the local server is `{decision}`{cluster}",
+    "",
+);
 /// Notice of a conflict, such as split brain or a duplicate node id.
 pub(crate) const CONFLICT: EventTemplate =
     row(EventName::Conflict, Level::ERROR, "{reason}", "{remedy}").with_cause("{code}");
@@ -322,8 +370,12 @@ pub(crate) const PROVIDER_FAILED: EventTemplate = row(
     "fix the cause; the provider is retried automatically, and immediately on SIGHUP",
 );
 /// Notice that a seed provider has recovered.
-pub(crate) const PROVIDER_RECOVERED: EventTemplate =
-    row(EventName::ProviderBack, Level::INFO, "provider {provider} answers again after {lasted}", "");
+pub(crate) const PROVIDER_RECOVERED: EventTemplate = row(
+    EventName::ProviderBack,
+    Level::INFO,
+    "provider {provider} answers again after {lasted}",
+    "",
+);
 /// Event for a completed change to the members of the server's cluster.
 pub(crate) const VOTERS_CHANGED: EventTemplate = EventTemplate {
     kind: EventKind::VotersChanged,
@@ -349,8 +401,10 @@ pub(crate) const SERVERS_CHANGED: EventTemplate = EventTemplate {
     remedy: "",
 };
 /// Event for an empty list. The events about the voters have the suggested fix.
-pub(crate) const NO_SERVERS: EventTemplate =
-    EventTemplate { sentence: "no server is usable for clients", ..SERVERS_CHANGED };
+pub(crate) const NO_SERVERS: EventTemplate = EventTemplate {
+    sentence: "no server is usable for clients",
+    ..SERVERS_CHANGED
+};
 
 /// All event templates, in the order in which the documentation lists them.
 pub const TEMPLATES: &[EventTemplate] = &[
@@ -388,11 +442,28 @@ pub const NOTICES: &[NoticeRow] = NOTICE_ROWS.0.split_at(NOTICE_ROWS.1).0;
 
 /// The storage of [`NOTICES`], and the number of rows in use.
 const NOTICE_ROWS: &([NoticeRow; TEMPLATES.len()], usize) = &{
-    let unused = NoticeRow { event: EventName::Decision, level: Level::INFO, sentence: "", remedy: "" };
+    let unused = NoticeRow {
+        event: EventName::Decision,
+        level: Level::INFO,
+        sentence: "",
+        remedy: "",
+    };
     let (mut rows, mut count, mut rest) = ([unused; TEMPLATES.len()], 0, TEMPLATES);
     while let [first, others @ ..] = rest {
-        if let EventTemplate { kind: EventKind::Notice(event), level, sentence, remedy, .. } = *first {
-            rows[count] = NoticeRow { event, level, sentence, remedy };
+        if let EventTemplate {
+            kind: EventKind::Notice(event),
+            level,
+            sentence,
+            remedy,
+            ..
+        } = *first
+        {
+            rows[count] = NoticeRow {
+                event,
+                level,
+                sentence,
+                remedy,
+            };
             count += 1;
         }
         rest = others;
@@ -456,7 +527,17 @@ impl Notice {
     }
 
     pub(crate) fn to_event(&self) -> Event {
-        let Self { number, event, level, at, since, subjects, tally, sentence, remedy } = self.clone();
+        let Self {
+            number,
+            event,
+            level,
+            at,
+            since,
+            subjects,
+            tally,
+            sentence,
+            remedy,
+        } = self.clone();
         let (kind, cause, change, is_past) = (EventKind::Notice(event), None, None, false);
         Event {
             number,
@@ -513,7 +594,12 @@ impl Event {
         }));
         let hosts = join_names(subjects.iter().map(|subject| subject.name.clone()));
         let mut values = vec![("names", names), ("hosts", hosts)];
-        if let Some(Tally { voters, alive, required }) = tally {
+        if let Some(Tally {
+            voters,
+            alive,
+            required,
+        }) = tally
+        {
             let counts = [("voters", voters), ("alive", alive), ("required", required)];
             values.extend(counts.map(|(name, count)| (name, count.to_string())));
         }
@@ -521,9 +607,10 @@ impl Event {
         let (message, remedy) = (
             fill_placeholders(row.sentence, &values),
             // The status knows the cause, and the template has the fix for the usual one.
-            more.iter()
-                .find(|(name, _)| *name == "fix")
-                .map_or_else(|| fill_placeholders(row.remedy, &values), |(_, fix)| fix.clone()),
+            more.iter().find(|(name, _)| *name == "fix").map_or_else(
+                || fill_placeholders(row.remedy, &values),
+                |(_, fix)| fix.clone(),
+            ),
         );
         Self {
             number: 0,
@@ -543,21 +630,58 @@ impl Event {
     }
 
     fn to_notice(&self) -> Option<Notice> {
-        let Self { number, kind, level, at, since, subjects, tally, sentence, remedy, .. } = self.clone();
-        let EventKind::Notice(event) = kind else { return None };
-        Some(Notice { number, event, level, at, since, subjects, tally, sentence, remedy })
+        let Self {
+            number,
+            kind,
+            level,
+            at,
+            since,
+            subjects,
+            tally,
+            sentence,
+            remedy,
+            ..
+        } = self.clone();
+        let EventKind::Notice(event) = kind else {
+            return None;
+        };
+        Some(Notice {
+            number,
+            event,
+            level,
+            at,
+            since,
+            subjects,
+            tally,
+            sentence,
+            remedy,
+        })
     }
 
     /// Logs the notice. `since` is the formatted wall-clock time at which the condition began.
     pub(crate) fn log(&self, since: &str) {
-        let (event, cause, line) =
-            (self.kind.word(), self.cause.as_deref(), line(&self.sentence, &self.remedy));
+        let (event, cause, line) = (
+            self.kind.word(),
+            self.cause.as_deref(),
+            line(&self.sentence, &self.remedy),
+        );
         let who = join_names(self.subjects.iter().map(|subject| subject.name.clone()));
         let who = Some(who).filter(|who| !who.is_empty());
-        let (voters, alive) = (self.tally.map(|tally| tally.voters), self.tally.map(|tally| tally.alive));
+        let (voters, alive) = (
+            self.tally.map(|tally| tally.voters),
+            self.tally.map(|tally| tally.alive),
+        );
         macro_rules! say {
             ($level:ident) => {
-                tracing::$level!(event, since, who, voters, voters_alive = alive, cause, "{line}")
+                tracing::$level!(
+                    event,
+                    since,
+                    who,
+                    voters,
+                    voters_alive = alive,
+                    cause,
+                    "{line}"
+                )
             };
         }
         match self.level {
@@ -570,7 +694,11 @@ impl Event {
 }
 
 fn line(sentence: &str, remedy: &str) -> String {
-    if remedy.is_empty() { sentence.to_owned() } else { format!("{sentence}: {remedy}") }
+    if remedy.is_empty() {
+        sentence.to_owned()
+    } else {
+        format!("{sentence}: {remedy}")
+    }
 }
 
 /// Replaces the `{name}` placeholders in `text`. Uses a single pass, because a value may itself contain braces.
@@ -589,9 +717,15 @@ fn fill_placeholders(text: &str, values: &[(&str, String)]) -> String {
 
 fn join_names(all: impl Iterator<Item = String>) -> String {
     let all: Vec<String> = all.collect();
-    let mut text = all.iter().take(MAX_NAMES).cloned().collect::<Vec<_>>().join(", ");
+    let mut text = all
+        .iter()
+        .take(MAX_NAMES)
+        .cloned()
+        .collect::<Vec<_>>()
+        .join(", ");
     if all.len() > MAX_NAMES {
-        write!(text, " and {} more", all.len() - MAX_NAMES).expect("writing to a String cannot fail");
+        write!(text, " and {} more", all.len() - MAX_NAMES)
+            .expect("writing to a String cannot fail");
     }
     text
 }
@@ -613,7 +747,10 @@ pub struct History {
 impl History {
     /// Creates an empty history whose first notice gets the number after `base`.
     pub(crate) fn starting_after(base: u64) -> Self {
-        Self { last: base, ..Self::default() }
+        Self {
+            last: base,
+            ..Self::default()
+        }
     }
 
     /// Returns the sequence number of the latest notice. If there has been none, the next one has a higher number.
@@ -633,7 +770,9 @@ impl History {
     /// Returns the total time spent without quorum, including any current outage.
     pub fn quorum_away(&self, now: Instant) -> Duration {
         self.past_outage_total
-            + self.quorum_lost_since.map_or(Duration::ZERO, |lost| now.saturating_duration_since(lost))
+            + self
+                .quorum_lost_since
+                .map_or(Duration::ZERO, |lost| now.saturating_duration_since(lost))
     }
 
     /// Returns the retained notices whose sequence number is greater than `number`. Events that have no
@@ -652,7 +791,8 @@ impl History {
 
     /// Returns the events after `number` that happened while this agent was running.
     pub(crate) fn new_events(&self, number: u64) -> impl Iterator<Item = &Event> {
-        self.events().filter(move |event| event.number > number && !event.is_past)
+        self.events()
+            .filter(move |event| event.number > number && !event.is_past)
     }
 
     /// Assigns the next sequence number to a notice and stores it, dropping the oldest one if the history is full.
@@ -668,7 +808,10 @@ impl History {
         if self.events.len() == HISTORY_CAPACITY {
             self.events.pop_front();
         }
-        let event = Event { number: self.last, ..notice };
+        let event = Event {
+            number: self.last,
+            ..notice
+        };
         let view = event.to_notice().map(Arc::new);
         self.events.push_back((Arc::new(event), view));
     }
@@ -681,14 +824,23 @@ mod tests {
     #[test]
     fn fills_placeholders_once_and_truncates_name_lists() {
         let values = [("a", "{b}".to_owned()), ("b", "2".to_owned())];
-        assert_eq!(fill_placeholders("{a} and {b}: `x`", &values), "{b} and 2: `x`");
+        assert_eq!(
+            fill_placeholders("{a} and {b}: `x`", &values),
+            "{b} and 2: `x`"
+        );
         let many = (1..=12).map(|number| format!("n{number}"));
-        assert_eq!(join_names(many), "n1, n2, n3, n4, n5, n6, n7, n8, n9, n10 and 2 more");
+        assert_eq!(
+            join_names(many),
+            "n1, n2, n3, n4, n5, n6, n7, n8, n9, n10 and 2 more"
+        );
     }
 
     #[test]
     fn time_without_quorum_sums_all_outages() {
-        #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the test needs an arbitrary start time"
+        )]
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut history = History::default();
@@ -697,14 +849,23 @@ mod tests {
         add(&QUORUM_RESTORED, at(20), at(20));
         add(&QUORUM_LOST, at(31), at(30));
         assert_eq!(history.quorum_away(at(33)), Duration::from_secs(13));
-        assert_eq!((history.count(EventName::QuorumLost), history.count(EventName::Conflict)), (2, 0));
+        assert_eq!(
+            (
+                history.count(EventName::QuorumLost),
+                history.count(EventName::Conflict)
+            ),
+            (2, 0)
+        );
     }
 
     #[test]
     fn every_event_has_notice_template() {
         for event in EventName::ALL {
             assert!(NOTICES.iter().any(|row| row.event == *event), "{event:?}");
-            assert!(EventKind::ALL.contains(&EventKind::Notice(*event)), "{event:?}");
+            assert!(
+                EventKind::ALL.contains(&EventKind::Notice(*event)),
+                "{event:?}"
+            );
         }
     }
 }

@@ -32,7 +32,8 @@ use self::{
 use crate::{
     config::Config,
     handle::{
-        Handle, live_config::LiveConfig, operator_requests::QueuedChangeRequest, planner_link::PlannerLink,
+        Handle, live_config::LiveConfig, operator_requests::QueuedChangeRequest,
+        planner_link::PlannerLink,
     },
 };
 
@@ -66,9 +67,20 @@ impl Operator {
         let (backup, updates) = BackupTask::connect(config, machine, is_copy);
         let (launcher, queries) = mpsc::channel(1);
         let link = backup.as_ref().map(|task| task.link.clone());
-        let state = Arc::new(OperatorState::new(Backups { link, launcher: Some(launcher) }));
+        let state = Arc::new(OperatorState::new(Backups {
+            link,
+            launcher: Some(launcher),
+        }));
         let hooks = LoopHooks::new(state.clone(), updates, queries);
-        (Self { state, server, channels, backup }, hooks)
+        (
+            Self {
+                state,
+                server,
+                channels,
+                backup,
+            },
+            hooks,
+        )
     }
 
     pub(crate) fn attach(&self, mut handle: Handle) -> Handle {
@@ -101,15 +113,24 @@ impl Operator {
         repair::ejections::restore(&handle, &config.state_dir);
         let reconciler = match self.server {
             Some(server) => {
-                Reconciler::new(server, configuration.clone(), handle.clone(), self.channels).run().boxed()
+                Reconciler::new(server, configuration.clone(), handle.clone(), self.channels)
+                    .run()
+                    .boxed()
             }
             None => data_loss::watch(handle.clone()).map(drop).boxed(),
         };
-        OperatorTasks { reconciler, watchers: watch(handle, configuration, self.backup).boxed() }
+        OperatorTasks {
+            reconciler,
+            watchers: watch(handle, configuration, self.backup).boxed(),
+        }
     }
 }
 
-async fn watch(handle: Handle, configuration: LiveConfig, backup: Option<BackupTask>) -> Infallible {
+async fn watch(
+    handle: Handle,
+    configuration: LiveConfig,
+    backup: Option<BackupTask>,
+) -> Infallible {
     let config = configuration.now().config.clone();
     let (never, ..) = tokio::join!(
         removal_watch::watch(handle.clone(), configuration.clone()),
@@ -119,11 +140,16 @@ async fn watch(handle: Handle, configuration: LiveConfig, backup: Option<BackupT
         Box::pin(tls::secrets_watch::watch(handle.clone(), config.clone())),
         Box::pin(space::task::watch(handle.clone(), configuration.clone())),
         repair::history_store::watch(handle.clone(), config.state_dir.clone()),
-        Box::pin(repair::ejections::watch(handle.clone(), config.state_dir.clone())),
+        Box::pin(repair::ejections::watch(
+            handle.clone(),
+            config.state_dir.clone()
+        )),
         Box::pin(repair::port_watch::watch(handle.clone())),
         turns::task::watch(handle.clone(), config.state_dir.clone()),
         tls::etcd_auth::watch(&handle, &config),
-        OptionFuture::from(backup.map(|it| Box::pin(it.run(handle.clone(), configuration.clone())))),
+        OptionFuture::from(
+            backup.map(|it| Box::pin(it.run(handle.clone(), configuration.clone())))
+        ),
     );
     never
 }

@@ -37,15 +37,20 @@ pub struct FileProblems {
 /// Opens the server's credential, certificates and hooks, and the seed files, and tries out the backup store.
 pub fn check_files(config: &Config) -> FileProblems {
     let errors = check_server_files(config);
-    let mut problems = FileProblems { errors, warnings: Vec::new() };
-    problems
-        .errors
-        .extend(check_backup_key(config).or_else(|| check_backup_store(config, &mut problems.warnings)));
+    let mut problems = FileProblems {
+        errors,
+        warnings: Vec::new(),
+    };
+    problems.errors.extend(
+        check_backup_key(config).or_else(|| check_backup_store(config, &mut problems.warnings)),
+    );
     if let (Some(server @ servers::ServerFlag::Hooks(dir)), Some(_)) =
         (&config.server, &config.draft.backup.url)
         && !server.is_api()
     {
-        problems.errors.extend(servers::check_snapshot_hooks(dir).err());
+        problems
+            .errors
+            .extend(servers::check_snapshot_hooks(dir).err());
     }
     match check_backup_support(config, false) {
         Ok(warning) => problems.warnings.extend(warning),
@@ -65,7 +70,10 @@ pub fn check_files(config: &Config) -> FileProblems {
             && !config.state_dir.starts_with(dir)
             && !dir.is_dir()
         {
-            problems.warnings.push(format!("--http {http}: the directory {} does not exist", dir.display()));
+            problems.warnings.push(format!(
+                "--http {http}: the directory {} does not exist",
+                dir.display()
+            ));
         }
     }
     problems
@@ -79,7 +87,9 @@ pub fn check_files(config: &Config) -> FileProblems {
 #[doc(hidden)]
 pub fn check_backup_support(config: &Config, is_starting: bool) -> Result<Option<String>, String> {
     let backup = &config.draft.backup;
-    let (Some(url), Some(server)) = (&backup.url, &config.server) else { return Ok(None) };
+    let (Some(url), Some(server)) = (&backup.url, &config.server) else {
+        return Ok(None);
+    };
     if backup.is_record_only || config.draft.has_snapshots() {
         return Ok(None);
     }
@@ -93,14 +103,19 @@ pub fn check_backup_support(config: &Config, is_starting: bool) -> Result<Option
     };
     let is_store_unused = || {
         let store = BackupStore::open(url, &config.cluster);
-        let head =
-            servers::block_on(Box::pin(async { tokio::time::timeout(STORE_TIMEOUT, store.head()).await }));
+        let head = servers::block_on(Box::pin(async {
+            tokio::time::timeout(STORE_TIMEOUT, store.head()).await
+        }));
         matches!(head, Ok(Ok(Ok(head))) if head.description().is_none())
     };
     let may_be_in_use = cluster_record::read(&config.state_dir).is_some()
         || (is_starting || config.skips_store) && is_member()
         || !config.skips_store && !is_store_unused();
-    if may_be_in_use { Ok(Some(problem)) } else { Err(problem) }
+    if may_be_in_use {
+        Ok(Some(problem))
+    } else {
+        Err(problem)
+    }
 }
 
 fn check_server_files(config: &Config) -> Vec<String> {
@@ -108,10 +123,14 @@ fn check_server_files(config: &Config) -> Vec<String> {
         return servers::check_files(config.server.as_ref(), &config.server_tls);
     };
     // The agent issues the other files when it starts.
-    let files = servers::TlsFiles { secret: config.server_tls.secret.clone(), ..Default::default() };
+    let files = servers::TlsFiles {
+        secret: config.server_tls.secret.clone(),
+        ..Default::default()
+    };
     let mut errors = servers::check_files(config.server.as_ref(), &files);
     let issued = Authority::read(ca_file).and_then(|ca| {
-        ca.issue_client("check", wall_time(), None).map_err(|error| format!("{}: {error}", ca_file.display()))
+        ca.issue_client("check", wall_time(), None)
+            .map_err(|error| format!("{}: {error}", ca_file.display()))
     });
     errors.extend(issued.err().map(|error| format!("--tls-ca-file {error}")));
     errors
@@ -119,7 +138,12 @@ fn check_server_files(config: &Config) -> Vec<String> {
 
 /// Returns the reason why `--backup-key-file` cannot be used.
 fn check_backup_key(config: &Config) -> Option<String> {
-    let keys = config.draft.backup.key_file.as_ref().map(|_| config.draft.backup.keys())?;
+    let keys = config
+        .draft
+        .backup
+        .key_file
+        .as_ref()
+        .map(|_| config.draft.backup.keys())?;
     servers::block_on(Box::pin(keys.ids()))
         .unwrap_or_else(|error| Err(format!("--backup-key-file: {error}")))
         .err()
@@ -127,16 +151,34 @@ fn check_backup_key(config: &Config) -> Option<String> {
 
 /// Returns the reason why the store cannot be used.
 fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Option<String> {
-    let url = config.draft.backup.url.as_ref().filter(|_| !config.skips_store)?;
+    let url = config
+        .draft
+        .backup
+        .url
+        .as_ref()
+        .filter(|_| !config.skips_store)?;
     let store = BackupStore::open(url, &config.cluster).with_keys(config.draft.backup.keys());
-    let keyring = config.encrypt_key_file.as_deref().and_then(|path| key_file::read(path).ok());
-    let keys = keyring.iter().flat_map(|keyring| keyring.ids()).map(|id| id.to_string()).collect();
-    let deployment =
-        Deployment { seeds: seed_digests(&config.retry_join, config.draft.statefulset.as_ref()), keys };
-    let own = StateDir::peek(&config.state_dir)
-        .map_or_else(BTreeSet::new, |node| node.founding.cluster_ids(&config.cluster));
+    let keyring = config
+        .encrypt_key_file
+        .as_deref()
+        .and_then(|path| key_file::read(path).ok());
+    let keys = keyring
+        .iter()
+        .flat_map(|keyring| keyring.ids())
+        .map(|id| id.to_string())
+        .collect();
+    let deployment = Deployment {
+        seeds: seed_digests(&config.retry_join, config.draft.statefulset.as_ref()),
+        keys,
+    };
+    let own = StateDir::peek(&config.state_dir).map_or_else(BTreeSet::new, |node| {
+        node.founding.cluster_ids(&config.cluster)
+    });
     let check = async {
-        let head = store.head().await.map_err(|error| format!("--backup: {error}"))?;
+        let head = store
+            .head()
+            .await
+            .map_err(|error| format!("--backup: {error}"))?;
         if let Some(other) = head.other_owner(&own, &deployment) {
             return Err(format!(
                 "--backup: {url} belongs to another cluster, {other}: to join it, use its secrets and seeds; \
@@ -149,7 +191,10 @@ fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Option<Str
                 "--backup: the cluster in {url} has another --retry-join or namespace: unless this host joins it, use another URL"
             ));
         }
-        let limits = store.check().await.map_err(|error| format!("--backup: {error}"))?;
+        let limits = store
+            .check()
+            .await
+            .map_err(|error| format!("--backup: {error}"))?;
         warnings.extend(limits.iter().map(|limit| format!("--backup: {limit}")));
         if let Some(record) = head.description().filter(|_| config.role == Role::Server) {
             let owner = format!(
@@ -157,11 +202,16 @@ fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Option<Str
                 record.cluster_id
             );
             let advice = if own.is_empty() { &owner } else { "" };
-            store.check_keys(&record).await.map_err(|error| format!("--backup: {advice}{error}"))?;
+            store
+                .check_keys(&record)
+                .await
+                .map_err(|error| format!("--backup: {advice}{error}"))?;
         }
-        if let (Some(source), None, true) =
-            (&config.draft.backup.restore_from, head.description(), own.is_empty())
-        {
+        if let (Some(source), None, true) = (
+            &config.draft.backup.restore_from,
+            head.description(),
+            own.is_empty(),
+        ) {
             source
                 .open(&config.cluster, None, store.keys())
                 .await
@@ -169,7 +219,9 @@ fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Option<Str
         }
         Ok(())
     };
-    servers::block_on(Box::pin(check)).unwrap_or_else(|error| Err(format!("--backup: {error}"))).err()
+    servers::block_on(Box::pin(check))
+        .unwrap_or_else(|error| Err(format!("--backup: {error}")))
+        .err()
 }
 
 /// Returns every problem with the state directory or the listen addresses that would prevent the agent from starting.
@@ -184,11 +236,18 @@ pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentErro
     let bound = advertise::bound_for(config.bind, interfaces);
     let http = http::try_bind(&config.http).err().map(AgentError::from);
     let gossip = sockets::try_bind(bound).err().map(AgentError::from);
-    let metrics =
-        config.draft.metrics.and_then(|addr| http::try_bind_metrics(addr).err()).map(AgentError::from);
+    let metrics = config
+        .draft
+        .metrics
+        .and_then(|addr| http::try_bind_metrics(addr).err())
+        .map(AgentError::from);
     let problems = state.into_iter().chain(http).chain(metrics).chain(gossip);
     #[cfg(feature = "dns")]
-    let problems =
-        problems.chain(config.draft.dns.and_then(|addr| Some(crate::dns::try_bind(addr).err()?.into())));
+    let problems = problems.chain(
+        config
+            .draft
+            .dns
+            .and_then(|addr| Some(crate::dns::try_bind(addr).err()?.into())),
+    );
     problems.collect()
 }

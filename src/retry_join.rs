@@ -70,7 +70,12 @@ impl ProviderPoller {
             polls: 0,
             next: None,
         };
-        Self { provider, position, report, schedule }
+        Self {
+            provider,
+            position,
+            report,
+            schedule,
+        }
     }
 
     /// Carries this provider's status over a configuration reload, by copying the entry with the same spec from the
@@ -101,7 +106,11 @@ impl ProviderPoller {
 
     /// Sends the report to the event loop, and again whenever the time of the next poll changes. Returns at that time,
     /// or with `None` if the agent has stopped.
-    async fn wait_for_next_poll(&mut self, handle: &Handle, updates: &mpsc::Sender<Update>) -> Option<()> {
+    async fn wait_for_next_poll(
+        &mut self,
+        handle: &Handle,
+        updates: &mpsc::Sender<Update>,
+    ) -> Option<()> {
         let mut snapshots = handle.subscribe();
         let mut requests = handle.channels.seed_poll_requested.subscribe();
 
@@ -114,7 +123,13 @@ impl ProviderPoller {
             let next = self.schedule.next_poll()?;
             if self.report.next != Some(next) {
                 self.report.next = Some(next);
-                updates.send(Update { position: self.position, report: self.report() }).await.ok()?;
+                updates
+                    .send(Update {
+                        position: self.position,
+                        report: self.report(),
+                    })
+                    .await
+                    .ok()?;
             }
 
             tokio::select! {
@@ -144,7 +159,12 @@ impl ProviderPoller {
     }
 
     /// Records the result of a poll. A failed or partial poll keeps the earlier seeds.
-    fn record_poll(&mut self, answer: Result<Seeds, DiscoverError>, began: Instant, ended: Instant) {
+    fn record_poll(
+        &mut self,
+        answer: Result<Seeds, DiscoverError>,
+        began: Instant,
+        ended: Instant,
+    ) {
         self.report.polls += 1;
         self.report.took = Some(ended.duration_since(began));
         self.report.next = None;
@@ -154,16 +174,34 @@ impl ProviderPoller {
             Err(error) => self.record_failure(error),
         };
 
-        let Cadence { floor, settled, rationed } = self.provider.cadence();
-        let intervals = PollIntervals { floor, settled, is_rationed: rationed };
-        self.schedule.handle_poll(Poll { intervals, outcome, began, ended });
+        let Cadence {
+            floor,
+            settled,
+            rationed,
+        } = self.provider.cadence();
+        let intervals = PollIntervals {
+            floor,
+            settled,
+            is_rationed: rationed,
+        };
+        self.schedule.handle_poll(Poll {
+            intervals,
+            outcome,
+            began,
+            ended,
+        });
     }
 
     fn record_seeds(&mut self, mut seeds: Seeds, now: Instant) -> PollOutcome {
         if ProviderReport::is_partial(&seeds.warnings) {
             seeds.extend(self.report.addrs.iter().copied());
         }
-        let Seeds { addrs, valid_for, warnings, instances } = seeds;
+        let Seeds {
+            addrs,
+            valid_for,
+            warnings,
+            instances,
+        } = seeds;
         self.log_seeds(&addrs, &warnings);
 
         self.report.addrs = addrs;
@@ -180,12 +218,19 @@ impl ProviderPoller {
         self.report.failures = self.report.failures.saturating_add(1);
         self.report.error = Some(error.message);
 
-        if error.kind == FailureKind::Throttled { PollOutcome::Throttled } else { PollOutcome::Failed }
+        if error.kind == FailureKind::Throttled {
+            PollOutcome::Throttled
+        } else {
+            PollOutcome::Failed
+        }
     }
 
     fn log_seeds(&self, addrs: &[SocketAddr], warnings: &[String]) {
         let (provider, spec) = (self.report.provider, &self.report.spec);
-        if self.report.answered.is_none() || self.report.error.is_some() || self.report.addrs != addrs {
+        if self.report.answered.is_none()
+            || self.report.error.is_some()
+            || self.report.addrs != addrs
+        {
             tracing::info!(provider, spec, ?addrs, "seeds");
         }
         if self.report.warnings != warnings {

@@ -31,14 +31,21 @@ impl ServerClaim {
     /// Returns the member's claim. A value of a later release counts as none.
     pub(crate) fn of(member: &Member) -> Option<Self> {
         let value = ReservedTag::Server.of(&member.tags)?;
-        [Self::Leader, Self::Unusable, Self::Unchecked].into_iter().find(|claim| claim.word() == value)
+        [Self::Leader, Self::Unusable, Self::Unchecked]
+            .into_iter()
+            .find(|claim| claim.word() == value)
     }
 }
 
 /// Returns the live agent that says that its server leads, unless several do.
 pub(crate) fn claimed_leader(agents: &Membership) -> Option<NodeId> {
-    let mut leaders = agents.active_servers().filter(|it| ServerClaim::of(it) == Some(ServerClaim::Leader));
-    leaders.next().filter(|_| leaders.next().is_none()).map(|leader| leader.id)
+    let mut leaders = agents
+        .active_servers()
+        .filter(|it| ServerClaim::of(it) == Some(ServerClaim::Leader));
+    leaders
+        .next()
+        .filter(|_| leaders.next().is_none())
+        .map(|leader| leader.id)
 }
 
 /// The servers that clients should use.
@@ -95,6 +102,9 @@ pub(crate) struct ShownServers {
 
 impl Default for ShownServers {
     fn default() -> Self {
-        Self { index: 0, list: Err(ServersUnknown::NoCluster) }
+        Self {
+            index: 0,
+            list: Err(ServersUnknown::NoCluster),
+        }
     }
 }

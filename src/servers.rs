@@ -30,12 +30,17 @@ mod subprocess;
 mod zookeeper;
 
 #[cfg(all(feature = "tls", feature = "backup"))]
-pub(crate) use self::etcd::{plain_settings::PlainSettings, unused_data::is_unused as is_unused_etcd};
+pub(crate) use self::etcd::{
+    plain_settings::PlainSettings, unused_data::is_unused as is_unused_etcd,
+};
 pub(crate) use self::{
     client::certificate_probe::presented_chain,
     etcd::enable_auth::enable_auth as enable_etcd_auth,
     health_check_results::ServerHealth,
-    hooks::{DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check_snapshot_hooks, status_link::StatusLink},
+    hooks::{
+        DEFAULT_SERVER_TIMEOUT, hooks_driver, programs::check_snapshot_hooks,
+        status_link::StatusLink,
+    },
     preflight::check_files,
     subprocess::{block_on, run as run_program},
 };
@@ -46,11 +51,13 @@ pub use self::{
     },
     data_ownership::{ClusterMatch, adopted},
     driver::{
-        DataError, Driver, Identity, MemberChange, ServerChangeFuture, ServerDataDirs, ServerMember,
-        ServerPollFuture, ServerPollResult, StartBlockerFuture, UpMembersFuture,
+        DataError, Driver, Identity, MemberChange, ServerChangeFuture, ServerDataDirs,
+        ServerMember, ServerPollFuture, ServerPollResult, StartBlockerFuture, UpMembersFuture,
     },
     error::{Fault, ServerRequestError},
-    health_check_results::{DatabaseUsage, LocalServerState, MemberHealth, Replication, WriteCheck},
+    health_check_results::{
+        DatabaseUsage, LocalServerState, MemberHealth, Replication, WriteCheck,
+    },
     hooks::{
         contract::{ReportedMember, ServerStatus, ServerStep, StepAction},
         status_link::StatusRefused,

@@ -39,14 +39,28 @@ pub(crate) struct LostVoters {
 impl LostVoters {
     /// Returns the voters of an established cluster whose servers have no data, according to gossip.
     pub(crate) fn candidates(snapshot: &Snapshot) -> BTreeSet<NodeId> {
-        let Some(cluster) = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established) else {
+        let Some(cluster) = snapshot
+            .founding
+            .cluster
+            .as_ref()
+            .filter(|cluster| cluster.established)
+        else {
             return BTreeSet::new();
         };
         let is_candidate = |member: &&Member| {
             member.founding.attestation == Attestation::Blank
-                && cluster.voters.iter().any(|voter| voter.is(member.id, &member.endpoints))
+                && cluster
+                    .voters
+                    .iter()
+                    .any(|voter| voter.is(member.id, &member.endpoints))
         };
-        snapshot.membership.members.values().filter(is_candidate).map(|member| member.id).collect()
+        snapshot
+            .membership
+            .members
+            .values()
+            .filter(is_candidate)
+            .map(|member| member.id)
+            .collect()
     }
 
     /// Returns the voters whose data loss was confirmed, and that still have no data according to `snapshot`.
@@ -71,16 +85,26 @@ pub(crate) struct ShownVerdict {
 impl ShownVerdict {
     /// Returns the value to publish with `snapshot`.
     pub(crate) fn next(&self, shared: &SharedState, snapshot: &Snapshot) -> Self {
-        let Snapshot { about, membership, quorum, taken, .. } = snapshot;
+        let Snapshot {
+            about,
+            membership,
+            quorum,
+            taken,
+            ..
+        } = snapshot;
         // An isolated agent still lists the author as alive, so it believes only a report of failing writes.
         let current = shared.verdict(about.id, membership, *taken);
-        let current = current
-            .filter(|(verdict, _)| !quorum.stale || verdict.author == about.id || !verdict.is_writable);
+        let current = current.filter(|(verdict, _)| {
+            !quorum.stale || verdict.author == about.id || !verdict.is_writable
+        });
         let is_same = match (&self.current, current) {
             (Some((before, _)), Some((after, _))) => before.is_same_as(after),
             (before, after) => before.is_none() && after.is_none(),
         };
-        Self { index: self.index + u64::from(!is_same), current: current.map(|(it, at)| (it.clone(), at)) }
+        Self {
+            index: self.index + u64::from(!is_same),
+            current: current.map(|(it, at)| (it.clone(), at)),
+        }
     }
 }
 
@@ -121,7 +145,11 @@ impl Snapshot {
     /// Returns true if this agent has met no other yet, although its providers list some or have not answered.
     pub(crate) fn is_searching(&self) -> bool {
         let may_list_others = |report: &ProviderReport| {
-            report.answered.is_none() || report.addrs.iter().any(|addr| *addr != self.about.advertised)
+            report.answered.is_none()
+                || report
+                    .addrs
+                    .iter()
+                    .any(|addr| *addr != self.about.advertised)
         };
         !self.joined && self.discovery.providers.iter().any(may_list_others)
     }
@@ -139,7 +167,9 @@ impl Snapshot {
             bootstrap: &self.founding,
             quorum: &self.quorum,
             has_readable_data: self.server.as_deref().map(|it| {
-                it.server.parse::<ServerFlag>().is_ok_and(|server| server.kind().facts().data.is_some())
+                it.server
+                    .parse::<ServerFlag>()
+                    .is_ok_and(|server| server.kind().facts().data.is_some())
             }),
             has_key: !self.encryption.keys.is_empty(),
             has_providers: !self.discovery.providers.is_empty(),
@@ -194,7 +224,10 @@ pub struct Clock {
 impl Clock {
     /// Returns the milliseconds since the Unix epoch, or 0 if the wall clock is earlier than that.
     pub fn unix_ms(&self) -> u64 {
-        let since = self.wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let since = self
+            .wall
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
@@ -237,7 +270,9 @@ pub struct Discovery {
 impl Discovery {
     /// Returns true if an outage hides some of a provider's addresses.
     pub(crate) fn is_partial(&self) -> bool {
-        self.providers.iter().any(|report| ProviderReport::is_partial(&report.warnings))
+        self.providers
+            .iter()
+            .any(|report| ProviderReport::is_partial(&report.warnings))
     }
 }
 

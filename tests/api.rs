@@ -21,28 +21,56 @@ use crate::support::{
 };
 
 fn agent() -> AgentProcess {
-    AgentProcess::start(&["--endpoint", "raft=:5001", "--tag", "zone=a", "--bootstrap-expect", "3"])
+    AgentProcess::start(&[
+        "--endpoint",
+        "raft=:5001",
+        "--tag",
+        "zone=a",
+        "--bootstrap-expect",
+        "3",
+    ])
 }
 
 fn keys(value: &Value) -> Vec<&str> {
-    value.as_object().unwrap().keys().map(String::as_str).collect()
+    value
+        .as_object()
+        .unwrap()
+        .keys()
+        .map(String::as_str)
+        .collect()
 }
 
 #[test]
 fn members_response_has_all_fields() {
     let agent = agent();
     let response = agent.get("/v1/members");
-    assert_eq!((response.status(), response.header("content-type")), (200, "application/json"));
+    assert_eq!(
+        (response.status(), response.header("content-type")),
+        (200, "application/json")
+    );
     let members = response.json();
     assert_eq!(keys(&members), ["cluster", "self", "index", "members"]);
-    assert_eq!(response.header("x-chronik-index"), members["index"].to_string());
+    assert_eq!(
+        response.header("x-chronik-index"),
+        members["index"].to_string()
+    );
     let listed = members["members"].as_array().unwrap();
-    let mut myself = listed.iter().find(|member| member["self"] == true).unwrap().clone();
+    let mut myself = listed
+        .iter()
+        .find(|member| member["self"] == true)
+        .unwrap()
+        .clone();
     let since = myself["since"].as_str().unwrap();
-    assert!(since.len() == "2026-11-22T18:00:00.000Z".len() && since.ends_with('Z'), "{since}");
+    assert!(
+        since.len() == "2026-11-22T18:00:00.000Z".len() && since.ends_with('Z'),
+        "{since}"
+    );
     assert!(myself["addr"].as_str().unwrap().starts_with("127.0.0.1:"));
     let varying = ["addr", "epoch", "since"].map(|key| (key.to_owned(), myself[key].clone()));
-    myself.as_object_mut().unwrap().extend(varying.map(|(key, _)| (key, Value::Null)));
+    myself
+        .as_object_mut()
+        .unwrap()
+        .extend(varying.map(|(key, _)| (key, Value::Null)));
     let expected = json!({
         "id": members["self"], "name": "box", "addr": null, "status": "alive", "role": "server", "self": true,
         "tags": {"zone": "a"}, "endpoints": {"raft": "127.0.0.1:5001"}, "epoch": null, "server": null, "since": null,
@@ -85,12 +113,18 @@ fn other_responses_have_expected_fields() {
         "failure_domains",
     ];
     assert_eq!(keys(&quorum), expected);
-    assert_eq!((&quorum["status"], &quorum["has_quorum"]), (&json!("forming"), &json!(false)));
+    assert_eq!(
+        (&quorum["status"], &quorum["has_quorum"]),
+        (&json!("forming"), &json!(false))
+    );
     assert_eq!(
         (&quorum["voters"], &quorum["required"], &quorum["expect"]),
         (&json!(3), &json!(2), &json!(3))
     );
-    assert_eq!(keys(&agent.get("/v1/discovery").json()), ["index", "providers"]);
+    assert_eq!(
+        keys(&agent.get("/v1/discovery").json()),
+        ["index", "providers"]
+    );
     let myself = agent.get("/v1/self").json();
     assert_eq!(myself["name"], "box");
     assert_eq!(myself["joined"], false);
@@ -108,7 +142,10 @@ fn other_responses_have_expected_fields() {
 #[test]
 fn metrics_default_to_prometheus_text_format() {
     let response = agent().get("/metrics");
-    assert_eq!(response.header("content-type"), "text/plain; version=0.0.4; charset=utf-8");
+    assert_eq!(
+        response.header("content-type"),
+        "text/plain; version=0.0.4; charset=utf-8"
+    );
     for line in [
         "chronik_agent_members{status=\"alive\"} 1",
         "chronik_agent_quorum_status{status=\"forming\"} 1",
@@ -117,7 +154,11 @@ fn metrics_default_to_prometheus_text_format() {
         "chronik_agent_conflict 0",
         "# TYPE chronik_agent_refused_total counter",
     ] {
-        assert!(response.body.lines().any(|found| found == line), "{line} is not in\n{}", response.body);
+        assert!(
+            response.body.lines().any(|found| found == line),
+            "{line} is not in\n{}",
+            response.body
+        );
     }
     for line in response.body.lines().filter(|line| !line.starts_with('#')) {
         let (name, value) = line.rsplit_once(' ').unwrap();
@@ -130,32 +171,54 @@ fn metrics_default_to_prometheus_text_format() {
 fn metrics_use_openmetrics_if_accepted() {
     let agent = agent();
     let accept = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3";
-    let response =
-        agent.send(&format!("GET /metrics HTTP/1.1\r\nHost: localhost\r\nAccept: {accept}\r\n"), "");
-    assert!(response.header("content-type").starts_with("application/openmetrics-text; version=1.0.0"));
+    let response = agent.send(
+        &format!("GET /metrics HTTP/1.1\r\nHost: localhost\r\nAccept: {accept}\r\n"),
+        "",
+    );
+    assert!(
+        response
+            .header("content-type")
+            .starts_with("application/openmetrics-text; version=1.0.0")
+    );
     assert!(response.body.ends_with("\n# EOF\n"), "{}", response.body);
     let counted = agent.get("/metrics").body;
-    assert!(counted.contains("chronik_agent_http_requests_total{code=\"200\"} 1\n"), "{counted}");
+    assert!(
+        counted.contains("chronik_agent_http_requests_total{code=\"200\"} 1\n"),
+        "{counted}"
+    );
 }
 
 #[test]
 fn root_path_redirects_to_web_ui() {
     let response = agent().get("/");
-    assert_eq!((response.status(), response.header("location")), (307, "ui"));
+    assert_eq!(
+        (response.status(), response.header("location")),
+        (307, "ui")
+    );
 }
 
 #[test]
 fn web_ui_loads_no_external_resources() {
     let response = agent().get("/ui");
     assert_eq!(response.header("content-type"), "text/html; charset=utf-8");
-    assert!(response.header("content-security-policy").starts_with("default-src 'none'"));
+    assert!(
+        response
+            .header("content-security-policy")
+            .starts_with("default-src 'none'")
+    );
     assert!(!response.body.contains("http://") && !response.body.contains("https://"));
 }
 
 #[test]
 fn unchanged_response_is_not_resent() {
     let agent = agent();
-    for path in ["/v1/members", "/v1/quorum", "/v1/bootstrap", "/v1/discovery", "/v1/self"] {
+    for path in [
+        "/v1/members",
+        "/v1/quorum",
+        "/v1/bootstrap",
+        "/v1/discovery",
+        "/v1/self",
+    ] {
         let etag = agent.get(path).header("etag").to_owned();
         let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nIf-None-Match: {etag}\r\n");
         let again = agent.send(&head, "");
@@ -167,9 +230,15 @@ fn unchanged_response_is_not_resent() {
 #[test]
 fn long_poll_times_out_or_returns_at_once_for_unknown_index() {
     let agent = agent();
-    let index = agent.get("/v1/discovery").header("x-chronik-index").to_owned();
+    let index = agent
+        .get("/v1/discovery")
+        .header("x-chronik-index")
+        .to_owned();
     let waited = agent.get(&format!("/v1/discovery?index={index}&wait=20ms"));
-    assert_eq!((waited.status(), waited.header("x-chronik-index")), (200, index.as_str()));
+    assert_eq!(
+        (waited.status(), waited.header("x-chronik-index")),
+        (200, index.as_str())
+    );
     // If this request blocked, the test's client would time out.
     let future = agent.get("/v1/members?index=123456789&wait=10m");
     assert_eq!(future.status(), 200);
@@ -232,7 +301,12 @@ fn invalid_body_error_describes_expected_format() {
     let many = serde_json::to_string(&json!({"addrs": vec!["10.0.0.1"; 65]})).unwrap();
     let large = "x".repeat(70_000);
     let shape = r#"send {"addrs":["10.0.0.1:7946"]}"#;
-    let plain = |path: &str| agent.send(&format!("POST {path} HTTP/1.1\r\nHost: localhost\r\n"), "{}");
+    let plain = |path: &str| {
+        agent.send(
+            &format!("POST {path} HTTP/1.1\r\nHost: localhost\r\n"),
+            "{}",
+        )
+    };
     let cases: Vec<(RawHttpResponse, u16, String)> = vec![
         (
             agent.post("/v1/join", r#"{"addr":[]}"#),
@@ -241,7 +315,11 @@ fn invalid_body_error_describes_expected_format() {
                 "cannot read the body: unknown field `addr`, expected `addrs` at line 1 column 7; {shape}"
             ),
         ),
-        (agent.post("/v1/join", r#"{"addrs":[]}"#), 400, format!("`addrs` is empty: {shape}")),
+        (
+            agent.post("/v1/join", r#"{"addrs":[]}"#),
+            400,
+            format!("`addrs` is empty: {shape}"),
+        ),
         (
             agent.post("/v1/join", &many),
             400,
@@ -254,7 +332,11 @@ fn invalid_body_error_describes_expected_format() {
              for a host name, use --retry-join"
                 .into(),
         ),
-        (agent.post("/v1/join", &large), 413, format!("the body is larger than 65536 bytes: {shape}")),
+        (
+            agent.post("/v1/join", &large),
+            413,
+            format!("the body is larger than 65536 bytes: {shape}"),
+        ),
         (
             plain("/v1/join"),
             415,
@@ -281,7 +363,8 @@ fn unknown_host_header_is_rejected() {
 fn cross_origin_write_is_rejected() {
     let agent = agent();
     let head = "POST /v1/leave HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil.example\r\n";
-    let detail = "cross-origin requests from http://evil.example are not allowed: use the command line";
+    let detail =
+        "cross-origin requests from http://evil.example are not allowed: use the command line";
     assert_eq!(agent.send(head, "").problem(), (403, detail.to_owned()));
     assert_eq!(agent.get("/livez").status(), 200);
 }
@@ -293,7 +376,10 @@ fn join_reports_result_per_address() {
     let response = agent.post("/v1/join", r#"{"addrs":["127.0.0.1:1"]}"#);
     assert_eq!(response.status(), 200);
     let answer = response.json();
-    assert_eq!((&answer["joined"], &answer["results"][0]["addr"]), (&json!(0), &json!("127.0.0.1:1")));
+    assert_eq!(
+        (&answer["joined"], &answer["results"][0]["addr"]),
+        (&json!(0), &json!("127.0.0.1:1"))
+    );
     assert!(answer["results"][0]["error"].is_string());
 }
 
@@ -306,34 +392,69 @@ struct ServerSentEvent {
 /// Returns an iterator over the agent's event stream.
 fn events(agent: &AgentProcess) -> impl Iterator<Item = ServerSentEvent> {
     let mut stream = TcpStream::connect(agent.http).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    stream
+        .set_read_timeout(Some(Duration::from_secs(30)))
+        .unwrap();
     write!(stream, "GET /v1/events HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
     let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
     let head: Vec<_> = lines.by_ref().take_while(|line| !line.is_empty()).collect();
-    assert!(head.contains(&"content-type: text/event-stream".to_owned()), "{head:?}");
+    assert!(
+        head.contains(&"content-type: text/event-stream".to_owned()),
+        "{head:?}"
+    );
     // Between two empty lines: an event, or a comment, which has no name.
-    let next = move || Some(lines.by_ref().take_while(|line| !line.is_empty()).collect::<Vec<_>>());
-    let field =
-        |event: &[String], name| event.iter().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
-    iter::from_fn(next).take_while(|event| !event.is_empty()).filter_map(move |event| {
-        let (name, data) = (field(&event, "event: ")?, field(&event, "data: ")?);
-        Some(ServerSentEvent { name, data: serde_json::from_str(&data).unwrap() })
-    })
+    let next = move || {
+        Some(
+            lines
+                .by_ref()
+                .take_while(|line| !line.is_empty())
+                .collect::<Vec<_>>(),
+        )
+    };
+    let field = |event: &[String], name| {
+        event
+            .iter()
+            .find_map(|line| line.strip_prefix(name))
+            .map(str::to_owned)
+    };
+    iter::from_fn(next)
+        .take_while(|event| !event.is_empty())
+        .filter_map(move |event| {
+            let (name, data) = (field(&event, "event: ")?, field(&event, "data: ")?);
+            Some(ServerSentEvent {
+                name,
+                data: serde_json::from_str(&data).unwrap(),
+            })
+        })
 }
 
 #[test]
 fn event_stream_reports_members_failures_and_shutdown() {
     let mut agent = agent();
-    let addr = agent.get("/v1/members").json()["members"][0]["addr"].as_str().unwrap().to_owned();
+    let addr = agent.get("/v1/members").json()["members"][0]["addr"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let mut other = AgentProcess::launch(
         TestDir::new(),
-        &["--bind", "127.0.0.1:0", "--node-name", "other", "--join", &addr],
+        &[
+            "--bind",
+            "127.0.0.1:0",
+            "--node-name",
+            "other",
+            "--join",
+            &addr,
+        ],
     );
     let mut events = events(&agent);
     let first: Vec<_> = events.by_ref().take(3).map(|event| event.name).collect();
     assert_eq!(first, ["members", "quorum", "bootstrap"]);
     poll_until(Duration::from_secs(30), || {
-        match other.get("/v1/members").json()["members"].as_array().unwrap().len() {
+        match other.get("/v1/members").json()["members"]
+            .as_array()
+            .unwrap()
+            .len()
+        {
             2 => Ok(()),
             count => Err(format!("{count} members are listed")),
         }
@@ -342,10 +463,20 @@ fn event_stream_reports_members_failures_and_shutdown() {
     let mut failed = |ServerSentEvent { name, data }: &ServerSentEvent| {
         name == "member" && data["name"] == "other" && data["status"] == "failed"
     };
-    let failure = events.find(&mut failed).expect("no event reported the failed member").data;
+    let failure = events
+        .find(&mut failed)
+        .expect("no event reported the failed member")
+        .data;
     let members = agent.get("/v1/members").json();
-    let listed = members["members"].as_array().unwrap().iter().find(|member| member["name"] == "other");
-    assert_eq!((&failure["id"], &failure["since"]), (&listed.unwrap()["id"], &listed.unwrap()["since"]));
+    let listed = members["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|member| member["name"] == "other");
+    assert_eq!(
+        (&failure["id"], &failure["since"]),
+        (&listed.unwrap()["id"], &listed.unwrap()["since"])
+    );
     agent.signal("TERM");
     // The stream ends too, or this would not return.
     events.for_each(drop);
@@ -356,7 +487,10 @@ fn event_stream_reports_members_failures_and_shutdown() {
 fn leave_request_exits_agent_successfully() {
     let mut agent = agent();
     let response = agent.post("/v1/leave", "");
-    assert_eq!((response.status(), response.body.as_str()), (200, "{\"left\":true}\n"));
+    assert_eq!(
+        (response.status(), response.body.as_str()),
+        (200, "{\"left\":true}\n")
+    );
     assert_eq!(agent.wait_for_exit(), 0);
 }
 
@@ -365,7 +499,10 @@ fn unix_socket_is_private_and_removed_on_exit() {
     use std::os::unix::fs::PermissionsExt;
     let mut agent = AgentProcess::start(&["--http", "unix:DIR/api.sock"]);
     let path = agent.dir.0.join("api.sock").display().to_string();
-    assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o660);
+    assert_eq!(
+        std::fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+        0o660
+    );
     // A browser cannot open a Unix socket, so any host name is accepted.
     let response = request_over_unix(&path, "GET /livez HTTP/1.1\r\nHost: anything\r\n");
     assert_eq!((response.status(), response.body.as_str()), (200, "ok\n"));
@@ -386,8 +523,9 @@ fn stale_socket_is_replaced_but_live_socket_is_not() {
         .unwrap();
     assert_eq!(second.status.code(), Some(1));
     let log = String::from_utf8(second.stderr).unwrap();
-    let expected =
-        format!("--http {flag}: address in use: another agent is listening there; choose another --http");
+    let expected = format!(
+        "--http {flag}: address in use: another agent is listening there; choose another --http"
+    );
     assert!(log.contains(&expected), "{log}");
     // A crash leaves a socket without a listener behind.
     let stale = agent.dir.0.join("stale.sock");
@@ -395,7 +533,11 @@ fn stale_socket_is_replaced_but_live_socket_is_not() {
     let third = AgentProcess::start(&["--http", &format!("unix:{}", stale.display())]);
     assert_eq!(third.get("/livez").status(), 200);
     assert_eq!(
-        request_over_unix(stale.to_str().unwrap(), "GET /livez HTTP/1.1\r\nHost: x\r\n").status(),
+        request_over_unix(
+            stale.to_str().unwrap(),
+            "GET /livez HTTP/1.1\r\nHost: x\r\n"
+        )
+        .status(),
         200
     );
 }

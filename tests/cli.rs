@@ -28,17 +28,30 @@ fn usage_errors_exit_64_but_help_does_not() {
     assert_eq!(run(["--bnd", "x"]).code, 64);
     assert_eq!(run(["members", "--stats", "alive"]).code, 64);
     assert_eq!(run(["wait", "--for", "luck"]).code, 64);
-    assert_eq!(run(["--cluster", "x", "members"]).code, 64, "subcommands must reject the agent's flags");
+    assert_eq!(
+        run(["--cluster", "x", "members"]).code,
+        64,
+        "subcommands must reject the agent's flags"
+    );
     assert_eq!(run(["--help"]).code, 0);
-    assert_eq!(run(["--version"]).stdout, format!("chronik-agent {}\n", env!("VERSION_WITH_COMMIT")));
-    assert_eq!(run(["-V"]).stdout.split_whitespace().nth(1), Some(env!("CARGO_PKG_VERSION")));
+    assert_eq!(
+        run(["--version"]).stdout,
+        format!("chronik-agent {}\n", env!("VERSION_WITH_COMMIT"))
+    );
+    assert_eq!(
+        run(["-V"]).stdout.split_whitespace().nth(1),
+        Some(env!("CARGO_PKG_VERSION"))
+    );
 }
 
 #[test]
 fn help_leads_with_a_short_summary() {
     let (short, long) = (run(["-h"]).stdout, run(["--help"]).stdout);
     assert!(short.lines().count() <= 40, "{short}");
-    assert!(long.starts_with(short.split_once("Use --help").unwrap().0), "{long}");
+    assert!(
+        long.starts_with(short.split_once("Use --help").unwrap().0),
+        "{long}"
+    );
     let before_etcd = short.split_once("etcd").unwrap().0;
     for text in [
         "\"provider=aws tag_key=chronik tag_value=server\"",
@@ -53,8 +66,17 @@ fn help_leads_with_a_short_summary() {
 
 #[test]
 fn consuls_agent_and_version_commands_work() {
-    let flags = ["-check", "-bind=127.0.0.1:0", "-http=127.0.0.1:0", "-state-dir", UNUSED_STATE_DIR];
-    assert_eq!(run(["agent"].iter().chain(&flags)), CliOutput::succeeded(run(flags).stdout));
+    let flags = [
+        "-check",
+        "-bind=127.0.0.1:0",
+        "-http=127.0.0.1:0",
+        "-state-dir",
+        UNUSED_STATE_DIR,
+    ];
+    assert_eq!(
+        run(["agent"].iter().chain(&flags)),
+        CliOutput::succeeded(run(flags).stdout)
+    );
     assert_eq!(run(["version"]), run(["--version"]));
 }
 
@@ -69,8 +91,15 @@ fn invalid_value_error_names_its_source() {
         CliOutput::failed(64, format!("chronik-agent: {wrong} {remedy}"))
     );
     let from_file = format!("chronik-agent: {wrong} (from {file}) {remedy}");
-    assert_eq!(run(["--check", "--config", &file]), CliOutput::failed(64, from_file));
-    let output = agent_command().arg("--check").env("CHRONIK_AGENT_PROFILE", "moon").output().unwrap();
+    assert_eq!(
+        run(["--check", "--config", &file]),
+        CliOutput::failed(64, from_file)
+    );
+    let output = agent_command()
+        .arg("--check")
+        .env("CHRONIK_AGENT_PROFILE", "moon")
+        .output()
+        .unwrap();
     let from_environment = format!("chronik-agent: {wrong} (from CHRONIK_AGENT_PROFILE) {remedy}");
     assert_eq!(String::from_utf8(output.stderr).unwrap(), from_environment);
 }
@@ -79,18 +108,26 @@ fn invalid_value_error_names_its_source() {
 fn invalid_config_key_or_file_exits_64() {
     let dir = TestDir::new();
     let file = dir.file("agent.toml", "clutser = 'x'\n");
-    let expected = format!("chronik-agent: {file}: unknown key `clutser`: did you mean `cluster`?\n");
-    assert_eq!(run(["--check", "--config", &file]), CliOutput::failed(64, expected));
     let expected =
-        "chronik-agent: --config /none.toml: cannot be read: No such file or directory (os error 2)\n";
-    assert_eq!(run(["--check", "--config", "/none.toml"]), CliOutput::failed(64, expected));
+        format!("chronik-agent: {file}: unknown key `clutser`: did you mean `cluster`?\n");
+    assert_eq!(
+        run(["--check", "--config", &file]),
+        CliOutput::failed(64, expected)
+    );
+    let expected = "chronik-agent: --config /none.toml: cannot be read: No such file or directory (os error 2)\n";
+    assert_eq!(
+        run(["--check", "--config", "/none.toml"]),
+        CliOutput::failed(64, expected)
+    );
 }
 
 #[test]
 fn flags_override_environment_which_overrides_file() {
     let dir = TestDir::new();
-    let file = dir
-        .file("agent.toml", "cluster = 'file'\nnode-name = 'file'\nprofile = 'wan'\n[tag]\nzone = 'file'\n");
+    let file = dir.file(
+        "agent.toml",
+        "cluster = 'file'\nnode-name = 'file'\nprofile = 'wan'\n[tag]\nzone = 'file'\n",
+    );
     let output = agent_command()
         .args(["--check", "--config", &file, "--cluster", "flag"])
         .env("CHRONIK_AGENT_CLUSTER", "environment")
@@ -107,7 +144,10 @@ fn flags_override_environment_which_overrides_file() {
         "profile     wan",
         "tags        a=1, b=2",
     ] {
-        assert!(plan.lines().any(|found| found == line), "{line} is not in\n{plan}");
+        assert!(
+            plan.lines().any(|found| found == line),
+            "{line} is not in\n{plan}"
+        );
     }
 }
 
@@ -118,7 +158,9 @@ const UNUSED_STATE_DIR: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/unused-sta
 fn check_prints_full_startup_plan() {
     let dir = TestDir::new();
     let socket = format!("unix:{}/api", dir.0.display());
-    let CliOutput { code, stdout: plan, .. } = run([
+    let CliOutput {
+        code, stdout: plan, ..
+    } = run([
         "--check",
         "--bind",
         "127.0.0.1:0",
@@ -162,9 +204,16 @@ fn check_reports_that_join_only_overrides_bootstrap_expect() {
             "--bootstrap-expect",
             "3",
         ];
-        let CliOutput { code, stdout: plan, stderr: error } = run(own.iter().chain(flags));
+        let CliOutput {
+            code,
+            stdout: plan,
+            stderr: error,
+        } = run(own.iter().chain(flags));
         assert_eq!((code, error.as_str()), (0, ""));
-        plan.lines().find_map(|line| line.strip_prefix("bootstrap   ")).unwrap().to_owned()
+        plan.lines()
+            .find_map(|line| line.strip_prefix("bootstrap   "))
+            .unwrap()
+            .to_owned()
     };
     let overruled = "regardless of --bootstrap-expect 3";
     assert_eq!(
@@ -182,10 +231,19 @@ fn address_in_use_is_reported_immediately() {
     let http = agent.http.to_string();
     let dir = TestDir::new();
     let state = dir.0.join("state").display().to_string();
-    let CliOutput { code, stderr: log, .. } =
-        run(["--bind", "127.0.0.1:0", "--http", &http, "--state-dir", &state]);
+    let CliOutput {
+        code, stderr: log, ..
+    } = run([
+        "--bind",
+        "127.0.0.1:0",
+        "--http",
+        &http,
+        "--state-dir",
+        &state,
+    ]);
     assert_eq!(code, 1);
-    let expected = format!("--http {http}: address in use, possibly by another agent: choose another --http");
+    let expected =
+        format!("--http {http}: address in use, possibly by another agent: choose another --http");
     assert!(log.contains(&expected), "{log}");
 }
 
@@ -193,11 +251,34 @@ fn address_in_use_is_reported_immediately() {
 fn unreachable_agent_error_names_address() {
     let expected = "chronik-agent: cannot reach the agent at http://127.0.0.1:1: connection refused: is it running? \
                     Set its address with --http\n";
-    for command in ["members", "quorum", "discovery", "self", "info", "leave", "health"] {
-        assert_eq!(run([command, "--http", "127.0.0.1:1"]), CliOutput::failed(1, expected), "{command}");
+    for command in [
+        "members",
+        "quorum",
+        "discovery",
+        "self",
+        "info",
+        "leave",
+        "health",
+    ] {
+        assert_eq!(
+            run([command, "--http", "127.0.0.1:1"]),
+            CliOutput::failed(1, expected),
+            "{command}"
+        );
     }
-    let CliOutput { code, stdout: out, stderr: error } =
-        run(["wait", "--for", "joined", "--timeout", "300ms", "--http", "127.0.0.1:1"]);
+    let CliOutput {
+        code,
+        stdout: out,
+        stderr: error,
+    } = run([
+        "wait",
+        "--for",
+        "joined",
+        "--timeout",
+        "300ms",
+        "--http",
+        "127.0.0.1:1",
+    ]);
     let expected = "timed out after 300ms: cannot reach the agent at http://127.0.0.1:1: connection refused: is it \
                     running? Set its address with --http\n";
     assert_eq!((code, out.as_str(), error.as_str()), (3, "", expected));
@@ -207,13 +288,27 @@ fn unreachable_agent_error_names_address() {
 fn members_prints_lines_table_json_or_template() {
     let agent = AgentProcess::start(&["--tag", "zone=a", "--endpoint", "raft=:5001"]);
     let members = |more: &[&str]| run(["members", &agent.http_flag()].iter().chain(more));
-    let CliOutput { code, stdout: lines, .. } = members(&["--tag", "zone=a"]);
+    let CliOutput {
+        code,
+        stdout: lines,
+        ..
+    } = members(&["--tag", "zone=a"]);
     let cells: Vec<&str> = lines.trim_end().split('\t').collect();
-    assert_eq!((code, &cells[8..]), (0, &[env!("CARGO_PKG_VERSION")][..]), "{lines}");
+    assert_eq!(
+        (code, &cells[8..]),
+        (0, &[env!("CARGO_PKG_VERSION")][..]),
+        "{lines}"
+    );
     let shown = [cells[0], cells[2], cells[3], cells[5], cells[6]];
-    assert_eq!(shown, ["box", "alive", "server", "raft=127.0.0.1:5001", "zone=a"]);
+    assert_eq!(
+        shown,
+        ["box", "alive", "server", "raft=127.0.0.1:5001", "zone=a"]
+    );
     let CliOutput { stdout: table, .. } = members(&["--format", "table"]);
-    assert!(table.starts_with("The only member is alive.\n\n") && table.contains("*  box "), "{table}");
+    assert!(
+        table.starts_with("The only member is alive.\n\n") && table.contains("*  box "),
+        "{table}"
+    );
     assert!(table.lines().all(|line| line.len() <= 80), "{table}");
     let CliOutput { stdout: wide, .. } = members(&["--format", "wide"]);
     assert!(wide.contains(" raft=127.0.0.1:5001  zone=a "), "{wide}");
@@ -221,9 +316,19 @@ fn members_prints_lines_table_json_or_template() {
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["members"][0]["name"], "box");
     let template = |text| members(&["--format", "template", "--template", text]);
-    assert_eq!(template("{{ name }} {{ endpoints.raft }}").stdout, "box 127.0.0.1:5001\n");
-    let CliOutput { code, stderr: error, .. } = template("{{ nmae }}");
-    assert!(code == 1 && error.contains("--template \"{{ nmae }}\": undefined value"), "{error}");
+    assert_eq!(
+        template("{{ name }} {{ endpoints.raft }}").stdout,
+        "box 127.0.0.1:5001\n"
+    );
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = template("{{ nmae }}");
+    assert!(
+        code == 1 && error.contains("--template \"{{ nmae }}\": undefined value"),
+        "{error}"
+    );
     assert_eq!(members(&["--status", "failed"]), CliOutput::failed(2, ""));
     assert_eq!(members(&["--role", "observer", "--format", "json"]).code, 2);
 }
@@ -238,7 +343,9 @@ fn show_commands_print_matching_endpoint() {
         ("self", 0, "name box"),
         ("info", 0, "config.node_name box"),
     ] {
-        let CliOutput { code, stdout: text, .. } = run([command, &agent.http_flag()]);
+        let CliOutput {
+            code, stdout: text, ..
+        } = run([command, &agent.http_flag()]);
         assert!(
             code == expected && text.lines().any(|found| words(found) == line),
             "{line} is not in\n{text}"
@@ -246,17 +353,40 @@ fn show_commands_print_matching_endpoint() {
         let CliOutput { stdout: json, .. } = run([command, &agent.http_flag(), "--format", "json"]);
         assert!(json.starts_with("{\"index\":"), "{json}");
     }
-    assert_eq!(run(["health", &agent.http_flag()]), CliOutput::succeeded("ok\n"));
+    assert_eq!(
+        run(["health", &agent.http_flag()]),
+        CliOutput::succeeded("ok\n")
+    );
 }
 
 #[test]
 fn wait_exits_when_condition_holds_or_on_timeout() {
     let agent = AgentProcess::start(&[]);
-    let wait = |what: &str| run(["wait", &agent.http_flag(), "--timeout", "400ms", "--for", what]);
-    let CliOutput { code, stdout: answer, .. } = wait("members=1");
-    assert!(code == 0 && answer.starts_with("{\"cluster\":\"chronik\""), "{answer}");
-    assert_eq!(wait("members=9"), CliOutput::failed(3, "timed out after 400ms: 1 of 9 members are alive\n"));
-    let expected = "timed out after 400ms: the agent has not been in contact with any other agent\n";
+    let wait = |what: &str| {
+        run([
+            "wait",
+            &agent.http_flag(),
+            "--timeout",
+            "400ms",
+            "--for",
+            what,
+        ])
+    };
+    let CliOutput {
+        code,
+        stdout: answer,
+        ..
+    } = wait("members=1");
+    assert!(
+        code == 0 && answer.starts_with("{\"cluster\":\"chronik\""),
+        "{answer}"
+    );
+    assert_eq!(
+        wait("members=9"),
+        CliOutput::failed(3, "timed out after 400ms: 1 of 9 members are alive\n")
+    );
+    let expected =
+        "timed out after 400ms: the agent has not been in contact with any other agent\n";
     assert_eq!(wait("joined"), CliOutput::failed(3, expected));
 }
 
@@ -266,13 +396,20 @@ fn quorum_exit_code_reflects_quorum() {
     let (mut agents, _) = establish_cluster(&places);
     let (first, others) = agents.split_first_mut().unwrap();
     let quorum = |format: &str| run(["quorum", "--format", format, &first.http_flag()]);
-    let CliOutput { code, stdout: out, .. } = quorum("table");
+    let CliOutput {
+        code, stdout: out, ..
+    } = quorum("table");
     assert!(
-        code == 0 && out.starts_with("There is a quorum: all 3 voters are alive, and 2 are needed.\n"),
+        code == 0
+            && out.starts_with("There is a quorum: all 3 voters are alive, and 2 are needed.\n"),
         "{out}"
     );
     let ways = || match run(["reachability", &first.http_flag()]) {
-        ended if ended.stdout.starts_with("All 3 agents can reach each other over UDP and TCP.\n") => {
+        ended
+            if ended
+                .stdout
+                .starts_with("All 3 agents can reach each other over UDP and TCP.\n") =>
+        {
             Ok(ended.code)
         }
         ended => Err(ended.stdout),
@@ -295,14 +432,19 @@ fn troubleshooting_commands_pass_on_healthy_cluster() {
     let dir = TestDir::new();
     let file = dir.0.join("agent.json").display().to_string();
     let page = include_str!("../docs/how-to/troubleshooting.md").replace("agent.json", &file);
-    let commands = page.lines().filter_map(|line| line.strip_prefix("chronik-agent "));
+    let commands = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("chronik-agent "));
     let commands = commands.filter(|line| !line.starts_with("--"));
     for line in commands {
         let words = line.split('#').next().unwrap().split_whitespace();
         let at = agents[0].http_flag();
         let words: Vec<&str> = words.chain([at.as_str()]).collect();
         poll_until(TIMEOUT, || match run(&words) {
-            ended if ended.code == 0 || ended.stderr.contains("this agent does not manage a server") => {
+            ended
+                if ended.code == 0
+                    || ended.stderr.contains("this agent does not manage a server") =>
+            {
                 Ok(())
             }
             ended => Err(format!("{line}: {ended:?}")),
@@ -316,14 +458,22 @@ fn troubleshooting_commands_pass_on_healthy_cluster() {
 fn join_and_leave_commands_control_agent() {
     let mut agent = AgentProcess::start(&[]);
     // Nothing listens at port 1 of loopback.
-    let CliOutput { code, stdout: out, .. } = run(["join", &agent.http_flag(), "127.0.0.1:1"]);
-    assert!(code == 1 && out.starts_with("127.0.0.1:1 failed: "), "{out}");
+    let CliOutput {
+        code, stdout: out, ..
+    } = run(["join", &agent.http_flag(), "127.0.0.1:1"]);
+    assert!(
+        code == 1 && out.starts_with("127.0.0.1:1 failed: "),
+        "{out}"
+    );
     let expected = format!(
         "chronik-agent: the agent at http://{} refused /v1/join: \"db1\" is not a valid address: send ADDR or ADDR:PORT; \
          for a host name, use --retry-join\n",
         agent.http
     );
-    assert_eq!(run(["join", &agent.http_flag(), "db1"]), CliOutput::failed(1, expected));
+    assert_eq!(
+        run(["join", &agent.http_flag(), "db1"]),
+        CliOutput::failed(1, expected)
+    );
     assert_eq!(
         run(["leave", &agent.http_flag()]),
         CliOutput::succeeded("the agent has left and is stopping\n")
@@ -343,24 +493,49 @@ fn agent_exits_successfully_on_sigterm_and_sigint() {
 #[test]
 fn prints_completions_and_man_pages() {
     for shell in ["bash", "zsh", "fish"] {
-        let CliOutput { code, stdout: text, .. } = run(["completions", shell]);
-        assert!(code == 0 && text.contains("bootstrap-expect") && text.contains("observer"), "{shell}");
+        let CliOutput {
+            code, stdout: text, ..
+        } = run(["completions", shell]);
+        assert!(
+            code == 0 && text.contains("bootstrap-expect") && text.contains("observer"),
+            "{shell}"
+        );
     }
     let page = run(["man"]).stdout;
-    for section in ["OPTIONS", "SUBCOMMANDS", "ENVIRONMENT", "FILES", "\"EXIT STATUS\"", "EXAMPLES"] {
+    for section in [
+        "OPTIONS",
+        "SUBCOMMANDS",
+        "ENVIRONMENT",
+        "FILES",
+        "\"EXIT STATUS\"",
+        "EXAMPLES",
+    ] {
         assert!(page.contains(&format!(".SH {section}\n")), "{section}");
     }
     assert!(run(["man", "wait"]).stdout.contains("wait"));
-    let expected = "chronik-agent: unknown command `nothing`: `chronik-agent --help` lists the commands\n";
+    let expected =
+        "chronik-agent: unknown command `nothing`: `chronik-agent --help` lists the commands\n";
     assert_eq!(run(["man", "nothing"]), CliOutput::failed(64, expected));
 }
 
 #[test]
 fn discover_queries_one_provider_once() {
-    let CliOutput { code, stdout: addrs, stderr: remark } = run(["discover", "10.0.0.1,10.0.0.2:9"]);
-    assert_eq!((code, addrs.as_str()), (0, "10.0.0.1:7946\tstatic\n10.0.0.2:9\tstatic\n"));
-    assert!(remark.starts_with("2 addresses from provider=static addrs=10.0.0.1,10.0.0.2:9 in "), "{remark}");
-    let CliOutput { code, stdout: json, .. } = run(["discover", "--format", "json", "10.0.0.1"]);
+    let CliOutput {
+        code,
+        stdout: addrs,
+        stderr: remark,
+    } = run(["discover", "10.0.0.1,10.0.0.2:9"]);
+    assert_eq!(
+        (code, addrs.as_str()),
+        (0, "10.0.0.1:7946\tstatic\n10.0.0.2:9\tstatic\n")
+    );
+    assert!(
+        remark.starts_with("2 addresses from provider=static addrs=10.0.0.1,10.0.0.2:9 in "),
+        "{remark}"
+    );
+    let CliOutput {
+        code, stdout: json, ..
+    } = run(["discover", "--format", "json", "10.0.0.1"]);
     let mut json: serde_json::Value = serde_json::from_str(&json).unwrap();
     json["took_s"] = 0.into();
     let expected = serde_json::json!({
@@ -368,38 +543,79 @@ fn discover_queries_one_provider_once() {
         "valid_for_s": null, "warnings": [],
     });
     assert_eq!((code, json), (0, expected));
-    let CliOutput { code, stderr: error, .. } = run(["discover", "provider=sttic addrs=a"]);
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = run(["discover", "provider=sttic addrs=a"]);
     assert_eq!(code, 64);
-    assert!(error.starts_with("chronik-agent: unknown provider `sttic`"), "{error}");
+    assert!(
+        error.starts_with("chronik-agent: unknown provider `sttic`"),
+        "{error}"
+    );
 }
 
 #[test]
 fn wait_members_and_join_work_with_two_agents() {
     let first = AgentProcess::start(&["--profile", "local"]);
     let wait = agent_command()
-        .args(["wait", &first.http_flag(), "--for", "members=2", "--timeout", "30s"])
+        .args([
+            "wait",
+            &first.http_flag(),
+            "--for",
+            "members=2",
+            "--timeout",
+            "30s",
+        ])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let addr = first.get("/v1/self").json()["addr"].as_str().unwrap().to_owned();
+    let addr = first.get("/v1/self").json()["addr"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let second = AgentProcess::start(&["--profile", "local", "--join", &addr]);
     let met = wait.wait_with_output().unwrap();
     assert_eq!(met.status.code(), Some(0));
     let members: serde_json::Value = serde_json::from_slice(&met.stdout).unwrap();
     assert_eq!(members["members"].as_array().unwrap().len(), 2);
-    let CliOutput { code, stdout: myself, .. } =
-        run(["wait", &second.http_flag(), "--for", "joined", "--timeout", "30s"]);
+    let CliOutput {
+        code,
+        stdout: myself,
+        ..
+    } = run([
+        "wait",
+        &second.http_flag(),
+        "--for",
+        "joined",
+        "--timeout",
+        "30s",
+    ]);
     assert!(code == 0 && myself.contains("\"joined\":true"), "{myself}");
     let seen = second.get("/v1/members").json();
-    let seed =
-        seen["members"].as_array().unwrap().iter().find(|member| member["addr"] == addr.as_str()).unwrap();
+    let seed = seen["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|member| member["addr"] == addr.as_str())
+        .unwrap();
     assert_eq!(seed["source"], "static");
 
     let third = AgentProcess::start(&["--profile", "local"]);
     let expected = CliOutput::succeeded(format!("{addr} joined\n"));
     assert_eq!(run(["join", &third.http_flag(), &addr]), expected);
-    let CliOutput { code, stderr: error, .. } =
-        run(["wait", &first.http_flag(), "--for", "members=3", "--timeout", "30s"]);
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = run([
+        "wait",
+        &first.http_flag(),
+        "--for",
+        "members=3",
+        "--timeout",
+        "30s",
+    ]);
     assert_eq!((code, error.as_str()), (0, ""));
 }
 
@@ -407,37 +623,70 @@ fn wait_members_and_join_work_with_two_agents() {
 fn rtt_is_measured_estimated_or_unknown() {
     let [a, b, c] = crate::support::cluster::start_trio(&["--profile", "local"]);
     let json = |agent: &AgentProcess, from: &str, to: &str| {
-        let CliOutput { stdout: text, .. } = run(["rtt", &agent.http_flag(), from, to, "--format", "json"]);
+        let CliOutput { stdout: text, .. } =
+            run(["rtt", &agent.http_flag(), from, to, "--format", "json"]);
         serde_json::from_str::<serde_json::Value>(&text).unwrap()
     };
     // Check one pair as seen from both ends and from the third member, once all have been probed.
     poll_until(Duration::from_secs(30), || {
-        for (agent, from, to, basis) in
-            [(&a, "a", "b", "measured"), (&b, "a", "b", "measured"), (&c, "a", "b", "estimated")]
-        {
+        for (agent, from, to, basis) in [
+            (&a, "a", "b", "measured"),
+            (&b, "a", "b", "measured"),
+            (&c, "a", "b", "estimated"),
+        ] {
             let answer = json(agent, from, to);
             if answer["basis"] != basis
-                || answer["rtt_s"].as_f64().is_none_or(|rtt| !(0.0..0.5).contains(&rtt))
+                || answer["rtt_s"]
+                    .as_f64()
+                    .is_none_or(|rtt| !(0.0..0.5).contains(&rtt))
             {
                 return Err(format!("expected {basis}: {answer}"));
             }
         }
         Ok(())
     });
-    let CliOutput { code, stdout: text, stderr: error } = run(["rtt", &a.http_flag(), "b"]);
-    assert!(code == 0 && text.starts_with("a <-> b: ") && text.ends_with(" ms, measured\n"), "{text}{error}");
-    let CliOutput { code, stdout: text, stderr: error } = run(["rtt", &c.http_flag(), "a", "b"]);
+    let CliOutput {
+        code,
+        stdout: text,
+        stderr: error,
+    } = run(["rtt", &a.http_flag(), "b"]);
     assert!(
-        code == 0 && text.starts_with("a <-> b: ") && text.contains(" ms, estimated, within about "),
+        code == 0 && text.starts_with("a <-> b: ") && text.ends_with(" ms, measured\n"),
         "{text}{error}"
     );
-    let unknown = "`to=nobody` does not match any member's name or id: /v1/members lists names and ids\n";
-    assert_eq!(run(["rtt", &a.http_flag(), "nobody"]), CliOutput::failed(2, unknown));
-    let CliOutput { code, stderr: error, .. } = run(["rtt", &a.http_flag(), "a"]);
+    let CliOutput {
+        code,
+        stdout: text,
+        stderr: error,
+    } = run(["rtt", &c.http_flag(), "a", "b"]);
+    assert!(
+        code == 0
+            && text.starts_with("a <-> b: ")
+            && text.contains(" ms, estimated, within about "),
+        "{text}{error}"
+    );
+    let unknown =
+        "`to=nobody` does not match any member's name or id: /v1/members lists names and ids\n";
+    assert_eq!(
+        run(["rtt", &a.http_flag(), "nobody"]),
+        CliOutput::failed(2, unknown)
+    );
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = run(["rtt", &a.http_flag(), "a"]);
     assert!(code == 1 && error.contains("are both"), "{error}");
     let myself = a.get("/v1/self").json();
-    assert_eq!(myself["coordinate"]["position_s"].as_array().unwrap().len(), 3);
-    assert!(a.get("/metrics").body.contains("\nchronik_agent_coordinate_error 0."));
+    assert_eq!(
+        myself["coordinate"]["position_s"].as_array().unwrap().len(),
+        3
+    );
+    assert!(
+        a.get("/metrics")
+            .body
+            .contains("\nchronik_agent_coordinate_error 0.")
+    );
 }
 
 #[test]
@@ -449,14 +698,20 @@ fn demo_forms_cluster_and_cleans_up() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut lines = BufReader::new(demo.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let mut lines = BufReader::new(demo.stdout.take().unwrap())
+        .lines()
+        .map_while(Result::ok);
     // Keep the pipe open, because the demo exits when its output has no reader.
     let met = lines.find(|line| line.contains("running; sees 2 alive"));
     assert!(met.is_some());
     send_signal(demo.id(), "INT");
     assert_eq!(demo.wait().unwrap().code(), Some(0));
     drop(lines);
-    assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 0, "state and logs must be removed");
+    assert_eq!(
+        fs::read_dir(&dir.0).unwrap().count(),
+        0,
+        "state and logs must be removed"
+    );
 }
 
 /// `--check` reports every problem that would prevent startup, and changes nothing.
@@ -470,26 +725,49 @@ fn check_reports_startup_problems_on_this_host() {
     let check = || run(["--check"].into_iter().chain(flags));
     assert_eq!((check().code, dir.0.join("state").exists()), (0, false));
 
-    let taken = [(TcpListener::bind(&api).unwrap(), UdpSocket::bind((addr.as_str(), 7946)).unwrap())];
-    let CliOutput { code, stderr: error, .. } = check();
+    let taken = [(
+        TcpListener::bind(&api).unwrap(),
+        UdpSocket::bind((addr.as_str(), 7946)).unwrap(),
+    )];
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = check();
     let message: Vec<&str> = error.lines().collect();
     assert_eq!((code, message.len()), (1, 2), "{error}");
     assert!(
         message[0].ends_with("address in use, possibly by another agent: choose another --http"),
         "{error}"
     );
-    assert!(message[1].contains(&format!("--bind {addr}:7946: cannot listen on UDP")), "{error}");
+    assert!(
+        message[1].contains(&format!("--bind {addr}:7946: cannot listen on UDP")),
+        "{error}"
+    );
     drop(taken);
 
     fs::create_dir(&state).unwrap();
     fs::write(format!("{state}/node.json"), "nonsense").unwrap();
-    let CliOutput { code, stderr: error, .. } = check();
-    assert!(code == 1 && error.contains("node.json is unreadable"), "{error}");
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = check();
+    assert!(
+        code == 1 && error.contains("node.json is unreadable"),
+        "{error}"
+    );
     fs::remove_dir_all(&state).unwrap();
 
     // Ports held by the agent that runs with this same configuration are not a problem.
-    let mut agent = agent_command().args(flags).stderr(Stdio::null()).spawn().unwrap();
-    poll_until(Duration::from_secs(10), || TcpStream::connect(&api).map_err(|error| error.to_string()));
+    let mut agent = agent_command()
+        .args(flags)
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    poll_until(Duration::from_secs(10), || {
+        TcpStream::connect(&api).map_err(|error| error.to_string())
+    });
     let checked = check();
     agent.kill().unwrap();
     agent.wait().unwrap();

@@ -29,25 +29,42 @@ struct ReleaseBinary {
 impl ReleaseBinary {
     fn at(binary: &str) -> Self {
         // A wrapper gets the agent under test as its first argument. This one drops it.
-        Self { wrapper: ["sh", "-c", r#"shift; exec "$0" "$@""#, binary].map(str::to_owned).into() }
+        Self {
+            wrapper: ["sh", "-c", r#"shift; exec "$0" "$@""#, binary]
+                .map(str::to_owned)
+                .into(),
+        }
     }
 
     fn run(&self, args: &[&str]) -> CliOutput {
-        wrapped_agent_command(&self.wrapper).args(args).stdin(Stdio::null()).output().unwrap().into()
+        wrapped_agent_command(&self.wrapper)
+            .args(args)
+            .stdin(Stdio::null())
+            .output()
+            .unwrap()
+            .into()
     }
 
     fn start_agent(&self, dir: impl Into<Rc<TestDir>>, flags: &[&str]) -> AgentProcess {
-        AgentProcess::launch_wrapped(&self.wrapper.iter().map(String::as_str).collect::<Vec<_>>(), dir, flags)
+        AgentProcess::launch_wrapped(
+            &self.wrapper.iter().map(String::as_str).collect::<Vec<_>>(),
+            dir,
+            flags,
+        )
     }
 }
 
 fn golden(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/golden")
+        .join(path)
 }
 
 /// Returns the directories in `parent`, of which there must be at least one.
 fn directories(parent: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(parent).unwrap().map(|entry| entry.unwrap().path());
+    let entries = fs::read_dir(parent)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     let mut found: Vec<_> = entries.filter(|path| path.is_dir()).collect();
     found.sort();
     assert!(!found.is_empty(), "no fixtures in {}", parent.display());
@@ -57,8 +74,16 @@ fn directories(parent: &Path) -> Vec<PathBuf> {
 #[test]
 #[ignore = "writes fixtures; needs RELEASE and RELEASE_BINARY"]
 fn record_release() {
-    let variable = |name| env::var_os(name).unwrap_or_else(|| panic!("set {name}")).into_string().unwrap();
-    let (release, program) = (variable("RELEASE"), ReleaseBinary::at(&variable("RELEASE_BINARY")));
+    let variable = |name| {
+        env::var_os(name)
+            .unwrap_or_else(|| panic!("set {name}"))
+            .into_string()
+            .unwrap()
+    };
+    let (release, program) = (
+        variable("RELEASE"),
+        ReleaseBinary::at(&variable("RELEASE_BINARY")),
+    );
     interface::record(&program, &release);
     state::record(&program, &release);
 }

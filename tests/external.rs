@@ -22,10 +22,12 @@ mod web_ui;
 #[track_caller]
 fn require_commands(commands: &[(&str, &str)]) {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_there = |command: &str| std::env::split_paths(&path).any(|place| place.join(command).exists());
+    let is_there =
+        |command: &str| std::env::split_paths(&path).any(|place| place.join(command).exists());
     let missing = commands.iter().filter(|(command, _)| !is_there(command));
-    let missing: Vec<_> =
-        missing.map(|(command, package)| format!("{command} ({package} on Debian)")).collect();
+    let missing: Vec<_> = missing
+        .map(|(command, package)| format!("{command} ({package} on Debian)"))
+        .collect();
     assert!(
         missing.is_empty(),
         "not installed: {}; install them, or use tests/run --all",

@@ -13,7 +13,10 @@ mod compatibility;
 #[path = "../providers/tests/daemon.rs"]
 #[cfg_attr(
     feature = "dns",
-    expect(dead_code, reason = "shared with the providers' tests, which use more of it")
+    expect(
+        dead_code,
+        reason = "shared with the providers' tests, which use more of it"
+    )
 )]
 mod daemon;
 mod docs;
@@ -21,7 +24,10 @@ mod external;
 mod faults;
 #[cfg(feature = "dns")]
 #[path = "../providers/tests/knot.rs"]
-#[expect(dead_code, reason = "shared with the providers' tests, which use more of it")]
+#[expect(
+    dead_code,
+    reason = "shared with the providers' tests, which use more of it"
+)]
 mod knot;
 #[cfg(feature = "aws")]
 #[path = "../providers/tests/moto.rs"]

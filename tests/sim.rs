@@ -156,7 +156,9 @@ impl Simulation {
     pub(crate) fn add_hosts(&mut self, count: usize, cluster: &str) -> Vec<HostIndex> {
         let first = self.hosts.len();
         let seed = Self::addr_of(first);
-        (0..count).map(|_| self.add_host(cluster, vec![seed])).collect()
+        (0..count)
+            .map(|_| self.add_host(cluster, vec![seed]))
+            .collect()
     }
 
     /// Adds a host that knows `seeds`; it does not run yet.
@@ -212,14 +214,22 @@ impl Simulation {
         input: impl FnOnce(&mut Gossip, Instant) -> R,
     ) -> R {
         let now = self.now;
-        let gossip = self.hosts[node].process.as_mut().and_then(SimProcess::gossip_mut).unwrap();
+        let gossip = self.hosts[node]
+            .process
+            .as_mut()
+            .and_then(SimProcess::gossip_mut)
+            .unwrap();
         let result = input(gossip, now);
         self.drain(node);
         result
     }
 
     /// Runs until `done`, and returns how long that took; `None` if `limit` expires first.
-    pub(crate) fn run_until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) -> Option<Duration> {
+    pub(crate) fn run_until(
+        &mut self,
+        limit: Duration,
+        done: impl Fn(&Self) -> bool,
+    ) -> Option<Duration> {
         let (begin, end) = (self.now, self.now + limit);
         while !done(self) {
             // Checked at most once a millisecond, and only after a change: some conditions take long to check.
@@ -257,10 +267,13 @@ impl Simulation {
         };
         match &mut self.hosts[node].paused {
             Some(_) if matches!(sim_event, SimEvent::Wake(_)) => self.hosts[node].next_wake = None,
-            Some(_) if matches!(sim_event, SimEvent::Heartbeat(..)) => self.retry_heartbeat(sim_event),
+            Some(_) if matches!(sim_event, SimEvent::Heartbeat(..)) => {
+                self.retry_heartbeat(sim_event)
+            }
             // Only datagrams may be dropped, because every dial must end.
             Some(waiting)
-                if waiting.len() >= SOCKET_BUFFER && matches!(sim_event, SimEvent::Datagram { .. }) => {}
+                if waiting.len() >= SOCKET_BUFFER
+                    && matches!(sim_event, SimEvent::Datagram { .. }) => {}
             Some(waiting) => waiting.push(sim_event),
             None => self.deliver(node, sim_event),
         }
@@ -276,23 +289,48 @@ impl Simulation {
                     process.handle_datagram(from, &payload, now);
                 }
             }
-            SimEvent::Request { from, boot, exchange, frame, .. } => {
+            SimEvent::Request {
+                from,
+                boot,
+                exchange,
+                frame,
+                ..
+            } => {
                 let from_addr = self.hosts[from].addr;
                 let answer = match self.hosts[node].process.as_mut() {
                     None => Err(DialError::Refused),
                     Some(gossip) => {
                         let answer = gossip.handle_request(from_addr, &frame, now);
-                        let sent =
-                            if answer.is_some() { SentPacketKind::Reply } else { SentPacketKind::Close };
-                        self.hash_packet(sent, node, from_addr, answer.as_deref().unwrap_or_default());
-                        answer.ok_or_else(|| DialError::Failed("closed without an answer".to_owned()))
+                        let sent = if answer.is_some() {
+                            SentPacketKind::Reply
+                        } else {
+                            SentPacketKind::Close
+                        };
+                        self.hash_packet(
+                            sent,
+                            node,
+                            from_addr,
+                            answer.as_deref().unwrap_or_default(),
+                        );
+                        answer
+                            .ok_or_else(|| DialError::Failed("closed without an answer".to_owned()))
                     }
                 };
                 let answer = answer.map(|answer| self.forge_coordinate(node, answer));
-                let sim_event = SimEvent::Reply { to: from, boot, exchange, answer };
+                let sim_event = SimEvent::Reply {
+                    to: from,
+                    boot,
+                    exchange,
+                    answer,
+                };
                 self.send_stream(node, from, sim_event);
             }
-            SimEvent::Reply { boot: asked, exchange, answer, .. } => {
+            SimEvent::Reply {
+                boot: asked,
+                exchange,
+                answer,
+                ..
+            } => {
                 if let Some(process) = process
                     && asked == boot
                 {
@@ -300,7 +338,9 @@ impl Simulation {
                 }
             }
             SimEvent::Wake(_) => return self.wake(node),
-            SimEvent::Heartbeat(_, scheduled_boot) => return self.send_heartbeat(node, scheduled_boot),
+            SimEvent::Heartbeat(_, scheduled_boot) => {
+                return self.send_heartbeat(node, scheduled_boot);
+            }
         }
         self.drain(node);
     }
@@ -317,7 +357,9 @@ impl Simulation {
         if process.is_due(now) {
             process.handle_timeout(now);
             self.drain(node);
-            let due = self.machine_mut(node).and_then(|machine| machine.poll_timeout());
+            let due = self
+                .machine_mut(node)
+                .and_then(|machine| machine.poll_timeout());
             // Only gossip may ask for another turn at once.
             assert!(
                 due.is_none_or(|due| due > now) || due == self.gossip(node).poll_timeout(),

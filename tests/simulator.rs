@@ -8,7 +8,10 @@
 
 mod sim;
 mod simulation;
-#[expect(dead_code, reason = "shared with the agent's tests, which use more of it")]
+#[expect(
+    dead_code,
+    reason = "shared with the agent's tests, which use more of it"
+)]
 mod support {
     pub(crate) mod environment;
     pub(crate) mod memory;

@@ -14,10 +14,24 @@ use std::{
 /// serialisation formats.
 const CORE: &str = "src/core/";
 /// Names forbidden in the core: sockets, files and the environment.
-const FORBIDDEN_IN_CORE: &[&str] =
-    &["tokio", "UdpSocket", "TcpStream", "TcpListener", "UnixStream", "UnixListener", "fs", "env"];
+const FORBIDDEN_IN_CORE: &[&str] = &[
+    "tokio",
+    "UdpSocket",
+    "TcpStream",
+    "TcpListener",
+    "UnixStream",
+    "UnixListener",
+    "fs",
+    "env",
+];
 /// Functions that read a clock.
-const CLOCKS: &[&str] = &["Instant::now", "SystemTime::now", "Utc::now", "Timestamp::now", "Zoned::now"];
+const CLOCKS: &[&str] = &[
+    "Instant::now",
+    "SystemTime::now",
+    "Utc::now",
+    "Timestamp::now",
+    "Zoned::now",
+];
 /// Names forbidden in the HTTP layer, which only reads snapshots and sends commands.
 const FORBIDDEN_IN_HTTP: &[&str] = &["gossip", "foca", "transport"];
 /// The only module whose code may name foca, including its submodules.
@@ -25,8 +39,9 @@ const SWIM: &str = "src/core/gossip/swim";
 /// Names forbidden in providers, which only return addresses and how long they are valid.
 const FORBIDDEN_IN_PROVIDERS: &[&str] = &["chronik_agent", "NodeId", "Membership", "Quorum"];
 /// Forbidden module names, which say nothing about their contents.
-const GENERIC_MODULE_NAMES: &[&str] =
-    &["utils", "util", "helpers", "common", "types", "handlers", "misc", "mod"];
+const GENERIC_MODULE_NAMES: &[&str] = &[
+    "utils", "util", "helpers", "common", "types", "handlers", "misc", "mod",
+];
 /// Limit on the lines of a file, without its tests. Split a file by responsibility, not to fit this limit.
 const MAX_LINES: usize = 800;
 /// Maximum number of files that may hold one type's inherent `impl` blocks.
@@ -42,11 +57,20 @@ const COMPONENTS: &[(&str, &str)] = &[
     ("src/core/gossip/members/entries.rs", "MemberEntries"),
     ("src/core/gossip/detector.rs", "Detector"),
     ("src/core/gossip/detector/confirmations.rs", "Confirmations"),
-    ("src/core/gossip/detector/peer_requested_probe.rs", "ConfirmProbes"),
-    ("src/core/gossip/detector/local_health.rs", "LocalHealthScore"),
+    (
+        "src/core/gossip/detector/peer_requested_probe.rs",
+        "ConfirmProbes",
+    ),
+    (
+        "src/core/gossip/detector/local_health.rs",
+        "LocalHealthScore",
+    ),
     ("src/core/gossip/detector/probe.rs", "Probes"),
     ("src/core/gossip/detector/flapping.rs", "FlapDetector"),
-    ("src/core/gossip/sync/partition_recovery.rs", "PartitionHealer"),
+    (
+        "src/core/gossip/sync/partition_recovery.rs",
+        "PartitionHealer",
+    ),
     ("src/core/gossip/join.rs", "JoinState"),
     ("src/core/gossip/sync/anti_entropy.rs", "AntiEntropy"),
     ("src/core/gossip/net/packet_io.rs", "Link"),
@@ -61,14 +85,20 @@ const COMPONENTS: &[(&str, &str)] = &[
     ("src/core/machine/server_liveness.rs", "LocalServerTracker"),
     ("src/core/bootstrap.rs", "Bootstrap"),
     ("src/core/bootstrap/paxos/instance.rs", "PaxosInstance"),
-    ("src/core/bootstrap/paxos/proposer_ballot_state.rs", "PaxosRound"),
+    (
+        "src/core/bootstrap/paxos/proposer_ballot_state.rs",
+        "PaxosRound",
+    ),
     ("src/core/bootstrap/storage/outbox.rs", "Outbox"),
     ("src/core/bootstrap/timers.rs", "BootstrapTimers"),
     ("src/core/bootstrap/decision/inputs.rs", "DecisionInputs"),
     ("src/agent/event_loop.rs", "EventLoop"),
 ];
 /// Test files that may sleep, each with the reason.
-const MAY_SLEEP: &[(&str, &str)] = &[("tests/support/wait.rs", "pauses between polls, with a timeout")];
+const MAY_SLEEP: &[(&str, &str)] = &[(
+    "tests/support/wait.rs",
+    "pauses between polls, with a timeout",
+)];
 
 /// Attributes that mark code built only for tests and fuzzers.
 const TEST_ATTRIBUTES: [&str; 2] = ["#[cfg(test)]", "#[cfg(any(test, fuzzing))]"];
@@ -104,9 +134,13 @@ fn files(ending: &str) -> Vec<(String, String)> {
 
 /// Removes the files of modules declared as `#[cfg(test)] mod NAME;`, and of their submodules.
 fn without_test_modules(mut files: Vec<(String, String)>) -> Vec<(String, String)> {
-    let tests: Vec<String> = files.iter().flat_map(|(path, text)| test_modules(path, text)).collect();
+    let tests: Vec<String> = files
+        .iter()
+        .flat_map(|(path, text)| test_modules(path, text))
+        .collect();
     let below = |path: &str, test: &str| {
-        path.strip_prefix(test).is_some_and(|rest| [".rs", "/"].iter().any(|next| rest.starts_with(next)))
+        path.strip_prefix(test)
+            .is_some_and(|rest| [".rs", "/"].iter().any(|next| rest.starts_with(next)))
     };
     files.retain(|(path, _)| !tests.iter().any(|test| below(path, test)));
     files
@@ -115,8 +149,12 @@ fn without_test_modules(mut files: Vec<(String, String)>) -> Vec<(String, String
 /// The files without the compatibility modules and their re-exports, which keep old paths and so cross every layer.
 fn without_compat(files: Vec<(String, String)>) -> Vec<(String, String)> {
     let is_kept = |line: &&str| !line.starts_with("pub use crate::compat::");
-    let files = files.into_iter().filter(|(path, _)| !path.ends_with("/compat.rs"));
-    files.map(|(path, text)| (path, text.split_inclusive('\n').filter(is_kept).collect())).collect()
+    let files = files
+        .into_iter()
+        .filter(|(path, _)| !path.ends_with("/compat.rs"));
+    files
+        .map(|(path, text)| (path, text.split_inclusive('\n').filter(is_kept).collect()))
+        .collect()
 }
 
 /// Returns the paths, without `.rs`, of the test-only modules that `text` declares.
@@ -186,14 +224,19 @@ fn raw_literal_len(text: &str) -> usize {
         return 1 + hashes;
     }
     let end = format!("\"{}", "#".repeat(hashes));
-    text[2 + hashes..].find(&end).map_or(text.len(), |at| 2 + hashes + at + end.len())
+    text[2 + hashes..]
+        .find(&end)
+        .map_or(text.len(), |at| 2 + hashes + at + end.len())
 }
 
 /// Returns the part of a file before its trailing tests.
 fn without_tests(text: &str) -> &str {
-    let tests = text
-        .match_indices("\n#[cfg(test)]\nmod ")
-        .find(|(at, _)| text[at + 1..].lines().nth(1).is_some_and(|declared| declared.contains('{')));
+    let tests = text.match_indices("\n#[cfg(test)]\nmod ").find(|(at, _)| {
+        text[at + 1..]
+            .lines()
+            .nth(1)
+            .is_some_and(|declared| declared.contains('{'))
+    });
     tests.map_or(text, |(at, _)| &text[..at])
 }
 
@@ -222,7 +265,9 @@ fn impure(text: &str) -> Vec<&str> {
 
 /// Returns true if a file outside the SWIM module names foca in its code or its tests.
 fn leaks_foca(path: &str, text: &str) -> bool {
-    let is_swim = path.strip_prefix(SWIM).is_some_and(|rest| rest == ".rs" || rest.starts_with('/'));
+    let is_swim = path
+        .strip_prefix(SWIM)
+        .is_some_and(|rest| rest == ".rs" || rest.starts_with('/'));
     !is_swim && !find_words(text, &["foca"]).is_empty()
 }
 
@@ -264,11 +309,17 @@ fn uncommented_dependencies(manifest: &str) -> Vec<&str> {
 
 /// Returns a file's test code: the whole file under `tests`, otherwise the part after `#[cfg(test)]`.
 fn tests_of<'a>(path: &str, text: &'a str) -> &'a str {
-    if path.starts_with("src/") || path.contains("/src/") { &text[without_tests(text).len()..] } else { text }
+    if path.starts_with("src/") || path.contains("/src/") {
+        &text[without_tests(text).len()..]
+    } else {
+        text
+    }
 }
 
 fn is_source(path: &str) -> bool {
-    ["src/", "providers/src/", "examples/"].iter().any(|folder| path.starts_with(folder))
+    ["src/", "providers/src/", "examples/"]
+        .iter()
+        .any(|folder| path.starts_with(folder))
 }
 
 #[track_caller]
@@ -278,12 +329,23 @@ fn assert_no_violations(found: Vec<String>, rule: &str) {
 
 #[test]
 fn core_uses_no_runtime_socket_file_environment_or_clock() {
-    let files = without_test_modules(files(".rs")).into_iter().filter(|(path, _)| path.starts_with(CORE));
+    let files = without_test_modules(files(".rs"))
+        .into_iter()
+        .filter(|(path, _)| path.starts_with(CORE));
     let found = files.flat_map(|(path, text)| {
-        impure(&text).into_iter().map(|word| format!("{path}: {word}")).collect::<Vec<_>>()
+        impure(&text)
+            .into_iter()
+            .map(|word| format!("{path}: {word}"))
+            .collect::<Vec<_>>()
     });
-    assert_no_violations(found.collect(), "the core is sans-IO: inject the clock and the RNG");
-    assert_eq!(impure("use std::{fs, net::UdpSocket};"), ["UdpSocket", "fs"]);
+    assert_no_violations(
+        found.collect(),
+        "the core is sans-IO: inject the clock and the RNG",
+    );
+    assert_eq!(
+        impure("use std::{fs, net::UdpSocket};"),
+        ["UdpSocket", "fs"]
+    );
     assert_eq!(
         impure("fn f() { tokio::spawn(x); let t = std::time::Instant::now(); }"),
         ["tokio", "Instant::now"]
@@ -296,60 +358,102 @@ fn core_uses_no_runtime_socket_file_environment_or_clock() {
 
 #[test]
 fn http_layer_does_not_use_gossip() {
-    let files = without_test_modules(files(".rs")).into_iter().filter(|(path, text)| {
-        path.starts_with("src/http") || path.starts_with("src/") && text.contains("State<Api>")
-    });
-    let found = files.filter(|(_, text)| !find_words(without_tests(text), FORBIDDEN_IN_HTTP).is_empty());
+    let files = without_test_modules(files(".rs"))
+        .into_iter()
+        .filter(|(path, text)| {
+            path.starts_with("src/http") || path.starts_with("src/") && text.contains("State<Api>")
+        });
+    let found =
+        files.filter(|(_, text)| !find_words(without_tests(text), FORBIDDEN_IN_HTTP).is_empty());
     assert_no_violations(
         found.map(|(path, _)| path).collect(),
         "the HTTP layer must read snapshots, not gossip",
     );
-    assert_eq!(find_words("use crate::{api, gossip::Peer};", FORBIDDEN_IN_HTTP), ["gossip"]);
-    assert_eq!(find_words("use crate::config::gossip_addr; // gossip", FORBIDDEN_IN_HTTP), [""; 0]);
+    assert_eq!(
+        find_words("use crate::{api, gossip::Peer};", FORBIDDEN_IN_HTTP),
+        ["gossip"]
+    );
+    assert_eq!(
+        find_words(
+            "use crate::config::gossip_addr; // gossip",
+            FORBIDDEN_IN_HTTP
+        ),
+        [""; 0]
+    );
 }
 
 #[test]
 fn only_the_swim_module_names_foca() {
-    let files = files(".rs").into_iter().filter(|(path, _)| path.starts_with("src/"));
+    let files = files(".rs")
+        .into_iter()
+        .filter(|(path, _)| path.starts_with("src/"));
     let found = files.filter(|(path, text)| leaks_foca(path, text));
     assert_no_violations(
         found.map(|(path, _)| path).collect(),
         "use the types of gossip::swim instead of foca's",
     );
-    assert!(leaks_foca("src/core/gossip/identity/peer.rs", "impl foca::Identity for Peer {}"));
-    assert!(leaks_foca("src/core/gossip/swimming.rs", "use foca as engine;"));
-    assert!(!leaks_foca("src/core/gossip/swim/foca_adapter.rs", "use foca::Foca;"));
-    assert!(!leaks_foca("src/core/gossip.rs", "use swim::foca_adapter::Backlog; // foca::Foca"));
+    assert!(leaks_foca(
+        "src/core/gossip/identity/peer.rs",
+        "impl foca::Identity for Peer {}"
+    ));
+    assert!(leaks_foca(
+        "src/core/gossip/swimming.rs",
+        "use foca as engine;"
+    ));
+    assert!(!leaks_foca(
+        "src/core/gossip/swim/foca_adapter.rs",
+        "use foca::Foca;"
+    ));
+    assert!(!leaks_foca(
+        "src/core/gossip.rs",
+        "use swim::foca_adapter::Backlog; // foca::Foca"
+    ));
 }
 
 #[test]
 fn providers_do_not_use_node_cluster_or_quorum_types() {
-    let files = files(".rs").into_iter().filter(|(path, _)| path.starts_with("providers/src/"));
+    let files = files(".rs")
+        .into_iter()
+        .filter(|(path, _)| path.starts_with("providers/src/"));
     let found = files.filter(|(_, text)| !find_words(text, FORBIDDEN_IN_PROVIDERS).is_empty());
     assert_no_violations(
         found.map(|(path, _)| path).collect(),
         "providers must not use node or cluster types",
     );
-    assert_eq!(find_words("use chronik_agent::node;", FORBIDDEN_IN_PROVIDERS), ["chronik_agent"]);
+    assert_eq!(
+        find_words("use chronik_agent::node;", FORBIDDEN_IN_PROVIDERS),
+        ["chronik_agent"]
+    );
 }
 
 #[test]
 fn no_import_cycles() {
     let files = without_compat(without_test_modules(files(".rs")));
-    let found = ACYCLIC_CRATES.iter().flat_map(|folder| imports::find_cycles(folder, &files));
+    let found = ACYCLIC_CRATES
+        .iter()
+        .flat_map(|folder| imports::find_cycles(folder, &files));
     assert_no_violations(
         found.collect(),
         "import cycle: move the shared code into a module that both import",
     );
-    let [a, b] = [("x/a.rs", "use crate::b::B;"), ("x/b.rs", "use super::a::A;")]
-        .map(|(path, text)| (path.to_owned(), text.to_owned()));
-    assert_eq!(imports::find_cycles("x", &[a, b]), ["x/a.rs imports x/b.rs; x/b.rs imports x/a.rs"]);
+    let [a, b] = [
+        ("x/a.rs", "use crate::b::B;"),
+        ("x/b.rs", "use super::a::A;"),
+    ]
+    .map(|(path, text)| (path.to_owned(), text.to_owned()));
+    assert_eq!(
+        imports::find_cycles("x", &[a, b]),
+        ["x/a.rs imports x/b.rs; x/b.rs imports x/a.rs"]
+    );
 }
 
 /// Returns the non-test files under `src`.
 fn sources() -> Vec<(String, String)> {
     let files = without_compat(without_test_modules(files(".rs")));
-    files.into_iter().filter(|(path, _)| path.starts_with("src/")).collect()
+    files
+        .into_iter()
+        .filter(|(path, _)| path.starts_with("src/"))
+        .collect()
 }
 
 #[test]
@@ -393,7 +497,12 @@ fn only_the_entry_files_name_the_operator() {
 
 #[test]
 fn operator_does_not_single_out_etcd() {
-    let allowed = ["src/servers/", "src/config", "src/operator/setup/", "src/operator/tls/etcd_auth.rs"];
+    let allowed = [
+        "src/servers/",
+        "src/config",
+        "src/operator/setup/",
+        "src/operator/tls/etcd_auth.rs",
+    ];
     let found = sources().into_iter().filter(|(path, text)| {
         let code = code(without_tests(text));
         (code.contains("Kind::Etcd") || code.contains("ServerFlag::Etcd"))
@@ -409,14 +518,19 @@ fn operator_does_not_single_out_etcd() {
 fn features_follow_documented_order() {
     let page = fs::read_to_string(root().join("src/ARCHITECTURE.md")).unwrap();
     assert_no_violations(
-        operator::find_order_violations(&layers::parse(&page, "## The operator's features"), &sources()),
+        operator::find_order_violations(
+            &layers::parse(&page, "## The operator's features"),
+            &sources(),
+        ),
         "import only another feature's `state`, or a lower feature of src/ARCHITECTURE.md",
     );
 }
 
 #[test]
 fn files_start_with_module_doc() {
-    let found = files(".rs").into_iter().filter(|(_, text)| !has_module_doc(text));
+    let found = files(".rs")
+        .into_iter()
+        .filter(|(_, text)| !has_module_doc(text));
     assert_no_violations(
         found.map(|(path, _)| path).collect(),
         "the first line of a file begins with `//! `",
@@ -426,7 +540,9 @@ fn files_start_with_module_doc() {
 
 #[test]
 fn no_file_exceeds_line_limit() {
-    let files = without_test_modules(files(".rs")).into_iter().filter(|(path, _)| is_source(path));
+    let files = without_test_modules(files(".rs"))
+        .into_iter()
+        .filter(|(path, _)| is_source(path));
     let found = files.filter(|(_, text)| exceeds_line_limit(text, MAX_LINES));
     assert_no_violations(
         found.map(|(path, _)| path).collect(),
@@ -435,17 +551,29 @@ fn no_file_exceeds_line_limit() {
     let too_long = |text: &str| exceeds_line_limit(text, MAX_LINES);
     let long = "let x = 1;\n".repeat(MAX_LINES);
     assert!(!too_long(&long) && too_long(&format!("{long}{long}")));
-    assert!(!too_long(&format!("{long}\n#[cfg(test)]\nmod tests {{\n{long}}}")));
-    assert!(too_long(&format!("\n#[cfg(test)]\nmod tests;\n{long}{long}")));
-    assert_eq!(test_modules("src/a.rs", "#[cfg(test)]\nmod b;\nmod c;"), ["src/a/b"]);
+    assert!(!too_long(&format!(
+        "{long}\n#[cfg(test)]\nmod tests {{\n{long}}}"
+    )));
+    assert!(too_long(&format!(
+        "\n#[cfg(test)]\nmod tests;\n{long}{long}"
+    )));
+    assert_eq!(
+        test_modules("src/a.rs", "#[cfg(test)]\nmod b;\nmod c;"),
+        ["src/a/b"]
+    );
     let hidden = "#[cfg(any(test, fuzzing))]\n#[doc(hidden)]\npub mod b;";
     assert_eq!(test_modules("src/lib.rs", hidden), ["src/b"]);
 }
 
 #[test]
 fn module_names_are_not_generic() {
-    let found = files(".rs").into_iter().filter(|(path, _)| !has_specific_name(path));
-    assert_no_violations(found.map(|(path, _)| path).collect(), "name the file after its contents");
+    let found = files(".rs")
+        .into_iter()
+        .filter(|(path, _)| !has_specific_name(path));
+    assert_no_violations(
+        found.map(|(path, _)| path).collect(),
+        "name the file after its contents",
+    );
     assert!(
         !has_specific_name("src/utils.rs")
             && !has_specific_name("src/gossip/mod.rs")
@@ -469,17 +597,30 @@ fn tests_poll_instead_of_sleeping() {
 #[test]
 fn dependencies_have_explanatory_comments() {
     let manifests = files("Cargo.toml");
-    let own = [("Cargo.toml".to_owned(), fs::read_to_string(root().join("Cargo.toml")).unwrap())];
+    let own = [(
+        "Cargo.toml".to_owned(),
+        fs::read_to_string(root().join("Cargo.toml")).unwrap(),
+    )];
     let found = own.into_iter().chain(manifests).flat_map(|(path, text)| {
-        uncommented_dependencies(&text).into_iter().map(|name| format!("{path}: {name}")).collect::<Vec<_>>()
+        uncommented_dependencies(&text)
+            .into_iter()
+            .map(|name| format!("{path}: {name}"))
+            .collect::<Vec<_>>()
     });
-    assert_no_violations(found.collect(), "explain each dependency in a comment above it");
+    assert_no_violations(
+        found.collect(),
+        "explain each dependency in a comment above it",
+    );
     assert_eq!(
-        uncommented_dependencies("[dependencies]\n# For x.\na = \"1\"\nb = \"1\"\n[features]\nc = []"),
+        uncommented_dependencies(
+            "[dependencies]\n# For x.\na = \"1\"\nb = \"1\"\n[features]\nc = []"
+        ),
         ["b"]
     );
     assert_eq!(
-        uncommented_dependencies("[dev-dependencies]\na.workspace = true\n\nb = { version = \"1\" }"),
+        uncommented_dependencies(
+            "[dev-dependencies]\na.workspace = true\n\nb = { version = \"1\" }"
+        ),
         ["b"]
     );
 }
@@ -488,46 +629,84 @@ fn dependencies_have_explanatory_comments() {
 fn missing_tests(page: &str, text_of: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let quoted = page.split('`').skip(1).step_by(2);
     let is_there = |name: &str| {
-        let Some((file, test)) = name.rsplit_once("::") else { return false };
+        let Some((file, test)) = name.rsplit_once("::") else {
+            return false;
+        };
         let declared = format!("#[test]\nfn {test}() {{");
         text_of(&file.replace("::", "/")).is_some_and(|text| text.contains(&declared))
     };
-    quoted.filter(|name| !is_there(name)).map(str::to_owned).collect()
+    quoted
+        .filter(|name| !is_there(name))
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]
 fn tests_named_for_each_foca_workaround_exist() {
     let text_of = |file: &str| {
-        let folder = if file.starts_with("agent/") { "tests" } else { "tests/simulation" };
+        let folder = if file.starts_with("agent/") {
+            "tests"
+        } else {
+            "tests/simulation"
+        };
         fs::read_to_string(root().join(format!("{folder}/{file}.rs"))).ok()
     };
     let list = text_of("foca_workarounds").unwrap();
-    let lines: Vec<_> = list.lines().take_while(|line| line.starts_with("//!")).collect();
-    let rows: Vec<_> = lines.into_iter().filter(|line| line.contains('`')).collect();
+    let lines: Vec<_> = list
+        .lines()
+        .take_while(|line| line.starts_with("//!"))
+        .collect();
+    let rows: Vec<_> = lines
+        .into_iter()
+        .filter(|line| line.contains('`'))
+        .collect();
     assert_eq!(rows.len(), 10, "ten pitfalls");
-    assert_no_violations(missing_tests(&rows.concat(), text_of), "a pitfall has a test");
+    assert_no_violations(
+        missing_tests(&rows.concat(), text_of),
+        "a pitfall has a test",
+    );
     let one = |_: &str| Some("#[test]\nfn it_holds() {\n}".to_owned());
-    assert_eq!(missing_tests("`a::it_holds`, `a::it_breaks`, `b`", one), ["a::it_breaks", "b"]);
+    assert_eq!(
+        missing_tests("`a::it_holds`, `a::it_breaks`, `b`", one),
+        ["a::it_breaks", "b"]
+    );
 }
 
 /// Returns the suites in `tests/nightly` that have no table row in `page`.
 fn suites_without_row<'a>(script: &'a str, page: &str) -> Vec<&'a str> {
-    let parts = script.lines().find_map(|line| line.strip_prefix("parts=(")?.strip_suffix(')'));
-    let has_row = |part: &str| page.lines().any(|line| line.starts_with(&format!("| `{part}` |")));
-    parts.unwrap().split(' ').filter(|part| !has_row(part)).collect()
+    let parts = script
+        .lines()
+        .find_map(|line| line.strip_prefix("parts=(")?.strip_suffix(')'));
+    let has_row = |part: &str| {
+        page.lines()
+            .any(|line| line.starts_with(&format!("| `{part}` |")))
+    };
+    parts
+        .unwrap()
+        .split(' ')
+        .filter(|part| !has_row(part))
+        .collect()
 }
 
 #[test]
 fn every_nightly_part_is_documented() {
     let read = |file| fs::read_to_string(root().join(file)).unwrap();
     let (script, page) = (read("tests/nightly"), read("CONTRIBUTING.md"));
-    let found = suites_without_row(&script, &page).into_iter().map(str::to_owned);
-    assert_no_violations(found.collect(), "describe each part of tests/nightly in CONTRIBUTING.md");
+    let found = suites_without_row(&script, &page)
+        .into_iter()
+        .map(str::to_owned);
+    assert_no_violations(
+        found.collect(),
+        "describe each part of tests/nightly in CONTRIBUTING.md",
+    );
     assert_eq!(suites_without_row("x\nparts=(a b)\n", "| `a` | x |"), ["b"]);
 }
 
 #[test]
 fn comments_and_literals_are_stripped_from_code() {
     assert_eq!(code("a /* b\n */ c // d\ne"), "a \n c \ne");
-    assert_eq!(code(r##"f("a\"b", r#"c"d"#, '"', '\'', 'x')"##), "f(, , , , 'x')");
+    assert_eq!(
+        code(r##"f("a\"b", r#"c"d"#, '"', '\'', 'x')"##),
+        "f(, , , , 'x')"
+    );
 }

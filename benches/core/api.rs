@@ -27,14 +27,26 @@ pub(super) fn measure_members(size: usize) {
     let hub = HubCluster::with_size(size, now());
     let membership = hub.node.membership().clone();
     let me = *hub.node.me();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     let started = now();
     let fresh = || Arc::new(snapshot(&membership, me.id, me.addr(), started));
     let (snapshots, seen) = watch::channel(fresh());
     let (commands, _) = mpsc::channel(1);
-    let listeners = runtime.block_on(http::bind(&[HttpAddr::Tcp(([127, 0, 0, 1], 0).into())])).unwrap();
-    let HttpAddr::Tcp(addr) = listeners[0].addr() else { panic!("bound to TCP") };
-    let host = Host { name: "measured".to_owned(), is_root: true, ..Host::default() };
+    let listeners = runtime
+        .block_on(http::bind(&[HttpAddr::Tcp(([127, 0, 0, 1], 0).into())]))
+        .unwrap();
+    let HttpAddr::Tcp(addr) = listeners[0].addr() else {
+        panic!("bound to TCP")
+    };
+    let host = Host {
+        name: "measured".to_owned(),
+        is_root: true,
+        ..Host::default()
+    };
     let config = Config::resolve(&Options::default(), &host).unwrap();
     let configuration = LiveConfig::fixed(config.into(), None);
     let handle = Handle::new(seen, commands);
@@ -45,8 +57,13 @@ pub(super) fn measure_members(size: usize) {
     );
     let mut connection = KeepAliveConnection::open(addr);
     let known = connection.get("/v1/members").len();
-    assert!(known > 100 * size, "{known} bytes are too few to list all members");
-    measure("members_known", size, || assert_eq!(connection.get("/v1/members").len(), known));
+    assert!(
+        known > 100 * size,
+        "{known} bytes are too few to list all members"
+    );
+    measure("members_known", size, || {
+        assert_eq!(connection.get("/v1/members").len(), known)
+    });
     measure("members_fresh", size, || {
         snapshots.send_replace(fresh());
         assert_eq!(connection.get("/v1/members").len(), known);
@@ -68,7 +85,10 @@ fn snapshot(
         advertised_because: "it was measured".to_owned(),
         state_dir: String::new(),
         profile: "lan",
-        started: Clock { instant: started, wall: SystemTime::UNIX_EPOCH },
+        started: Clock {
+            instant: started,
+            wall: SystemTime::UNIX_EPOCH,
+        },
     };
     Snapshot {
         about: Arc::new(about),

@@ -67,7 +67,9 @@ fn deliver_dials(
 ) {
     while let Some(dial) = from.poll_dial() {
         let mut reply = answer(from.me().addr(), &dial.frame).map(Vec::from);
-        let reply = reply.as_deref_mut().ok_or_else(|| DialError::Failed("silence".to_owned()));
+        let reply = reply
+            .as_deref_mut()
+            .ok_or_else(|| DialError::Failed("silence".to_owned()));
         from.handle_reply(dial.exchange, reply, now);
     }
 }
@@ -109,7 +111,8 @@ impl HubCluster {
             // Discard the responses; otherwise each of 1,000 nodes would verify 1,000 signatures.
             let mut joining = self.joining_node(number);
             while let Some(dial) = joining.poll_dial() {
-                self.node.handle_request(addr(number), &mut dial.frame.to_vec(), self.now);
+                self.node
+                    .handle_request(addr(number), &mut dial.frame.to_vec(), self.now);
             }
         }
         self.drain();
@@ -126,7 +129,10 @@ impl HubCluster {
             deliver_packets(&mut self.first, &mut self.node, now);
             deliver_packets(&mut self.node, &mut self.first, now);
             deliver_packets(&mut self.first, &mut self.node, now);
-            due = [self.first.poll_timeout(), self.node.poll_timeout()].into_iter().flatten().min();
+            due = [self.first.poll_timeout(), self.node.poll_timeout()]
+                .into_iter()
+                .flatten()
+                .min();
         }
         assert_eq!(
             [self.first.backlog(), self.node.backlog()],
@@ -145,7 +151,8 @@ impl HubCluster {
     pub(super) fn join(&mut self, number: usize) -> Gossip {
         let mut joining = self.joining_node(number);
         deliver_dials(&mut joining, self.now, |from, frame| {
-            self.node.handle_request(from, &mut frame.to_vec(), self.now)
+            self.node
+                .handle_request(from, &mut frame.to_vec(), self.now)
         });
         joining
     }
@@ -154,7 +161,11 @@ impl HubCluster {
     pub(super) fn next_ping(&mut self) -> (SocketAddr, Bytes) {
         let (from, hub) = (self.first.me().addr(), self.node.me().addr());
         // Probes are the datagrams that get a response.
-        while let Some(due) = self.first.poll_timeout().filter(|due| *due < self.now + PROBE_TIMEOUT) {
+        while let Some(due) = self
+            .first
+            .poll_timeout()
+            .filter(|due| *due < self.now + PROBE_TIMEOUT)
+        {
             self.first.handle_timeout(due);
             while let Some(Transmit { to, payload }) = self.first.poll_transmit() {
                 assert_eq!(to, hub, "the first node knows only the hub");
@@ -178,7 +189,9 @@ fn deliver_packets(from: &mut Gossip, to: &mut Gossip, now: Instant) {
     if from.poll_timeout().is_some_and(|due| due <= now) {
         from.handle_timeout(now);
     }
-    deliver_dials(from, now, |addr, frame| to.handle_request(addr, &mut frame.to_vec(), now));
+    deliver_dials(from, now, |addr, frame| {
+        to.handle_request(addr, &mut frame.to_vec(), now)
+    });
     while let Some(transmit) = from.poll_transmit() {
         to.handle_datagram(from.me().addr(), &transmit.payload, now);
     }
@@ -201,7 +214,10 @@ pub(super) fn machine(size: usize, expect: NonZeroU16, now: Instant) -> Machine 
         words: bootstrap::DirectiveScope::Here,
         timing: bootstrap::BallotTiming::LAN,
     };
-    let record = NodeRecord { epoch: Epoch(1), founding: BootstrapRecord::blank(key(0)) };
+    let record = NodeRecord {
+        epoch: Epoch(1),
+        founding: BootstrapRecord::blank(key(0)),
+    };
     let mut machine = Machine::new(gossip, config, record, StdRng::seed_from_u64(1), now);
     for number in 1..size {
         let mut joining = node(number, now);
@@ -211,6 +227,10 @@ pub(super) fn machine(size: usize, expect: NonZeroU16, now: Instant) -> Machine 
         });
     }
     machine.finish_input(now);
-    assert_eq!(machine.membership().active().count(), size, "not all nodes have joined");
+    assert_eq!(
+        machine.membership().active().count(),
+        size,
+        "not all nodes have joined"
+    );
     machine
 }

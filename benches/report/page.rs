@@ -22,7 +22,10 @@ pub(crate) fn render(root: &Path) -> Result<String, String> {
     let serf = rows.iter().find(|row| row.agent() == "serf");
     let placeholders = [
         ("{machine}", Vec::from_iter(machines).join("; ")),
-        ("{serf}", serf.map_or("-", |row| row.text("version")).to_owned()),
+        (
+            "{serf}",
+            serf.map_or("-", |row| row.text("version")).to_owned(),
+        ),
         ("{comparison}", tables::comparison(&rows)),
         ("{fleets}", tables::fleets(&rows)),
         ("{bare_join}", tables::bare_join(&rows)),
@@ -34,5 +37,7 @@ pub(crate) fn render(root: &Path) -> Result<String, String> {
         ("{denial_of_service}", tables::denial_of_service(&rows)),
     ];
     let template = include_str!("template.txt").to_owned();
-    Ok(placeholders.iter().fold(template, |page, (name, text)| page.replace(name, text.trim_end())))
+    Ok(placeholders.iter().fold(template, |page, (name, text)| {
+        page.replace(name, text.trim_end())
+    }))
 }

@@ -16,13 +16,22 @@ pub(super) struct Row(Value);
 /// If a file cannot be read or a line is invalid. The error names the file and the line.
 pub(super) fn read(folder: &Path) -> Result<Vec<Row>, String> {
     let entries = fs::read_dir(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-    let files: BTreeSet<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
+    let files: BTreeSet<_> = entries
+        .filter_map(|entry| Some(entry.ok()?.path()))
+        .collect();
     let mut rows = Vec::new();
-    for file in files.iter().filter(|file| file.extension().is_some_and(|extension| extension == "jsonl")) {
-        let text = fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
+    for file in files.iter().filter(|file| {
+        file.extension()
+            .is_some_and(|extension| extension == "jsonl")
+    }) {
+        let text =
+            fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
         for (number, line) in (1..).zip(text.lines()) {
             let row = Row::parse(line).map_err(|problem| {
-                format!("{}, line {number}: {problem}; correct or remove the line", file.display())
+                format!(
+                    "{}, line {number}: {problem}; correct or remove the line",
+                    file.display()
+                )
             })?;
             rows.push(row);
         }
@@ -32,9 +41,12 @@ pub(super) fn read(folder: &Path) -> Result<Vec<Row>, String> {
 
 impl Row {
     fn parse(line: &str) -> Result<Self, String> {
-        let value: Value =
-            serde_json::from_str(line).map_err(|error| format!("invalid JSON `{line}` ({error})"))?;
-        if let Some(key) = ["suite", "scenario"].into_iter().find(|key| !value[key].is_string()) {
+        let value: Value = serde_json::from_str(line)
+            .map_err(|error| format!("invalid JSON `{line}` ({error})"))?;
+        if let Some(key) = ["suite", "scenario"]
+            .into_iter()
+            .find(|key| !value[key].is_string())
+        {
             return Err(format!("missing `{key}`"));
         }
         if !value["n"].is_u64() {
@@ -71,13 +83,29 @@ impl Row {
     /// Returns the value at `pointer` in each repetition or, if the repetitions have none, in the row itself.
     /// Null means that the measurement was stopped after `cap_s` seconds.
     pub(super) fn samples(&self, pointer: &str) -> Vec<Sample> {
-        let censored = self.number("/cap_s").map(|value| Sample { value, censored: true });
+        let censored = self.number("/cap_s").map(|value| Sample {
+            value,
+            censored: true,
+        });
         let sample = |run: &Value| {
             let value = run.pointer(pointer)?;
-            if value.is_null() { censored } else { value.as_f64().map(Sample::exact) }
+            if value.is_null() {
+                censored
+            } else {
+                value.as_f64().map(Sample::exact)
+            }
         };
-        let samples: Vec<_> = self.0["reps"].as_array().into_iter().flatten().filter_map(sample).collect();
-        if samples.is_empty() { Vec::from_iter(sample(&self.0)) } else { samples }
+        let samples: Vec<_> = self.0["reps"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(sample)
+            .collect();
+        if samples.is_empty() {
+            Vec::from_iter(sample(&self.0))
+        } else {
+            samples
+        }
     }
 
     /// Describes the machine.
@@ -85,6 +113,9 @@ impl Row {
         let machine = &self.0["machine"];
         let (cpu, kernel) = (machine["cpu"].as_str()?, machine["kernel"].as_str()?);
         let (cores, memory) = (&machine["cores"], machine["memory_gib"].as_f64()?);
-        Some(format!("{cpu}, {cores} cores, {memory:.0} GiB, Linux {}", kernel.split('-').next()?))
+        Some(format!(
+            "{cpu}, {cores} cores, {memory:.0} GiB, Linux {}",
+            kernel.split('-').next()?
+        ))
     }
 }

@@ -12,13 +12,21 @@ pub(super) struct Sample {
 
 impl Sample {
     pub(super) fn exact(value: f64) -> Self {
-        Self { value, censored: false }
+        Self {
+            value,
+            censored: false,
+        }
     }
 }
 
 impl fmt::Display for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", if self.censored { "over " } else { "" }, format_number(self.value))
+        write!(
+            f,
+            "{}{}",
+            if self.censored { "over " } else { "" },
+            format_number(self.value)
+        )
     }
 }
 
@@ -29,10 +37,17 @@ pub(super) struct Summary(Vec<Sample>);
 impl Summary {
     pub(super) fn of(samples: impl Iterator<Item = Sample>) -> Self {
         let mut samples: Vec<_> = samples.collect();
-        samples.sort_by(|a, b| a.censored.cmp(&b.censored).then(a.value.total_cmp(&b.value)));
+        samples.sort_by(|a, b| {
+            a.censored
+                .cmp(&b.censored)
+                .then(a.value.total_cmp(&b.value))
+        });
         if let all @ [_, .., worst] = samples.as_slice() {
             let (low, high) = (all[(all.len() - 1) / 2], all[all.len() / 2]);
-            let median = Sample { value: f64::midpoint(low.value, high.value), censored: high.censored };
+            let median = Sample {
+                value: f64::midpoint(low.value, high.value),
+                censored: high.censored,
+            };
             return Self(vec![median, *worst]);
         }
         Self(samples)
@@ -40,8 +55,19 @@ impl Summary {
 
     /// Divides median by median and worst by worst, up to the first divisor that is zero or censored.
     pub(super) fn ratio_to(&self, other: &Self) -> Self {
-        let pairs = self.0.iter().zip(&other.0).take_while(|(_, by)| !by.censored && by.value > 0.0);
-        Self(pairs.map(|(sample, by)| Sample { value: sample.value / by.value, ..*sample }).collect())
+        let pairs = self
+            .0
+            .iter()
+            .zip(&other.0)
+            .take_while(|(_, by)| !by.censored && by.value > 0.0);
+        Self(
+            pairs
+                .map(|(sample, by)| Sample {
+                    value: sample.value / by.value,
+                    ..*sample
+                })
+                .collect(),
+        )
     }
 }
 

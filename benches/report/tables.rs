@@ -12,17 +12,65 @@ const AGENTS: [&str; 2] = ["production", "serf"];
 pub(super) fn comparison(rows: &[Row]) -> String {
     let metrics = [
         ("Join (s)", "join", 60, "/all_s", 1.0),
-        ("Join with a key and a bootstrap, but without etcd (s)", "fleet_join", 60, "/all_s", 1.0),
+        (
+            "Join with a key and a bootstrap, but without etcd (s)",
+            "fleet_join",
+            60,
+            "/all_s",
+            1.0,
+        ),
         ("Process crash (s)", "crash", 60, "/all_s", 1.0),
         ("Unresponsive host (s)", "crash_host", 60, "/all_s", 1.0),
-        ("Crash of an agent's etcd (s)", "crash_server", 60, "/all_s", 1.0),
+        (
+            "Crash of an agent's etcd (s)",
+            "crash_server",
+            60,
+            "/all_s",
+            1.0,
+        ),
         ("Graceful leave, 10 members (s)", "leave", 10, "/all_s", 1.0),
-        ("Idle traffic sent (bytes/s)", "steady", 60, "/out_Bps/median", 1.0),
-        ("Idle CPU (s/min)", "steady", 60, "/cpu_s_per_min_sched/median", 1.0),
-        ("Private memory (MiB)", "steady", 60, "/private_dirty_kB/median", 1024.0),
-        ("Resident memory (MiB)", "steady", 60, "/rss_kB/median", 1024.0),
-        ("Listing members, one client (µs)", "api", 60, "/c1/p50_us", 1.0),
-        ("Listing members, eight clients (µs)", "api", 60, "/c8/p50_us", 1.0),
+        (
+            "Idle traffic sent (bytes/s)",
+            "steady",
+            60,
+            "/out_Bps/median",
+            1.0,
+        ),
+        (
+            "Idle CPU (s/min)",
+            "steady",
+            60,
+            "/cpu_s_per_min_sched/median",
+            1.0,
+        ),
+        (
+            "Private memory (MiB)",
+            "steady",
+            60,
+            "/private_dirty_kB/median",
+            1024.0,
+        ),
+        (
+            "Resident memory (MiB)",
+            "steady",
+            60,
+            "/rss_kB/median",
+            1024.0,
+        ),
+        (
+            "Listing members, one client (µs)",
+            "api",
+            60,
+            "/c1/p50_us",
+            1.0,
+        ),
+        (
+            "Listing members, eight clients (µs)",
+            "api",
+            60,
+            "/c8/p50_us",
+            1.0,
+        ),
         ("Startup (ms)", "start", 1, "/ms/median", 1.0),
         ("Binary size (MB)", "start", 1, "/binary_bytes", 1e6),
     ];
@@ -33,36 +81,103 @@ pub(super) fn comparison(rows: &[Row]) -> String {
 pub(super) fn fleets(rows: &[Row]) -> String {
     let metrics = [
         ("57 of 60 crash (s)", "fleet_loss", 60, "/crash_s", 1.0),
-        ("57 of 60 fall silent (s)", "fleet_loss", 60, "/silent_s", 1.0),
-        ("Growth to 50: traffic (KiB)", "fleet_growth", 50, "/join_bytes", 1024.0),
-        ("Growth to 200: traffic (KiB)", "fleet_growth", 200, "/join_bytes", 1024.0),
-        ("Growth to 200: CPU (s)", "fleet_growth", 200, "/join_cpu_s", 1.0),
-        ("Growth to 200: false failures, on all members", "fleet_growth", 200, "/false_failed", 1.0),
-        ("200 idle: traffic (bytes/s)", "fleet_growth", 200, "/idle_Bps", 1.0),
-        ("200 idle: CPU (s/min)", "fleet_growth", 200, "/idle_cpu_s_per_min", 1.0),
-        ("200 idle: private memory (MiB)", "fleet_growth", 200, "/private_dirty_kB", 1024.0),
+        (
+            "57 of 60 fall silent (s)",
+            "fleet_loss",
+            60,
+            "/silent_s",
+            1.0,
+        ),
+        (
+            "Growth to 50: traffic (KiB)",
+            "fleet_growth",
+            50,
+            "/join_bytes",
+            1024.0,
+        ),
+        (
+            "Growth to 200: traffic (KiB)",
+            "fleet_growth",
+            200,
+            "/join_bytes",
+            1024.0,
+        ),
+        (
+            "Growth to 200: CPU (s)",
+            "fleet_growth",
+            200,
+            "/join_cpu_s",
+            1.0,
+        ),
+        (
+            "Growth to 200: false failures, on all members",
+            "fleet_growth",
+            200,
+            "/false_failed",
+            1.0,
+        ),
+        (
+            "200 idle: traffic (bytes/s)",
+            "fleet_growth",
+            200,
+            "/idle_Bps",
+            1.0,
+        ),
+        (
+            "200 idle: CPU (s/min)",
+            "fleet_growth",
+            200,
+            "/idle_cpu_s_per_min",
+            1.0,
+        ),
+        (
+            "200 idle: private memory (MiB)",
+            "fleet_growth",
+            200,
+            "/private_dirty_kB",
+            1024.0,
+        ),
     ];
     compare(rows, "One run", &metrics)
 }
 
 /// A metric has a label, a scenario, a cluster size, a JSON pointer, and the divisor that converts to the label's unit.
 fn compare(rows: &[Row], heading: &str, metrics: &[(&str, &str, u64, &str, f64)]) -> String {
-    let lines = metrics.iter().map(|&(label, scenario, size, pointer, divisor)| {
-        let [ours, serf] = AGENTS.map(|agent| {
-            let runs = peers(rows, scenario, agent).filter(|row| row.members() == size);
-            let samples = runs.flat_map(|row| row.samples(pointer));
-            Summary::of(samples.map(|sample| Sample { value: sample.value / divisor, ..sample }))
+    let lines = metrics
+        .iter()
+        .map(|&(label, scenario, size, pointer, divisor)| {
+            let [ours, serf] = AGENTS.map(|agent| {
+                let runs = peers(rows, scenario, agent).filter(|row| row.members() == size);
+                let samples = runs.flat_map(|row| row.samples(pointer));
+                Summary::of(samples.map(|sample| Sample {
+                    value: sample.value / divisor,
+                    ..sample
+                }))
+            });
+            line(
+                label,
+                [
+                    ours.to_string(),
+                    serf.to_string(),
+                    serf.ratio_to(&ours).to_string(),
+                ],
+            )
         });
-        line(label, [ours.to_string(), serf.to_string(), serf.ratio_to(&ours).to_string()])
-    });
     table(&[heading, "Production", "Serf", "Serf ÷ production"], lines)
 }
 
 /// Compares the join of the production configuration with that of the bare agent.
 pub(super) fn bare_join(rows: &[Row]) -> String {
-    let [production, bare] = ["production", "bare"]
-        .map(|agent| summarise(peers(rows, "join", agent).filter(|row| row.members() == 60), "/all_s"));
-    format!("{bare} s; production takes {} times as long", production.ratio_to(&bare))
+    let [production, bare] = ["production", "bare"].map(|agent| {
+        summarise(
+            peers(rows, "join", agent).filter(|row| row.members() == 60),
+            "/all_s",
+        )
+    });
+    format!(
+        "{bare} s; production takes {} times as long",
+        production.ratio_to(&bare)
+    )
 }
 
 /// Returns the median round trip that was measured on each link between two datacenters.
@@ -70,7 +185,9 @@ pub(super) fn round_trips(rows: &[Row]) -> String {
     let [short, middle, long] = ["a-b", "b-c", "a-c"].map(|link| {
         let pointer = format!("/rtt_ms/{link}/median");
         let values = sorted(rows.iter().filter_map(|row| row.number(&pointer)));
-        values.get(values.len() / 2).map_or("-".to_owned(), |median| format!("{median:.0}"))
+        values
+            .get(values.len() / 2)
+            .map_or("-".to_owned(), |median| format!("{median:.0}"))
     });
     format!("{short}, {middle} and {long} ms")
 }
@@ -79,31 +196,77 @@ pub(super) fn round_trips(rows: &[Row]) -> String {
 pub(super) fn datacenters(rows: &[Row]) -> String {
     let metrics = [
         ("Join (s)", "wan_bootstrap", "/join_s"),
-        ("Bootstrap decided on all three servers (s)", "wan_bootstrap", "/decided_s"),
-        ("etcd healthy on all three servers (s)", "wan_bootstrap", "/etcd_s"),
-        ("Process crash, known in its datacenter (s)", "wan_crash", "/local_s"),
+        (
+            "Bootstrap decided on all three servers (s)",
+            "wan_bootstrap",
+            "/decided_s",
+        ),
+        (
+            "etcd healthy on all three servers (s)",
+            "wan_bootstrap",
+            "/etcd_s",
+        ),
+        (
+            "Process crash, known in its datacenter (s)",
+            "wan_crash",
+            "/local_s",
+        ),
         ("Process crash, known everywhere (s)", "wan_crash", "/all_s"),
-        ("Unresponsive host, known in its datacenter (s)", "wan_crash_host", "/local_s"),
-        ("Unresponsive host, known everywhere (s)", "wan_crash_host", "/all_s"),
-        ("Outage: members listed as failed at its end", "wan_partition", "/failed_at_heal"),
+        (
+            "Unresponsive host, known in its datacenter (s)",
+            "wan_crash_host",
+            "/local_s",
+        ),
+        (
+            "Unresponsive host, known everywhere (s)",
+            "wan_crash_host",
+            "/all_s",
+        ),
+        (
+            "Outage: members listed as failed at its end",
+            "wan_partition",
+            "/failed_at_heal",
+        ),
         ("Outage: recovery (s)", "wan_partition", "/heal_s"),
-        ("Outage: `member-failed` notices", "wan_partition", "/member_failed_notices"),
-        ("Outage: all notices, including the recovery", "wan_partition", "/notices"),
-        ("Outage: changes to etcd's member list", "wan_partition", "/etcd_members_changed"),
+        (
+            "Outage: `member-failed` notices",
+            "wan_partition",
+            "/member_failed_notices",
+        ),
+        (
+            "Outage: all notices, including the recovery",
+            "wan_partition",
+            "/notices",
+        ),
+        (
+            "Outage: changes to etcd's member list",
+            "wan_partition",
+            "/etcd_members_changed",
+        ),
     ];
     let mut lines = Vec::from(metrics.map(|(label, scenario, pointer)| {
-        line(label, AGENTS.map(|agent| summarise(peers(rows, scenario, agent), pointer).to_string()))
+        line(
+            label,
+            AGENTS.map(|agent| summarise(peers(rows, scenario, agent), pointer).to_string()),
+        )
     }));
     let soaks = |agent| peers(rows, "wan_soak", agent);
     let mut durations = sorted(soaks("production").filter_map(|row| row.number("/seconds")));
     durations.dedup();
     let cells = |seconds: f64, pointer: &str| {
         AGENTS.map(|agent| {
-            summarise(soaks(agent).filter(|row| row.number("/seconds") == Some(seconds)), pointer).to_string()
+            summarise(
+                soaks(agent).filter(|row| row.number("/seconds") == Some(seconds)),
+                pointer,
+            )
+            .to_string()
         })
     };
     for &seconds in &durations {
-        let label = format!("False failures in {} minutes", format_number(seconds / 60.0));
+        let label = format!(
+            "False failures in {} minutes",
+            format_number(seconds / 60.0)
+        );
         lines.push(line(&label, cells(seconds, "/false_failed")));
     }
     if let Some(&longest) = durations.last() {
@@ -126,7 +289,14 @@ pub(super) fn lan_baseline(rows: &[Row]) -> String {
         let local = summarise(peers(rows, wan, "production"), "/local_s");
         line(label, [lan.to_string(), local.ratio_to(&lan).to_string()])
     });
-    table(&["Median / worst", "Known to all on a LAN (s)", "Known in its datacenter ÷ LAN"], lines)
+    table(
+        &[
+            "Median / worst",
+            "Known to all on a LAN (s)",
+            "Known in its datacenter ÷ LAN",
+        ],
+        lines,
+    )
 }
 
 /// Returns the median and worst bootstrap time in seconds.
@@ -138,7 +308,12 @@ pub(super) fn bootstrap_time(rows: &[Row]) -> String {
 pub(super) fn faults(rows: &[Row]) -> String {
     // Label, scenario, the parameter that varies between runs, and the result.
     let metrics = [
-        ("False failures in 3 minutes at {}% packet loss", "loss", "/loss_pct", "/false_failed_polled"),
+        (
+            "False failures in 3 minutes at {}% packet loss",
+            "loss",
+            "/loss_pct",
+            "/false_failed_polled",
+        ),
         (
             "False failures in a minute among 60 members and {} busy loops",
             "busy",
@@ -151,14 +326,22 @@ pub(super) fn faults(rows: &[Row]) -> String {
             "/seconds",
             "/victim_failed_seen_by/median",
         ),
-        ("Seconds to recover from a partition of {} s", "partition", "/seconds", "/heal_all_alive_s"),
+        (
+            "Seconds to recover from a partition of {} s",
+            "partition",
+            "/seconds",
+            "/heal_all_alive_s",
+        ),
     ];
     let lines = metrics.map(|(label, scenario, parameter, result)| {
         let list = |agent, pointer| {
             let cells = peers(rows, scenario, agent).map(|row| cell(row, pointer));
             Vec::from_iter(cells).join(", ")
         };
-        line(&label.replace("{}", &list("production", parameter)), AGENTS.map(|agent| list(agent, result)))
+        line(
+            &label.replace("{}", &list("production", parameter)),
+            AGENTS.map(|agent| list(agent, result)),
+        )
     });
     table(&["Fault", "Production", "Serf"], lines)
 }
@@ -168,8 +351,9 @@ pub(super) fn denial_of_service(rows: &[Row]) -> String {
     let runs = || select(rows, "siege", "siege");
     let lines = runs().filter(|row| row.text("keys") == "none").map(|row| {
         let [none, set, stolen] = ["none", "set", "stolen"].map(|keys| {
-            let same =
-                runs().filter(|other| other.text("keys") == keys && other.text("what") == row.text("what"));
+            let same = runs().filter(|other| {
+                other.text("keys") == keys && other.text("what") == row.text("what")
+            });
             median_and_worst(same.filter_map(|other| other.number("/measured")))
         });
         let label = match row.text("unit") {
@@ -178,7 +362,10 @@ pub(super) fn denial_of_service(rows: &[Row]) -> String {
         };
         line(&label, [none, set, stolen, cell(row, "/bound")])
     });
-    table(&["Per agent", "No key", "Key", "Stolen key", "Limit"], lines)
+    table(
+        &["Per agent", "No key", "Key", "Stolen key", "Limit"],
+        lines,
+    )
 }
 
 fn select<'a>(rows: &'a [Row], suite: &'a str, scenario: &'a str) -> impl Iterator<Item = &'a Row> {
@@ -194,7 +381,12 @@ fn summarise<'a>(runs: impl Iterator<Item = &'a Row>, pointer: &str) -> Summary 
 }
 
 fn table(columns: &[&str], lines: impl IntoIterator<Item = String>) -> String {
-    format!("| {} |\n{}|\n{}", columns.join(" | "), "|---".repeat(columns.len()), String::from_iter(lines))
+    format!(
+        "| {} |\n{}|\n{}",
+        columns.join(" | "),
+        "|---".repeat(columns.len()),
+        String::from_iter(lines)
+    )
 }
 
 fn line(label: &str, cells: impl IntoIterator<Item = String>) -> String {

@@ -19,11 +19,14 @@ pub(crate) fn find(root: &Path) -> Option<String> {
 fn from_vcs_info(json: &str) -> Option<String> {
     let field = |name| json.split('"').skip_while(|part| *part != name).nth(2);
     // A package below the root of its repository was copied into another project, whose commit this is.
-    field("sha1").filter(|_| field("path_in_vcs") == Some("")).map(str::to_owned)
+    field("sha1")
+        .filter(|_| field("path_in_vcs") == Some(""))
+        .map(str::to_owned)
 }
 
 fn from_checkout(root: &Path) -> Option<String> {
-    let locate = |name: &str| git(root, &["rev-parse", "--git-path", name]).map(|path| root.join(path));
+    let locate =
+        |name: &str| git(root, &["rev-parse", "--git-path", name]).map(|path| root.join(path));
     rerun_if_changed(&locate("HEAD")?);
     rerun_if_changed(&locate("reftable")?);
     if let Some(branch) = git(root, &["symbolic-ref", "HEAD"]) {
@@ -35,7 +38,12 @@ fn from_checkout(root: &Path) -> Option<String> {
 
 /// Runs git on the repository whose root is `root`. `--git-dir` stops it from searching the parent directories.
 fn git(root: &Path, arguments: &[&str]) -> Option<String> {
-    let output = Command::new("git").current_dir(root).arg("--git-dir=.git").args(arguments).output().ok()?;
+    let output = Command::new("git")
+        .current_dir(root)
+        .arg("--git-dir=.git")
+        .args(arguments)
+        .output()
+        .ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     output.status.success().then(|| text.trim_end().to_owned())
 }

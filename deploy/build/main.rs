@@ -1,6 +1,12 @@
 //! The build script: records the commit for `--version`, and keeps NSS modules out of a static build.
-#![expect(clippy::disallowed_methods, reason = "cargo configures a build script through the environment")]
-#![expect(clippy::print_stdout, reason = "a build script instructs cargo on standard output")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "cargo configures a build script through the environment"
+)]
+#![expect(
+    clippy::print_stdout,
+    reason = "a build script instructs cargo on standard output"
+)]
 
 mod commit;
 
@@ -8,11 +14,17 @@ use std::{env, path::Path};
 
 fn main() {
     let commit = commit::find(Path::new(&env_var("CARGO_MANIFEST_DIR")));
-    let suffix = commit.map(|commit| format!(" (commit {commit})")).unwrap_or_default();
+    let suffix = commit
+        .map(|commit| format!(" (commit {commit})"))
+        .unwrap_or_default();
     // No CHRONIK_AGENT_ prefix: `cargo run` passes this variable to the agent, which would warn about an unknown
     // setting.
-    println!("cargo::rustc-env=VERSION_WITH_COMMIT={}{suffix}", env_var("CARGO_PKG_VERSION"));
-    if env_var("CARGO_CFG_TARGET_ENV") == "gnu" && env_var("CARGO_CFG_TARGET_FEATURE").contains("crt-static")
+    println!(
+        "cargo::rustc-env=VERSION_WITH_COMMIT={}{suffix}",
+        env_var("CARGO_PKG_VERSION")
+    );
+    if env_var("CARGO_CFG_TARGET_ENV") == "gnu"
+        && env_var("CARGO_CFG_TARGET_FEATURE").contains("crt-static")
     {
         link_builtin_lookups();
     }
@@ -20,7 +32,10 @@ fn main() {
 
 /// Rust links through the target's C compiler, which also compiles a source file among its arguments.
 fn link_builtin_lookups() {
-    let source = format!("{}/deploy/build/builtin_lookups.c", env_var("CARGO_MANIFEST_DIR"));
+    let source = format!(
+        "{}/deploy/build/builtin_lookups.c",
+        env_var("CARGO_MANIFEST_DIR")
+    );
     println!("cargo::rerun-if-changed={source}");
     println!("cargo::rustc-link-arg-bins=-fPIE");
     println!("cargo::rustc-link-arg-bins={source}");

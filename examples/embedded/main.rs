@@ -30,7 +30,9 @@ use std::{
 use chronik_agent::{
     agent::{Agent, AgentError},
     bootstrap::{Decision, Founder, Group, ServerReport},
-    config::{Config, ConfigBuilder, ConfigError, EndpointFlag, Host, HttpAddr, Profile, ReplaceFailed},
+    config::{
+        Config, ConfigBuilder, ConfigError, EndpointFlag, Host, HttpAddr, Profile, ReplaceFailed,
+    },
     handle::{Handle, HandleError, Stopped},
     node::{EndpointName, InvalidName},
     servers::StatusRefused,
@@ -72,8 +74,10 @@ const ELECTION_MAX_MS: u64 = 2_000;
 const RAFT: &str = "raft";
 
 fn main() -> ExitCode {
-    let runtime_result =
-        tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(ExampleError::Io);
+    let runtime_result = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .map_err(ExampleError::Io);
     match runtime_result.and_then(|runtime| runtime.block_on(run_example(&mut io::stdout()))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -87,9 +91,12 @@ fn main() -> ExitCode {
 /// Runs the example: bootstraps the cluster, writes a value, crashes the leader, writes again, starts a new server in its
 /// place, and shuts down.
 pub(crate) async fn run_example(out: &mut (dyn Write + Send)) -> Result<(), ExampleError> {
-    let state_root =
-        TempStateRoot(std::env::temp_dir().join(format!("chronik-agent-embedded-{}", std::process::id())));
-    timeout(EXAMPLE_TIMEOUT, run_scenario(&state_root.0, out)).await.map_err(|_| ExampleError::TooSlow)?
+    let state_root = TempStateRoot(
+        std::env::temp_dir().join(format!("chronik-agent-embedded-{}", std::process::id())),
+    );
+    timeout(EXAMPLE_TIMEOUT, run_scenario(&state_root.0, out))
+        .await
+        .map_err(|_| ExampleError::TooSlow)?
 }
 
 async fn run_scenario(state_root: &Path, out: &mut (dyn Write + Send)) -> Result<(), ExampleError> {
@@ -113,15 +120,23 @@ async fn run_scenario(state_root: &Path, out: &mut (dyn Write + Send)) -> Result
     let leader = write(&servers, "colour", "blue", out).await?;
     read(&servers, "colour", "blue", out).await?;
 
-    let lost = servers.remove(&leader).expect("the leader is one of the servers");
+    let lost = servers
+        .remove(&leader)
+        .expect("the leader is one of the servers");
     writeln!(out, "{}: crashed without a leave message", lost.name)?;
     lost.crash().await?;
     write(&servers, "colour", "green", out).await?;
     read(&servers, "colour", "green", out).await?;
 
     // The agents add the new server as a learner, remove the dead voter and promote the learner.
-    let seed = servers.values().next().map(|server| server.handle.snapshot().about.bound);
-    let (server, description) = Server::start("n4", state_root, seed).await?.start_raft().await?;
+    let seed = servers
+        .values()
+        .next()
+        .map(|server| server.handle.snapshot().about.bound);
+    let (server, description) = Server::start("n4", state_root, seed)
+        .await?
+        .start_raft()
+        .await?;
     writeln!(out, "{}: {description}", server.name)?;
     servers.insert(server.id, server);
     await_voters(&servers, out).await?;
@@ -145,9 +160,19 @@ async fn await_voters(
     };
     for server in servers.values() {
         let seen = server.handle.wait_for(is_complete).await?;
-        let voters = seen.founding.cluster.iter().flat_map(|cluster| &cluster.voters);
+        let voters = seen
+            .founding
+            .cluster
+            .iter()
+            .flat_map(|cluster| &cluster.voters);
         let names: Vec<_> = voters.map(ToString::to_string).collect();
-        writeln!(out, "{}: all {} voters are alive: {}", server.name, names.len(), names.join(", "))?;
+        writeln!(
+            out,
+            "{}: all {} voters are alive: {}",
+            server.name,
+            names.len(),
+            names.join(", ")
+        )?;
     }
     Ok(())
 }
@@ -161,15 +186,26 @@ async fn write(
 ) -> Result<u16, ExampleError> {
     for server in servers.values().cycle() {
         let known = |id: Option<u16>| id.and_then(|id| servers.get(&id));
-        let seen =
-            server.raft.wait(None).metrics(|seen| known(seen.current_leader).is_some(), "a leader").await;
+        let seen = server
+            .raft
+            .wait(None)
+            .metrics(|seen| known(seen.current_leader).is_some(), "a leader")
+            .await;
         let seen = seen.map_err(ExampleError::raft)?;
-        let Some(leader) = known(seen.current_leader) else { continue };
-        let put = Put { key: key.to_owned(), value: value.to_owned() };
+        let Some(leader) = known(seen.current_leader) else {
+            continue;
+        };
+        let put = Put {
+            key: key.to_owned(),
+            value: value.to_owned(),
+        };
         match leader.raft.client_write(put).await {
             Ok(written) => {
                 let (name, term, index) = (&leader.name, seen.current_term, written.log_id.index);
-                writeln!(out, "{name}: leader in term {term}; {key}={value} is committed as entry {index}")?;
+                writeln!(
+                    out,
+                    "{name}: leader in term {term}; {key}={value} is committed as entry {index}"
+                )?;
                 return Ok(leader.id);
             }
             // That server is no longer the leader; ask the next server for the new one.
@@ -177,7 +213,9 @@ async fn write(
             Err(error) => return Err(ExampleError::raft(error)),
         }
     }
-    Err(ExampleError::Raft("no server is left to write to".to_owned()))
+    Err(ExampleError::Raft(
+        "no server is left to write to".to_owned(),
+    ))
 }
 
 /// Waits until the value appears in each server's local state, and prints it.
@@ -190,7 +228,12 @@ async fn read(
     for server in servers.values() {
         let mut state = server.state.clone();
         let is_there = |state: &State| state.values.get(key).is_some_and(|found| found == value);
-        let found = state.wait_for(is_there).await.map_err(ExampleError::raft)?.values[key].clone();
+        let found = state
+            .wait_for(is_there)
+            .await
+            .map_err(ExampleError::raft)?
+            .values[key]
+            .clone();
         writeln!(out, "{}: reads {key}={found}", server.name)?;
     }
     Ok(())
@@ -250,10 +293,19 @@ impl Server {
         let agent = Agent::bind(config).await?;
         let handle = agent.handle();
         let mut tasks = JoinSet::new();
-        tasks.spawn(
-            async move { agent.run(std::future::pending()).await.map(drop).map_err(ExampleError::from) },
-        );
-        Ok(Candidate { name: name.to_owned(), handle, listener, tasks })
+        tasks.spawn(async move {
+            agent
+                .run(std::future::pending())
+                .await
+                .map(drop)
+                .map_err(ExampleError::from)
+        });
+        Ok(Candidate {
+            name: name.to_owned(),
+            handle,
+            listener,
+            tasks,
+        })
     }
 
     /// Stops the server abruptly, simulating a crash.
@@ -281,7 +333,10 @@ impl Candidate {
     /// Asks until the agent lets the server start. Returns the name of the decision, and the cluster.
     async fn await_decision(&self) -> Result<(&'static str, Group), ExampleError> {
         // The id identifies the server's data. A server with persistent data stores a random one with that data.
-        let report = ServerReport { once: true, ..ServerReport::blank(self.name.clone().try_into()?) };
+        let report = ServerReport {
+            once: true,
+            ..ServerReport::blank(self.name.clone().try_into()?)
+        };
         let mut polls = interval(DECISION_INTERVAL);
         loop {
             polls.tick().await;
@@ -307,7 +362,8 @@ impl Candidate {
             .await
             .map_err(ExampleError::raft)?;
         let (listener, served) = (self.listener, raft.clone());
-        self.tasks.spawn(async move { Ok(serve(listener, served).await?) });
+        self.tasks
+            .spawn(async move { Ok(serve(listener, served).await?) });
         if decision == "bootstrap" {
             match raft.initialize(members(&group)?).await {
                 // `NotAllowed` means that another founder initialised the cluster first, with the same members.
@@ -315,15 +371,29 @@ impl Candidate {
                 Err(error) => return Err(ExampleError::raft(error)),
             }
         }
-        let reports =
-            membership::follow_agent(self.handle.clone(), raft.clone(), state.clone(), group.cluster_id);
+        let reports = membership::follow_agent(
+            self.handle.clone(),
+            raft.clone(),
+            state.clone(),
+            group.cluster_id,
+        );
         let node = raft.clone();
         self.tasks.spawn(async move {
             reports.await?;
             Ok(node.shutdown().await?)
         });
         let description = format!("`{decision}` cluster {}; Raft id {id}", group.cluster_id);
-        Ok((Server { name: self.name, id, handle: self.handle, raft, state, tasks: self.tasks }, description))
+        Ok((
+            Server {
+                name: self.name,
+                id,
+                handle: self.handle,
+                raft,
+                state,
+                tasks: self.tasks,
+            },
+            description,
+        ))
     }
 }
 
@@ -332,8 +402,9 @@ fn members(group: &Group) -> Result<BTreeMap<u16, BasicNode>, ExampleError> {
     let name: EndpointName = RAFT.parse()?;
     let member = |(id, founder): (u16, &Founder)| {
         let addr = founder.endpoints.get(&name);
-        let addr = addr
-            .ok_or_else(|| ExampleError::Raft(format!("{} advertises no {RAFT} endpoint", founder.name)))?;
+        let addr = addr.ok_or_else(|| {
+            ExampleError::Raft(format!("{} advertises no {RAFT} endpoint", founder.name))
+        })?;
         Ok((id, BasicNode::new(addr)))
     };
     (1..).zip(&group.founders).map(member).collect()
@@ -343,8 +414,11 @@ fn members(group: &Group) -> Result<BTreeMap<u16, BasicNode>, ExampleError> {
 fn create_key(state_root: &Path) -> io::Result<()> {
     fs::create_dir_all(state_root)?;
     let key = Key::new(rand::random::<[u8; Key::LEN]>().into());
-    let mut file =
-        fs::File::options().write(true).create_new(true).mode(0o600).open(state_root.join(KEY_FILE))?;
+    let mut file = fs::File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(state_root.join(KEY_FILE))?;
     writeln!(file, "{}", *key.to_text())
 }
 

@@ -26,7 +26,11 @@ pub(crate) async fn follow_agent(
         (status.group, status.error) = (cluster_id.to_string(), error.take());
         match handle.report_status(status).await {
             Ok(None) => {}
-            Ok(Some(ServerStep { action: StepAction::Stop, .. })) | Err(HandleError::Stopped(_)) => {
+            Ok(Some(ServerStep {
+                action: StepAction::Stop,
+                ..
+            }))
+            | Err(HandleError::Stopped(_)) => {
                 return Ok(());
             }
             Ok(Some(step)) => error = carry_out(&raft, step).await.err(),
@@ -44,9 +48,14 @@ fn status(raft: &Raft<KeyValue>, state: &State) -> ServerStatus {
         member.votes = state.members.voter_ids().any(|voter| voter == *id);
         member
     });
-    let has_quorum = metrics.millis_since_quorum_ack.is_none_or(|age| age < QUORUM_TIMEOUT_MS);
+    let has_quorum = metrics
+        .millis_since_quorum_ack
+        .is_none_or(|age| age < QUORUM_TIMEOUT_MS);
     let mut status = ServerStatus::new(metrics.id.to_string(), members);
-    status.leader = metrics.current_leader.filter(|_| has_quorum).map(|id| id.to_string());
+    status.leader = metrics
+        .current_leader
+        .filter(|_| has_quorum)
+        .map(|id| id.to_string());
     status.applied = state.applied.map(|entry| entry.index);
     status.index = status.applied;
     status.supports = vec![StepAction::Promote];
@@ -64,5 +73,8 @@ async fn carry_out(raft: &Raft<KeyValue>, step: ServerStep) -> Result<(), String
         (StepAction::Remove, true) => ChangeMembers::RemoveVoters([id].into()),
         (other, _) => return Err(format!("{other:?} is not supported")),
     };
-    raft.change_membership(change, false).await.map(drop).map_err(|error| error.to_string())
+    raft.change_membership(change, false)
+        .await
+        .map(drop)
+        .map_err(|error| error.to_string())
 }

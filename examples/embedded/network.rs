@@ -5,9 +5,13 @@ use std::io;
 
 use openraft::{
     BasicNode, OptionalSend, Raft, RaftNetwork, RaftNetworkFactory, Snapshot, SnapshotMeta, Vote,
-    error::{Fatal, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError, Unreachable},
+    error::{
+        Fatal, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError, Unreachable,
+    },
     network::RPCOption,
-    raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    },
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
@@ -22,7 +26,11 @@ use super::store::{KeyValue, State};
 enum Request {
     Append(AppendEntriesRequest<KeyValue>),
     Vote(VoteRequest<u16>),
-    Snapshot { vote: Vote<u16>, meta: SnapshotMeta<u16, BasicNode>, state: Box<State> },
+    Snapshot {
+        vote: Vote<u16>,
+        meta: SnapshotMeta<u16, BasicNode>,
+        state: Box<State>,
+    },
 }
 
 /// Serves requests from the other Raft nodes until the listener fails.
@@ -42,9 +50,17 @@ async fn handle_connection(mut stream: TcpStream, raft: Raft<KeyValue>) -> io::R
     let reply = match serde_json::from_slice(&bytes)? {
         Request::Append(request) => serde_json::to_vec(&raft.append_entries(request).await),
         Request::Vote(request) => serde_json::to_vec(&raft.vote(request).await),
-        Request::Snapshot { vote, meta, state } => {
-            serde_json::to_vec(&raft.install_full_snapshot(vote, Snapshot { meta, snapshot: state }).await)
-        }
+        Request::Snapshot { vote, meta, state } => serde_json::to_vec(
+            &raft
+                .install_full_snapshot(
+                    vote,
+                    Snapshot {
+                        meta,
+                        snapshot: state,
+                    },
+                )
+                .await,
+        ),
     }?;
     stream.write_all(&reply).await
 }
@@ -56,7 +72,10 @@ impl RaftNetworkFactory<KeyValue> for Network {
     type Network = Remote;
 
     async fn new_client(&mut self, target: u16, node: &BasicNode) -> Remote {
-        Remote { target, addr: node.addr.clone() }
+        Remote {
+            target,
+            addr: node.addr.clone(),
+        }
     }
 }
 
@@ -68,7 +87,9 @@ pub(crate) struct Remote {
 
 impl Remote {
     async fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, Unreachable> {
-        self.exchange(request).await.map_err(|error| Unreachable::new(&error))
+        self.exchange(request)
+            .await
+            .map_err(|error| Unreachable::new(&error))
     }
 
     async fn exchange<T: DeserializeOwned>(&self, request: &Request) -> io::Result<T> {
@@ -109,7 +130,10 @@ impl RaftNetwork<KeyValue> for Remote {
     async fn full_snapshot(
         &mut self,
         vote: Vote<u16>,
-        Snapshot { meta, snapshot: state }: Snapshot<KeyValue>,
+        Snapshot {
+            meta,
+            snapshot: state,
+        }: Snapshot<KeyValue>,
         cancelled: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u16>, StreamingError<KeyValue, Fatal<u16>>> {

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, fmt::Debug, ops::RangeBounds};
 
 use openraft::{
-    BasicNode, Entry, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder,
-    Snapshot, SnapshotMeta, StorageError, StoredMembership, Vote,
+    BasicNode, Entry, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader,
+    RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError, StoredMembership, Vote,
     storage::{LogFlushed, RaftLogStorage, RaftStateMachine},
 };
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,13 @@ impl RaftLogReader<KeyValue> for LogStore {
         &mut self,
         range: R,
     ) -> Result<Vec<Entry<KeyValue>>, StorageError<u16>> {
-        Ok(self.0.borrow().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(self
+            .0
+            .borrow()
+            .entries
+            .range(range)
+            .map(|(_, entry)| entry.clone())
+            .collect())
     }
 }
 
@@ -48,7 +54,10 @@ impl RaftLogStorage<KeyValue> for LogStore {
     async fn get_log_state(&mut self) -> Result<LogState<KeyValue>, StorageError<u16>> {
         let log = self.0.borrow();
         let last = log.entries.last_key_value().map(|(_, entry)| entry.log_id);
-        Ok(LogState { last_purged_log_id: log.purged, last_log_id: last.or(log.purged) })
+        Ok(LogState {
+            last_purged_log_id: log.purged,
+            last_log_id: last.or(log.purged),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -64,7 +73,11 @@ impl RaftLogStorage<KeyValue> for LogStore {
         Ok(self.0.borrow().vote)
     }
 
-    async fn append<I>(&mut self, entries: I, done: LogFlushed<KeyValue>) -> Result<(), StorageError<u16>>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        done: LogFlushed<KeyValue>,
+    ) -> Result<(), StorageError<u16>>
     where
         I: IntoIterator<Item = Entry<KeyValue>> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -76,7 +89,8 @@ impl RaftLogStorage<KeyValue> for LogStore {
     }
 
     async fn truncate(&mut self, from: LogId<u16>) -> Result<(), StorageError<u16>> {
-        self.0.send_modify(|log| log.entries.retain(|index, _| *index < from.index));
+        self.0
+            .send_modify(|log| log.entries.retain(|index, _| *index < from.index));
         Ok(())
     }
 
@@ -106,9 +120,14 @@ impl RaftSnapshotBuilder<KeyValue> for StateMachine {
         let meta = SnapshotMeta {
             last_log_id: state.applied,
             last_membership: state.members.clone(),
-            snapshot_id: state.applied.map_or_else(String::new, |applied| applied.to_string()),
+            snapshot_id: state
+                .applied
+                .map_or_else(String::new, |applied| applied.to_string()),
         };
-        Ok(Snapshot { meta, snapshot: Box::new(state) })
+        Ok(Snapshot {
+            meta,
+            snapshot: Box::new(state),
+        })
     }
 }
 
@@ -134,7 +153,9 @@ impl RaftStateMachine<KeyValue> for StateMachine {
                 state.applied = Some(entry.log_id);
                 match entry.payload {
                     EntryPayload::Blank => {}
-                    EntryPayload::Normal(Put { key, value }) => drop(state.values.insert(key, value)),
+                    EntryPayload::Normal(Put { key, value }) => {
+                        drop(state.values.insert(key, value))
+                    }
                     EntryPayload::Membership(voters) => {
                         state.members = StoredMembership::new(Some(entry.log_id), voters);
                     }
@@ -162,8 +183,14 @@ impl RaftStateMachine<KeyValue> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<KeyValue>>, StorageError<u16>> {
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> Result<Option<Snapshot<KeyValue>>, StorageError<u16>> {
         let is_empty = self.0.borrow().applied.is_none();
-        if is_empty { Ok(None) } else { self.build_snapshot().await.map(Some) }
+        if is_empty {
+            Ok(None)
+        } else {
+            self.build_snapshot().await.map(Some)
+        }
     }
 }

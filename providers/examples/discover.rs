@@ -3,7 +3,11 @@
 //! Warnings and errors go to standard error. The exit code is 0 if addresses were found, 2 if there were none, 4 if the
 //! provider failed, and 64 for a usage error.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line program prints its output")]
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "a command-line program prints its output"
+)]
 
 use std::{env, process::ExitCode};
 
@@ -44,7 +48,11 @@ async fn poll(provider: &dyn Discover) -> ExitCode {
             for addr in &seeds.addrs {
                 println!("{addr}");
             }
-            if seeds.addrs.is_empty() { ExitCode::from(2) } else { ExitCode::SUCCESS }
+            if seeds.addrs.is_empty() {
+                ExitCode::from(2)
+            } else {
+                ExitCode::SUCCESS
+            }
         }
         Err(error) => {
             eprintln!("error: {error}");

@@ -42,21 +42,33 @@ impl Address {
 
 /// Splits a list of addresses at commas, semicolons and whitespace (including zero-width spaces), and removes quotes.
 pub(crate) fn split_list(list: &str) -> impl Iterator<Item = &str> {
-    let is_separator = |c: char| c.is_whitespace() || matches!(c, ',' | ';' | '"' | '\'' | '\u{200b}');
+    let is_separator =
+        |c: char| c.is_whitespace() || matches!(c, ',' | ';' | '"' | '\'' | '\u{200b}');
     list.split(is_separator).filter(|word| !word.is_empty())
 }
 
 /// Removes the brackets around a whole list, as in `[a, b]` or `['a', 'b']`, but not those of an IPv6 address.
 pub(crate) fn without_brackets(list: &str) -> &str {
-    let inner = list.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let begins_with_ipv6 =
-        |inner: &str| inner.split(']').next().is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok());
-    inner.filter(|inner| !begins_with_ipv6(inner)).unwrap_or(list)
+    let inner = list
+        .trim()
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    let begins_with_ipv6 = |inner: &str| {
+        inner
+            .split(']')
+            .next()
+            .is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok())
+    };
+    inner
+        .filter(|inner| !begins_with_ipv6(inner))
+        .unwrap_or(list)
 }
 
 /// Returns the `HOST[:PORT]` part of a URL. Text that is not a URL is returned unchanged.
 pub(crate) fn authority(word: &str) -> &str {
-    let Some((_, rest)) = word.split_once("://") else { return word };
+    let Some((_, rest)) = word.split_once("://") else {
+        return word;
+    };
     let authority = rest.split(['/', '?']).next().unwrap_or(rest);
     authority.rsplit('@').next().unwrap_or(authority)
 }
@@ -66,12 +78,17 @@ impl FromStr for Address {
 
     fn from_str(text: &str) -> Result<Self, AddressFault> {
         if let Ok(ip) = text.parse() {
-            return Ok(Self { host: Host::Ip(ip), port: None });
+            return Ok(Self {
+                host: Host::Ip(ip),
+                port: None,
+            });
         }
         if let Some((host, rest)) = split_bracketed_host(text)? {
             let port = match rest {
                 "" => None,
-                rest => Some(parse_port(rest.strip_prefix(':').ok_or(AddressFault::Port)?)?),
+                rest => Some(parse_port(
+                    rest.strip_prefix(':').ok_or(AddressFault::Port)?,
+                )?),
             };
             return Ok(Self { host, port });
         }
@@ -79,7 +96,10 @@ impl FromStr for Address {
             Some((host, port)) => (host, Some(parse_port(port)?)),
             None => (text, None),
         };
-        Ok(Self { host: host.parse()?, port })
+        Ok(Self {
+            host: host.parse()?,
+            port,
+        })
     }
 }
 
@@ -158,7 +178,9 @@ impl FromStr for HostName {
         }
         let is_label = |label: &str| {
             (1..=MAX_LABEL).contains(&label.len())
-                && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
+                && label
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
                 && !label.starts_with('-')
                 && !label.ends_with('-')
         };
@@ -166,7 +188,11 @@ impl FromStr for HostName {
             return Err(AddressFault::Name);
         }
         // No top-level domain is a number: 10.0.0.256 is a mistyped address, not a name.
-        if name.rsplit('.').next().is_some_and(|last| last.bytes().all(|b| b.is_ascii_digit())) {
+        if name
+            .rsplit('.')
+            .next()
+            .is_some_and(|last| last.bytes().all(|b| b.is_ascii_digit()))
+        {
             return Err(AddressFault::NotIpv4);
         }
         Ok(Self(text.to_owned()))
@@ -241,12 +267,19 @@ mod tests {
             ("[::1]", "::1", None),
             ("[2001:db8::1]:1", "2001:db8::1", Some(1)),
             ("node-1", "node-1", None),
-            ("node-1.example.com.:65535", "node-1.example.com.", Some(65535)),
+            (
+                "node-1.example.com.:65535",
+                "node-1.example.com.",
+                Some(65535),
+            ),
             ("_gossip._udp.example.com", "_gossip._udp.example.com", None),
         ] {
             let address: Address = text.parse().unwrap();
             assert_eq!(
-                (address.host.to_string().as_str(), address.port.map(u16::from)),
+                (
+                    address.host.to_string().as_str(),
+                    address.port.map(u16::from)
+                ),
                 (host, port),
                 "{text}"
             );
@@ -267,23 +300,46 @@ mod tests {
             ("10.0.0.256", Err(AddressFault::NotIpv4)),
             ("", Err(AddressFault::NoHost)),
         ] {
-            assert_eq!(text.parse::<Host>().map(|host| host.to_string()), host.map(str::to_owned), "{text}");
+            assert_eq!(
+                text.parse::<Host>().map(|host| host.to_string()),
+                host.map(str::to_owned),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn rejects_invalid_addresses() {
-        let assert_fault = |text: &str, fault| assert_eq!(text.parse::<Address>(), Err(fault), "{text}");
+        let assert_fault =
+            |text: &str, fault| assert_eq!(text.parse::<Address>(), Err(fault), "{text}");
         assert_fault("[::1", AddressFault::Bracket);
         assert_fault("[10.0.0.1]:1", AddressFault::NotIpv6);
         assert_fault("[::1]7946", AddressFault::Port);
-        for text in ["a:0", "a:65536", "a:", "a:+1", "a:x", "a:1:2", "[::1]:", "2001:db8:::1"] {
+        for text in [
+            "a:0",
+            "a:65536",
+            "a:",
+            "a:+1",
+            "a:x",
+            "a:1:2",
+            "[::1]:",
+            "2001:db8:::1",
+        ] {
             assert_fault(text, AddressFault::Port);
         }
         for text in ["", ".", ":1"] {
             assert_fault(text, AddressFault::NoHost);
         }
-        for text in ["a..b", "-a", "a-", "a b", "bücher", "fe80%eth0", &"a".repeat(64), &"a.".repeat(128)] {
+        for text in [
+            "a..b",
+            "-a",
+            "a-",
+            "a b",
+            "bücher",
+            "fe80%eth0",
+            &"a".repeat(64),
+            &"a.".repeat(128),
+        ] {
             assert_fault(text, AddressFault::Name);
         }
         assert_fault("10.0.0.256", AddressFault::NotIpv4);

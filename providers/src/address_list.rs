@@ -40,7 +40,11 @@ pub(crate) async fn seeds(
     port: Option<NonZeroU16>,
     names: &HostNameResolver,
 ) -> Result<Seeds, String> {
-    let ParsedAddressList { mut addrs, mut warnings, .. } = ParsedAddressList::read(document)?;
+    let ParsedAddressList {
+        mut addrs,
+        mut warnings,
+        ..
+    } = ParsedAddressList::read(document)?;
     if addrs.is_empty() {
         return Ok(Seeds::default());
     }
@@ -91,12 +95,15 @@ impl ParsedAddressList {
             }
         }
         if listed.invalid > MAX_REPORTED {
-            listed.warnings.push(format!("{} more entries are not addresses", listed.invalid - MAX_REPORTED));
+            listed.warnings.push(format!(
+                "{} more entries are not addresses",
+                listed.invalid - MAX_REPORTED
+            ));
         }
         if listed.is_truncated {
-            listed
-                .warnings
-                .push(format!("more than {MAX_ADDRS} addresses: only the first {MAX_ADDRS} are used"));
+            listed.warnings.push(format!(
+                "more than {MAX_ADDRS} addresses: only the first {MAX_ADDRS} are used"
+            ));
         }
         match (listed.addrs.is_empty(), listed.warnings.is_empty()) {
             (true, true) => Err("lists no address".to_owned()),
@@ -129,7 +136,8 @@ impl ParsedAddressList {
             [_, _, "IN", "CNAME" | "NS", _] => {}
             // The dashes are those of a YAML list.
             _ => {
-                let entries = address::split_list(line).filter(|entry| !matches!(*entry, "-" | "---"));
+                let entries =
+                    address::split_list(line).filter(|entry| !matches!(*entry, "-" | "---"));
                 entries.for_each(|entry| self.add_entry(entry, Some(number)));
             }
         }
@@ -144,7 +152,10 @@ impl ParsedAddressList {
             let targets = match item.as_object() {
                 // Go encodes an empty list as null.
                 Some(group) if group.get("targets") == Some(&Value::Null) => continue,
-                Some(group) => group.get("targets").and_then(Value::as_array).ok_or(fault)?,
+                Some(group) => group
+                    .get("targets")
+                    .and_then(Value::as_array)
+                    .ok_or(fault)?,
                 None => std::slice::from_ref(item),
             };
             for target in targets {
@@ -170,12 +181,15 @@ impl ParsedAddressList {
             Err(_) if self.invalid >= MAX_REPORTED => self.invalid += 1,
             Err(fault) => {
                 self.invalid += 1;
-                let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
+                let place = line
+                    .map(|line| format!("line {line}: "))
+                    .unwrap_or_default();
                 let fault = match address::parse_port(entry) {
                     Ok(_) => "is a number, not an address: write a port as HOST:PORT".to_owned(),
                     Err(_) => fault.to_string(),
                 };
-                self.warnings.push(format!("{place}`{}` {fault}", one_line_excerpt(entry)));
+                self.warnings
+                    .push(format!("{place}`{}` {fault}", one_line_excerpt(entry)));
             }
         }
     }
@@ -188,12 +202,21 @@ fn without_comment(line: &str) -> &str {
     if line.starts_with(';') || line.starts_with("//") {
         return "";
     }
-    ["#", " //", "\t//"].iter().fold(line, |line, mark| line.split_once(mark).map_or(line, |(kept, _)| kept))
+    ["#", " //", "\t//"].iter().fold(line, |line, mark| {
+        line.split_once(mark).map_or(line, |(kept, _)| kept)
+    })
 }
 
 fn parse_json(text: &str) -> Result<Value, String> {
-    if text.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > MAX_JSON_VALUES {
-        return Err(format!("has more than the limit of {MAX_JSON_VALUES} JSON values"));
+    if text
+        .bytes()
+        .filter(|byte| matches!(byte, b',' | b'[' | b'{'))
+        .count()
+        > MAX_JSON_VALUES
+    {
+        return Err(format!(
+            "has more than the limit of {MAX_JSON_VALUES} JSON values"
+        ));
     }
     serde_json::from_str(text).map_err(|e| format!("is not valid JSON: {e}"))
 }
@@ -235,10 +258,18 @@ mod tests {
             "[\n  {\"targets\": [\"10.0.0.1:7946\", \"node-2.example.com\"], \"labels\": {\"env\": \"prod\"}},\n  \
              {\"targets\": [\"[fd00::1]:1\"]}\n]\n",
         ] {
-            assert_eq!(read(document), Ok((one.map(str::to_owned).to_vec(), vec![])), "{document}");
+            assert_eq!(
+                read(document),
+                Ok((one.map(str::to_owned).to_vec(), vec![])),
+                "{document}"
+            );
         }
         let first = Ok((vec!["fd00::1 1".to_owned()], vec![]));
-        assert_eq!(read("[fd00::1]:1"), first, "an IPv6 address also begins with a bracket");
+        assert_eq!(
+            read("[fd00::1]:1"),
+            first,
+            "an IPv6 address also begins with a bracket"
+        );
         for empty in ["[]", " [ ]\n", r#"[{"targets": []}]"#] {
             assert_eq!(read(empty), Ok((vec![], vec![])), "{empty}");
         }
@@ -248,9 +279,18 @@ mod tests {
     fn extracts_target_from_dns_records() {
         for (line, addr) in [
             ("0 5 8301 node-2.test.", "node-2.test. 8301"),
-            ("_a._udp.test.\t30\tIN\tSRV\t0 5 8301 node-2.test.", "node-2.test. 8301"),
-            ("_a._udp.test has SRV record 0 5 8301 node-2.test.", "node-2.test. 8301"),
-            ("a.test. 30 IN CNAME b.test.\nb.test. 30 IN A 10.0.0.1", "10.0.0.1"),
+            (
+                "_a._udp.test.\t30\tIN\tSRV\t0 5 8301 node-2.test.",
+                "node-2.test. 8301",
+            ),
+            (
+                "_a._udp.test has SRV record 0 5 8301 node-2.test.",
+                "node-2.test. 8301",
+            ),
+            (
+                "a.test. 30 IN CNAME b.test.\nb.test. 30 IN A 10.0.0.1",
+                "10.0.0.1",
+            ),
             ("a.test has IPv6 address fd00::1", "fd00::1"),
         ] {
             assert_eq!(read(line), Ok((vec![addr.to_owned()], vec![])), "{line}");
@@ -259,15 +299,34 @@ mod tests {
 
     #[test]
     fn truncates_long_list_with_warning() {
-        let (addrs, warnings) =
-            read(&(1..=20_000).map(|port| format!("a:{port} ")).collect::<String>()).unwrap();
-        assert_eq!((addrs.len(), addrs.last().unwrap().as_str()), (MAX_ADDRS, "a 16384"));
-        assert_eq!(warnings, ["more than 16384 addresses: only the first 16384 are used"]);
+        let (addrs, warnings) = read(
+            &(1..=20_000)
+                .map(|port| format!("a:{port} "))
+                .collect::<String>(),
+        )
+        .unwrap();
+        assert_eq!(
+            (addrs.len(), addrs.last().unwrap().as_str()),
+            (MAX_ADDRS, "a 16384")
+        );
+        assert_eq!(
+            warnings,
+            ["more than 16384 addresses: only the first 16384 are used"]
+        );
         let (_, warnings) = read(&format!("a{}", " 8301".repeat(100))).unwrap();
-        assert_eq!(warnings[0], "line 1: `8301` is a number, not an address: write a port as HOST:PORT");
-        assert_eq!(warnings[MAX_REPORTED..], ["92 more entries are not addresses"]);
+        assert_eq!(
+            warnings[0],
+            "line 1: `8301` is a number, not an address: write a port as HOST:PORT"
+        );
+        assert_eq!(
+            warnings[MAX_REPORTED..],
+            ["92 more entries are not addresses"]
+        );
         let json = format!("[{}\"a\"]", "\"a\",".repeat(MAX_JSON_VALUES));
-        assert_eq!(read(&json).unwrap_err(), "has more than the limit of 131072 JSON values");
+        assert_eq!(
+            read(&json).unwrap_err(),
+            "has more than the limit of 131072 JSON values"
+        );
     }
 
     #[test]
@@ -276,7 +335,10 @@ mod tests {
         let listed = read("10.0.0.1\n\n10.0.0.2:x 10.0.0.3\n").unwrap();
         assert_eq!(listed.0, ["10.0.0.1", "10.0.0.3"]);
         assert_eq!(listed.1, [format!("line 3: `10.0.0.2:x` {bad_port}")]);
-        assert_eq!(read(r#"["a", "b:0"]"#).unwrap().1, [format!("`b:0` {bad_port}")]);
+        assert_eq!(
+            read(r#"["a", "b:0"]"#).unwrap().1,
+            [format!("`b:0` {bad_port}")]
+        );
     }
 
     #[test]
@@ -284,8 +346,14 @@ mod tests {
         for (document, fault) in [
             ("", "lists no address"),
             ("# nothing yet\n", "lists no address"),
-            ("a:x", "lists no address: line 1: `a:x` has a bad port: a port is a number from 1 to 65535"),
-            (r#"["10.0.0.1""#, "is not valid JSON: EOF while parsing a list at line 1 column 11"),
+            (
+                "a:x",
+                "lists no address: line 1: `a:x` has a bad port: a port is a number from 1 to 65535",
+            ),
+            (
+                r#"["10.0.0.1""#,
+                "is not valid JSON: EOF while parsing a list at line 1 column 11",
+            ),
             (
                 r#"{"targets": ["a"]}"#,
                 "is JSON, but not a list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' [{\"targets\": […]}]",
@@ -294,6 +362,10 @@ mod tests {
             assert_eq!(read(document), Err(fault.to_owned()), "{document}");
         }
         assert!(read("[1]").is_err() && read("[[]]").is_err() && read(r#"[{"a": 1}]"#).is_err());
-        assert!(ParsedAddressList::read(b"a\nb\xff").unwrap_err().contains("line 2 is not valid UTF-8"));
+        assert!(
+            ParsedAddressList::read(b"a\nb\xff")
+                .unwrap_err()
+                .contains("line 2 is not valid UTF-8")
+        );
     }
 }

@@ -34,7 +34,9 @@ use self::{
     env_and_profile::Settings,
     error::{AwsEndpointInfo, AwsPollError},
     sdk_config::ResolvedConfig,
-    spec::{AwsQueryTarget, Credentials, Ec2InstanceFilter, EcsTaskFilter, NAME, Query, SCHEMA, Service},
+    spec::{
+        AwsQueryTarget, Credentials, Ec2InstanceFilter, EcsTaskFilter, NAME, Query, SCHEMA, Service,
+    },
 };
 pub use self::{
     auto_scaling::{GroupInstance, GroupState},
@@ -48,8 +50,10 @@ use crate::{
 };
 
 /// This provider's entry in the registry.
-pub(crate) const REGISTRATION: Registration =
-    Registration { schema: &SCHEMA, read: |keys| Ok(Arc::new(Query::read(keys)?)) };
+pub(crate) const REGISTRATION: Registration = Registration {
+    schema: &SCHEMA,
+    read: |keys| Ok(Arc::new(Query::read(keys)?)),
+};
 
 /// Timeout for a whole poll: finding the region and credentials, and fetching all pages. It does not exceed the minimum
 /// poll interval.
@@ -64,8 +68,11 @@ const RENEW_BEFORE: Duration = Duration::from_secs(60);
 /// users. 1000 agents polling every 15 s would need three times that rate, so only an isolated agent polls that often.
 /// Connected agents make about one call every 5 min between them, which is enough to find the other side of a
 /// partitioned cluster.
-const CADENCE: Cadence =
-    Cadence { floor: Duration::from_secs(15), settled: Duration::from_secs(300), rationed: true };
+const CADENCE: Cadence = Cadence {
+    floor: Duration::from_secs(15),
+    settled: Duration::from_secs(300),
+    rationed: true,
+};
 
 impl Source for Query {
     /// Creates the provider. Reads the secrets once, so that a missing one is reported at startup.
@@ -73,7 +80,11 @@ impl Source for Query {
         if let Credentials::Keys(keys) = &self.credentials {
             credentials::read(keys)?;
         }
-        Ok(Box::new(Provider { spec: self.clone(), default_port, session: watch::Sender::new(None) }))
+        Ok(Box::new(Provider {
+            spec: self.clone(),
+            default_port,
+            session: watch::Sender::new(None),
+        }))
     }
 }
 
@@ -105,31 +116,53 @@ struct Session {
 impl Session {
     /// Returns true if the credentials will remain valid for longer than a poll.
     fn has_valid_credentials(&self) -> bool {
-        self.expiry.is_none_or(|expiry| now() + RENEW_BEFORE < expiry)
+        self.expiry
+            .is_none_or(|expiry| now() + RENEW_BEFORE < expiry)
     }
 
     /// Resolves the region and credentials, and builds a client from them.
     async fn open(spec: &Query) -> Result<Self, AwsPollError> {
         let (region, endpoint) = (spec.region.as_deref(), spec.endpoint.as_deref());
-        let ResolvedConfig { sdk, endpoint: given, endpoint_info, expiry } =
-            sdk_config::resolve(spec.target.service(), &spec.credentials, region, endpoint).await?;
+        let ResolvedConfig {
+            sdk,
+            endpoint: given,
+            endpoint_info,
+            expiry,
+        } = sdk_config::resolve(spec.target.service(), &spec.credentials, region, endpoint).await?;
         let client = match &spec.target {
             AwsQueryTarget::Instances(filter) => {
                 let config = aws_sdk_ec2::config::Builder::from(&sdk);
-                let config = given.iter().fold(config, |config, url| config.endpoint_url(url));
-                Client::Ec2(aws_sdk_ec2::Client::from_conf(config.build()), filter.clone())
+                let config = given
+                    .iter()
+                    .fold(config, |config, url| config.endpoint_url(url));
+                Client::Ec2(
+                    aws_sdk_ec2::Client::from_conf(config.build()),
+                    filter.clone(),
+                )
             }
             AwsQueryTarget::Tasks(filter) => {
                 let config = aws_sdk_ecs::config::Builder::from(&sdk);
-                let config = given.iter().fold(config, |config, url| config.endpoint_url(url));
-                Client::Ecs(aws_sdk_ecs::Client::from_conf(config.build()), filter.clone())
+                let config = given
+                    .iter()
+                    .fold(config, |config, url| config.endpoint_url(url));
+                Client::Ecs(
+                    aws_sdk_ecs::Client::from_conf(config.build()),
+                    filter.clone(),
+                )
             }
         };
-        Ok(Self { client, endpoint_info, expiry })
+        Ok(Self {
+            client,
+            endpoint_info,
+            expiry,
+        })
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "credentials expire by the wall clock")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "credentials expire by the wall clock"
+)]
 fn now() -> SystemTime {
     SystemTime::now()
 }
@@ -137,7 +170,11 @@ fn now() -> SystemTime {
 impl Provider {
     /// Returns the current session, or opens one if its credentials are about to expire.
     async fn session(&self) -> Result<Session, AwsPollError> {
-        let cached = self.session.borrow().clone().filter(Session::has_valid_credentials);
+        let cached = self
+            .session
+            .borrow()
+            .clone()
+            .filter(Session::has_valid_credentials);
         if let Some(session) = cached {
             return Ok(session);
         }
@@ -151,11 +188,19 @@ impl Provider {
     }
 
     async fn poll(&self) -> Result<Seeds, AwsPollError> {
-        let Session { client, endpoint_info, .. } = self.session().await?;
+        let Session {
+            client,
+            endpoint_info,
+            ..
+        } = self.session().await?;
         let port = self.port();
         match &client {
-            Client::Ec2(client, filter) => instances::list(client, filter, port, &endpoint_info).await,
-            Client::Ecs(client, filter) => ecs_tasks::list(client, filter, port, &endpoint_info).await,
+            Client::Ec2(client, filter) => {
+                instances::list(client, filter, port, &endpoint_info).await
+            }
+            Client::Ecs(client, filter) => {
+                ecs_tasks::list(client, filter, port, &endpoint_info).await
+            }
         }
     }
 
@@ -164,12 +209,18 @@ impl Provider {
     fn can_poll_by_zone(&self) -> bool {
         let has_variable = |service: Service| Settings::endpoint_variable(service.name()).is_some();
         let is_standard = self.spec.endpoint.is_none() && !has_variable(Service::Ec2);
-        self.spec.target.service() == Service::Ec2 && (is_standard || has_variable(Service::AutoScaling))
+        self.spec.target.service() == Service::Ec2
+            && (is_standard || has_variable(Service::AutoScaling))
     }
 
     /// Lists the matching instances among those that Auto Scaling knows.
     async fn poll_by_zone(&self) -> Result<Seeds, AwsPollError> {
-        let Session { client: Client::Ec2(client, filter), endpoint_info, .. } = self.session().await? else {
+        let Session {
+            client: Client::Ec2(client, filter),
+            endpoint_info,
+            ..
+        } = self.session().await?
+        else {
             return Ok(Seeds::default());
         };
         let groups = AutoScaling::open(&self.spec.credentials, self.spec.region.as_deref()).await?;
@@ -181,8 +232,15 @@ impl Provider {
         Ok(instances::list_by_zone(&client, &filter, port, &zones, &endpoint_info).await)
     }
 
-    async fn look_up(&self, ids: &[String]) -> Result<BTreeMap<String, InstanceStateName>, AwsPollError> {
-        let Session { client, endpoint_info, .. } = self.session().await?;
+    async fn look_up(
+        &self,
+        ids: &[String],
+    ) -> Result<BTreeMap<String, InstanceStateName>, AwsPollError> {
+        let Session {
+            client,
+            endpoint_info,
+            ..
+        } = self.session().await?;
         match &client {
             Client::Ec2(client, _) => instances::states(client, ids, &endpoint_info).await,
             Client::Ecs(..) => Ok(BTreeMap::new()),
@@ -200,8 +258,16 @@ impl Provider {
                 &format!("timed out: not all result pages were received within {POLL_TIMEOUT:?}"),
             )
         };
-        let result = timeout(POLL_TIMEOUT, request).await.unwrap_or_else(|_| Err(timed_out()));
-        if matches!(&result, Err(AwsPollError { session: error::AwsSessionAction::Renew, .. })) {
+        let result = timeout(POLL_TIMEOUT, request)
+            .await
+            .unwrap_or_else(|_| Err(timed_out()));
+        if matches!(
+            &result,
+            Err(AwsPollError {
+                session: error::AwsSessionAction::Renew,
+                ..
+            })
+        ) {
             self.session.send_replace(None);
         }
         result
@@ -242,19 +308,39 @@ impl Discover for Provider {
     /// Only `terminated` means gone: EC2 also omits an instance that is very new, or in another account or region.
     async fn presence(&self, ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
         let states = into_discover_result(self.run(Box::pin(self.look_up(ids))).await)?;
-        let presence =
-            |state| if state == InstanceStateName::Terminated { Presence::Gone } else { Presence::Exists };
-        Ok(states.into_iter().map(|(id, state)| (id, presence(state))).collect())
+        let presence = |state| {
+            if state == InstanceStateName::Terminated {
+                Presence::Gone
+            } else {
+                Presence::Exists
+            }
+        };
+        Ok(states
+            .into_iter()
+            .map(|(id, state)| (id, presence(state)))
+            .collect())
     }
 
     async fn running(&self, ids: &[String]) -> Result<Vec<String>, DiscoverError> {
         let states = into_discover_result(self.run(Box::pin(self.look_up(ids))).await)?;
-        Ok(ids.iter().filter(|id| states.get(*id) == Some(&InstanceStateName::Running)).cloned().collect())
+        Ok(ids
+            .iter()
+            .filter(|id| states.get(*id) == Some(&InstanceStateName::Running))
+            .cloned()
+            .collect())
     }
 
-    async fn volumes(&self, ids: &[String]) -> Result<BTreeMap<String, Vec<String>>, DiscoverError> {
+    async fn volumes(
+        &self,
+        ids: &[String],
+    ) -> Result<BTreeMap<String, Vec<String>>, DiscoverError> {
         let request = Box::pin(async {
-            let Session { client: Client::Ec2(client, _), endpoint_info, .. } = self.session().await? else {
+            let Session {
+                client: Client::Ec2(client, _),
+                endpoint_info,
+                ..
+            } = self.session().await?
+            else {
                 return Ok(BTreeMap::new());
             };
             volumes::list(&client, ids, &endpoint_info).await
@@ -264,9 +350,15 @@ impl Discover for Provider {
 
     async fn remains(&self, id: &str, volumes: &[String]) -> Result<Option<String>, DiscoverError> {
         let request = Box::pin(async {
-            let Session { client: Client::Ec2(client, filter), endpoint_info, .. } = self.session().await?
+            let Session {
+                client: Client::Ec2(client, filter),
+                endpoint_info,
+                ..
+            } = self.session().await?
             else {
-                return Ok(Some("ECS cannot confirm that its task and volumes are gone".to_owned()));
+                return Ok(Some(
+                    "ECS cannot confirm that its task and volumes are gone".to_owned(),
+                ));
             };
             volumes::remains(&client, &filter, id, volumes, &endpoint_info).await
         });
@@ -275,11 +367,21 @@ impl Discover for Provider {
 
     async fn inventory(&self) -> Result<Seeds, DiscoverError> {
         let request = Box::pin(async {
-            let Session { client: Client::Ec2(client, filter), endpoint_info, .. } = self.session().await?
+            let Session {
+                client: Client::Ec2(client, filter),
+                endpoint_info,
+                ..
+            } = self.session().await?
             else {
                 return self.poll().await;
             };
-            instances::list(&client, &filter.unless_terminated(), self.port(), &endpoint_info).await
+            instances::list(
+                &client,
+                &filter.unless_terminated(),
+                self.port(),
+                &endpoint_info,
+            )
+            .await
         });
         into_discover_result(self.run(request).await)
     }
@@ -287,5 +389,9 @@ impl Discover for Provider {
 
 /// Converts the result of a request to the provider's public result type.
 fn into_discover_result<T>(result: Result<T, AwsPollError>) -> Result<T, DiscoverError> {
-    result.map_err(|e| DiscoverError { provider: NAME, kind: e.kind, message: e.message })
+    result.map_err(|e| DiscoverError {
+        provider: NAME,
+        kind: e.kind,
+        message: e.message,
+    })
 }

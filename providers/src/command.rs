@@ -19,32 +19,50 @@ const MAX_ERROR_CHARS: usize = 200;
 ///
 /// # Errors
 /// Returns a message that completes "the command ", and includes the last line of standard error.
-pub(crate) async fn run(command: &str, time_limit: Duration, max_bytes: usize) -> Result<Vec<u8>, String> {
+pub(crate) async fn run(
+    command: &str,
+    time_limit: Duration,
+    max_bytes: usize,
+) -> Result<Vec<u8>, String> {
     let mut group = ShellProcessGroup::start(command, Stdio::piped())
         .map_err(|e| format!("cannot be started (it needs `sh`): {e}"))?;
     let (output, stderr) = (group.0.stdout.take(), group.0.stderr.take());
     let outcome = timeout(time_limit, async {
         let (output, stderr) = tokio::try_join!(read(output, max_bytes), read_tail(stderr))?;
-        let status = group.0.wait().await.map_err(|e| format!("cannot be waited for: {e}"))?;
+        let status = group
+            .0
+            .wait()
+            .await
+            .map_err(|e| format!("cannot be waited for: {e}"))?;
         if status.success() {
             return Ok(output);
         }
-        let stderr = last_line(&stderr).map(|line| format!(": {line}")).unwrap_or_default();
+        let stderr = last_line(&stderr)
+            .map(|line| format!(": {line}"))
+            .unwrap_or_default();
         Err(format!("failed ({status}){stderr}"))
     });
     outcome.await.unwrap_or_else(|_| {
-        Err(format!("or one of its child processes did not finish within {time_limit:?} and was killed"))
+        Err(format!(
+            "or one of its child processes did not finish within {time_limit:?} and was killed"
+        ))
     })
 }
 
 async fn read(output: Option<impl AsyncRead + Unpin>, max_bytes: usize) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     if let Some(output) = output {
-        let read = output.take(max_bytes as u64 + 1).read_to_end(&mut bytes).await;
+        let read = output
+            .take(max_bytes as u64 + 1)
+            .read_to_end(&mut bytes)
+            .await;
         read.map_err(|e| format!("cannot be read: {e}"))?;
     }
     if bytes.len() > max_bytes {
-        return Err(format!("printed more than {} MiB and was killed", max_bytes >> 20));
+        return Err(format!(
+            "printed more than {} MiB and was killed",
+            max_bytes >> 20
+        ));
     }
     Ok(bytes)
 }
@@ -52,10 +70,15 @@ async fn read(output: Option<impl AsyncRead + Unpin>, max_bytes: usize) -> Resul
 /// Reads a stream to its end, and returns only the last bytes.
 async fn read_tail(output: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, String> {
     let mut end = Vec::new();
-    let Some(mut output) = output else { return Ok(end) };
+    let Some(mut output) = output else {
+        return Ok(end);
+    };
     let mut buffer = [0; STDERR_TAIL_BYTES];
     loop {
-        let length = output.read(&mut buffer).await.map_err(|e| format!("cannot be read: {e}"))?;
+        let length = output
+            .read(&mut buffer)
+            .await
+            .map_err(|e| format!("cannot be read: {e}"))?;
         if length == 0 {
             return Ok(end);
         }
@@ -66,7 +89,11 @@ async fn read_tail(output: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, St
 
 fn last_line(stderr: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(stderr);
-    let line = text.lines().rev().map(one_line).find(|line| !line.is_empty())?;
+    let line = text
+        .lines()
+        .rev()
+        .map(one_line)
+        .find(|line| !line.is_empty())?;
     Some(line.chars().take(MAX_ERROR_CHARS).collect())
 }
 
@@ -78,23 +105,40 @@ mod tests {
 
     #[tokio::test]
     async fn returns_standard_output() {
-        assert_eq!(run("echo a; echo b >&2; printf c", LONG_TIMEOUT, 10).await, Ok(b"a\nc".to_vec()));
+        assert_eq!(
+            run("echo a; echo b >&2; printf c", LONG_TIMEOUT, 10).await,
+            Ok(b"a\nc".to_vec())
+        );
     }
 
     #[tokio::test]
     async fn error_includes_exit_status_and_last_stderr_line() {
         for (command, fault) in [
-            ("echo first >&2; echo last >&2; echo >&2; exit 3", "failed (exit status: 3): last"),
+            (
+                "echo first >&2; echo last >&2; echo >&2; exit 3",
+                "failed (exit status: 3): last",
+            ),
             ("exit 1", "failed (exit status: 1)"),
             ("kill -9 $$", "failed (signal: 9 (SIGKILL))"),
             // Endless output: neither this `yes` nor the one below exits on its own.
             ("yes", "printed more than 0 MiB and was killed"),
         ] {
-            assert_eq!(run(command, LONG_TIMEOUT, 10).await, Err(fault.to_owned()), "{command}");
+            assert_eq!(
+                run(command, LONG_TIMEOUT, 10).await,
+                Err(fault.to_owned()),
+                "{command}"
+            );
         }
-        let late = run("yes >&2", Duration::from_millis(200), 10).await.unwrap_err();
-        assert_eq!(late, "or one of its child processes did not finish within 200ms and was killed");
-        let missing = run("no-such-command-here", LONG_TIMEOUT, 10).await.unwrap_err();
+        let late = run("yes >&2", Duration::from_millis(200), 10)
+            .await
+            .unwrap_err();
+        assert_eq!(
+            late,
+            "or one of its child processes did not finish within 200ms and was killed"
+        );
+        let missing = run("no-such-command-here", LONG_TIMEOUT, 10)
+            .await
+            .unwrap_err();
         assert!(
             missing.starts_with("failed (exit status: 127): ") && missing.contains("not found"),
             "{missing}"
@@ -106,7 +150,8 @@ mod tests {
     async fn wait_for_processes_to_exit(mark: &str) {
         let is_there = || {
             let entries = std::fs::read_dir("/proc").unwrap().map_while(Result::ok);
-            let mut lines = entries.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
+            let mut lines =
+                entries.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
             lines.any(|line| String::from_utf8_lossy(&line).contains(mark))
         };
         let gone = async {
@@ -114,7 +159,9 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(LONG_TIMEOUT, gone).await.expect("all processes exit");
+        timeout(LONG_TIMEOUT, gone)
+            .await
+            .expect("all processes exit");
     }
 
     #[tokio::test]
@@ -125,13 +172,20 @@ mod tests {
             // The shell exits, but its child keeps standard output open.
             format!("sleep {mark} & echo 10.0.0.1"),
         ] {
-            assert!(run(&command, Duration::from_millis(200), 10).await.is_err(), "{command}");
+            assert!(
+                run(&command, Duration::from_millis(200), 10).await.is_err(),
+                "{command}"
+            );
             wait_for_processes_to_exit(&mark).await;
         }
         // The caller cancels while the command is still running.
         let command = format!("sleep {mark} & sleep {mark}; true");
         let cancelled = run(&command, LONG_TIMEOUT, 10);
-        assert!(timeout(Duration::from_millis(200), cancelled).await.is_err());
+        assert!(
+            timeout(Duration::from_millis(200), cancelled)
+                .await
+                .is_err()
+        );
         wait_for_processes_to_exit(&mark).await;
     }
 }

@@ -56,9 +56,18 @@ impl CustomProvider {
         for key in self.schema.secrets {
             secrets.extend(SecretSource::take(&mut keys, key)?.map(|source| (*key, source)));
         }
-        let values =
-            self.schema.keys.iter().filter_map(|key| Some((*key, keys.take_optional(key)?))).collect();
-        Ok(Arc::new(CustomSource { provider: self.clone(), values, secrets, port }))
+        let values = self
+            .schema
+            .keys
+            .iter()
+            .filter_map(|key| Some((*key, keys.take_optional(key)?)))
+            .collect();
+        Ok(Arc::new(CustomSource {
+            provider: self.clone(),
+            values,
+            secrets,
+            port,
+        }))
     }
 }
 
@@ -75,8 +84,12 @@ impl Source for CustomSource {
         for (key, source) in &self.secrets {
             values.insert(key, source.read(key)?.expose().to_owned());
         }
-        let options = Options { values, port: self.port.map_or(default_port, NonZeroU16::get) };
+        let options = Options {
+            values,
+            port: self.port.map_or(default_port, NonZeroU16::get),
+        };
         let provider = self.provider.schema.provider;
-        (self.provider.connect)(&options).map_err(|problem| SpecError::Conflict { provider, problem })
+        (self.provider.connect)(&options)
+            .map_err(|problem| SpecError::Conflict { provider, problem })
     }
 }

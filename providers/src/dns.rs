@@ -35,12 +35,16 @@ use crate::{
 };
 
 /// This provider's entry in the registry.
-pub(crate) const REGISTRATION: Registration =
-    Registration { schema: &SCHEMA, read: |keys| Ok(Arc::new(DnsSourceSpec::read(keys)?)) };
+pub(crate) const REGISTRATION: Registration = Registration {
+    schema: &SCHEMA,
+    read: |keys| Ok(Arc::new(DnsSourceSpec::read(keys)?)),
+};
 
 /// The entry for `provider=srv`.
-pub(crate) const SRV_REGISTRATION: Registration =
-    Registration { schema: &SRV_SCHEMA, read: |keys| Ok(Arc::new(DnsSourceSpec::read_srv(keys)?)) };
+pub(crate) const SRV_REGISTRATION: Registration = Registration {
+    schema: &SRV_SCHEMA,
+    read: |keys| Ok(Arc::new(DnsSourceSpec::read_srv(keys)?)),
+};
 
 /// Timeout for resolving the host name of the name server given in the spec's `resolver` key.
 const RESOLVER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,13 +52,19 @@ const RESOLVER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The poll intervals of the DNS provider. The minimum, 2 s, is twice the time that a query waits before it tries the
 /// next name server. Once the agent has found its peers, it polls every 30 s, which is the usual TTL of cluster
 /// resolvers. More frequent queries would only get the cached answer again.
-const CADENCE: Cadence =
-    Cadence { floor: Duration::from_secs(2), settled: Duration::from_secs(30), rationed: false };
+const CADENCE: Cadence = Cadence {
+    floor: Duration::from_secs(2),
+    settled: Duration::from_secs(30),
+    rationed: false,
+};
 
 impl Source for DnsSourceSpec {
     /// Creates the provider from the spec's values only. The system's resolver configuration is read on each poll.
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
-        Ok(Box::new(Provider { records: self.clone(), default_port }))
+        Ok(Box::new(Provider {
+            records: self.clone(),
+            default_port,
+        }))
     }
 }
 
@@ -76,15 +86,26 @@ impl Provider {
                 let ips = timeout(RESOLVER_LOOKUP_TIMEOUT, server.host.lookup())
                     .await
                     .unwrap_or_else(|late| Err(late.into()));
-                let ips =
-                    ips.map_err(|e| format!("the resolver {} cannot be looked up: {e}", server.host))?;
+                let ips = ips.map_err(|e| {
+                    format!("the resolver {} cannot be looked up: {e}", server.host)
+                })?;
                 let port = server.port_or(DNS_PORT);
-                (ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect(), Transport::Udp)
+                (
+                    ips.into_iter()
+                        .map(|ip| SocketAddr::new(ip, port))
+                        .collect(),
+                    Transport::Udp,
+                )
             }
             (None, Some(conf)) => (conf.servers.clone(), conf.transport),
             (None, None) => (Vec::new(), Transport::Udp),
         };
-        let servers = NameServerPool::new(Arc::new(SocketDnsNetwork), transport, DEFAULT_TIMEOUTS, addrs);
+        let servers = NameServerPool::new(
+            Arc::new(SocketDnsNetwork),
+            transport,
+            DEFAULT_TIMEOUTS,
+            addrs,
+        );
         self.look_up_each(&servers, conf.as_ref()).await
     }
 
@@ -94,7 +115,9 @@ impl Provider {
         servers: &NameServerPool,
         conf: Option<&ResolvConf>,
     ) -> Result<DnsLookupResult, String> {
-        let DnsSourceSpec { query, search_mode, .. } = &self.records;
+        let DnsSourceSpec {
+            query, search_mode, ..
+        } = &self.records;
         let names = conf.map_or_else(
             || vec![query.name().clone()],
             |conf| search_list::candidate_names(query.name(), *search_mode, conf),
@@ -138,7 +161,11 @@ fn into_discover_result(found: Result<DnsLookupResult, String>) -> Result<Seeds,
     })?;
     let mut seeds = Seeds {
         valid_for: found.min_ttl.map(|ttl| Duration::from_secs(ttl.into())),
-        warnings: found.warnings.iter().map(|warning| one_line(warning)).collect(),
+        warnings: found
+            .warnings
+            .iter()
+            .map(|warning| one_line(warning))
+            .collect(),
         ..Seeds::default()
     };
     seeds.extend(found.addrs.into_iter().map(|found| found.addr));

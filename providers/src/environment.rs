@@ -2,7 +2,12 @@
 
 /// Reads an environment variable. An empty or whitespace-only value counts as unset, because Helm charts and unit files
 /// produce those for omitted settings.
-#[expect(clippy::disallowed_methods, reason = "the clouds' standard variables, not agent settings")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the clouds' standard variables, not agent settings"
+)]
 pub(crate) fn env_var(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.trim().is_empty())
+    std::env::var(name)
+        .ok()
+        .filter(|value| !value.trim().is_empty())
 }

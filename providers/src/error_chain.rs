@@ -6,7 +6,11 @@ use std::error::Error;
 pub(crate) fn format_error_chain(error: &(dyn Error + 'static)) -> String {
     let mut parts: Vec<String> = Vec::new();
     for error in causes(error) {
-        let text = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+        let text = error
+            .to_string()
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ");
         if parts.last().is_none_or(|outer| !outer.contains(&text)) {
             parts.push(text);
         }
@@ -15,5 +19,7 @@ pub(crate) fn format_error_chain(error: &(dyn Error + 'static)) -> String {
 }
 
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    std::iter::successors(Some(error), |error: &&'a (dyn Error + 'static)| (*error).source())
+    std::iter::successors(Some(error), |error: &&'a (dyn Error + 'static)| {
+        (*error).source()
+    })
 }

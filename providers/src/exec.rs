@@ -21,7 +21,11 @@ const NAME: &str = "exec";
 
 /// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration = Registration {
-    schema: &Schema { provider: NAME, keys: &["command", "port"], secrets: &[] },
+    schema: &Schema {
+        provider: NAME,
+        keys: &["command", "port"],
+        secrets: &[],
+    },
     read: |keys| Ok(Arc::new(ExecSourceSpec::read(keys)?)),
 };
 
@@ -30,8 +34,11 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Poll intervals. The command may call a cloud API whose rate limit all agents share, so it runs about once a minute
 /// across the whole cluster once the agents have found each other.
-const CADENCE: Cadence =
-    Cadence { floor: Duration::from_secs(15), settled: Duration::from_secs(60), rationed: true };
+const CADENCE: Cadence = Cadence {
+    floor: Duration::from_secs(15),
+    settled: Duration::from_secs(60),
+    rationed: true,
+};
 
 /// The validated values of an `exec` spec.
 #[derive(Clone)]
@@ -44,13 +51,19 @@ struct ExecSourceSpec {
 impl ExecSourceSpec {
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let command = keys.take_required("command", "command=\"cat /etc/seeds\"")?;
-        Ok(Self { command, port: keys.take_port()? })
+        Ok(Self {
+            command,
+            port: keys.take_port()?,
+        })
     }
 }
 
 impl Source for ExecSourceSpec {
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
-        Ok(Box::new(Provider { spec: self.clone(), resolver: HostNameResolver::new(default_port) }))
+        Ok(Box::new(Provider {
+            spec: self.clone(),
+            resolver: HostNameResolver::new(default_port),
+        }))
     }
 }
 
@@ -62,8 +75,12 @@ struct Provider {
 
 impl Provider {
     async fn poll(&self) -> Result<Seeds, String> {
-        let printed =
-            command::run(&self.spec.command, COMMAND_TIMEOUT, address_list::MAX_DOCUMENT_BYTES).await;
+        let printed = command::run(
+            &self.spec.command,
+            COMMAND_TIMEOUT,
+            address_list::MAX_DOCUMENT_BYTES,
+        )
+        .await;
         let printed = printed.map_err(|fault| format!("the command {fault}"))?;
         let seeds = address_list::seeds(&printed, self.spec.port, &self.resolver).await;
         seeds.map_err(|fault| format!("the command's output {fault}"))

@@ -12,17 +12,26 @@ use crate::text::unquoted;
 /// # Errors
 /// The path begins with something that cannot be expanded. The message continues a sentence that begins with the path.
 pub fn expand_path(path: impl AsRef<Path>) -> Result<PathBuf, String> {
-    expand(path.as_ref(), std::env::var_os("HOME").as_deref().map(Path::new))
+    expand(
+        path.as_ref(),
+        std::env::var_os("HOME").as_deref().map(Path::new),
+    )
 }
 
 fn expand(path: &Path, home: Option<&Path>) -> Result<PathBuf, String> {
-    let Some(written) = path.to_str() else { return Ok(path.to_owned()) };
+    let Some(written) = path.to_str() else {
+        return Ok(path.to_owned());
+    };
     let text = unquoted(written.trim());
     if (text == written && !text.starts_with(['~', '$'])) || path.symlink_metadata().is_ok() {
         return Ok(path.to_owned());
     }
     let (first, rest) = text.split_once('/').unwrap_or((text, ""));
-    let unexpanded = |why| Err(format!("begins with `{first}`, {why}; write the absolute path"));
+    let unexpanded = |why| {
+        Err(format!(
+            "begins with `{first}`, {why}; write the absolute path"
+        ))
+    };
     match (first, home.filter(|home| home.is_absolute())) {
         ("~" | "$HOME" | "${HOME}", Some(home)) => Ok(home.join(rest.trim_start_matches('/'))),
         ("~" | "$HOME" | "${HOME}", None) => unexpanded("but HOME is not set"),
@@ -55,7 +64,10 @@ mod tests {
             ("$STATE/a", home, "`$STATE`, which is not expanded"),
             ("''", home, "is blank"),
         ] {
-            assert!(expand(Path::new(text), home).unwrap_err().contains(cause), "{text}");
+            assert!(
+                expand(Path::new(text), home).unwrap_err().contains(cause),
+                "{text}"
+            );
         }
     }
 }

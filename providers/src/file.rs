@@ -28,14 +28,21 @@ const NAME: &str = "file";
 
 /// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration = Registration {
-    schema: &Schema { provider: NAME, keys: &["path", "port"], secrets: &[] },
+    schema: &Schema {
+        provider: NAME,
+        keys: &["path", "port"],
+        secrets: &[],
+    },
     read: |keys| Ok(Arc::new(FileSourceSpec::read(keys)?)),
 };
 
 /// Poll intervals. Both are short, because reading a file is cheap and edits should take effect soon. Names in the file
 /// are resolved on each poll, but DNS caches keep them for longer than that.
-const CADENCE: Cadence =
-    Cadence { floor: Duration::from_secs(1), settled: Duration::from_secs(10), rationed: false };
+const CADENCE: Cadence = Cadence {
+    floor: Duration::from_secs(1),
+    settled: Duration::from_secs(10),
+    rationed: false,
+};
 
 /// The validated values of a `file` spec.
 #[derive(Clone)]
@@ -49,7 +56,10 @@ impl FileSourceSpec {
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let path = keys.take_required("path", "path=/etc/chronik-agent/seeds")?;
         let path = expand_path(&path).map_err(|problem| keys.bad_value("path", &path, problem))?;
-        Ok(Self { path, port: keys.take_port()? })
+        Ok(Self {
+            path,
+            port: keys.take_port()?,
+        })
     }
 }
 
@@ -110,7 +120,11 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
         let kind = FailureKind::Unavailable;
-        self.poll().await.map_err(|message| DiscoverError { provider: NAME, kind, message })
+        self.poll().await.map_err(|message| DiscoverError {
+            provider: NAME,
+            kind,
+            message,
+        })
     }
 
     fn cadence(&self) -> Cadence {

@@ -30,7 +30,9 @@ pub const TARGETS: &[(&str, Target)] = &[
 /// Fuzzes spec parsing. Asserts that a valid spec survives printing and reparsing unless it contains a secret, and that
 /// an error has a message and a column within the input.
 pub fn spec(data: &[u8]) {
-    let Ok(text) = std::str::from_utf8(data) else { return };
+    let Ok(text) = std::str::from_utf8(data) else {
+        return;
+    };
     match Spec::parse(text) {
         Ok(spec) => {
             let printed = spec.to_string();
@@ -44,7 +46,9 @@ pub fn spec(data: &[u8]) {
 }
 
 fn has_valid_column(error: &SpecError, text: &str) -> bool {
-    let SpecError::Grammar { column, .. } = error else { return true };
+    let SpecError::Grammar { column, .. } = error else {
+        return true;
+    };
     (1..=text.chars().count() + 1).contains(column)
 }
 
@@ -54,9 +58,13 @@ fn has_valid_column(error: &SpecError, text: &str) -> bool {
     expect(dead_code, reason = "only dns and aws parse responses")
 )]
 fn assert_lines(answer: &Result<Seeds, DiscoverError>) {
-    let is_line = |text: &str| !text.is_empty() && !text.contains(char::is_control) && text.len() < 16_384;
+    let is_line =
+        |text: &str| !text.is_empty() && !text.contains(char::is_control) && text.len() < 16_384;
     match answer {
-        Ok(seeds) => seeds.warnings.iter().for_each(|warning| assert!(is_line(warning), "{warning:?}")),
+        Ok(seeds) => seeds
+            .warnings
+            .iter()
+            .for_each(|warning| assert!(is_line(warning), "{warning:?}")),
         Err(error) => assert!(is_line(&error.message), "{error:?}"),
     }
 }

@@ -53,8 +53,11 @@ pub(crate) const REGISTRATION: Registration = Registration {
 };
 
 /// Poll intervals. Both are short, because a poll only reads the result of the watch.
-const CADENCE: Cadence =
-    Cadence { floor: Duration::from_millis(500), settled: Duration::from_secs(2), rationed: false };
+const CADENCE: Cadence = Cadence {
+    floor: Duration::from_millis(500),
+    settled: Duration::from_secs(2),
+    rationed: false,
+};
 
 /// The validated values of a `k8s` spec.
 #[derive(Debug, Clone)]
@@ -69,28 +72,56 @@ impl PodSpec {
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let kubeconfig: Option<PathBuf> = keys
             .take_optional("kubeconfig")
-            .map(|path| expand_path(&path).map_err(|problem| keys.bad_value("kubeconfig", &path, problem)))
+            .map(|path| {
+                expand_path(&path).map_err(|problem| keys.bad_value("kubeconfig", &path, problem))
+            })
             .transpose()?;
         let namespace = keys.take_optional("namespace");
         if let Some(namespace) = namespace.as_deref().filter(|name| !is_object_name(name)) {
-            return Err(keys.bad_value("namespace", namespace, "use lower-case letters, digits and `-`"));
+            return Err(keys.bad_value(
+                "namespace",
+                namespace,
+                "use lower-case letters, digits and `-`",
+            ));
         }
         let host_network = keys.take_bool("host_network")?.unwrap_or(false);
-        let (labels, fields) = (keys.take_optional("label_selector"), keys.take_optional("field_selector"));
+        let (labels, fields) = (
+            keys.take_optional("label_selector"),
+            keys.take_optional("field_selector"),
+        );
         let node_zones = keys.take_bool("node_zones")?.unwrap_or(false);
-        let query = PodQuery { kubeconfig, namespace, labels, fields, node_zones };
-        Ok(Self { query, host_network, port: keys.take_port()? })
+        let query = PodQuery {
+            kubeconfig,
+            namespace,
+            labels,
+            fields,
+            node_zones,
+        };
+        Ok(Self {
+            query,
+            host_network,
+            port: keys.take_port()?,
+        })
     }
 }
 
 impl Source for PodSpec {
     fn connect(&self, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
         let port = self.port.map_or(default_port, NonZeroU16::get);
-        Ok(Box::new(Provider { spec: self.clone(), port, watch: OnceLock::new() }))
+        Ok(Box::new(Provider {
+            spec: self.clone(),
+            port,
+            watch: OnceLock::new(),
+        }))
     }
 
     fn check_files(&self) -> Result<Vec<String>, String> {
-        self.query.kubeconfig.as_deref().map(client::read_kubeconfig).transpose().map(|_| Vec::new())
+        self.query
+            .kubeconfig
+            .as_deref()
+            .map(client::read_kubeconfig)
+            .transpose()
+            .map(|_| Vec::new())
     }
 }
 
@@ -104,7 +135,11 @@ struct Provider {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let pods = self.watch.get_or_init(|| PodWatch::start(self.spec.query.clone())).pods().await?;
+        let pods = self
+            .watch
+            .get_or_init(|| PodWatch::start(self.spec.query.clone()))
+            .pods()
+            .await?;
         Ok(seeds(&pods, self.spec.host_network, self.port))
     }
 
@@ -114,14 +149,21 @@ impl Discover for Provider {
 
     async fn inventory(&self) -> Result<Seeds, DiscoverError> {
         let pods = Box::pin(self.spec.query.list()).await?;
-        Ok(Seeds { warnings: pending(&pods), ..seeds(&pods, self.spec.host_network, self.port) })
+        Ok(Seeds {
+            warnings: pending(&pods),
+            ..seeds(&pods, self.spec.host_network, self.port)
+        })
     }
 }
 
 /// Returns a warning for each pod that has yet to start. Its volume may hold data.
 fn pending(pods: &BTreeMap<String, Pod>) -> Vec<String> {
-    let pending = pods.iter().filter(|(_, pod)| pod.ip.is_none() && !pod.has_ended());
-    pending.map(|(name, _)| format!("the pod {name} has no address yet")).collect()
+    let pending = pods
+        .iter()
+        .filter(|(_, pod)| pod.ip.is_none() && !pod.has_ended());
+    pending
+        .map(|(name, _)| format!("the pod {name} has no address yet"))
+        .collect()
 }
 
 /// Returns the addresses of the pods that have one. A pod that has ended is skipped, because its address may have been
@@ -129,7 +171,9 @@ fn pending(pods: &BTreeMap<String, Pod>) -> Vec<String> {
 fn seeds(pods: &BTreeMap<String, Pod>, host_network: bool, port: u16) -> Seeds {
     let mut seeds = Seeds::default();
     for pod in pods.values().filter(|pod| !pod.has_ended()) {
-        let Some(ip) = (if host_network { pod.host_ip } else { pod.ip }) else { continue };
+        let Some(ip) = (if host_network { pod.host_ip } else { pod.ip }) else {
+            continue;
+        };
         let addr = SocketAddr::new(ip, port);
         if seeds.instances.insert(addr, pod.instance.clone()).is_none() {
             seeds.addrs.push(addr);
@@ -156,10 +200,19 @@ mod tests {
         ];
         let pod = |(number, status): (usize, _)| {
             let pod = json!({"metadata": {"uid": "u", "labels": {"topology.kubernetes.io/zone": "a"}}, "status": status});
-            (format!("pod-{number}"), Pod::from(&serde_json::from_value::<DynamicObject>(pod).unwrap()))
+            (
+                format!("pod-{number}"),
+                Pod::from(&serde_json::from_value::<DynamicObject>(pod).unwrap()),
+            )
         };
         let pods = statuses.into_iter().enumerate().map(pod).collect();
-        let shown = |seeds: &Seeds| seeds.addrs.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let shown = |seeds: &Seeds| {
+            seeds
+                .addrs
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+        };
         let found = seeds(&pods, false, 7946);
         assert_eq!(shown(&found), ["10.1.0.1:7946", "[fd00::2]:7946"]);
         assert_eq!(found.instances[&found.addrs[0]].zone.as_deref(), Some("a"));
@@ -169,10 +222,17 @@ mod tests {
 
     #[test]
     fn accepts_go_discover_specs_and_names_invalid_values() {
-        Spec::parse(r#"provider=k8s namespace=db label_selector="app=etcd,tier in (a, b)" host_network=T"#)
-            .unwrap();
-        for (spec, value) in [("namespace=../secrets", "../secrets"), ("host_network=maybe", "maybe")] {
-            let error = Spec::parse(&format!("provider=k8s {spec}")).unwrap_err().to_string();
+        Spec::parse(
+            r#"provider=k8s namespace=db label_selector="app=etcd,tier in (a, b)" host_network=T"#,
+        )
+        .unwrap();
+        for (spec, value) in [
+            ("namespace=../secrets", "../secrets"),
+            ("host_network=maybe", "maybe"),
+        ] {
+            let error = Spec::parse(&format!("provider=k8s {spec}"))
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(value), "{error}");
         }
     }
@@ -182,9 +242,13 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("kubeconfig");
         std::fs::write(&path, "users: [{name: a, user: {token: s3cret}\n").unwrap();
-        let error =
-            Spec::parse(&format!("provider=k8s kubeconfig={}", path.display())).unwrap().check_files();
+        let error = Spec::parse(&format!("provider=k8s kubeconfig={}", path.display()))
+            .unwrap()
+            .check_files();
         let error = error.unwrap_err();
-        assert!(error.contains("not a valid kubeconfig") && !error.contains("s3cret"), "{error}");
+        assert!(
+            error.contains("not a valid kubeconfig") && !error.contains("s3cret"),
+            "{error}"
+        );
     }
 }

@@ -37,8 +37,11 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest `timeout`, which must end before the limit on any poll.
 const MAX_TIMEOUT: Duration = Duration::from_secs(25);
 /// Every host on the link receives each query, so the agents share one rate.
-const CADENCE: Cadence =
-    Cadence { floor: Duration::from_secs(2), settled: Duration::from_secs(30), rationed: true };
+const CADENCE: Cadence = Cadence {
+    floor: Duration::from_secs(2),
+    settled: Duration::from_secs(30),
+    rationed: true,
+};
 
 /// The validated values of an `mdns` spec.
 #[derive(Clone)]
@@ -56,37 +59,55 @@ struct Browser {
 impl Browser {
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let given = keys.take_required("service", "service=_chronik._udp")?;
-        let services =
-            match given.trim_end_matches('.').trim_start_matches('_').split('.').collect::<Vec<_>>()[..] {
-                [name] if !name.is_empty() => {
-                    ["tcp", "udp"].map(|protocol| format!("_{name}._{protocol}.local.")).into()
-                }
-                [name, protocol @ ("_tcp" | "_udp")] if !name.is_empty() => {
-                    vec![format!("_{name}.{protocol}.local.")]
-                }
-                _ => {
-                    let remedy = "is not a service type: write NAME, _NAME._tcp or _NAME._udp";
-                    return Err(keys.bad_value("service", &given, remedy));
-                }
-            };
-        if let Some(domain) =
-            keys.take_optional("domain").filter(|domain| domain.trim_matches('.') != "local")
+        let services = match given
+            .trim_end_matches('.')
+            .trim_start_matches('_')
+            .split('.')
+            .collect::<Vec<_>>()[..]
+        {
+            [name] if !name.is_empty() => ["tcp", "udp"]
+                .map(|protocol| format!("_{name}._{protocol}.local."))
+                .into(),
+            [name, protocol @ ("_tcp" | "_udp")] if !name.is_empty() => {
+                vec![format!("_{name}.{protocol}.local.")]
+            }
+            _ => {
+                let remedy = "is not a service type: write NAME, _NAME._tcp or _NAME._udp";
+                return Err(keys.bad_value("service", &given, remedy));
+            }
+        };
+        if let Some(domain) = keys
+            .take_optional("domain")
+            .filter(|domain| domain.trim_matches('.') != "local")
         {
             let remedy = "is not served by multicast DNS: write domain=local, or use provider=srv";
             return Err(keys.bad_value("domain", &domain, remedy));
         }
         let timeout = keys.take_optional("timeout").map(|text| {
-            let timeout =
-                humantime::parse_duration(&text).ok().filter(|it| !it.is_zero() && *it <= MAX_TIMEOUT);
-            timeout
-                .ok_or_else(|| keys.bad_value("timeout", &text, "is not a duration of up to 25s: write 5s"))
+            let timeout = humantime::parse_duration(&text)
+                .ok()
+                .filter(|it| !it.is_zero() && *it <= MAX_TIMEOUT);
+            timeout.ok_or_else(|| {
+                keys.bad_value("timeout", &text, "is not a duration of up to 25s: write 5s")
+            })
         });
         let timeout = timeout.transpose()?.unwrap_or(DEFAULT_TIMEOUT);
-        let (v4, v6) = (keys.take_bool("v4")?.unwrap_or(true), keys.take_bool("v6")?.unwrap_or(true));
+        let (v4, v6) = (
+            keys.take_bool("v4")?.unwrap_or(true),
+            keys.take_bool("v6")?.unwrap_or(true),
+        );
         if !v4 && !v6 {
-            return Err(keys.conflict("v4 and v6 are both false, so no address could be found: enable one"));
+            return Err(
+                keys.conflict("v4 and v6 are both false, so no address could be found: enable one")
+            );
         }
-        Ok(Self { services, timeout, v4, v6, port: keys.take_port()? })
+        Ok(Self {
+            services,
+            timeout,
+            v4,
+            v6,
+            port: keys.take_port()?,
+        })
     }
 
     /// Returns true if the spec allows the address. Responders list link-local ones as a rule, but these cannot be seeds.
@@ -99,24 +120,40 @@ impl Browser {
 
     async fn browse(&self) -> mdns_sd::Result<Seeds> {
         let daemon = Daemon(ServiceDaemon::new()?);
-        let found =
-            try_join_all(self.services.iter().map(|service| self.collect(&daemon.0, service))).await?;
+        let found = try_join_all(
+            self.services
+                .iter()
+                .map(|service| self.collect(&daemon.0, service)),
+        )
+        .await?;
         // The local responder also answers on the loopback interface, where the agent may not listen.
-        let (loopback, others): (Vec<_>, Vec<_>) =
-            found.into_iter().flatten().partition(|it| it.ip().is_loopback());
+        let (loopback, others): (Vec<_>, Vec<_>) = found
+            .into_iter()
+            .flatten()
+            .partition(|it| it.ip().is_loopback());
         let mut seeds = Seeds::default();
         seeds.extend(if others.is_empty() { loopback } else { others });
         Ok(seeds)
     }
 
     /// Returns the addresses that respond for one service type within the timeout.
-    async fn collect(&self, daemon: &ServiceDaemon, service: &str) -> mdns_sd::Result<BTreeSet<SocketAddr>> {
+    async fn collect(
+        &self,
+        daemon: &ServiceDaemon,
+        service: &str,
+    ) -> mdns_sd::Result<BTreeSet<SocketAddr>> {
         let (events, mut addrs) = (daemon.browse(service)?, BTreeSet::new());
         let receive = async {
             while let Ok(event) = events.recv_async().await {
-                let ServiceEvent::ServiceResolved(service) = event else { continue };
+                let ServiceEvent::ServiceResolved(service) = event else {
+                    continue;
+                };
                 let port = self.port.map_or(service.port, NonZeroU16::get);
-                let ips = service.addresses.iter().map(|ip| ip.to_ip_addr()).filter(|ip| self.accepts(*ip));
+                let ips = service
+                    .addresses
+                    .iter()
+                    .map(|ip| ip.to_ip_addr())
+                    .filter(|ip| self.accepts(*ip));
                 addrs.extend(ips.map(|ip| SocketAddr::new(ip, port)));
             }
         };
@@ -148,7 +185,9 @@ impl Discover for Browser {
         self.browse().await.map_err(|error| DiscoverError {
             provider: NAME,
             kind: FailureKind::Unavailable,
-            message: format!("cannot browse for services ({error}): check that UDP port 5353 can be shared"),
+            message: format!(
+                "cannot browse for services ({error}): check that UDP port 5353 can be shared"
+            ),
         })
     }
 

@@ -30,7 +30,11 @@ impl ShellProcessGroup {
 impl Drop for ShellProcessGroup {
     fn drop(&mut self) {
         // A reaped process no longer has an id: its group id may have been reused.
-        let id = self.0.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+        let id = self
+            .0
+            .id()
+            .and_then(|id| i32::try_from(id).ok())
+            .and_then(Pid::from_raw);
         if let Some(id) = id
             && let Err(error) = kill_process_group(id, Signal::KILL)
         {

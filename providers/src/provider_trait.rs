@@ -49,7 +49,10 @@ pub trait Discover: Send + Sync {
     ///
     /// # Errors
     /// As for [`Self::discover`].
-    async fn volumes(&self, _ids: &[String]) -> Result<BTreeMap<String, Vec<String>>, DiscoverError> {
+    async fn volumes(
+        &self,
+        _ids: &[String],
+    ) -> Result<BTreeMap<String, Vec<String>>, DiscoverError> {
         Ok(BTreeMap::new())
     }
 
@@ -58,8 +61,14 @@ pub trait Discover: Send + Sync {
     ///
     /// # Errors
     /// As for [`Self::discover`].
-    async fn remains(&self, _id: &str, _volumes: &[String]) -> Result<Option<String>, DiscoverError> {
-        Ok(Some("the provider cannot confirm that its instance and volumes are gone".to_owned()))
+    async fn remains(
+        &self,
+        _id: &str,
+        _volumes: &[String],
+    ) -> Result<Option<String>, DiscoverError> {
+        Ok(Some(
+            "the provider cannot confirm that its instance and volumes are gone".to_owned(),
+        ))
     }
 
     /// Lists every matching host that could still run, including stopped ones, without using a cache.
@@ -126,7 +135,8 @@ impl Seeds {
     /// Appends the addresses that are not listed yet.
     pub fn extend(&mut self, addrs: impl IntoIterator<Item = SocketAddr>) {
         let mut listed: BTreeSet<_> = self.addrs.iter().copied().collect();
-        self.addrs.extend(addrs.into_iter().filter(|addr| listed.insert(*addr)));
+        self.addrs
+            .extend(addrs.into_iter().filter(|addr| listed.insert(*addr)));
     }
 }
 

@@ -34,7 +34,8 @@ pub(crate) fn mask(text: &str) -> String {
         if starts_with_key_id(rest) {
             masked.push_str(REDACTED);
             rest = &rest[KEY_ID_LENGTH..];
-        } else if let Some(NamedCredential { name, value }) = parse_named_credential(rest).filter(|_| begins)
+        } else if let Some(NamedCredential { name, value }) =
+            parse_named_credential(rest).filter(|_| begins)
         {
             masked.push_str(name);
             masked.push_str(REDACTED);
@@ -63,15 +64,18 @@ struct NamedCredential<'a> {
 }
 
 fn parse_named_credential(text: &str) -> Option<NamedCredential<'_>> {
-    let is_first =
-        |name: &&&str| text.get(..name.len()).is_some_and(|first| first.eq_ignore_ascii_case(name));
+    let is_first = |name: &&&str| {
+        text.get(..name.len())
+            .is_some_and(|first| first.eq_ignore_ascii_case(name))
+    };
     let (_, rest) = text.split_at(CREDENTIAL_NAMES.iter().find(is_first)?.len());
     let value = rest.trim_start_matches(['"', '\'', ' ', ':', '=', '>']);
     let assignment = &rest[..rest.len() - value.len()];
     // Require a separator, because ordinary prose may also contain a word such as "signature".
     assignment.contains(['=', ':', '>']).then_some(())?;
-    let ends =
-        |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | ',' | ';' | '&' | '<' | ')' | ']' | '}');
+    let ends = |c: char| {
+        c.is_whitespace() || matches!(c, '"' | '\'' | ',' | ';' | '&' | '<' | ')' | ']' | '}')
+    };
     let (name, value) = text.split_at(text.len() - value.len());
     let value = &value[..value.find(ends).unwrap_or(value.len())];
     (!value.is_empty()).then_some(NamedCredential { name, value })
@@ -94,13 +98,26 @@ mod tests {
                  Signature=<redacted>, HTTP 502",
             ),
             (
-                "{\"X-Amz-Security-Token\": \"IQoJb3JpZ2luX2VjE+/=\", \"host\": \"ec2\"}".to_owned(),
+                "{\"X-Amz-Security-Token\": \"IQoJb3JpZ2luX2VjE+/=\", \"host\": \"ec2\"}"
+                    .to_owned(),
                 "{\"X-Amz-Security-Token\": \"<redacted>\", \"host\": \"ec2\"}",
             ),
-            ("?X-Amz-Credential=key%2F2026&a=b".to_owned(), "?X-Amz-Credential=<redacted>&a=b"),
-            ("<SessionToken>FwoGZX</SessionToken>".to_owned(), "<SessionToken><redacted></SessionToken>"),
-            ("aws_secret_access_key = wJalr/K7".to_owned(), "aws_secret_access_key = <redacted>"),
-            (format!("the key '{id}', of ü"), "the key '<redacted>', of ü"),
+            (
+                "?X-Amz-Credential=key%2F2026&a=b".to_owned(),
+                "?X-Amz-Credential=<redacted>&a=b",
+            ),
+            (
+                "<SessionToken>FwoGZX</SessionToken>".to_owned(),
+                "<SessionToken><redacted></SessionToken>",
+            ),
+            (
+                "aws_secret_access_key = wJalr/K7".to_owned(),
+                "aws_secret_access_key = <redacted>",
+            ),
+            (
+                format!("the key '{id}', of ü"),
+                "the key '<redacted>', of ü",
+            ),
             ("x-amz-security-token:".to_owned(), "x-amz-security-token:"),
         ];
         for (text, masked) in cases {

@@ -113,8 +113,19 @@ impl Registry {
         secrets: &'static [&'static str],
         connect: impl Fn(&Options) -> Result<D, String> + Send + Sync + 'static,
     ) {
-        let connect = Arc::new(move |options: &Options| Ok(Box::new(connect(options)?) as Box<dyn Discover>));
-        self.custom.insert(0, CustomProvider { schema: Schema { provider: name, keys, secrets }, connect });
+        let connect =
+            Arc::new(move |options: &Options| Ok(Box::new(connect(options)?) as Box<dyn Discover>));
+        self.custom.insert(
+            0,
+            CustomProvider {
+                schema: Schema {
+                    provider: name,
+                    keys,
+                    secrets,
+                },
+                connect,
+            },
+        );
     }
 
     /// Parses a spec like [`Spec::parse`], but also accepts the registered providers.
@@ -128,7 +139,9 @@ impl Registry {
 
 impl fmt::Debug for Registry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.custom.iter().map(|custom| custom.schema.provider)).finish()
+        f.debug_list()
+            .entries(self.custom.iter().map(|custom| custom.schema.provider))
+            .finish()
     }
 }
 
@@ -163,16 +176,26 @@ impl Spec {
             return Err(SpecError::Empty);
         }
         if !text.contains('=') {
-            let pair = Pair { key: static_list::ADDRS.to_owned(), value: text.trim().to_owned() };
+            let pair = Pair {
+                key: static_list::ADDRS.to_owned(),
+                value: text.trim().to_owned(),
+            };
             return Self::read(&static_list::REGISTRATION, vec![pair]);
         }
         let mut pairs = pairs::parse_spec(text).map_err(|error| syntax_error(custom, error))?;
         let provider = pairs.iter().position(|pair| pair.key == "provider");
-        let provider = pairs.remove(provider.ok_or(SpecError::NoProvider { known: &NAMES })?).value;
-        if let Some(custom) = custom.iter().find(|custom| custom.schema.provider == provider) {
+        let provider = pairs
+            .remove(provider.ok_or(SpecError::NoProvider { known: &NAMES })?)
+            .value;
+        if let Some(custom) = custom
+            .iter()
+            .find(|custom| custom.schema.provider == provider)
+        {
             return Self::from_pairs(custom.schema, pairs, |keys| custom.read(keys));
         }
-        let registration = ENABLED_PROVIDERS.iter().find(|built| built.schema.provider == provider);
+        let registration = ENABLED_PROVIDERS
+            .iter()
+            .find(|built| built.schema.provider == provider);
         Self::read(registration.ok_or_else(|| unavailable(provider))?, pairs)
     }
 
@@ -182,9 +205,20 @@ impl Spec {
     /// Fails if an address cannot be a seed (for example, it has port 0), or if there are too many addresses.
     pub fn of_addrs(addrs: &[SocketAddr]) -> Result<Self, SpecError> {
         let source = static_list::from_addrs(addrs)?;
-        let value = addrs.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        let pairs = vec![Pair { key: static_list::ADDRS.to_owned(), value }];
-        Ok(Self { schema: *static_list::REGISTRATION.schema, pairs, source })
+        let value = addrs
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(",");
+        let pairs = vec![Pair {
+            key: static_list::ADDRS.to_owned(),
+            value,
+        }];
+        Ok(Self {
+            schema: *static_list::REGISTRATION.schema,
+            pairs,
+            source,
+        })
     }
 
     fn read(registration: &Registration, pairs: Vec<Pair>) -> Result<Self, SpecError> {
@@ -198,7 +232,11 @@ impl Spec {
     ) -> Result<Self, SpecError> {
         let source = read(Keys::new(&schema, pairs.clone())?)?;
         pairs.sort();
-        Ok(Self { schema, pairs, source })
+        Ok(Self {
+            schema,
+            pairs,
+            source,
+        })
     }
 
     /// Returns the provider's name, as in `provider=NAME`.
@@ -218,7 +256,10 @@ impl Spec {
     #[doc(hidden)]
     #[must_use]
     pub fn doubts(&self) -> Vec<String> {
-        let public = self.pairs.iter().filter(|pair| !self.schema.secrets.contains(&pair.key.as_str()));
+        let public = self
+            .pairs
+            .iter()
+            .filter(|pair| !self.schema.secrets.contains(&pair.key.as_str()));
         let doubt = |pair: &Pair| match self.provider() {
             static_list::NAME => static_list::doubt(&pair.value, &NAMES),
             provider => hints::doubt(provider, pair),
@@ -251,9 +292,18 @@ impl Spec {
     ///
     /// # Errors
     /// Fails if a secret cannot be read.
-    pub fn connect_within(&self, reach: Reach, default_port: u16) -> Result<Box<dyn Discover>, SpecError> {
+    pub fn connect_within(
+        &self,
+        reach: Reach,
+        default_port: u16,
+    ) -> Result<Box<dyn Discover>, SpecError> {
         let provider = self.source.connect(default_port)?;
-        Ok(Box::new(ValidatingProvider { name: self.provider(), provider, reach, timeout: POLL_TIMEOUT }))
+        Ok(Box::new(ValidatingProvider {
+            name: self.provider(),
+            provider,
+            reach,
+            timeout: POLL_TIMEOUT,
+        }))
     }
 }
 
@@ -287,12 +337,20 @@ impl std::str::FromStr for Spec {
 
 fn schema_of(custom: &[CustomProvider], provider: &str) -> Option<Schema> {
     let built_in = ENABLED_PROVIDERS.iter().map(|built| *built.schema);
-    custom.iter().map(|custom| custom.schema).chain(built_in).find(|schema| schema.provider == provider)
+    custom
+        .iter()
+        .map(|custom| custom.schema)
+        .chain(built_in)
+        .find(|schema| schema.provider == provider)
 }
 
 /// Builds the error for a spec that cannot be parsed. If the key at fault is unknown, correcting its syntax is no use.
 fn syntax_error(custom: &[CustomProvider], error: SpecSyntaxError) -> SpecError {
-    let SpecSyntaxError { column, fault, before } = error;
+    let SpecSyntaxError {
+        column,
+        fault,
+        before,
+    } = error;
     if let GrammarFault::EqualsInValue { key } | GrammarFault::DuplicateKey { key } = &fault
         && key != "provider"
         && let Some(provider) = before.iter().find(|pair| pair.key == "provider")
@@ -314,10 +372,17 @@ fn unavailable(provider: String) -> SpecError {
         return SpecError::Conflict { provider, problem };
     }
     match NAMES.into_iter().find(|name| *name == provider) {
-        Some(provider) => SpecError::NotBuilt { provider, feature: feature(provider) },
+        Some(provider) => SpecError::NotBuilt {
+            provider,
+            feature: feature(provider),
+        },
         None => {
             let hint = hints::for_provider(&provider).or_else(|| nearest(&provider, NAMES));
-            SpecError::UnknownProvider { hint, provider, known: &NAMES }
+            SpecError::UnknownProvider {
+                hint,
+                provider,
+                known: &NAMES,
+            }
         }
     }
 }
@@ -337,11 +402,17 @@ mod tests {
 
     #[test]
     fn provider_name_lists_match_registrations() {
-        let built: Vec<_> = ENABLED_PROVIDERS.iter().map(|built| built.schema.provider).collect();
+        let built: Vec<_> = ENABLED_PROVIDERS
+            .iter()
+            .map(|built| built.schema.provider)
+            .collect();
         assert!(built.iter().all(|name| NAMES.contains(name)), "{built:?}");
         let manifest = include_str!("../Cargo.toml");
         for name in NAMES.into_iter().filter(|name| *name != "static") {
-            assert!(manifest.contains(&format!("\n{} = [", feature(name))), "{name}");
+            assert!(
+                manifest.contains(&format!("\n{} = [", feature(name))),
+                "{name}"
+            );
         }
     }
 }

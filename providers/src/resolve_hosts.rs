@@ -56,26 +56,39 @@ impl HostNameResolver {
     /// Fails with the joined warnings if no address was found.
     pub(crate) async fn look_up(&self, list: &[Address]) -> Result<Seeds, String> {
         let default_port = self.default_port;
-        let lookups = stream::iter(list.iter().cloned().enumerate()).map(move |(index, addr)| async move {
-            let answer = lookup(&addr.host, addr.port_or(default_port)).await;
-            (index, answer)
-        });
-        let answers = self.gather(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS)).await;
+        let lookups =
+            stream::iter(list.iter().cloned().enumerate()).map(move |(index, addr)| async move {
+                let answer = lookup(&addr.host, addr.port_or(default_port)).await;
+                (index, answer)
+            });
+        let answers = self
+            .gather(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS))
+            .await;
         let mut answers = BTreeMap::from_iter(answers);
         let mut seeds = Seeds::default();
         for (index, addr) in list.iter().enumerate() {
             match answers.remove(&index) {
                 Some(Ok(addrs)) => seeds.addrs.extend(addrs),
                 Some(Err(problem)) => seeds.warnings.push(format!("{}: {problem}", addr.host)),
-                None => seeds.warnings.push(format!("{}: the name servers have not answered yet", addr.host)),
+                None => seeds.warnings.push(format!(
+                    "{}: the name servers have not answered yet",
+                    addr.host
+                )),
             }
         }
-        if seeds.addrs.is_empty() { Err(seeds.warnings.join("; ")) } else { Ok(seeds) }
+        if seeds.addrs.is_empty() {
+            Err(seeds.warnings.join("; "))
+        } else {
+            Ok(seeds)
+        }
     }
 
     /// Collects the results of host name lookups until all are done or the soft timeout expires. Waits longer, up to
     /// the hard timeout, if no address has been found yet or if the previous poll was slow too.
-    async fn gather(&self, lookups: impl Stream<Item = IndexedHostLookup>) -> Vec<IndexedHostLookup> {
+    async fn gather(
+        &self,
+        lookups: impl Stream<Item = IndexedHostLookup>,
+    ) -> Vec<IndexedHostLookup> {
         let (mut lookups, mut answers) = (pin!(lookups), vec![]);
         let all = async {
             while let Some(answer) = lookups.next().await {
@@ -88,24 +101,34 @@ impl HostNameResolver {
             let more = async {
                 let mut has_address = answers.iter().any(|(_, answer)| answer.is_ok());
                 while were_slow || !has_address {
-                    let Some(answer) = lookups.next().await else { break };
+                    let Some(answer) = lookups.next().await else {
+                        break;
+                    };
                     has_address |= answer.1.is_ok();
                     answers.push(answer);
                 }
             };
             // On timeout, keep the results received so far.
-            timeout(self.hard_timeout.saturating_sub(self.soft_timeout), more).await.ok();
+            timeout(self.hard_timeout.saturating_sub(self.soft_timeout), more)
+                .await
+                .ok();
         }
         answers
     }
 }
 
 async fn lookup(host: &Host, port: u16) -> Result<Vec<SocketAddr>, String> {
-    let ips = host.lookup().await.map_err(|e| format!("the name cannot be looked up: {e}"))?;
+    let ips = host
+        .lookup()
+        .await
+        .map_err(|e| format!("the name cannot be looked up: {e}"))?;
     if ips.is_empty() {
         return Err("the name has no address".to_owned());
     }
-    Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+    Ok(ips
+        .into_iter()
+        .map(|ip| SocketAddr::new(ip, port))
+        .collect())
 }
 
 #[cfg(test)]
@@ -115,7 +138,10 @@ mod tests {
 
     /// Returns a name with an overlong label, so that its lookup fails before any DNS query is sent.
     fn unresolvable_address() -> Address {
-        Address { host: Host::Name(HostName::unchecked("a".repeat(64))), port: None }
+        Address {
+            host: Host::Name(HostName::unchecked("a".repeat(64))),
+            port: None,
+        }
     }
 
     #[tokio::test]
@@ -125,7 +151,9 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(seeds.addrs, ["10.0.0.1:2".parse().unwrap()]);
-        let [warning] = seeds.warnings.as_slice() else { panic!("{seeds:?}") };
+        let [warning] = seeds.warnings.as_slice() else {
+            panic!("{seeds:?}")
+        };
         let expected = format!("{}: the name cannot be looked up: ", "a".repeat(64));
         assert!(warning.starts_with(&expected), "{warning}");
     }
@@ -143,10 +171,14 @@ mod tests {
     /// time.
     async fn finished_in_time(names: &HostNameResolver, took: &[u64]) -> Vec<usize> {
         let lookups = stream::iter(took.iter().enumerate()).map(async |(index, took)| {
-            timeout(Duration::from_millis(*took), std::future::pending::<()>()).await.ok();
+            timeout(Duration::from_millis(*took), std::future::pending::<()>())
+                .await
+                .ok();
             (index, Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]))
         });
-        let answers = names.gather(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS)).await;
+        let answers = names
+            .gather(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS))
+            .await;
         let mut indexes: Vec<_> = answers.into_iter().map(|(index, _)| index).collect();
         indexes.sort_unstable();
         indexes
@@ -159,11 +191,30 @@ mod tests {
             hard_timeout: Duration::from_secs(10),
             ..HostNameResolver::new(1)
         };
-        assert_eq!(finished_in_time(&names, &[0, 200]).await, [0], "the first poll skips slow lookups");
-        assert_eq!(finished_in_time(&names, &[0, 200]).await, [0, 1], "the next poll waits for all");
+        assert_eq!(
+            finished_in_time(&names, &[0, 200]).await,
+            [0],
+            "the first poll skips slow lookups"
+        );
+        assert_eq!(
+            finished_in_time(&names, &[0, 200]).await,
+            [0, 1],
+            "the next poll waits for all"
+        );
         assert_eq!(finished_in_time(&names, &[0, 0]).await, [0, 1]);
-        assert_eq!(finished_in_time(&names, &[200, 60_000]).await, [0], "it waits for the first address");
-        let names = HostNameResolver { hard_timeout: Duration::from_millis(100), ..names };
-        assert_eq!(finished_in_time(&names, &[0, 60_000]).await, [0], "the hard timeout ends the wait");
+        assert_eq!(
+            finished_in_time(&names, &[200, 60_000]).await,
+            [0],
+            "it waits for the first address"
+        );
+        let names = HostNameResolver {
+            hard_timeout: Duration::from_millis(100),
+            ..names
+        };
+        assert_eq!(
+            finished_in_time(&names, &[0, 60_000]).await,
+            [0],
+            "the hard timeout ends the wait"
+        );
     }
 }

@@ -42,13 +42,19 @@ impl SecretSource {
     /// Takes the value of `key`, such as `secret_access_key`, out of a provider spec and parses it as the source of a
     /// secret. Returns `None` if the key is missing or empty.
     pub(crate) fn take(keys: &mut Keys, key: &'static str) -> Result<Option<Self>, SpecError> {
-        keys.take_optional(key).map(|value| Self::parse(key, &value)).transpose()
+        keys.take_optional(key)
+            .map(|value| Self::parse(key, &value))
+            .transpose()
     }
 
     /// Parses the value of a secret key: `env:NAME`, `file:PATH`, or the secret itself.
     pub(crate) fn parse(key: &str, value: &str) -> Result<Self, SpecError> {
-        let fault =
-            |problem: &str| Err(SpecError::Secret { key: key.to_owned(), problem: problem.to_owned() });
+        let fault = |problem: &str| {
+            Err(SpecError::Secret {
+                key: key.to_owned(),
+                problem: problem.to_owned(),
+            })
+        };
         if value == REDACTED {
             return fault(
                 "this is the placeholder for a redacted secret: give the secret, env:NAME or file:PATH",
@@ -68,7 +74,10 @@ impl SecretSource {
 
     /// Reads the secret from its source. `key` is used in error messages.
     pub(crate) fn read(&self, key: &str) -> Result<Secret, SpecError> {
-        let fault = |problem| SpecError::Secret { key: key.to_owned(), problem };
+        let fault = |problem| SpecError::Secret {
+            key: key.to_owned(),
+            problem,
+        };
         let found = match self {
             Self::Given(secret) => return Ok(secret.clone()),
             Self::Env(name) => read_env(name).map_err(fault)?,
@@ -88,7 +97,10 @@ impl SecretSource {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "`env:NAME` in a spec asks for exactly this variable")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "`env:NAME` in a spec asks for exactly this variable"
+)]
 fn read_env(name: &str) -> Result<String, String> {
     // The error's own message would reveal the value if it is not valid Unicode.
     std::env::var(name).map_err(|e| match e {
@@ -110,7 +122,10 @@ mod tests {
     }
 
     fn read_error(value: &str) -> String {
-        parse(value).read("secret_access_key").unwrap_err().to_string()
+        parse(value)
+            .read("secret_access_key")
+            .unwrap_err()
+            .to_string()
     }
 
     #[test]
@@ -131,7 +146,10 @@ mod tests {
         }
         std::fs::write(&path, " \n").unwrap();
         let problem = format!("secret_access_key: {} is empty", path.display());
-        assert_eq!(source.read("secret_access_key").unwrap_err().to_string(), problem);
+        assert_eq!(
+            source.read("secret_access_key").unwrap_err().to_string(),
+            problem
+        );
     }
 
     #[test]

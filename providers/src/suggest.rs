@@ -39,14 +39,20 @@ pub fn misspelling_of<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) 
     let word = normalize(word);
     let is_close = |known: &&str| {
         let known = normalize(known);
-        let typos = if word.len().max(known.len()) < 7 { 1 } else { 2 };
+        let typos = if word.len().max(known.len()) < 7 {
+            1
+        } else {
+            2
+        };
         strsim::osa_distance(&word, &known) <= typos || word.len() > 3 && known.starts_with(&word)
     };
     nearest(&word, known.into_iter().filter(is_close))
 }
 
 fn normalize(word: &str) -> String {
-    word.trim_start_matches('-').replace('_', "-").to_lowercase()
+    word.trim_start_matches('-')
+        .replace('_', "-")
+        .to_lowercase()
 }
 
 #[cfg(test)]
@@ -55,9 +61,31 @@ mod tests {
 
     #[test]
     fn suggests_intended_word_for_typo() {
-        let flags = ["bind", "bootstrap-expect", "cluster", "http-allow-host", "join", "node-name", "tag"];
-        let keys = ["tag_key", "tag_value", "tag.KEY", "region", "addr_type", "access_key_id", "states"];
-        let paths = ["/v1/members", "/v1/rtt", "/v1/server", "/v1/bootstrap/reset", "/livez"];
+        let flags = [
+            "bind",
+            "bootstrap-expect",
+            "cluster",
+            "http-allow-host",
+            "join",
+            "node-name",
+            "tag",
+        ];
+        let keys = [
+            "tag_key",
+            "tag_value",
+            "tag.KEY",
+            "region",
+            "addr_type",
+            "access_key_id",
+            "states",
+        ];
+        let paths = [
+            "/v1/members",
+            "/v1/rtt",
+            "/v1/server",
+            "/v1/bootstrap/reset",
+            "/livez",
+        ];
         let statuses = ["alive", "suspect", "failed", "left"];
         for (word, known, meant) in [
             ("clutser", &flags[..], "cluster"),
@@ -87,7 +115,11 @@ mod tests {
     #[test]
     fn suggests_nothing_for_unrelated_word() {
         for word in ["", "q", "zz", "xyz", "port", "members"] {
-            assert_eq!(nearest(word, ["status", "role", "tag", "index", "wait"]), None, "{word}");
+            assert_eq!(
+                nearest(word, ["status", "role", "tag", "index", "wait"]),
+                None,
+                "{word}"
+            );
         }
     }
 }

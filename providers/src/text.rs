@@ -68,11 +68,22 @@ pub fn decode_pem(bytes: &[u8]) -> io::Result<String> {
 /// # Errors
 /// Reading fails, or there are more than `limit` bytes.
 pub fn read_into(source: impl Read, limit: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
-    if source.take((limit as u64).saturating_add(1)).read_to_end(bytes)? <= limit {
+    if source
+        .take((limit as u64).saturating_add(1))
+        .read_to_end(bytes)?
+        <= limit
+    {
         return Ok(());
     }
-    let (size, unit) = if limit >= 1 << 20 { (limit >> 20, "MiB") } else { (limit >> 10, "KiB") };
-    Err(io::Error::new(ErrorKind::FileTooLarge, format!("it is larger than the limit of {size} {unit}")))
+    let (size, unit) = if limit >= 1 << 20 {
+        (limit >> 20, "MiB")
+    } else {
+        (limit >> 10, "KiB")
+    };
+    Err(io::Error::new(
+        ErrorKind::FileTooLarge,
+        format!("it is larger than the limit of {size} {unit}"),
+    ))
 }
 
 /// Opens a file, a device or a pipe such as the shell's `<(command)`.
@@ -98,7 +109,10 @@ fn open_pipe(path: &Path) -> io::Result<File> {
     opened.recv_timeout(WRITER_TIMEOUT).unwrap_or_else(|_| {
         // Releases the thread, if the pipe's permissions allow it. Opening both ends never blocks.
         File::options().read(true).write(true).open(path).ok();
-        Err(io::Error::new(ErrorKind::TimedOut, "it is a named pipe (FIFO) that no process writes to"))
+        Err(io::Error::new(
+            ErrorKind::TimedOut,
+            "it is a named pipe (FIFO) that no process writes to",
+        ))
     })
 }
 
@@ -114,7 +128,10 @@ pub fn require_regular(metadata: &Metadata) -> io::Result<()> {
         kind if kind.is_socket() => "socket",
         _ => "device",
     };
-    Err(io::Error::new(ErrorKind::InvalidInput, format!("it is a {kind}, not a file")))
+    Err(io::Error::new(
+        ErrorKind::InvalidInput,
+        format!("it is a {kind}, not a file"),
+    ))
 }
 
 /// Decodes UTF-8 or UTF-16. The result has `\n` line endings and no byte order marks.
@@ -145,17 +162,23 @@ fn decode_lossy(bytes: &[u8], may_be_invalid: fn(&str) -> bool) -> io::Result<St
     let mut number = 0;
     while !rest.is_empty() {
         number += 1;
-        let end = rest.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(rest.len());
+        let end = rest
+            .iter()
+            .position(|byte| matches!(byte, b'\n' | b'\r'))
+            .unwrap_or(rest.len());
         let (raw, ending) = rest.split_at(end);
         if raw.contains(&0) {
-            let problem = format!("line {number} has a NUL byte, so it is binary or not all UTF-8 text");
+            let problem =
+                format!("line {number} has a NUL byte, so it is binary or not all UTF-8 text");
             return Err(invalid(problem));
         }
         let decoded = String::from_utf8_lossy(raw);
         // Concatenated files have a mark at the start of each part.
         let line = decoded.trim_start_matches(BOM);
         if matches!(decoded, Cow::Owned(_)) && !may_be_invalid(line) {
-            return Err(invalid(format!("line {number} is not valid UTF-8; save it as UTF-8")));
+            return Err(invalid(format!(
+                "line {number} is not valid UTF-8; save it as UTF-8"
+            )));
         }
         text.push_str(line);
         text.extend(ending.first().map(|_| '\n'));
@@ -182,7 +205,8 @@ fn from_utf16(bytes: &[u8]) -> io::Result<Option<String>> {
     let (pairs, odd) = bytes.as_chunks();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
     let text = text.ok().filter(|_| odd.is_empty());
-    text.map(Some).ok_or_else(|| invalid("it begins as UTF-16 but is not valid UTF-16; save it as UTF-8"))
+    text.map(Some)
+        .ok_or_else(|| invalid("it begins as UTF-16 but is not valid UTF-16; save it as UTF-8"))
 }
 
 fn invalid(problem: impl Into<String>) -> io::Error {
@@ -192,7 +216,11 @@ fn invalid(problem: impl Into<String>) -> io::Error {
 /// Removes one pair of quotes that encloses the whole text.
 #[must_use]
 pub fn unquoted(text: &str) -> &str {
-    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.contains(quote));
+    let inside = |quote| {
+        text.strip_prefix(quote)?
+            .strip_suffix(quote)
+            .filter(|inner| !inner.contains(quote))
+    };
     inside('"').or_else(|| inside('\'')).unwrap_or(text)
 }
 
@@ -202,7 +230,10 @@ pub fn abridged(text: &str, limit: usize) -> Cow<'_, str> {
     if text.len() <= limit {
         return text.into();
     }
-    let (head, tail) = (text.floor_char_boundary(limit / 2), text.ceil_char_boundary(text.len() - limit / 2));
+    let (head, tail) = (
+        text.floor_char_boundary(limit / 2),
+        text.ceil_char_boundary(text.len() - limit / 2),
+    );
     format!("{}…{}", &text[..head], &text[tail..]).into()
 }
 
@@ -216,10 +247,18 @@ mod tests {
 
     #[test]
     fn encodings_and_line_endings_give_the_same_text() {
-        for variant in ["ab\n\nü 🔑\n", "ab\r\n\r\nü 🔑\r\n", "ab\r\rü 🔑\r", "ab\r\r\n\n\u{feff}ü 🔑\r\n"]
-        {
+        for variant in [
+            "ab\n\nü 🔑\n",
+            "ab\r\n\r\nü 🔑\r\n",
+            "ab\r\rü 🔑\r",
+            "ab\r\r\n\n\u{feff}ü 🔑\r\n",
+        ] {
             for text in [variant.to_owned(), format!("{BOM}{variant}")] {
-                for bytes in [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into()] {
+                for bytes in [
+                    utf16(&text, u16::to_le_bytes),
+                    utf16(&text, u16::to_be_bytes),
+                    text.into(),
+                ] {
                     assert_eq!(decode(&bytes).unwrap(), "ab\n\nü 🔑\n", "{bytes:?}");
                 }
             }
@@ -240,7 +279,10 @@ mod tests {
             let error = decode(bytes).unwrap_err().to_string();
             assert!(error.contains(cause), "{bytes:?}: {error}");
         }
-        assert_eq!(decode_commented(b" # M\xfcller\na").unwrap(), " # M\u{fffd}ller\na");
+        assert_eq!(
+            decode_commented(b" # M\xfcller\na").unwrap(),
+            " # M\u{fffd}ller\na"
+        );
         assert!(decode_commented(b"a\xfc # b").is_err());
     }
 
@@ -255,7 +297,13 @@ mod tests {
     fn named_pipe_is_read_only_if_it_has_a_writer() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("pipe");
-        assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+        assert!(
+            std::process::Command::new("mkfifo")
+                .arg(&path)
+                .status()
+                .unwrap()
+                .success()
+        );
         thread::scope(|scope| {
             scope.spawn(|| fs::write(&path, "a\r\n").unwrap());
             assert_eq!(read(&path, 1024).unwrap(), "a\n");
@@ -265,7 +313,10 @@ mod tests {
 
     #[test]
     fn quotes_and_excess_length_are_removed() {
-        assert_eq!(["'a'", "\"a b\"", "\"a\",\"b\"", "\""].map(unquoted), ["a", "a b", "\"a\",\"b\"", "\""]);
+        assert_eq!(
+            ["'a'", "\"a b\"", "\"a\",\"b\"", "\""].map(unquoted),
+            ["a", "a b", "\"a\",\"b\"", "\""]
+        );
         assert_eq!([abridged("abcd", 4), abridged("aüüüb", 4)], ["abcd", "a…b"]);
     }
 }

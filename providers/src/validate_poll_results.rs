@@ -69,7 +69,9 @@ pub(crate) fn invalid_seed_reason(ip: IpAddr) -> Option<&'static str> {
         }
         IpAddr::V4(ip) if ip.is_broadcast() => Some("is the broadcast address"),
         IpAddr::V6(ip) if ip.is_unspecified() => Some("is not a host address"),
-        IpAddr::V6(ip) if ip.is_unicast_link_local() => Some("is a link-local address without an interface"),
+        IpAddr::V6(ip) if ip.is_unicast_link_local() => {
+            Some("is a link-local address without an interface")
+        }
         ip if ip.is_multicast() => Some("is a multicast address"),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
     }
@@ -89,7 +91,11 @@ pub(crate) struct ValidatingProvider {
 
 impl ValidatingProvider {
     fn failure(&self, kind: FailureKind, message: &str) -> DiscoverError {
-        DiscoverError { provider: self.name, kind, message: truncate_message(message) }
+        DiscoverError {
+            provider: self.name,
+            kind,
+            message: truncate_message(message),
+        }
     }
 
     /// Applies the timeout to a request, and limits the length of its error.
@@ -97,8 +103,12 @@ impl ValidatingProvider {
         &self,
         request: impl Future<Output = Result<T, DiscoverError>>,
     ) -> Result<T, DiscoverError> {
-        let timed_out =
-            |_| self.failure(FailureKind::Unavailable, &format!("no answer within {:?}", self.timeout));
+        let timed_out = |_| {
+            self.failure(
+                FailureKind::Unavailable,
+                &format!("no answer within {:?}", self.timeout),
+            )
+        };
         let result = timeout(self.timeout, request).await.map_err(timed_out)?;
         result.map_err(|error| self.failure(error.kind, &error.message))
     }
@@ -130,19 +140,29 @@ impl Discover for ValidatingProvider {
         self.limit(self.provider.running(ids)).await
     }
 
-    async fn volumes(&self, ids: &[String]) -> Result<BTreeMap<String, Vec<String>>, DiscoverError> {
+    async fn volumes(
+        &self,
+        ids: &[String],
+    ) -> Result<BTreeMap<String, Vec<String>>, DiscoverError> {
         self.limit(self.provider.volumes(ids)).await
     }
 
     async fn remains(&self, id: &str, volumes: &[String]) -> Result<Option<String>, DiscoverError> {
-        Ok(self.limit(self.provider.remains(id, volumes)).await?.as_deref().map(truncate_message))
+        Ok(self
+            .limit(self.provider.remains(id, volumes))
+            .await?
+            .as_deref()
+            .map(truncate_message))
     }
 
     async fn inventory(&self) -> Result<Seeds, DiscoverError> {
         let unavailable = |problem: String| self.failure(FailureKind::Unavailable, &problem);
-        let seeds = check(self.limit(self.provider.inventory()).await?, self.reach).map_err(unavailable)?;
+        let seeds =
+            check(self.limit(self.provider.inventory()).await?, self.reach).map_err(unavailable)?;
         match seeds.warnings.first() {
-            Some(warning) => Err(unavailable(format!("the list may be incomplete: {warning}"))),
+            Some(warning) => Err(unavailable(format!(
+                "the list may be incomplete: {warning}"
+            ))),
             None => Ok(seeds),
         }
     }
@@ -152,7 +172,12 @@ impl Discover for ValidatingProvider {
 /// Invalid addresses produce warnings. Fails if the provider listed addresses but none is left, because an empty result
 /// would make the caller forget the seeds that it knows.
 fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
-    let Seeds { addrs, valid_for, mut warnings, instances } = seeds;
+    let Seeds {
+        addrs,
+        valid_for,
+        mut warnings,
+        instances,
+    } = seeds;
     let listed = addrs.len();
     let mut elsewhere = BTreeSet::new();
     let mut seen = BTreeSet::new();
@@ -172,19 +197,37 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         }
     }
     if good.len() > MAX_ADDRS {
-        warnings.push(format!("{} addresses: only the first {MAX_ADDRS} are used", good.len()));
+        warnings.push(format!(
+            "{} addresses: only the first {MAX_ADDRS} are used",
+            good.len()
+        ));
         good.truncate(MAX_ADDRS);
     }
     limit_warnings(&mut warnings);
     if listed > 0 && good.is_empty() {
-        return Err(no_usable_address_message(listed, elsewhere.first(), reach, &warnings));
+        return Err(no_usable_address_message(
+            listed,
+            elsewhere.first(),
+            reach,
+            &warnings,
+        ));
     }
     if !elsewhere.is_empty() {
-        tracing::debug!(?elsewhere, "ignoring addresses of an IP family that the socket cannot reach");
+        tracing::debug!(
+            ?elsewhere,
+            "ignoring addresses of an IP family that the socket cannot reach"
+        );
     }
-    let instances = instances.into_iter().map(|(addr, instance)| (to_canonical_addr(addr), instance));
+    let instances = instances
+        .into_iter()
+        .map(|(addr, instance)| (to_canonical_addr(addr), instance));
     let instances = instances.filter(|(addr, _)| seen.contains(addr)).collect();
-    Ok(Seeds { addrs: good, valid_for, warnings, instances })
+    Ok(Seeds {
+        addrs: good,
+        valid_for,
+        warnings,
+        instances,
+    })
 }
 
 /// Builds the error message for a list in which no address is usable.
@@ -196,12 +239,19 @@ fn no_usable_address_message(
 ) -> String {
     let mut reasons = warnings.to_vec();
     if let Some(first) = elsewhere {
-        let (this, other) = if reach == Reach::V4 { ("IPv4", "IPv6") } else { ("IPv6", "IPv4") };
+        let (this, other) = if reach == Reach::V4 {
+            ("IPv4", "IPv6")
+        } else {
+            ("IPv6", "IPv4")
+        };
         reasons.push(format!(
             "this agent listens only on {this}, but {first} is {other}: choose a --bind of that family, or [::] for both"
         ));
     }
-    format!("none of the {listed} addresses listed can be a seed: {}", reasons.join("; "))
+    format!(
+        "none of the {listed} addresses listed can be a seed: {}",
+        reasons.join("; ")
+    )
 }
 
 /// Converts an IPv4-mapped IPv6 address (`::ffff:10.0.0.1`) to plain IPv4.
@@ -236,7 +286,11 @@ mod tests {
 
     fn seeds(addrs: &[&str]) -> Seeds {
         let addrs = addrs.iter().map(|addr| addr.parse().unwrap()).collect();
-        Seeds { addrs, valid_for: Some(Duration::from_secs(1)), ..Seeds::default() }
+        Seeds {
+            addrs,
+            valid_for: Some(Duration::from_secs(1)),
+            ..Seeds::default()
+        }
     }
 
     fn addr_strings(seeds: &Seeds) -> Vec<String> {
@@ -246,12 +300,21 @@ mod tests {
     #[test]
     fn drops_invalid_seed_addresses_with_warning() {
         let bad = [
-            ("0.0.0.0:1", "0.0.0.0 is not a host address (DNS filters return it for blocked names): ignored"),
-            ("255.255.255.255:1", "255.255.255.255 is the broadcast address: ignored"),
+            (
+                "0.0.0.0:1",
+                "0.0.0.0 is not a host address (DNS filters return it for blocked names): ignored",
+            ),
+            (
+                "255.255.255.255:1",
+                "255.255.255.255 is the broadcast address: ignored",
+            ),
             ("224.0.0.1:1", "224.0.0.1 is a multicast address: ignored"),
             ("[::]:1", ":: is not a host address: ignored"),
             ("[ff02::1]:1", "ff02::1 is a multicast address: ignored"),
-            ("[fe80::1]:1", "fe80::1 is a link-local address without an interface: ignored"),
+            (
+                "[fe80::1]:1",
+                "fe80::1 is a link-local address without an interface: ignored",
+            ),
             ("10.0.0.1:0", "10.0.0.1:0 has the invalid port 0: ignored"),
         ];
         for (addr, warning) in bad {
@@ -261,21 +324,43 @@ mod tests {
                 (vec!["10.0.0.2:1".to_owned()], vec![warning.to_owned()])
             );
             let alone = check(seeds(&[addr]), Reach::All).unwrap_err();
-            assert_eq!(alone, format!("none of the 1 addresses listed can be a seed: {warning}"));
+            assert_eq!(
+                alone,
+                format!("none of the 1 addresses listed can be a seed: {warning}")
+            );
         }
     }
 
     #[test]
     fn valid_seeds_keep_order_and_are_deduplicated() {
-        let listed =
-            ["[fd00::1]:1", "10.0.0.2:1", "[::ffff:10.0.0.2]:1", "169.254.1.1:1", "127.0.0.1:2", "[::1]:2"];
+        let listed = [
+            "[fd00::1]:1",
+            "10.0.0.2:1",
+            "[::ffff:10.0.0.2]:1",
+            "169.254.1.1:1",
+            "127.0.0.1:2",
+            "[::1]:2",
+        ];
         let answer = check(seeds(&listed), Reach::All).unwrap();
         assert_eq!(
             addr_strings(&answer),
-            ["[fd00::1]:1", "10.0.0.2:1", "169.254.1.1:1", "127.0.0.1:2", "[::1]:2"]
+            [
+                "[fd00::1]:1",
+                "10.0.0.2:1",
+                "169.254.1.1:1",
+                "127.0.0.1:2",
+                "[::1]:2"
+            ]
         );
-        assert_eq!((answer.valid_for, answer.warnings), (Some(Duration::from_secs(1)), vec![]));
-        assert_eq!(check(Seeds::default(), Reach::V4), Ok(Seeds::default()), "an empty list is not an error");
+        assert_eq!(
+            (answer.valid_for, answer.warnings),
+            (Some(Duration::from_secs(1)), vec![])
+        );
+        assert_eq!(
+            check(Seeds::default(), Reach::V4),
+            Ok(Seeds::default()),
+            "an empty list is not an error"
+        );
     }
 
     #[test]
@@ -303,14 +388,38 @@ mod tests {
 
     #[test]
     fn limits_addresses_and_warnings() {
-        let many = (0..=MAX_ADDRS)
-            .map(|n| SocketAddr::from(([10, 0, u8::try_from(n >> 8).unwrap(), n.to_le_bytes()[0]], 1)));
-        let warnings = (0..100).map(|n| format!("{n} {}\n", "long ".repeat(1_000))).collect();
-        let answer =
-            check(Seeds { addrs: many.collect(), warnings, ..Seeds::default() }, Reach::All).unwrap();
-        assert_eq!((answer.addrs.len(), answer.warnings.len()), (MAX_ADDRS, MAX_WARNINGS + 1));
-        assert_eq!(answer.warnings.last().map(String::as_str), Some("85 more warnings"));
-        assert!(answer.warnings.iter().all(|warning| warning.chars().count() <= MAX_CHARS + 1));
+        let many = (0..=MAX_ADDRS).map(|n| {
+            SocketAddr::from((
+                [10, 0, u8::try_from(n >> 8).unwrap(), n.to_le_bytes()[0]],
+                1,
+            ))
+        });
+        let warnings = (0..100)
+            .map(|n| format!("{n} {}\n", "long ".repeat(1_000)))
+            .collect();
+        let answer = check(
+            Seeds {
+                addrs: many.collect(),
+                warnings,
+                ..Seeds::default()
+            },
+            Reach::All,
+        )
+        .unwrap();
+        assert_eq!(
+            (answer.addrs.len(), answer.warnings.len()),
+            (MAX_ADDRS, MAX_WARNINGS + 1)
+        );
+        assert_eq!(
+            answer.warnings.last().map(String::as_str),
+            Some("85 more warnings")
+        );
+        assert!(
+            answer
+                .warnings
+                .iter()
+                .all(|warning| warning.chars().count() <= MAX_CHARS + 1)
+        );
     }
 
     /// A provider that never answers.
@@ -323,7 +432,11 @@ mod tests {
         }
 
         fn cadence(&self) -> Cadence {
-            Cadence { floor: Duration::ZERO, settled: Duration::ZERO, rationed: false }
+            Cadence {
+                floor: Duration::ZERO,
+                settled: Duration::ZERO,
+                rationed: false,
+            }
         }
     }
 
@@ -336,6 +449,9 @@ mod tests {
             reach: Reach::All,
             timeout: longest,
         };
-        assert_eq!(checked.discover().await.unwrap_err().to_string(), "mute: no answer within 1ms");
+        assert_eq!(
+            checked.discover().await.unwrap_err().to_string(),
+            "mute: no answer within 1ms"
+        );
     }
 }

@@ -20,26 +20,33 @@ use crate::{
 };
 
 /// Spec keys (region and credentials) that moto and the test doubles accept.
-pub(crate) const REGION_AND_CREDENTIALS: &str = "region=us-east-1 access_key_id=any secret_access_key=any";
+pub(crate) const REGION_AND_CREDENTIALS: &str =
+    "region=us-east-1 access_key_id=any secret_access_key=any";
 /// The start of the error that a poll returns when no region is configured.
-const NO_REGION: &str =
-    "error: aws: no region in the spec, AWS_REGION, a profile, ECS or instance metadata: add region=REGION (";
+const NO_REGION: &str = "error: aws: no region in the spec, AWS_REGION, a profile, ECS or instance metadata: add region=REGION (";
 /// An EC2 `DescribeInstances` response with no instances.
-const NO_INSTANCES: &str = "<DescribeInstancesResponse><reservationSet/></DescribeInstancesResponse>";
+const NO_INSTANCES: &str =
+    "<DescribeInstancesResponse><reservationSet/></DescribeInstancesResponse>";
 /// An EC2 `DescribeInstances` response with one instance.
 pub(crate) const ONE_INSTANCE: &str = "<DescribeInstancesResponse><reservationSet><item><instancesSet><item><privateIpAddress>10.0.0.1\
     </privateIpAddress></item></instancesSet></item></reservationSet></DescribeInstancesResponse>";
 
 /// Writes a temporary file private to this test and returns its path.
 fn write_temp_file(name: &str, text: &str) -> String {
-    let path = format!("{}/{name}-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    let path = format!(
+        "{}/{name}-{}",
+        env!("CARGO_TARGET_TMPDIR"),
+        std::process::id()
+    );
     std::fs::write(&path, text).unwrap();
     path
 }
 
 /// Asserts that a command exited with `code`, one line on stderr and no addresses, and returns that line.
 fn single_error_line(output: &Output, code: i32) -> &str {
-    let [line] = output.stderr_lines.as_slice() else { panic!("not one line: {output:?}") };
+    let [line] = output.stderr_lines.as_slice() else {
+        panic!("not one line: {output:?}")
+    };
     assert_eq!((output.code, output.addrs.len()), (code, 0), "{output:?}");
     line
 }
@@ -52,26 +59,60 @@ fn filters_and_paginates_270_instances() {
     let server = |i: &Value| tag(i, "chronik", "server") && i["state"] == "running";
     // go-discover reads only the first page. moto paginates, so the next assertion proves that all pages are read.
     assert_eq!(fleet.first_page_len, 100);
-    let all = FleetPollSummary { addrs: 270, warnings: vec![] };
-    assert_eq!(fleet.assert_finds("tag_key=chronik tag_value=server", "private_v4", &server), all);
-    fleet.assert_finds("tag_key=chronik tag_value=server page_size=5", "private_v4", &server);
+    let all = FleetPollSummary {
+        addrs: 270,
+        warnings: vec![],
+    };
+    assert_eq!(
+        fleet.assert_finds("tag_key=chronik tag_value=server", "private_v4", &server),
+        all
+    );
+    fleet.assert_finds(
+        "tag_key=chronik tag_value=server page_size=5",
+        "private_v4",
+        &server,
+    );
     fleet.assert_finds("tag.chronik=serv*", "private_v4", &server);
     let any_case = |i: &Value| server(i) || tag(i, "chronik", "Server");
-    assert_eq!(fleet.assert_finds("tag.chronik=?erver", "private_v4", &any_case).addrs, 275);
+    assert_eq!(
+        fleet
+            .assert_finds("tag.chronik=?erver", "private_v4", &any_case)
+            .addrs,
+        275
+    );
     let prod = |i: &Value| server(i) && tag(i, "env", "prod");
     assert_eq!(
-        fleet.assert_finds("tag_key=chronik tag_value=server tag.env=prod", "private_v4", &prod).addrs,
+        fleet
+            .assert_finds(
+                "tag_key=chronik tag_value=server tag.env=prod",
+                "private_v4",
+                &prod
+            )
+            .addrs,
         5
     );
     let owned = |i: &Value| prod(i) && tag(i, "Owner Name", "a=b");
     assert_eq!(
-        fleet.assert_finds("tag.chronik=server \"tag.Owner Name\"='a=b'", "private_v4", &owned).addrs,
+        fleet
+            .assert_finds(
+                "tag.chronik=server \"tag.Owner Name\"='a=b'",
+                "private_v4",
+                &owned
+            )
+            .addrs,
         2
     );
-    let stopped =
-        |i: &Value| tag(i, "chronik", "server") && (i["state"] == "stopped" || i["state"] == "running");
+    let stopped = |i: &Value| {
+        tag(i, "chronik", "server") && (i["state"] == "stopped" || i["state"] == "running")
+    };
     assert_eq!(
-        fleet.assert_finds("tag.chronik=server states=running,stopped", "private_v4", &stopped).addrs,
+        fleet
+            .assert_finds(
+                "tag.chronik=server states=running,stopped",
+                "private_v4",
+                &stopped
+            )
+            .addrs,
         274
     );
     check_address_types(&fleet, &server);
@@ -79,20 +120,42 @@ fn filters_and_paginates_270_instances() {
 
 fn check_address_types(fleet: &Fleet, server: &dyn Fn(&Value) -> bool) {
     let bare = vec!["warning: 260 of 270 instances have no public_v4 address".to_owned()];
-    let public = fleet.assert_finds("tag.chronik=server addr_type=public_v4", "public_v4", server);
-    assert_eq!(public, FleetPollSummary { addrs: 10, warnings: bare });
+    let public = fleet.assert_finds(
+        "tag.chronik=server addr_type=public_v4",
+        "public_v4",
+        server,
+    );
+    assert_eq!(
+        public,
+        FleetPollSummary {
+            addrs: 10,
+            warnings: bare
+        }
+    );
     let v6 = |i: &Value| i["tags"]["chronik"] == "v6";
-    let all = FleetPollSummary { addrs: 6, warnings: vec![] };
-    assert_eq!(fleet.assert_finds("tag.chronik=v6 addr_type=public_v6", "v6", &v6), all);
+    let all = FleetPollSummary {
+        addrs: 6,
+        warnings: vec![],
+    };
+    assert_eq!(
+        fleet.assert_finds("tag.chronik=v6 addr_type=public_v6", "v6", &v6),
+        all
+    );
     let private = fleet.poll("tag.chronik=v6 addr_type=private_v6");
     assert_eq!(
         single_error_line(&private, 2),
         "warning: 3 of 3 instances have no private_v6 address; 3 of them have an IPv6 address: addr_type=public_v6 selects those"
     );
     let nobody = fleet.poll("tag.chronik=nobody");
-    assert_eq!((nobody.code, nobody.addrs.len(), nobody.stderr_lines.len()), (2, 0, 0));
+    assert_eq!(
+        (nobody.code, nobody.addrs.len(), nobody.stderr_lines.len()),
+        (2, 0, 0)
+    );
     let port = fleet.poll("tag.env=prod port=1");
-    assert!(port.addrs.len() == 5 && port.addrs.iter().all(|addr| addr.ends_with(":1")), "{port:?}");
+    assert!(
+        port.addrs.len() == 5 && port.addrs.iter().all(|addr| addr.ends_with(":1")),
+        "{port:?}"
+    );
 }
 
 #[test]
@@ -106,20 +169,33 @@ fn signatures_and_permissions() {
             "provider=aws tag.chronik=server endpoint={} region=us-east-1 access_key_id={id} secret_access_key={secret:?} {more}",
             moto.url
         );
-        discover(&spec, 1, &[("CHRONIK_SECRET", key("reader", "secret").as_str())])
+        discover(
+            &spec,
+            1,
+            &[("CHRONIK_SECRET", key("reader", "secret").as_str())],
+        )
     };
     let (id, secret) = (key("reader", "id"), key("reader", "secret"));
     assert_eq!(ask(&id, &secret, "").addrs.len(), 1);
     assert_eq!(ask(&id, "env:CHRONIK_SECRET", "").addrs.len(), 1);
     let wrong = "error: aws: the credentials are wrong: check access key, secret and session token, and this \
         host's clock (AuthFailure: AWS was not able to validate the provided access credentials, HTTP 401";
-    for output in [ask(&id, "wrong", ""), ask("AKIAWRONG", &secret, ""), ask(&id, &secret, "session_token=x")]
-    {
-        assert!(single_error_line(&output, 4).starts_with(wrong), "{output:?}");
+    for output in [
+        ask(&id, "wrong", ""),
+        ask("AKIAWRONG", &secret, ""),
+        ask(&id, &secret, "session_token=x"),
+    ] {
+        assert!(
+            single_error_line(&output, 4).starts_with(wrong),
+            "{output:?}"
+        );
     }
     let nobody = ask(&key("nobody", "id"), &key("nobody", "secret"), "");
     let denied = "error: aws: not allowed: the role or user needs the permission ec2:DescribeInstances (AccessDenied: ";
-    assert!(single_error_line(&nobody, 4).starts_with(denied), "{nobody:?}");
+    assert!(
+        single_error_line(&nobody, 4).starts_with(denied),
+        "{nobody:?}"
+    );
 }
 
 /// Checks that only tasks of the requested ECS cluster and family are found.
@@ -131,12 +207,18 @@ fn filters_ecs_tasks_by_family_cluster_and_tag() {
     let addr = |task: &str| made[task][0].as_str().unwrap().to_owned() + ":7946";
     let ask = |keys: &str| {
         let output = discover(
-            &format!("provider=aws service=ecs {keys} endpoint={} {REGION_AND_CREDENTIALS}", moto.url),
+            &format!(
+                "provider=aws service=ecs {keys} endpoint={} {REGION_AND_CREDENTIALS}",
+                moto.url
+            ),
             1,
             &[],
         );
         assert_eq!(output.stderr_lines, [""; 0], "{output:?}");
-        output.addrs.into_iter().collect::<std::collections::BTreeSet<_>>()
+        output
+            .addrs
+            .into_iter()
+            .collect::<std::collections::BTreeSet<_>>()
     };
     let [one, two, other] = ["chronik a", "chronik b", "other a"].map(addr);
     assert_eq!(ask("ecs_family=chronik"), [one.clone(), two].into());
@@ -164,7 +246,10 @@ fn reads_region_and_role_from_instance_metadata() {
     let ec2 = HttpDouble::start(|request, _| {
         let signed = request.header("authorization").unwrap_or_default();
         let token = request.header("x-amz-security-token").unwrap_or_default();
-        assert!(signed.contains("Credential=ASIAROLE/") && signed.contains("/us-east-1/ec2/"), "{signed}");
+        assert!(
+            signed.contains("Credential=ASIAROLE/") && signed.contains("/us-east-1/ec2/"),
+            "{signed}"
+        );
         assert_eq!(token, "session");
         assert!(request.body.contains("MaxResults=1000"), "{}", request.body);
         Reply::Response(200, "", ONE_INSTANCE.to_owned())
@@ -174,8 +259,15 @@ fn reads_region_and_role_from_instance_metadata() {
     let env = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", imds.url())];
     let env = env.each_ref().map(|(name, value)| (*name, value.as_str()));
     let output = discover(&spec, 3, &env);
-    assert_eq!((output.code, output.addrs), (0, vec!["10.0.0.1:7946".to_owned(); 3]));
-    assert_eq!((ec2.requests(), ec2.connections()), (3, 1), "one client for all polls");
+    assert_eq!(
+        (output.code, output.addrs),
+        (0, vec!["10.0.0.1:7946".to_owned(); 3])
+    );
+    assert_eq!(
+        (ec2.requests(), ec2.connections()),
+        (3, 1),
+        "one client for all polls"
+    );
     assert_eq!(
         imds.requests(),
         4,
@@ -188,7 +280,11 @@ fn reads_region_and_role_from_instance_metadata() {
 fn reports_instance_without_iam_role() {
     let imds = imds::start(Role::Missing);
     let url = imds.url();
-    let output = discover("provider=aws tag.a=b", 1, &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &url)]);
+    let output = discover(
+        "provider=aws tag.a=b",
+        1,
+        &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &url)],
+    );
     assert_eq!(
         single_error_line(&output, 4),
         "error: aws: no credentials in the spec, the AWS_* environment, a profile, a web identity, ECS or instance \
@@ -199,9 +295,16 @@ fn reports_instance_without_iam_role() {
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn no_region_anywhere() {
-    let output = discover("provider=aws tag.a=b", 1, &[("AWS_EC2_METADATA_DISABLED", "true")]);
+    let output = discover(
+        "provider=aws tag.a=b",
+        1,
+        &[("AWS_EC2_METADATA_DISABLED", "true")],
+    );
     let reason = "AWS_EC2_METADATA_DISABLED disables instance metadata)";
-    assert_eq!(single_error_line(&output, 4), format!("{NO_REGION}{reason}"));
+    assert_eq!(
+        single_error_line(&output, 4),
+        format!("{NO_REGION}{reason}")
+    );
 }
 
 /// Simulates an instance whose region and IAM role become available after the agent has started.
@@ -212,22 +315,39 @@ fn finds_region_and_role_that_appear_after_startup() {
     let imds = imds::start_late().url();
     let spec = format!("provider=aws tag.a=b endpoint={}", ec2.url());
     let output = discover(&spec, 3, &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &imds)]);
-    assert_eq!((output.code, output.addrs), (0, vec!["10.0.0.1:7946".to_owned()]));
-    let [region, role] = output.stderr_lines.as_slice() else { panic!("{:?}", output.stderr_lines) };
+    assert_eq!(
+        (output.code, output.addrs),
+        (0, vec!["10.0.0.1:7946".to_owned()])
+    );
+    let [region, role] = output.stderr_lines.as_slice() else {
+        panic!("{:?}", output.stderr_lines)
+    };
     assert!(region.starts_with(NO_REGION), "{region}");
-    assert!(role.starts_with("error: aws: no credentials in the spec,"), "{role}");
+    assert!(
+        role.starts_with("error: aws: no credentials in the spec,"),
+        "{role}"
+    );
 }
 
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn reports_why_credentials_are_unavailable() {
-    let (good, broken) =
-        (write_temp_file("good", "[profile a]\n"), write_temp_file("broken", "garbage\n[profile x\n"));
+    let (good, broken) = (
+        write_temp_file("good", "[profile a]\n"),
+        write_temp_file("broken", "garbage\n[profile x\n"),
+    );
     let assert_fails = |keys: &str, env: &[(&str, &str)], message: &str| {
         let spec = format!("provider=aws tag.a=b region=us-east-1 {keys}");
-        let output = discover(&spec, 1, &[&[("AWS_EC2_METADATA_DISABLED", "true")], env].concat());
+        let output = discover(
+            &spec,
+            1,
+            &[&[("AWS_EC2_METADATA_DISABLED", "true")], env].concat(),
+        );
         let line = single_error_line(&output, 4);
-        assert!(line.starts_with(&format!("error: aws: {message}")), "{line}");
+        assert!(
+            line.starts_with(&format!("error: aws: {message}")),
+            "{line}"
+        );
     };
     let undefined = "profile `nope` was not defined: could not find source profile nope";
     let nothing = "no credentials in the spec, the AWS_* environment, a profile, a web identity, ECS or instance metadata: \
@@ -238,16 +358,31 @@ fn reports_why_credentials_are_unavailable() {
         &format!("{nothing}{undefined}"),
     );
     let named = "the profile `nope` provides no credentials: check the AWS configuration files (";
-    assert_fails("profile=nope", &[("AWS_CONFIG_FILE", &good)], &format!("{named}{undefined}"));
+    assert_fails(
+        "profile=nope",
+        &[("AWS_CONFIG_FILE", &good)],
+        &format!("{named}{undefined}"),
+    );
     let unreadable =
         format!("the AWS configuration files cannot be parsed: error parsing {broken} on line 1");
     assert_fails("", &[("AWS_CONFIG_FILE", &broken)], &unreadable);
-    let web = [("AWS_WEB_IDENTITY_TOKEN_FILE", "/no/such"), ("AWS_ROLE_ARN", "arn:aws:iam::1:role/x")];
-    assert_fails("", &web, "AWS_WEB_IDENTITY_TOKEN_FILE=/no/such cannot be read: No such file");
+    let web = [
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", "/no/such"),
+        ("AWS_ROLE_ARN", "arn:aws:iam::1:role/x"),
+    ];
+    assert_fails(
+        "",
+        &web,
+        "AWS_WEB_IDENTITY_TOKEN_FILE=/no/such cannot be read: No such file",
+    );
     let port = crate::daemon::free_port();
     let ecs = format!("http://127.0.0.1:{port}/x");
     let service = format!("the container's credential service at {ecs} returned no credentials (");
-    assert_fails("", &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &ecs)], &service);
+    assert_fails(
+        "",
+        &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &ecs)],
+        &service,
+    );
 }
 
 #[test]
@@ -262,31 +397,61 @@ fn region_sources_are_tried_in_order() {
         Reply::Response(400, "", code)
     });
     let ecs = HttpDouble::start(|request, _| match request.path.as_str() {
-        "/v4/x/task" => {
-            Reply::Response(200, "", r#"{"TaskARN":"arn:aws:ecs:eu-north-1:1:task/c/t"}"#.to_owned())
-        }
+        "/v4/x/task" => Reply::Response(
+            200,
+            "",
+            r#"{"TaskARN":"arn:aws:ecs:eu-north-1:1:task/c/t"}"#.to_owned(),
+        ),
         _ => Reply::Response(404, "", String::new()),
     });
     let (imds, ecs) = (imds::start(Role::Attached).url(), ecs.url() + "/v4/x");
     let profile = "region = ap-south-1\naws_access_key_id = AKIAPROFILE\naws_secret_access_key = x";
     let config = write_temp_file("region", &format!("[profile there]\n{profile}\n"));
-    let always = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", imds.as_str()), ("AWS_CONFIG_FILE", config.as_str())];
+    let always = [
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", imds.as_str()),
+        ("AWS_CONFIG_FILE", config.as_str()),
+    ];
     let seen = |keys: &str, env: &[(&str, &str)]| {
         let spec = format!("provider=aws tag.a=b endpoint={} {keys}", ec2.url());
         let output = discover(&spec, 1, &[&always, env].concat());
         let line = single_error_line(&output, 4).to_owned();
-        line.split("Seen: ").nth(1).unwrap_or(&line).split(',').next().unwrap().to_owned()
+        line.split("Seen: ")
+            .nth(1)
+            .unwrap_or(&line)
+            .split(',')
+            .next()
+            .unwrap()
+            .to_owned()
     };
     let task = ("ECS_CONTAINER_METADATA_URI_V4", ecs.as_str());
-    let (variable, old) = (("AWS_REGION", "us-west-2"), ("AWS_DEFAULT_REGION", "us-west-1"));
+    let (variable, old) = (
+        ("AWS_REGION", "us-west-2"),
+        ("AWS_DEFAULT_REGION", "us-west-1"),
+    );
     let profile = ("AWS_PROFILE", "there");
     assert_eq!(seen("", &[]), "us-east-1", "instance metadata");
     assert_eq!(seen("", &[task]), "eu-north-1", "the ECS task");
     assert_eq!(seen("", &[task, profile]), "ap-south-1", "the profile");
-    assert_eq!(seen("profile=there", &[task]), "ap-south-1", "the profile in the spec");
-    assert_eq!(seen("", &[task, profile, old]), "us-west-1", "AWS_DEFAULT_REGION");
-    assert_eq!(seen("", &[task, profile, old, variable]), "us-west-2", "AWS_REGION");
-    assert_eq!(seen("region=eu-west-1", &[task, profile, old, variable]), "eu-west-1", "the spec");
+    assert_eq!(
+        seen("profile=there", &[task]),
+        "ap-south-1",
+        "the profile in the spec"
+    );
+    assert_eq!(
+        seen("", &[task, profile, old]),
+        "us-west-1",
+        "AWS_DEFAULT_REGION"
+    );
+    assert_eq!(
+        seen("", &[task, profile, old, variable]),
+        "us-west-2",
+        "AWS_REGION"
+    );
+    assert_eq!(
+        seen("region=eu-west-1", &[task, profile, old, variable]),
+        "eu-west-1",
+        "the spec"
+    );
 }
 
 #[test]
@@ -294,11 +459,18 @@ fn region_sources_are_tried_in_order() {
 fn spec_profile_overrides_environment_keys() {
     let ec2 = HttpDouble::start(|request, _| {
         let signed = request.header("authorization").unwrap_or_default();
-        let known = if signed.contains("Credential=AKIAPROFILE/") { ONE_INSTANCE } else { NO_INSTANCES };
+        let known = if signed.contains("Credential=AKIAPROFILE/") {
+            ONE_INSTANCE
+        } else {
+            NO_INSTANCES
+        };
         Reply::Response(200, "", known.to_owned())
     });
     let process = r#"echo '{"Version":1,"AccessKeyId":"AKIAPROFILE","SecretAccessKey":"x"}'"#;
-    let config = write_temp_file("process", &format!("[profile there]\ncredential_process = {process}\n"));
+    let config = write_temp_file(
+        "process",
+        &format!("[profile there]\ncredential_process = {process}\n"),
+    );
     let env = [
         ("AWS_CONFIG_FILE", config.as_str()),
         ("AWS_ACCESS_KEY_ID", "AKIAENV"),
@@ -306,13 +478,23 @@ fn spec_profile_overrides_environment_keys() {
         ("PATH", "/usr/bin:/bin"),
     ];
     let ask = |keys: &str| {
-        discover(&format!("provider=aws tag.a=b region=a endpoint={} {keys}", ec2.url()), 1, &env)
+        discover(
+            &format!(
+                "provider=aws tag.a=b region=a endpoint={} {keys}",
+                ec2.url()
+            ),
+            1,
+            &env,
+        )
     };
     let named = ask("profile=there");
     assert_eq!((named.code, named.stderr_lines.len()), (0, 0), "{named:?}");
     assert_eq!(ask("").code, 2, "without profile=, the environment wins");
     let missing = ask("profile=nope");
-    assert!(single_error_line(&missing, 4).contains("`nope`"), "{missing:?}");
+    assert!(
+        single_error_line(&missing, 4).contains("`nope`"),
+        "{missing:?}"
+    );
 }
 
 #[tokio::test]
@@ -321,11 +503,15 @@ async fn instance_metadata_timeout_suggests_hop_limit() {
     let hole = BlackHole::open().await;
     let env = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", hole.url.as_str())];
     let output = discover("provider=aws tag.a=b region=us-east-1", 1, &env);
-    let hint = "; in a container, the instance's metadata hop limit (HttpPutResponseHopLimit) must be 2)";
+    let hint =
+        "; in a container, the instance's metadata hop limit (HttpPutResponseHopLimit) must be 2)";
     assert!(single_error_line(&output, 4).ends_with(hint), "{output:?}");
     let output = discover("provider=aws tag.a=b", 1, &env);
     let line = single_error_line(&output, 4);
-    assert!(line.starts_with(NO_REGION) && line.ends_with(hint), "{line}");
+    assert!(
+        line.starts_with(NO_REGION) && line.ends_with(hint),
+        "{line}"
+    );
 }
 
 /// Simulates the rotation of a secret file: after a rejected request, the next poll rereads the file.
@@ -345,16 +531,29 @@ async fn rereads_secret_file_after_rejection() {
         path
     );
     let provider = Spec::parse(&spec).unwrap().connect(7946).unwrap();
-    assert_eq!(provider.discover().await.unwrap_err().kind, FailureKind::Rejected);
+    assert_eq!(
+        provider.discover().await.unwrap_err().kind,
+        FailureKind::Rejected
+    );
     std::fs::write(&path, "new\n").unwrap();
-    assert_eq!(provider.discover().await.unwrap().addrs, ["10.0.0.1:7946".parse().unwrap()]);
+    assert_eq!(
+        provider.discover().await.unwrap().addrs,
+        ["10.0.0.1:7946".parse().unwrap()]
+    );
 }
 
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn aws_polls_share_a_cluster_wide_rate_limit() {
-    let cadence = Spec::parse("provider=aws tag.a=b").unwrap().connect(1).unwrap().cadence();
-    let wanted =
-        Cadence { floor: Duration::from_secs(15), settled: Duration::from_secs(300), rationed: true };
+    let cadence = Spec::parse("provider=aws tag.a=b")
+        .unwrap()
+        .connect(1)
+        .unwrap()
+        .cadence();
+    let wanted = Cadence {
+        floor: Duration::from_secs(15),
+        settled: Duration::from_secs(300),
+        rationed: true,
+    };
     assert_eq!(cadence, wanted);
 }

@@ -17,13 +17,19 @@ pub(crate) fn provider(url: &str) -> Box<dyn Discover> {
 /// Polls, and asserts that the poll fails with a one-line error of at most 400 characters plus an ellipsis.
 async fn fail(provider: &dyn Discover) -> DiscoverError {
     let error = provider.discover().await.unwrap_err();
-    assert!(!error.message.contains('\n') && error.message.chars().count() <= 401, "{error}");
+    assert!(
+        !error.message.contains('\n') && error.message.chars().count() <= 401,
+        "{error}"
+    );
     error
 }
 
 /// Polls, and asserts that the poll returns the address in [`ONE_INSTANCE`].
 async fn succeed(provider: &dyn Discover) {
-    assert_eq!(provider.discover().await.unwrap().addrs, ["10.0.0.1:7946".parse().unwrap()]);
+    assert_eq!(
+        provider.discover().await.unwrap().addrs,
+        ["10.0.0.1:7946".parse().unwrap()]
+    );
 }
 
 fn one_instance_reply() -> Reply {
@@ -44,8 +50,7 @@ async fn classifies_error_responses_and_recovers() {
     let html = || "<html><body>Sign in</body></html>".to_owned();
     let refusal = |status, code| Reply::Response(status, "", error_document(code));
     let not_ec2 = "the answer is not from EC2: is the endpoint wrong, or a proxy in between? (HTTP";
-    let wrong =
-        "the credentials are wrong: check access key, secret and session token, and this host's clock (";
+    let wrong = "the credentials are wrong: check access key, secret and session token, and this host's clock (";
     let refused = "the credentials are wrong: check access key, secret and session token (";
     let clock = "this host's clock is wrong: set it with NTP (";
     let expired = "the credentials have expired, or this host's clock is wrong";
@@ -58,7 +63,12 @@ async fn classifies_error_responses_and_recovers() {
         ),
         (refusal(401, "AuthFailure"), 1, Rejected, wrong),
         (refusal(403, "InvalidClientTokenId"), 1, Rejected, refused),
-        (refusal(400, "MissingAuthenticationToken"), 1, Rejected, refused),
+        (
+            refusal(400, "MissingAuthenticationToken"),
+            1,
+            Rejected,
+            refused,
+        ),
         (
             refusal(400, "IncompleteSignature"),
             1,
@@ -94,11 +104,20 @@ async fn classifies_error_responses_and_recovers() {
         (Reply::Response(200, "", html()), 1, Unavailable, not_ec2),
         (Reply::Response(502, "", html()), 3, Unavailable, not_ec2),
         (Reply::Close, 3, Unavailable, "the request to EC2 failed ("),
-        (Reply::Truncated, 3, Unavailable, "the response from EC2 was interrupted ("),
+        (
+            Reply::Truncated,
+            3,
+            Unavailable,
+            "the response from EC2 was interrupted (",
+        ),
     ] {
-        let ec2 = HttpDouble::start(
-            move |_, asked| if asked < tries { reply.clone() } else { one_instance_reply() },
-        );
+        let ec2 = HttpDouble::start(move |_, asked| {
+            if asked < tries {
+                reply.clone()
+            } else {
+                one_instance_reply()
+            }
+        });
         let provider = provider(&ec2.url());
         let error = fail(provider.as_ref()).await;
         assert!(error.message.starts_with(message), "{message}: {error}");
@@ -121,11 +140,18 @@ async fn reports_unreachable_endpoint_and_recovers() {
     );
     // The label is too long, so the lookup fails before any name server is queried.
     let unknown = fail(provider(&format!("http://{}.test", "a".repeat(64))).as_ref()).await;
-    assert!(unknown.message.starts_with(message) && unknown.message.contains("lookup"), "{unknown}");
+    assert!(
+        unknown.message.starts_with(message) && unknown.message.contains("lookup"),
+        "{unknown}"
+    );
     let plain = HttpDouble::start(|_, _| Reply::Close);
     let tls = fail(provider(&plain.url().replace("http", "https")).as_ref()).await;
     assert!(tls.message.starts_with(message), "{tls}");
-    assert!([refused, unknown, tls].iter().all(|error| error.kind == FailureKind::Unavailable));
+    assert!(
+        [refused, unknown, tls]
+            .iter()
+            .all(|error| error.kind == FailureKind::Unavailable)
+    );
 }
 
 #[tokio::test]
@@ -143,10 +169,19 @@ async fn reports_connect_timeout_and_recovers() {
 
 #[tokio::test]
 async fn reports_response_timeout_and_recovers() {
-    let ec2 = HttpDouble::start(|_, asked| if asked < 3 { Reply::Hang } else { one_instance_reply() });
+    let ec2 = HttpDouble::start(|_, asked| {
+        if asked < 3 {
+            Reply::Hang
+        } else {
+            one_instance_reply()
+        }
+    });
     let asked = provider(&ec2.url());
     let error = fail(asked.as_ref()).await;
-    assert!(error.message.starts_with("no answer from EC2 in time ("), "{error}");
+    assert!(
+        error.message.starts_with("no answer from EC2 in time ("),
+        "{error}"
+    );
     assert_eq!((error.kind, ec2.requests()), (FailureKind::Unavailable, 3));
     succeed(asked.as_ref()).await;
 }
@@ -162,7 +197,10 @@ async fn failed_page_fails_the_whole_poll() {
     });
     let asked = provider(&ec2.url());
     let error = fail(asked.as_ref()).await;
-    assert_eq!(error.message, "EC2 refused the request (InvalidNextToken: Said so., HTTP 400)");
+    assert_eq!(
+        error.message,
+        "EC2 refused the request (InvalidNextToken: Said so., HTTP 400)"
+    );
     succeed(asked.as_ref()).await;
 }
 
@@ -183,15 +221,22 @@ async fn reports_untrusted_endpoint_certificate() {
 
 fn page(token: &str) -> Reply {
     let end = format!("<nextToken>{token}</nextToken></DescribeInstancesResponse>");
-    Reply::Response(200, "", ONE_INSTANCE.replace("</DescribeInstancesResponse>", &end))
+    Reply::Response(
+        200,
+        "",
+        ONE_INSTANCE.replace("</DescribeInstancesResponse>", &end),
+    )
 }
 
 #[tokio::test]
 async fn pages_without_end() {
-    let endless =
-        HttpDouble::start(
-            |_, asked| if asked < 200 { page(&format!("t{asked}")) } else { one_instance_reply() },
-        );
+    let endless = HttpDouble::start(|_, asked| {
+        if asked < 200 {
+            page(&format!("t{asked}"))
+        } else {
+            one_instance_reply()
+        }
+    });
     let asked = provider(&endless.url());
     let error = fail(asked.as_ref()).await;
     assert_eq!(
@@ -201,9 +246,21 @@ async fn pages_without_end() {
     assert_eq!(endless.requests(), 200);
     succeed(asked.as_ref()).await;
     let same = HttpDouble::start(move |_, _| page("t"));
-    let spec = format!("provider=aws tag.a=b endpoint={} {REGION_AND_CREDENTIALS}", same.url());
-    let seeds = Spec::parse(&spec).unwrap().connect(7946).unwrap().discover().await.unwrap();
+    let spec = format!(
+        "provider=aws tag.a=b endpoint={} {REGION_AND_CREDENTIALS}",
+        same.url()
+    );
+    let seeds = Spec::parse(&spec)
+        .unwrap()
+        .connect(7946)
+        .unwrap()
+        .discover()
+        .await
+        .unwrap();
     assert_eq!(seeds.addrs, ["10.0.0.1:7946".parse().unwrap()]);
-    assert_eq!(seeds.warnings, ["EC2 gave the same page token twice: the list may be incomplete"]);
+    assert_eq!(
+        seeds.warnings,
+        ["EC2 gave the same page token twice: the list may be incomplete"]
+    );
     assert_eq!(same.requests(), 2);
 }

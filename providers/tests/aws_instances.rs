@@ -35,13 +35,21 @@ impl Fleet {
         let moto = Moto::start();
         let made = moto.fill("fleet", &[]);
         let instances = made["instances"].as_array().unwrap().clone();
-        Self { moto, instances, first_page_len: made["single_call"].as_u64().unwrap() }
+        Self {
+            moto,
+            instances,
+            first_page_len: made["single_call"].as_u64().unwrap(),
+        }
     }
 
     /// Polls once with `keys` added to the spec.
     pub(crate) fn poll(&self, keys: &str) -> Output {
         let account = "region=us-east-1 access_key_id=any secret_access_key=any";
-        discover(&format!("provider=aws endpoint={} {account} {keys}", self.moto.url), 1, &[])
+        discover(
+            &format!("provider=aws endpoint={} {account} {keys}", self.moto.url),
+            1,
+            &[],
+        )
     }
 
     /// Polls with these keys, and asserts that the addresses are those in the field `field` of all instances for which
@@ -57,10 +65,19 @@ impl Fleet {
             Some(list) => list.iter().collect(),
             None => vec![&instance[field]],
         });
-        let ips: BTreeSet<IpAddr> = texts.filter_map(Value::as_str).map(|ip| ip.parse().unwrap()).collect();
-        let addrs: Vec<_> = ips.into_iter().map(|ip| SocketAddr::new(ip, 7946).to_string()).collect();
+        let ips: BTreeSet<IpAddr> = texts
+            .filter_map(Value::as_str)
+            .map(|ip| ip.parse().unwrap())
+            .collect();
+        let addrs: Vec<_> = ips
+            .into_iter()
+            .map(|ip| SocketAddr::new(ip, 7946).to_string())
+            .collect();
         let output = self.poll(keys);
         assert_eq!(output.addrs, addrs, "{keys}: {:?}", output.stderr_lines);
-        FleetPollSummary { addrs: addrs.len(), warnings: output.stderr_lines }
+        FleetPollSummary {
+            addrs: addrs.len(),
+            warnings: output.stderr_lines,
+        }
     }
 }

@@ -27,11 +27,17 @@ impl Daemon {
     /// Starts a server and waits for a stderr line that contains `ready`. Returns the server and that line.
     pub(crate) fn start(command: &mut Command, ready: &'static str) -> (Self, String) {
         let program = command.get_program().to_string_lossy().into_owned();
-        let mut child =
-            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap_or_else(
-                |e| panic!("{program} cannot be started: {e}; install it, or use tests/run --all"),
-            );
-        let lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+        let mut child = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap_or_else(|e| {
+                panic!("{program} cannot be started: {e}; install it, or use tests/run --all")
+            });
+        let lines = BufReader::new(child.stderr.take().unwrap())
+            .lines()
+            .map_while(Result::ok);
         let (send, receive) = sync_channel(1);
         // Keep reading after that line, because a full pipe would block the server.
         thread::spawn(move || {
@@ -77,11 +83,20 @@ impl Drop for Daemon {
 pub(crate) fn free_port() -> u16 {
     // Starting at an offset makes it unlikely that a port is reused straight after another test released it.
     let offset = process::id() as usize % RESERVABLE_PORTS.len();
-    for port in RESERVABLE_PORTS.cycle().skip(offset).take(RESERVABLE_PORTS.len()) {
+    for port in RESERVABLE_PORTS
+        .cycle()
+        .skip(offset)
+        .take(RESERVABLE_PORTS.len())
+    {
         // An abstract socket name is a lock between test processes that the kernel releases on exit.
-        let name = SocketAddr::from_abstract_name(format!("chronik-agent-test-port-{port}")).unwrap();
-        let Ok(reservation) = UnixDatagram::bind_addr(&name) else { continue };
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok() {
+        let name =
+            SocketAddr::from_abstract_name(format!("chronik-agent-test-port-{port}")).unwrap();
+        let Ok(reservation) = UnixDatagram::bind_addr(&name) else {
+            continue;
+        };
+        if TcpListener::bind(("127.0.0.1", port)).is_ok()
+            && UdpSocket::bind(("127.0.0.1", port)).is_ok()
+        {
             mem::forget(reservation);
             return port;
         }

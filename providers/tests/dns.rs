@@ -13,26 +13,47 @@ use crate::{
 };
 
 async fn discover_once(spec: &str) -> Result<Seeds, DiscoverError> {
-    Spec::parse(spec).unwrap().connect(7946).unwrap().discover().await
+    Spec::parse(spec)
+        .unwrap()
+        .connect(7946)
+        .unwrap()
+        .discover()
+        .await
 }
 
 fn seeds(addrs: &[&str], ttl: u64, warnings: &[&str]) -> Seeds {
     Seeds {
         addrs: addrs.iter().map(|addr| addr.parse().unwrap()).collect(),
         valid_for: Some(Duration::from_secs(ttl)),
-        warnings: warnings.iter().map(|warning| String::from(*warning)).collect(),
+        warnings: warnings
+            .iter()
+            .map(|warning| String::from(*warning))
+            .collect(),
         ..Seeds::default()
     }
 }
 
 fn failure(message: &str) -> Result<Seeds, DiscoverError> {
-    Err(DiscoverError { provider: "dns", kind: FailureKind::Unavailable, message: message.to_owned() })
+    Err(DiscoverError {
+        provider: "dns",
+        kind: FailureKind::Unavailable,
+        message: message.to_owned(),
+    })
 }
 
 /// Returns the expected seeds of `_gossip._udp.svc.test`, lowest priority first. The TTL comes from one of the AAAA
 /// records.
 fn gossip_seeds() -> Seeds {
-    seeds(&["10.0.0.1:7001", "10.0.0.2:7002", "[fd00::1]:7001", "[fd00::3]:7003"], 20, &[])
+    seeds(
+        &[
+            "10.0.0.1:7001",
+            "10.0.0.2:7002",
+            "[fd00::1]:7001",
+            "[fd00::3]:7003",
+        ],
+        20,
+        &[],
+    )
 }
 
 #[tokio::test]
@@ -44,29 +65,61 @@ async fn services() {
         async move { discover_once(&spec).await }
     };
     assert_eq!(ask("_gossip._udp.svc.test").await, Ok(gossip_seeds()));
-    assert_eq!(ask("_gossip._udp.svc.test.").await, Ok(gossip_seeds()), "a final dot");
-    assert_eq!(ask("_alias._udp.svc.test").await, Ok(gossip_seeds()), "an alias for the service");
+    assert_eq!(
+        ask("_gossip._udp.svc.test.").await,
+        Ok(gossip_seeds()),
+        "a final dot"
+    );
+    assert_eq!(
+        ask("_alias._udp.svc.test").await,
+        Ok(gossip_seeds()),
+        "an alias for the service"
+    );
     let target = seeds(&["10.0.0.1:7001", "[fd00::1]:7001"], 20, &[]);
-    assert_eq!(ask("_target._udp.svc.test").await, Ok(target), "an alias for the target");
-    assert_eq!(ask("_none._udp.svc.test").await, Ok(seeds(&[], 300, &[])), "not offered");
-    assert_eq!(ask("_zero._udp.svc.test").await, Ok(seeds(&["10.0.0.2:7001"], 0, &[])));
+    assert_eq!(
+        ask("_target._udp.svc.test").await,
+        Ok(target),
+        "an alias for the target"
+    );
+    assert_eq!(
+        ask("_none._udp.svc.test").await,
+        Ok(seeds(&[], 300, &[])),
+        "not offered"
+    );
+    assert_eq!(
+        ask("_zero._udp.svc.test").await,
+        Ok(seeds(&["10.0.0.2:7001"], 0, &[]))
+    );
     let part = seeds(
         &["10.0.0.1:7001", "[fd00::1]:7001"],
         20,
         &[
             "missing.svc.test. does not exist (NXDOMAIN)",
-            &format!("no name server answers for n.servfail.test.: {} returned SERVFAIL", knot.addr()),
+            &format!(
+                "no name server answers for n.servfail.test.: {} returned SERVFAIL",
+                knot.addr()
+            ),
             "txt.svc.test. has neither an A nor an AAAA record",
         ],
     );
-    assert_eq!(ask("_part._udp.svc.test").await, Ok(part), "some targets have no address");
-    let lost =
-        "no target of _lost._udp.svc.test. has an address: missing.svc.test. does not exist (NXDOMAIN)";
+    assert_eq!(
+        ask("_part._udp.svc.test").await,
+        Ok(part),
+        "some targets have no address"
+    );
+    let lost = "no target of _lost._udp.svc.test. has an address: missing.svc.test. does not exist (NXDOMAIN)";
     assert_eq!(ask("_lost._udp.svc.test").await, failure(lost));
     let many: Vec<_> = (1..=120).map(|n| format!("10.1.0.{n}:7946")).collect();
     let many: Vec<_> = many.iter().map(String::as_str).collect();
-    assert_eq!(ask("_many._udp.svc.test").await, Ok(seeds(&many, 300, &[])), "over TCP");
-    assert_eq!(ask("_x._udp.svc.test").await, failure("_x._udp.svc.test. does not exist (NXDOMAIN)"));
+    assert_eq!(
+        ask("_many._udp.svc.test").await,
+        Ok(seeds(&many, 300, &[])),
+        "over TCP"
+    );
+    assert_eq!(
+        ask("_x._udp.svc.test").await,
+        failure("_x._udp.svc.test. does not exist (NXDOMAIN)")
+    );
     assert_eq!(
         ask("_x._udp.servfail.test").await,
         failure(&format!(
@@ -92,12 +145,30 @@ async fn resolves_a_and_aaaa_records() {
         let spec = format!("{} {port}", knot.spec(name));
         async move { discover_once(&spec).await }
     };
-    assert_eq!(ask("n1.svc.test", "").await, Ok(seeds(&["10.0.0.1:7946", "[fd00::1]:7946"], 20, &[])));
-    assert_eq!(ask("n2.svc.test", "port=1").await, Ok(seeds(&["10.0.0.2:1"], 300, &[])));
-    assert_eq!(ask("n3.svc.test", "").await, Ok(seeds(&["[fd00::3]:7946"], 300, &[])));
-    assert_eq!(ask("alias.svc.test", "").await, Ok(seeds(&["10.0.0.1:7946", "[fd00::1]:7946"], 20, &[])));
-    assert_eq!(ask("txt.svc.test", "").await, failure("txt.svc.test. has neither an A nor an AAAA record"));
-    assert_eq!(ask("x.svc.test", "").await, failure("x.svc.test. does not exist (NXDOMAIN)"));
+    assert_eq!(
+        ask("n1.svc.test", "").await,
+        Ok(seeds(&["10.0.0.1:7946", "[fd00::1]:7946"], 20, &[]))
+    );
+    assert_eq!(
+        ask("n2.svc.test", "port=1").await,
+        Ok(seeds(&["10.0.0.2:1"], 300, &[]))
+    );
+    assert_eq!(
+        ask("n3.svc.test", "").await,
+        Ok(seeds(&["[fd00::3]:7946"], 300, &[]))
+    );
+    assert_eq!(
+        ask("alias.svc.test", "").await,
+        Ok(seeds(&["10.0.0.1:7946", "[fd00::1]:7946"], 20, &[]))
+    );
+    assert_eq!(
+        ask("txt.svc.test", "").await,
+        failure("txt.svc.test. has neither an A nor an AAAA record")
+    );
+    assert_eq!(
+        ask("x.svc.test", "").await,
+        failure("x.svc.test. does not exist (NXDOMAIN)")
+    );
     assert_eq!(
         ask("_gossip._udp.svc.test", "port=1").await,
         failure("_gossip._udp.svc.test. has neither an A nor an AAAA record"),
@@ -114,10 +185,17 @@ async fn zone_change_appears_on_next_poll() {
     let first = seeds(&["10.0.0.1:7001", "[fd00::1]:7001"], 5, &[]);
     assert_eq!(provider.discover().await, Ok(first));
     knot.update("add _live._udp.svc.test. 5 SRV 0 0 7002 n2.svc.test.");
-    let both = seeds(&["10.0.0.1:7001", "10.0.0.2:7002", "[fd00::1]:7001"], 5, &[]);
+    let both = seeds(
+        &["10.0.0.1:7001", "10.0.0.2:7002", "[fd00::1]:7001"],
+        5,
+        &[],
+    );
     assert_eq!(provider.discover().await, Ok(both));
     knot.update("delete _live._udp.svc.test. SRV 0 0 7001 n1.svc.test.");
-    assert_eq!(provider.discover().await, Ok(seeds(&["10.0.0.2:7002"], 5, &[])));
+    assert_eq!(
+        provider.discover().await,
+        Ok(seeds(&["10.0.0.2:7002"], 5, &[]))
+    );
 }
 
 #[tokio::test]
@@ -129,7 +207,10 @@ async fn recovers_after_name_server_restart() {
     knot.stop();
     assert!(provider.discover().await.is_err());
     knot.resume();
-    assert_eq!(provider.discover().await, Ok(seeds(&["10.0.0.2:7001"], 0, &[])));
+    assert_eq!(
+        provider.discover().await,
+        Ok(seeds(&["10.0.0.2:7001"], 0, &[]))
+    );
 }
 
 #[tokio::test]
@@ -138,11 +219,26 @@ async fn resolves_through_caching_forwarder() {
     let knot = Knot::start();
     let dnsmasq = Dnsmasq::start(&knot);
     for _ in 0..2 {
-        let seeds = discover_once(&dnsmasq.spec("_gossip._udp.svc.test")).await.unwrap();
-        assert_eq!((seeds.addrs, seeds.warnings), (gossip_seeds().addrs, vec![]));
-        assert!(seeds.valid_for <= Some(Duration::from_secs(20)), "the cache counts the TTL down");
+        let seeds = discover_once(&dnsmasq.spec("_gossip._udp.svc.test"))
+            .await
+            .unwrap();
+        assert_eq!(
+            (seeds.addrs, seeds.warnings),
+            (gossip_seeds().addrs, vec![])
+        );
+        assert!(
+            seeds.valid_for <= Some(Duration::from_secs(20)),
+            "the cache counts the TTL down"
+        );
     }
-    assert_eq!(discover_once(&dnsmasq.spec("_many._udp.svc.test")).await.unwrap().addrs.len(), 120);
+    assert_eq!(
+        discover_once(&dnsmasq.spec("_many._udp.svc.test"))
+            .await
+            .unwrap()
+            .addrs
+            .len(),
+        120
+    );
 }
 
 #[tokio::test]
@@ -150,11 +246,17 @@ async fn resolves_through_caching_forwarder() {
 async fn handles_misbehaving_name_servers() {
     let server = FaultNameServer::start();
     let ask = |name: &str| {
-        let spec = format!("provider=dns resolver=localhost:{} name={name}.bad.test", server.port);
+        let spec = format!(
+            "provider=dns resolver=localhost:{} name={name}.bad.test",
+            server.port
+        );
         async move { discover_once(&spec).await }
     };
     let message = |name: &str, message: &str| {
-        format!("no name server answers for {name}.bad.test.: 127.0.0.1:{} {message}", server.port)
+        format!(
+            "no name server answers for {name}.bad.test.: 127.0.0.1:{} {message}",
+            server.port
+        )
     };
     let silent = |name: &str| failure(&message(name, "did not respond"));
     let one = Ok(seeds(&["10.9.0.1:7946"], 7, &[]));
@@ -175,13 +277,23 @@ async fn handles_misbehaving_name_servers() {
     assert_eq!(second, one, "the first packet is lost");
     assert_eq!(refused, failure(&message("refused", "returned REFUSED")));
     assert_eq!(cut, one, "truncated, so retried over TCP");
-    let half = seeds(&["10.9.0.1:7946"], 7, &[&message("aonly", "did not respond")]);
+    let half = seeds(
+        &["10.9.0.1:7946"],
+        7,
+        &[&message("aonly", "did not respond")],
+    );
     assert_eq!(aonly, Ok(half.clone()), "A is answered, AAAA is not");
     let mut warnings = half.warnings.clone();
     warnings.push(message("drop", "did not respond"));
-    assert_eq!(mixed, Ok(Seeds { warnings, ..half }), "some targets are answered");
-    let lost =
-        format!("no target of _mute._udp.bad.test. has an address: {}", message("drop", "did not respond"));
+    assert_eq!(
+        mixed,
+        Ok(Seeds { warnings, ..half }),
+        "some targets are answered"
+    );
+    let lost = format!(
+        "no target of _mute._udp.bad.test. has an address: {}",
+        message("drop", "did not respond")
+    );
     assert_eq!(mute, failure(&lost));
 }
 
@@ -192,7 +304,10 @@ async fn handles_misbehaving_name_servers() {
 async fn recovers_after_each_name_server_fault() {
     let server = FaultNameServer::start();
     let message = |name: &str, message: &str| {
-        format!("no name server answers for {name}.bad.test.: 127.0.0.1:{} {message}", server.port)
+        format!(
+            "no name server answers for {name}.bad.test.: 127.0.0.1:{} {message}",
+            server.port
+        )
     };
     let faults = [
         ("drop", message("drop", "did not respond")),
@@ -200,8 +315,14 @@ async fn recovers_after_each_name_server_fault() {
         ("garbage", message("garbage", "did not respond")),
         ("servfail", message("servfail", "returned SERVFAIL")),
         ("refused", message("refused", "returned REFUSED")),
-        ("nxdomain", "nxdomain.bad.test. does not exist (NXDOMAIN)".to_owned()),
-        ("nodata", "nodata.bad.test. has neither an A nor an AAAA record".to_owned()),
+        (
+            "nxdomain",
+            "nxdomain.bad.test. does not exist (NXDOMAIN)".to_owned(),
+        ),
+        (
+            "nodata",
+            "nodata.bad.test. has neither an A nor an AAAA record".to_owned(),
+        ),
         (
             "_mute._udp",
             format!(
@@ -211,7 +332,10 @@ async fn recovers_after_each_name_server_fault() {
         ),
     ];
     let asked = faults.map(async |(name, text)| {
-        let provider = Spec::parse(&server.spec(name)).unwrap().connect(7946).unwrap();
+        let provider = Spec::parse(&server.spec(name))
+            .unwrap()
+            .connect(7946)
+            .unwrap();
         assert_eq!(provider.discover().await, failure(&text));
         provider
     });
@@ -231,7 +355,10 @@ async fn reports_closed_name_server_port() {
         "no name server answers for a.bad.test.: 127.0.0.1:{port} is not a name server: the port is closed"
     );
     assert_eq!(
-        discover_once(&format!("provider=dns resolver=127.0.0.1:{port} name=a.bad.test")).await,
+        discover_once(&format!(
+            "provider=dns resolver=127.0.0.1:{port} name=a.bad.test"
+        ))
+        .await,
         failure(&message)
     );
 }
@@ -242,7 +369,11 @@ async fn reports_closed_name_server_port() {
 async fn drops_unrelated_records_and_invalid_seeds() {
     let server = FaultNameServer::start();
     let foreign = discover_once(&server.spec("foreign")).await;
-    assert_eq!(foreign, Ok(seeds(&["10.9.0.1:7946"], 7, &[])), "an A record of another name");
+    assert_eq!(
+        foreign,
+        Ok(seeds(&["10.9.0.1:7946"], 7, &[])),
+        "an A record of another name"
+    );
     let blocked = discover_once(&server.spec("blocked")).await;
     let message = "none of the 1 addresses listed can be a seed: 0.0.0.0 is not a host address (DNS filters return it \
         for blocked names): ignored";
@@ -258,9 +389,12 @@ async fn drops_unrelated_records_and_invalid_seeds() {
 #[ignore = "needs name servers: tests/run --all"]
 async fn ttl_is_unchanged_unless_high_bit_is_set() {
     let server = FaultNameServer::start();
-    for (name, ttl) in
-        [("ttl-0", 0), ("ttl-604800", 604_800), ("ttl-2147483647", 2_147_483_647), ("ttl-2147483653", 0)]
-    {
+    for (name, ttl) in [
+        ("ttl-0", 0),
+        ("ttl-604800", 604_800),
+        ("ttl-2147483647", 2_147_483_647),
+        ("ttl-2147483653", 0),
+    ] {
         assert_eq!(
             discover_once(&server.spec(name)).await,
             Ok(seeds(&["10.9.0.1:7946"], ttl, &[])),
@@ -274,7 +408,9 @@ async fn ttl_is_unchanged_unless_high_bit_is_set() {
 async fn failed_aaaa_query_keeps_a_records_and_warns() {
     let server = FaultNameServer::start();
     let answer = discover_once(&server.spec("halffail")).await;
-    let warning =
-        format!("no name server answers for halffail.bad.test.: 127.0.0.1:{} returned SERVFAIL", server.port);
+    let warning = format!(
+        "no name server answers for halffail.bad.test.: 127.0.0.1:{} returned SERVFAIL",
+        server.port
+    );
     assert_eq!(answer, Ok(seeds(&["10.9.0.1:7946"], 7, &[&warning])));
 }

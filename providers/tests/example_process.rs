@@ -22,7 +22,10 @@ pub(crate) struct Output {
 
 /// Runs `discover` for `times` polls, with only the given environment variables set.
 pub(crate) fn discover(spec: &str, times: u32, env: &[(&str, &str)]) -> Output {
-    #[expect(clippy::disallowed_methods, reason = "a time-out is measured in real time")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a time-out is measured in real time"
+    )]
     let start = Instant::now();
     let output = Command::new(example())
         .arg(spec)
@@ -32,7 +35,12 @@ pub(crate) fn discover(spec: &str, times: u32, env: &[(&str, &str)]) -> Output {
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let lines = |bytes: &[u8]| String::from_utf8_lossy(bytes).lines().map(str::to_owned).collect();
+    let lines = |bytes: &[u8]| {
+        String::from_utf8_lossy(bytes)
+            .lines()
+            .map(str::to_owned)
+            .collect()
+    };
     Output {
         addrs: lines(&output.stdout),
         stderr_lines: lines(&output.stderr),

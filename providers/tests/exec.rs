@@ -8,17 +8,32 @@ use crate::example_process::{Output, discover};
 
 fn run_exec_provider(command: &str, keys: &str) -> Output {
     let path = std::env::var_os("PATH").unwrap().into_string().unwrap();
-    discover(&format!("provider=exec command='{command}' {keys}"), 1, &[("PATH", &path)])
+    discover(
+        &format!("provider=exec command='{command}' {keys}"),
+        1,
+        &[("PATH", &path)],
+    )
 }
 
 #[test]
 fn parses_addresses_from_command_output() {
     let lines = run_exec_provider("printf \"10.0.0.1\\n10.0.0.2:1\\n\"", "");
-    assert_eq!((lines.code, lines.addrs.len(), lines.stderr_lines.len()), (0, 2, 0), "{lines:?}");
+    assert_eq!(
+        (lines.code, lines.addrs.len(), lines.stderr_lines.len()),
+        (0, 2, 0),
+        "{lines:?}"
+    );
     let json = run_exec_provider("echo \"[\\\"10.0.0.1:22\\\"]\"", "port=7946");
-    assert_eq!((json.code, json.addrs), (0, vec!["10.0.0.1:7946".to_owned()]));
+    assert_eq!(
+        (json.code, json.addrs),
+        (0, vec!["10.0.0.1:7946".to_owned()])
+    );
     let nobody = run_exec_provider("echo []", "");
-    assert_eq!((nobody.code, nobody.stderr_lines.len()), (2, 0), "a list that is empty on purpose");
+    assert_eq!(
+        (nobody.code, nobody.stderr_lines.len()),
+        (2, 0),
+        "a list that is empty on purpose"
+    );
 }
 
 #[test]
@@ -45,15 +60,25 @@ fn command_failure_reports_last_stderr_line() {
 #[test]
 fn hanging_command_is_killed() {
     let output = run_exec_provider("sleep 85 & echo 10.0.0.1; sleep 85", "");
-    let line =
-        "error: exec: the command or one of its child processes did not finish within 10s and was killed";
-    assert_eq!((output.code, output.stderr_lines), (4, vec![line.to_owned()]));
+    let line = "error: exec: the command or one of its child processes did not finish within 10s and was killed";
+    assert_eq!(
+        (output.code, output.stderr_lines),
+        (4, vec![line.to_owned()])
+    );
     assert!(output.elapsed < Duration::from_secs(20));
 }
 
 #[test]
 fn exec_polls_share_a_cluster_wide_rate_limit() {
-    let cadence = Spec::parse("provider=exec command=true").unwrap().connect(1).unwrap().cadence();
-    let wanted = Cadence { floor: Duration::from_secs(15), settled: Duration::from_secs(60), rationed: true };
+    let cadence = Spec::parse("provider=exec command=true")
+        .unwrap()
+        .connect(1)
+        .unwrap()
+        .cadence();
+    let wanted = Cadence {
+        floor: Duration::from_secs(15),
+        settled: Duration::from_secs(60),
+        rationed: true,
+    };
     assert_eq!(cadence, wanted);
 }

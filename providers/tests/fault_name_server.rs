@@ -65,12 +65,18 @@ impl FaultNameServer {
         let udp_faults_disabled = Arc::clone(&faults_disabled);
         thread::spawn(move || serve_udp(&udp, &udp_faults_disabled));
         thread::spawn(move || serve_tcp(&tcp));
-        Self { port, faults_disabled }
+        Self {
+            port,
+            faults_disabled,
+        }
     }
 
     /// Returns a spec that queries this server for `LABELS.bad.test`.
     pub(crate) fn spec(&self, labels: &str) -> String {
-        format!("provider=dns resolver=127.0.0.1:{} name={labels}.bad.test", self.port)
+        format!(
+            "provider=dns resolver=127.0.0.1:{} name={labels}.bad.test",
+            self.port
+        )
     }
 
     /// Turns off the faults over UDP, so that every name resolves to an address.
@@ -103,7 +109,8 @@ fn serve_tcp(tcp: &TcpListener) {
         }
         let mut query = vec![0; u16::from_be_bytes(length).into()];
         if stream.read_exact(&mut query).is_ok()
-            && let FaultServerReply::Bytes(bytes) = faulty_reply(&query, &mut BTreeSet::new(), Transport::Tcp)
+            && let FaultServerReply::Bytes(bytes) =
+                faulty_reply(&query, &mut BTreeSet::new(), Transport::Tcp)
         {
             let length = u16::try_from(bytes.len()).unwrap().to_be_bytes();
             let _ = stream.write_all(&[length.as_slice(), &bytes].concat());
@@ -112,9 +119,18 @@ fn serve_tcp(tcp: &TcpListener) {
 }
 
 /// Responds with the fault that the name's first label selects. `seen` holds the earlier questions.
-fn faulty_reply(query: &[u8], seen: &mut BTreeSet<Question>, transport: Transport) -> FaultServerReply {
+fn faulty_reply(
+    query: &[u8],
+    seen: &mut BTreeSet<Question>,
+    transport: Transport,
+) -> FaultServerReply {
     let Question { name, kind } = question(query);
-    let fault = name.split('.').next().unwrap_or_default().trim_start_matches('_').to_owned();
+    let fault = name
+        .split('.')
+        .next()
+        .unwrap_or_default()
+        .trim_start_matches('_')
+        .to_owned();
     let is_first = seen.insert(Question { name, kind });
     match (fault.as_str(), kind) {
         ("drop", _) | ("aonly", AAAA) | ("half", AAAA) => FaultServerReply::Nothing,
@@ -125,12 +141,22 @@ fn faulty_reply(query: &[u8], seen: &mut BTreeSet<Question>, transport: Transpor
         ("nxdomain", _) => reply(query, id(query), NO_ERROR | 3, &[]),
         ("nodata", _) => reply(query, id(query), NO_ERROR, &[]),
         ("refused", _) => reply(query, id(query), NO_ERROR | 5, &[]),
-        ("cut", _) if transport == Transport::Udp => reply(query, id(query), NO_ERROR | TRUNCATED, &[]),
-        ("mixed", SRV) => {
-            reply(query, id(query), NO_ERROR, &[target("good"), target("drop"), target("aonly")])
+        ("cut", _) if transport == Transport::Udp => {
+            reply(query, id(query), NO_ERROR | TRUNCATED, &[])
         }
+        ("mixed", SRV) => reply(
+            query,
+            id(query),
+            NO_ERROR,
+            &[target("good"), target("drop"), target("aonly")],
+        ),
         ("mute", SRV) => reply(query, id(query), NO_ERROR, &[target("drop")]),
-        ("zeroport", SRV) => reply(query, id(query), NO_ERROR, &[target_at("good", 0), target("good")]),
+        ("zeroport", SRV) => reply(
+            query,
+            id(query),
+            NO_ERROR,
+            &[target_at("good", 0), target("good")],
+        ),
         ("foreign", A) => reply(query, id(query), NO_ERROR, &[unrelated_record(), v4()]),
         ("blocked", A) => reply(query, id(query), NO_ERROR, &[record(A, &[0, 0, 0, 0])]),
         (ttl, A) if ttl.starts_with("ttl-") => {
@@ -166,11 +192,20 @@ fn question(query: &[u8]) -> Question {
         labels.push(String::from_utf8_lossy(&query[at + 1..end]).into_owned());
         at = end;
     }
-    Question { name: labels.join("."), kind: u16::from_be_bytes([query[at + 1], query[at + 2]]) }
+    Question {
+        name: labels.join("."),
+        kind: u16::from_be_bytes([query[at + 1], query[at + 2]]),
+    }
 }
 
 fn reply(query: &[u8], id: u16, flags: u16, records: &[Vec<u8>]) -> FaultServerReply {
-    let end = query.iter().skip(HEADER_LEN).position(|byte| *byte == 0).unwrap() + HEADER_LEN + 5;
+    let end = query
+        .iter()
+        .skip(HEADER_LEN)
+        .position(|byte| *byte == 0)
+        .unwrap()
+        + HEADER_LEN
+        + 5;
     let count = u16::try_from(records.len()).unwrap();
     let header = [id, flags, 1, count, 0, 0].map(u16::to_be_bytes).concat();
     FaultServerReply::Bytes([&header[..], &query[HEADER_LEN..end], &records.concat()].concat())
@@ -188,7 +223,14 @@ fn unrelated_record() -> Vec<u8> {
 /// Returns a record for the queried name, with a TTL of 7 s.
 fn record(kind: u16, data: &[u8]) -> Vec<u8> {
     let length = u16::try_from(data.len()).unwrap();
-    [&[0xc0, 12], &kind.to_be_bytes()[..], &[0, 1, 0, 0, 0, 7], &length.to_be_bytes(), data].concat()
+    [
+        &[0xc0, 12],
+        &kind.to_be_bytes()[..],
+        &[0, 1, 0, 0, 0, 7],
+        &length.to_be_bytes(),
+        data,
+    ]
+    .concat()
 }
 
 /// Returns an SRV record for `LABEL.bad.test` at port 7946.

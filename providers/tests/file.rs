@@ -11,7 +11,8 @@ use crate::example_process::discover;
 
 /// Creates an empty directory private to this test.
 fn folder(name: &str) -> PathBuf {
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("file-{name}-{}", std::process::id()));
+    let path =
+        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("file-{name}-{}", std::process::id()));
     fs::create_dir_all(&path).unwrap();
     path
 }
@@ -22,7 +23,14 @@ fn provider(path: &Path, keys: &str) -> Box<dyn Discover> {
 }
 
 async fn addrs(provider: &dyn Discover) -> Vec<String> {
-    provider.discover().await.unwrap().addrs.iter().map(ToString::to_string).collect()
+    provider
+        .discover()
+        .await
+        .unwrap()
+        .addrs
+        .iter()
+        .map(ToString::to_string)
+        .collect()
 }
 
 async fn fail(provider: &dyn Discover) -> DiscoverError {
@@ -35,19 +43,32 @@ async fn rereads_replaced_file() {
     let (path, next) = (folder.join("seeds"), folder.join("next"));
     let provider = provider(&path, "");
     let error = fail(provider.as_ref()).await;
-    let missing = format!("file: {} cannot be read: No such file or directory (os error 2)", path.display());
-    assert_eq!((error.to_string(), error.kind), (missing, FailureKind::Unavailable));
+    let missing = format!(
+        "file: {} cannot be read: No such file or directory (os error 2)",
+        path.display()
+    );
+    assert_eq!(
+        (error.to_string(), error.kind),
+        (missing, FailureKind::Unavailable)
+    );
     fs::write(&path, "10.0.0.1 # the first\n").unwrap();
     assert_eq!(addrs(provider.as_ref()).await, ["10.0.0.1:7946"]);
     fs::write(&next, "10.0.0.1\n10.0.0.2:1\n").unwrap();
     fs::rename(&next, &path).unwrap();
-    assert_eq!(addrs(provider.as_ref()).await, ["10.0.0.1:7946", "10.0.0.2:1"]);
+    assert_eq!(
+        addrs(provider.as_ref()).await,
+        ["10.0.0.1:7946", "10.0.0.2:1"]
+    );
     // An editor truncates a file before writing it, so the last good result must remain in effect meanwhile.
     fs::write(&path, "").unwrap();
     let empty = format!("file: {} lists no address", path.display());
     assert_eq!(fail(provider.as_ref()).await.to_string(), empty);
     fs::write(&path, "[]").unwrap();
-    assert_eq!(addrs(provider.as_ref()).await, Vec::<String>::new(), "a list that is empty on purpose");
+    assert_eq!(
+        addrs(provider.as_ref()).await,
+        Vec::<String>::new(),
+        "a list that is empty on purpose"
+    );
 }
 
 /// Simulates a ConfigMap update: the kubelet swaps a directory symlink, which replaces the file atomically.
@@ -56,8 +77,11 @@ async fn follows_config_map_symlink_swap() {
     let folder = folder("config-map");
     for (version, addr) in [("1", "10.0.0.1"), ("2", "10.0.0.2")] {
         fs::create_dir_all(folder.join(version)).unwrap();
-        fs::write(folder.join(version).join("seeds.json"), format!("[{{\"targets\": [\"{addr}:9100\"]}}]"))
-            .unwrap();
+        fs::write(
+            folder.join(version).join("seeds.json"),
+            format!("[{{\"targets\": [\"{addr}:9100\"]}}]"),
+        )
+        .unwrap();
     }
     let link = |to: &str, name: &str| {
         let _ = fs::remove_file(folder.join("new"));
@@ -82,15 +106,30 @@ async fn reports_unreadable_or_invalid_file() {
     };
     assert_fails(&folder, "cannot be read: it is a directory, not a file").await;
     // Reading a pipe without a writer would block a thread forever, and a device may never reach end of file.
-    assert_fails(Path::new("/dev/null"), "cannot be read: it is a device, not a file").await;
+    assert_fails(
+        Path::new("/dev/null"),
+        "cannot be read: it is a device, not a file",
+    )
+    .await;
     fs::write(&path, "x".repeat((4 << 20) + 1)).unwrap();
-    assert_fails(&path, "cannot be read: it is larger than the limit of 4 MiB").await;
+    assert_fails(
+        &path,
+        "cannot be read: it is larger than the limit of 4 MiB",
+    )
+    .await;
     fs::write(&path, b"\x7fELF\xff").unwrap();
-    assert_fails(&path, "cannot be read: line 1 is not valid UTF-8; save it as UTF-8").await;
+    assert_fails(
+        &path,
+        "cannot be read: line 1 is not valid UTF-8; save it as UTF-8",
+    )
+    .await;
     fs::write(&path, "10.0.0.1\n10.0.0.2:http\n").unwrap();
     let seeds = provider(&path, "").discover().await.unwrap();
     let warning = "line 2: `10.0.0.2:http` has a bad port: a port is a number from 1 to 65535";
-    assert_eq!((seeds.addrs.len(), seeds.warnings), (1, vec![warning.to_owned()]));
+    assert_eq!(
+        (seeds.addrs.len(), seeds.warnings),
+        (1, vec![warning.to_owned()])
+    );
 }
 
 #[test]
@@ -98,5 +137,8 @@ fn discover_example_prints_addresses_from_file() {
     let path = folder("shown").join("seeds");
     fs::write(&path, "10.0.0.1\n").unwrap();
     let output = discover(&format!("provider=file path={}", path.display()), 1, &[]);
-    assert_eq!((output.code, output.addrs), (0, vec!["10.0.0.1:7946".to_owned()]));
+    assert_eq!(
+        (output.code, output.addrs),
+        (0, vec!["10.0.0.1:7946".to_owned()])
+    );
 }

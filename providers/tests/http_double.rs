@@ -36,7 +36,10 @@ struct Header {
 impl Request {
     /// Returns the value of the header `name`, which must be in lower case.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|header| header.name == name).map(|header| header.value.as_str())
+        self.headers
+            .iter()
+            .find(|header| header.name == name)
+            .map(|header| header.value.as_str())
     }
 }
 
@@ -63,8 +66,13 @@ pub(crate) struct Identity {
 impl Identity {
     /// Generates a certificate with openssl.
     pub(crate) fn new(name: &str) -> Self {
-        let file =
-            |kind: &str| format!("{}/{name}-{kind}-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+        let file = |kind: &str| {
+            format!(
+                "{}/{name}-{kind}-{}",
+                env!("CARGO_TARGET_TMPDIR"),
+                std::process::id()
+            )
+        };
         let (key, certificate) = (file("key"), file("certificate"));
         let made = Command::new("openssl")
             .args([
@@ -78,19 +86,40 @@ impl Identity {
                 "-days",
                 "1",
             ])
-            .args(["-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"])
-            .args(["-addext", "basicConstraints=critical,CA:FALSE", "-keyout", &key, "-out", &certificate])
+            .args([
+                "-subj",
+                "/CN=localhost",
+                "-addext",
+                "subjectAltName=DNS:localhost",
+            ])
+            .args([
+                "-addext",
+                "basicConstraints=critical,CA:FALSE",
+                "-keyout",
+                &key,
+                "-out",
+                &certificate,
+            ])
             .output()
             .expect("openssl cannot be started: install it, or use tests/run --all");
         assert!(made.status.success(), "{made:?}");
-        let chain =
-            CertificateDer::pem_file_iter(Path::new(&certificate)).unwrap().map(Result::unwrap).collect();
+        let chain = CertificateDer::pem_file_iter(Path::new(&certificate))
+            .unwrap()
+            .map(Result::unwrap)
+            .collect();
         let key = PrivateKeyDer::from_pem_file(Path::new(&key)).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config =
-            rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = config.unwrap().with_no_client_auth().with_single_cert(chain, key).unwrap();
-        Self { certificate, config: Arc::new(config) }
+        let config = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions();
+        let config = config
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(chain, key)
+            .unwrap();
+        Self {
+            certificate,
+            config: Arc::new(config),
+        }
     }
 }
 
@@ -113,7 +142,9 @@ impl HttpDouble {
         port: u16,
         reply: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static,
     ) -> Self {
-        Self::serve("http", port, move |stream, requests| serve(stream, &reply, requests))
+        Self::serve("http", port, move |stream, requests| {
+            serve(stream, &reply, requests)
+        })
     }
 
     /// Starts a server that speaks TLS, at `https://localhost:PORT`.
@@ -124,7 +155,11 @@ impl HttpDouble {
         let config = Arc::clone(&identity.config);
         Self::serve("https", 0, move |stream, requests| {
             let connection = rustls::ServerConnection::new(Arc::clone(&config)).unwrap();
-            serve(rustls::StreamOwned::new(connection, stream), &reply, requests);
+            serve(
+                rustls::StreamOwned::new(connection, stream),
+                &reply,
+                requests,
+            );
         })
     }
 
@@ -138,8 +173,12 @@ impl HttpDouble {
         let serve = Arc::new(serve);
         let requests = Arc::new(AtomicUsize::new(0));
         let connections = Arc::new(AtomicUsize::new(0));
-        let double =
-            Self { scheme, addr, requests: Arc::clone(&requests), connections: Arc::clone(&connections) };
+        let double = Self {
+            scheme,
+            addr,
+            requests: Arc::clone(&requests),
+            connections: Arc::clone(&connections),
+        };
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 connections.fetch_add(1, Ordering::SeqCst);
@@ -181,12 +220,14 @@ fn serve(
         let sent = match reply(&request, requests.fetch_add(1, Ordering::SeqCst)) {
             Reply::Response(status, headers, body) => {
                 let length = body.len();
-                let head = format!("HTTP/1.1 {status} x\r\nContent-Length: {length}\r\n{headers}\r\n");
+                let head =
+                    format!("HTTP/1.1 {status} x\r\nContent-Length: {length}\r\n{headers}\r\n");
                 writer.write_all((head + &body).as_bytes())
             }
             Reply::Close => return,
             Reply::Truncated => {
-                let _ = writer.write_all(b"HTTP/1.1 200 x\r\nContent-Length: 5000\r\n\r\n<DescribeInst");
+                let _ = writer
+                    .write_all(b"HTTP/1.1 200 x\r\nContent-Length: 5000\r\n\r\n<DescribeInst");
                 return;
             }
             Reply::Hang => Ok(()),
@@ -213,13 +254,26 @@ fn read(reader: &mut impl BufRead) -> Option<Request> {
         let Some((name, value)) = line.split_once(':') else {
             break;
         };
-        headers.push(Header { name: name.to_ascii_lowercase(), value: value.trim().to_owned() });
+        headers.push(Header {
+            name: name.to_ascii_lowercase(),
+            value: value.trim().to_owned(),
+        });
     }
     if is_1_0 {
-        headers.push(Header { name: "connection".to_owned(), value: "close".to_owned() });
+        headers.push(Header {
+            name: "connection".to_owned(),
+            value: "close".to_owned(),
+        });
     }
-    let mut request = Request { method, path, headers, body: String::new() };
-    let length = request.header("content-length").map_or(0, |length| length.parse().unwrap());
+    let mut request = Request {
+        method,
+        path,
+        headers,
+        body: String::new(),
+    };
+    let length = request
+        .header("content-length")
+        .map_or(0, |length| length.parse().unwrap());
     let mut body = vec![0; length];
     reader.read_exact(&mut body).ok()?;
     request.body = String::from_utf8(body).unwrap();

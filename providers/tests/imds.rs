@@ -24,8 +24,11 @@ pub(crate) fn start(role: Role) -> HttpDouble {
 
 /// Starts a metadata service that has neither a region nor a role on the first request for each.
 pub(crate) fn start_late() -> HttpDouble {
-    let known = ["/latest/meta-data/placement/region", "/latest/meta-data/iam/security-credentials/"]
-        .map(|path| (path, AtomicBool::new(false)));
+    let known = [
+        "/latest/meta-data/placement/region",
+        "/latest/meta-data/iam/security-credentials/",
+    ]
+    .map(|path| (path, AtomicBool::new(false)));
     HttpDouble::start(move |request, _| {
         let late = known.iter().find(|(path, _)| *path == request.path);
         match late {
@@ -42,9 +45,11 @@ fn answer(request: &Request, role: Role) -> Reply {
     let text = |body: &str| Reply::Response(200, "", body.to_owned());
     let token = request.header("x-aws-ec2-metadata-token");
     match (request.method.as_str(), request.path.as_str()) {
-        ("PUT", "/latest/api/token") if request.header(TTL).is_some() => {
-            Reply::Response(200, "x-aws-ec2-metadata-token-ttl-seconds: 21600\r\n", "token-1".to_owned())
-        }
+        ("PUT", "/latest/api/token") if request.header(TTL).is_some() => Reply::Response(
+            200,
+            "x-aws-ec2-metadata-token-ttl-seconds: 21600\r\n",
+            "token-1".to_owned(),
+        ),
         ("PUT", _) => Reply::Response(400, "", String::new()),
         _ if token != Some("token-1") => Reply::Response(401, "", String::new()),
         (_, "/latest/meta-data/placement/region") => text("us-east-1"),

@@ -57,7 +57,11 @@ impl Knot {
         fs::create_dir_all(&dir).unwrap();
         let mut zone = ZONE.to_owned();
         for n in 1..=120 {
-            writeln!(zone, "_many._udp SRV 0 0 7946 many{n}\nmany{n} A 10.1.0.{n}").unwrap();
+            writeln!(
+                zone,
+                "_many._udp SRV 0 0 7946 many{n}\nmany{n} A 10.1.0.{n}"
+            )
+            .unwrap();
         }
         fs::write(dir.join("svc.test.zone"), zone).unwrap();
         let shown = dir.display();
@@ -70,7 +74,11 @@ impl Knot {
              zone:\n  - domain: svc.test\n    acl: local\n  - domain: servfail.test\n"
         );
         fs::write(dir.join("knot.conf"), config).unwrap();
-        let mut knot = Self { daemon: None, dir, port };
+        let mut knot = Self {
+            daemon: None,
+            dir,
+            port,
+        };
         knot.resume();
         knot
     }
@@ -85,7 +93,10 @@ impl Knot {
         // Debian installs servers in directories that are only on root's `PATH`.
         let path = format!("{}:/usr/sbin:/sbin", env_path());
         let mut command = Command::new("knotd");
-        command.arg("-c").arg(self.dir.join("knot.conf")).env("PATH", path);
+        command
+            .arg("-c")
+            .arg(self.dir.join("knot.conf"))
+            .env("PATH", path);
         self.daemon = Some(Daemon::start(&mut command, "server started").0);
     }
 
@@ -105,8 +116,16 @@ impl Knot {
             .stdin(Stdio::piped())
             .spawn()
             .expect("nsupdate cannot be started: install bind9-dnsutils, or use tests/run --all");
-        let script = format!("server 127.0.0.1 {}\nzone svc.test\nupdate {change}\nsend\n", self.port);
-        child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
+        let script = format!(
+            "server 127.0.0.1 {}\nzone svc.test\nupdate {change}\nsend\n",
+            self.port
+        );
+        child
+            .stdin
+            .take()
+            .unwrap()
+            .write_all(script.as_bytes())
+            .unwrap();
         assert!(child.wait().unwrap().success());
     }
 }
@@ -136,12 +155,20 @@ impl Dnsmasq {
                 "--no-hosts",
                 "--pid-file=",
             ])
-            .args(["--listen-address=127.0.0.1", "--bind-interfaces", "--user=", "--log-facility=-"])
+            .args([
+                "--listen-address=127.0.0.1",
+                "--bind-interfaces",
+                "--user=",
+                "--log-facility=-",
+            ])
             .arg(format!("--port={port}"))
             .arg(format!("--server=127.0.0.1#{}", knot.port))
             .env("PATH", format!("{}:/usr/sbin:/sbin", env_path()));
         let (daemon, _) = Daemon::start(&mut command, "using nameserver");
-        Self { _daemon: daemon, port }
+        Self {
+            _daemon: daemon,
+            port,
+        }
     }
 
     /// Returns a spec that queries this cache for `name`.

@@ -13,7 +13,10 @@ mod aws_instances;
 mod aws_volumes;
 #[cfg(feature = "aws")]
 mod black_hole;
-#[cfg_attr(not(any(feature = "aws", feature = "dns")), expect(dead_code, reason = "static needs no server"))]
+#[cfg_attr(
+    not(any(feature = "aws", feature = "dns")),
+    expect(dead_code, reason = "static needs no server")
+)]
 mod daemon;
 #[cfg(feature = "dns")]
 mod dns;

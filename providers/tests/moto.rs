@@ -25,16 +25,32 @@ impl Moto {
     /// Starts a server without instances.
     pub(crate) fn start() -> Self {
         let mut command = Command::new(program("moto_server"));
-        let (daemon, line) = Daemon::start(command.args(["-H", "127.0.0.1", "-p", "0"]), "Running on");
-        let url = line.split_whitespace().find(|word| word.starts_with("http://")).unwrap().to_owned();
-        Self { _daemon: daemon, url }
+        let (daemon, line) =
+            Daemon::start(command.args(["-H", "127.0.0.1", "-p", "0"]), "Running on");
+        let url = line
+            .split_whitespace()
+            .find(|word| word.starts_with("http://"))
+            .unwrap()
+            .to_owned();
+        Self {
+            _daemon: daemon,
+            url,
+        }
     }
 
     /// Runs `moto.py`, which fills the server: with `fleet`, `users`, or `servers` at these addresses.
     pub(crate) fn fill(&self, with: &str, addrs: &[&str]) -> Value {
         let mut command = Command::new(program("python"));
-        let output = command.args(["-c", SCRIPT, with, &self.url]).args(addrs).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let output = command
+            .args(["-c", SCRIPT, with, &self.url])
+            .args(addrs)
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         serde_json::from_slice(&output.stdout).unwrap()
     }
 }

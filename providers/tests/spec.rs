@@ -13,14 +13,24 @@ fn assert_prints(text: &str, canonical: &str) {
 
 /// Asserts that a spec is rejected with the given error message.
 fn assert_rejected(text: &str, message: &str) {
-    assert_eq!(Spec::parse(text).unwrap_err().to_string(), message, "{text}");
+    assert_eq!(
+        Spec::parse(text).unwrap_err().to_string(),
+        message,
+        "{text}"
+    );
 }
 
 #[test]
 fn parses_plain_address_lists() {
     assert_prints("a:7946,b", "provider=static addrs=a:7946,b");
-    assert_prints(" a:7946 b\n[::1]:1 ", "provider=static addrs=\"a:7946 b\\n[::1]:1\"");
-    assert_prints("addrs = 'a b' provider = static", "provider=static addrs=\"a b\"");
+    assert_prints(
+        " a:7946 b\n[::1]:1 ",
+        "provider=static addrs=\"a:7946 b\\n[::1]:1\"",
+    );
+    assert_prints(
+        "addrs = 'a b' provider = static",
+        "provider=static addrs=\"a b\"",
+    );
     assert_eq!(Spec::parse("a").unwrap().provider(), "static");
     assert_rejected(
         "  ",
@@ -47,7 +57,10 @@ fn parses_plain_address_lists() {
         "provider=static: addrs: `224.0.0.1` is a multicast address: give the address of one host",
     );
     let many = vec!["a"; 257].join(",");
-    assert_rejected(&many, "provider=static: addrs lists 257 addresses: 256 at most, and a few are enough");
+    assert_rejected(
+        &many,
+        "provider=static: addrs lists 257 addresses: 256 at most, and a few are enough",
+    );
 }
 
 #[test]
@@ -72,24 +85,55 @@ fn rejects_bad_syntax_and_unknown_names() {
         "provider=static adrs=a",
         "unknown key `adrs` for provider=static; did you mean `addrs`?",
     );
-    assert_rejected("provider=static zz=a", "unknown key `zz` for provider=static");
+    assert_rejected(
+        "provider=static zz=a",
+        "unknown key `zz` for provider=static",
+    );
 }
 
 /// Wrong specs, each with the end of its error message and the spec that results from following it.
 const MISTAKES: &[(&str, &str, &str)] = &[
-    ("aws tag_name=a tag_value=b", "did you mean `tag_key`?", "aws tag_key=a tag_value=b"),
+    (
+        "aws tag_name=a tag_value=b",
+        "did you mean `tag_key`?",
+        "aws tag_key=a tag_value=b",
+    ),
     (
         "aws tag_key=a tag_value=b tag_name=c",
         "did you mean `tag.KEY=VALUE`?",
         "aws tag_key=a tag_value=b tag.c=d",
     ),
-    ("aws Key=a Value=b", "did you mean `tag_key`?", "aws tag_key=a tag_value=b"),
-    ("aws tag_key=a Values=b", "did you mean `tag_value`?", "aws tag_key=a tag_value=b"),
-    ("aws Name=tag:a,Values=b", "did you mean `tag_key=KEY tag_value=VALUE`?", "aws tag_key=a tag_value=b"),
-    ("aws tag=a=b", "did you mean `tag_key=KEY tag_value=VALUE`?", "aws tag_key=a tag_value=b"),
+    (
+        "aws Key=a Value=b",
+        "did you mean `tag_key`?",
+        "aws tag_key=a tag_value=b",
+    ),
+    (
+        "aws tag_key=a Values=b",
+        "did you mean `tag_value`?",
+        "aws tag_key=a tag_value=b",
+    ),
+    (
+        "aws Name=tag:a,Values=b",
+        "did you mean `tag_key=KEY tag_value=VALUE`?",
+        "aws tag_key=a tag_value=b",
+    ),
+    (
+        "aws tag=a=b",
+        "did you mean `tag_key=KEY tag_value=VALUE`?",
+        "aws tag_key=a tag_value=b",
+    ),
     ("aws tag:a=b", "did you mean `tag.KEY`?", "aws tag.a=b"),
-    ("aws role=b", "did you mean `tag.KEY=VALUE`?", "aws tag.role=b"),
-    ("aws TagKey=a tag_value=b", "did you mean `tag_key`?", "aws tag_key=a tag_value=b"),
+    (
+        "aws role=b",
+        "did you mean `tag.KEY=VALUE`?",
+        "aws tag.role=b",
+    ),
+    (
+        "aws TagKey=a tag_value=b",
+        "did you mean `tag_key`?",
+        "aws tag_key=a tag_value=b",
+    ),
     (
         "aws tag_key=a tag_value=b tag_key2=c",
         "did you mean `tag.KEY=VALUE`?",
@@ -105,14 +149,26 @@ const MISTAKES: &[(&str, &str, &str)] = &[
         "join the values with commas",
         "aws tag.a=b states=running,pending",
     ),
-    ("aws tag.a=b region=a regoin=b", "unknown key `regoin` for provider=aws", "aws tag.a=b region=a"),
+    (
+        "aws tag.a=b region=a regoin=b",
+        "unknown key `regoin` for provider=aws",
+        "aws tag.a=b region=a",
+    ),
     (
         "aws tag.a=b aws_access_key_id=a",
         "did you mean `access_key_id`?",
         "aws tag.a=b access_key_id=a secret_access_key=b",
     ),
-    ("aws tag.a=b address_type=public_v4", "did you mean `addr_type`?", "aws tag.a=b addr_type=public_v4"),
-    ("aws tag.a=b cluster=c", "unknown key `cluster` for provider=aws", "aws tag.a=b"),
+    (
+        "aws tag.a=b address_type=public_v4",
+        "did you mean `addr_type`?",
+        "aws tag.a=b addr_type=public_v4",
+    ),
+    (
+        "aws tag.a=b cluster=c",
+        "unknown key `cluster` for provider=aws",
+        "aws tag.a=b",
+    ),
     (
         "aws service=ecs cluster=c",
         "did you mean `ecs_cluster`?",
@@ -128,14 +184,26 @@ const MISTAKES: &[(&str, &str, &str)] = &[
         "separate pairs with spaces: provider=NAME KEY=VALUE",
         "aws tag_key=a tag_value=b",
     ),
-    ("aws tag_key=a,tag_value=b", "or put a space before the next key", "aws tag_key=a tag_value=b"),
+    (
+        "aws tag_key=a,tag_value=b",
+        "or put a space before the next key",
+        "aws tag_key=a tag_value=b",
+    ),
     (
         "gce tag_key=a tag_value=b",
         "did you mean `label_key=KEY label_value=VALUE`?",
         "gce label_key=a label_value=b",
     ),
-    ("gce tag_name=a", "did you mean `tag_value`?", "gce tag_value=a"),
-    ("gce tag_value=a zone=b", "did you mean `zone_pattern`?", "gce tag_value=a zone_pattern=b"),
+    (
+        "gce tag_name=a",
+        "did you mean `tag_value`?",
+        "gce tag_value=a",
+    ),
+    (
+        "gce tag_value=a zone=b",
+        "did you mean `zone_pattern`?",
+        "gce tag_value=a zone_pattern=b",
+    ),
     (
         "azure tag_key=a tag_value=b",
         "did you mean `tag_name`?",
@@ -151,36 +219,83 @@ const MISTAKES: &[(&str, &str, &str)] = &[
         "did you mean `label_selector=\"KEY=VALUE\"`?",
         "hcloud label_selector=\"a=b\" api_token=c",
     ),
-    ("hcloud region=a", "did you mean `location`?", "hcloud location=a api_token=b"),
-    ("k8s selector=a=b", "did you mean `label_selector=\"KEY=VALUE\"`?", "k8s label_selector=\"a=b\""),
-    ("dns service=a domain=b", "did you mean `name=_SERVICE._PROTOCOL.DOMAIN`?", "dns name=_a._udp.b"),
+    (
+        "hcloud region=a",
+        "did you mean `location`?",
+        "hcloud location=a api_token=b",
+    ),
+    (
+        "k8s selector=a=b",
+        "did you mean `label_selector=\"KEY=VALUE\"`?",
+        "k8s label_selector=\"a=b\"",
+    ),
+    (
+        "dns service=a domain=b",
+        "did you mean `name=_SERVICE._PROTOCOL.DOMAIN`?",
+        "dns name=_a._udp.b",
+    ),
     ("dns name=a:1", "write name=a port=1", "dns name=a port=1"),
-    ("srv name=_a._udp.b", "did you mean `service=NAME domain=DOMAIN`?", "srv service=a domain=b"),
+    (
+        "srv name=_a._udp.b",
+        "did you mean `service=NAME domain=DOMAIN`?",
+        "srv service=a domain=b",
+    ),
     ("file file=/a", "did you mean `path`?", "file path=/a"),
     ("static hosts=a", "did you mean `addrs`?", "static addrs=a"),
-    ("static addrs=a provider=static", "give each provider a spec of its own", "static addrs=a"),
-    ("static addrs=/a", "write provider=file path=FILE", "static addrs=a"),
-    ("static addrs=10.0.0.0/24", "list the addresses of a few of its hosts", "static addrs=10.0.0.1"),
-    ("static addrs=$SEEDS", "not expanded here: write its value", "static addrs=a"),
-    ("static addrs=provider:aws", "as in provider=NAME KEY=VALUE", "static addrs=a"),
+    (
+        "static addrs=a provider=static",
+        "give each provider a spec of its own",
+        "static addrs=a",
+    ),
+    (
+        "static addrs=/a",
+        "write provider=file path=FILE",
+        "static addrs=a",
+    ),
+    (
+        "static addrs=10.0.0.0/24",
+        "list the addresses of a few of its hosts",
+        "static addrs=10.0.0.1",
+    ),
+    (
+        "static addrs=$SEEDS",
+        "not expanded here: write its value",
+        "static addrs=a",
+    ),
+    (
+        "static addrs=provider:aws",
+        "as in provider=NAME KEY=VALUE",
+        "static addrs=a",
+    ),
 ];
 
 /// Parses `provider=` followed by `rest`, unless that provider is not in this build.
 fn parse_if_built(rest: &str) -> Option<Result<Spec, SpecError>> {
-    Some(Spec::parse(&format!("provider={rest}"))).filter(|it| !matches!(it, Err(SpecError::NotBuilt { .. })))
+    Some(Spec::parse(&format!("provider={rest}")))
+        .filter(|it| !matches!(it, Err(SpecError::NotBuilt { .. })))
 }
 
 #[test]
 fn hints_lead_to_a_valid_spec() {
     for (wrong, hint, corrected) in MISTAKES {
-        let Some(corrected) = parse_if_built(corrected) else { continue };
+        let Some(corrected) = parse_if_built(corrected) else {
+            continue;
+        };
         assert_eq!(corrected.unwrap().doubts(), [""; 0], "{wrong}");
         let error = parse_if_built(wrong).unwrap().unwrap_err().to_string();
         assert!(error.ends_with(hint), "{wrong}: {error}");
     }
-    for (name, meant) in [("ec2", "aws"), ("ecs", "aws service=ecs"), ("GCP", "gce"), ("kubernetes", "k8s")] {
+    for (name, meant) in [
+        ("ec2", "aws"),
+        ("ecs", "aws service=ecs"),
+        ("GCP", "gce"),
+        ("kubernetes", "k8s"),
+    ] {
         let error = parse_if_built(name).unwrap().unwrap_err().to_string();
-        assert!(error.contains(&format!("did you mean `{meant}`?")), "{error}");
+        assert!(
+            error.contains(&format!("did you mean `{meant}`?")),
+            "{error}"
+        );
     }
 }
 
@@ -205,42 +320,83 @@ fn quotes_around_a_whole_spec_are_ignored() {
 #[test]
 fn doubtful_values_are_accepted_with_a_warning() {
     for (rest, warning) in [
-        ("aws tag_key=a, tag_value=b", "the value of `tag_key` ends with punctuation"),
-        ("aws tag_key=a tag_value=b\"", "the value of `tag_value` ends with a quote"),
-        ("aws tag_key=a tag_value=“b”", "the value of `tag_value` has typographic quotes"),
-        ("aws tag_key=a tag_value=${ROLE}", "the value of `tag_value` starts with `$`"),
-        ("aws tag_key=tag:a tag_value=b", "the value of `tag_key` starts with `tag:`"),
-        ("aws tag.a=b region=us-east-1a", "the value of `region` is an availability zone"),
-        ("srv service=_a domain=b", "the value of `service` starts with `_`"),
-        ("static addrs=aws", "`aws` is read as a host name: for a provider"),
+        (
+            "aws tag_key=a, tag_value=b",
+            "the value of `tag_key` ends with punctuation",
+        ),
+        (
+            "aws tag_key=a tag_value=b\"",
+            "the value of `tag_value` ends with a quote",
+        ),
+        (
+            "aws tag_key=a tag_value=“b”",
+            "the value of `tag_value` has typographic quotes",
+        ),
+        (
+            "aws tag_key=a tag_value=${ROLE}",
+            "the value of `tag_value` starts with `$`",
+        ),
+        (
+            "aws tag_key=tag:a tag_value=b",
+            "the value of `tag_key` starts with `tag:`",
+        ),
+        (
+            "aws tag.a=b region=us-east-1a",
+            "the value of `region` is an availability zone",
+        ),
+        (
+            "srv service=_a domain=b",
+            "the value of `service` starts with `_`",
+        ),
+        (
+            "static addrs=aws",
+            "`aws` is read as a host name: for a provider",
+        ),
         (
             "static addrs=_a._udp.b",
             "`_a._udp.b` is read as a host name: for its SRV records, write provider=dns",
         ),
     ] {
-        let Some(spec) = parse_if_built(rest) else { continue };
+        let Some(spec) = parse_if_built(rest) else {
+            continue;
+        };
         let doubts = spec.unwrap().doubts();
-        assert!(matches!(&doubts[..], [only] if only.starts_with(warning)), "{rest}: {doubts:?}");
+        assert!(
+            matches!(&doubts[..], [only] if only.starts_with(warning)),
+            "{rest}: {doubts:?}"
+        );
     }
 }
 
 #[cfg(not(feature = "aws"))]
 #[test]
 fn aws_is_not_in_this_build() {
-    assert_rejected("provider=aws tag_key=a", "provider=aws is not in this build: build with --features aws");
+    assert_rejected(
+        "provider=aws tag_key=a",
+        "provider=aws is not in this build: build with --features aws",
+    );
 }
 
 #[cfg(not(feature = "dns"))]
 #[test]
 fn dns_is_not_in_this_build() {
-    assert_rejected("provider=dns name=a", "provider=dns is not in this build: build with --features dns");
+    assert_rejected(
+        "provider=dns name=a",
+        "provider=dns is not in this build: build with --features dns",
+    );
 }
 
 #[cfg(feature = "exec")]
 #[test]
 fn validates_exec_specs() {
-    assert_prints("provider=exec command='a | b' port=1", "provider=exec command=\"a | b\" port=1");
-    assert_rejected("provider=exec", "provider=exec needs `command`: add command=\"cat /etc/seeds\"");
+    assert_prints(
+        "provider=exec command='a | b' port=1",
+        "provider=exec command=\"a | b\" port=1",
+    );
+    assert_rejected(
+        "provider=exec",
+        "provider=exec needs `command`: add command=\"cat /etc/seeds\"",
+    );
     assert_rejected(
         "provider=exec command=a port=x",
         "provider=exec: port: `x` has a bad port: a port is a number from 1 to 65535",
@@ -250,9 +406,18 @@ fn validates_exec_specs() {
 #[cfg(feature = "file")]
 #[test]
 fn validates_file_specs() {
-    assert_prints("provider=file path=/a port=\"\"", "provider=file path=/a port=\"\"");
-    assert_rejected("provider=file", "provider=file needs `path`: add path=/etc/chronik-agent/seeds");
-    assert_rejected("provider=file pth=/a", "unknown key `pth` for provider=file; did you mean `path`?");
+    assert_prints(
+        "provider=file path=/a port=\"\"",
+        "provider=file path=/a port=\"\"",
+    );
+    assert_rejected(
+        "provider=file",
+        "provider=file needs `path`: add path=/etc/chronik-agent/seeds",
+    );
+    assert_rejected(
+        "provider=file pth=/a",
+        "unknown key `pth` for provider=file; did you mean `path`?",
+    );
 }
 
 #[cfg(feature = "dns")]
@@ -287,13 +452,22 @@ fn dns() {
         "provider=dns name=a resolver=1.2.3.4:x",
         "provider=dns: resolver: `1.2.3.4:x` has a bad port: a port is a number from 1 to 65535",
     );
-    assert_prints("provider=dns name=a search=yes", "provider=dns name=a search=yes");
-    assert_rejected("provider=dns name=a search=1", "provider=dns: search: `1` is neither yes nor no");
+    assert_prints(
+        "provider=dns name=a search=yes",
+        "provider=dns name=a search=yes",
+    );
+    assert_rejected(
+        "provider=dns name=a search=1",
+        "provider=dns: search: `1` is neither yes nor no",
+    );
     assert_rejected(
         "provider=dns name=a. search=yes",
         "provider=dns: name=a. ends with a dot, so no search list is tried: leave out either the dot or search=yes",
     );
-    assert_rejected("provider=dns nam=a", "unknown key `nam` for provider=dns; did you mean `name`?");
+    assert_rejected(
+        "provider=dns nam=a",
+        "unknown key `nam` for provider=dns; did you mean `name`?",
+    );
     assert_rejected(
         "provider=dns name=\"\"",
         "provider=dns needs `name`: add name=_gossip._udp.example.com, or name=HOST port=PORT",
@@ -352,7 +526,12 @@ mod aws {
 
     #[test]
     fn ecs_and_ec2_keys_are_not_interchangeable() {
-        assert!(Spec::parse("provider=aws service=ecs ecs_family=chronik").unwrap().connect(1).is_ok());
+        assert!(
+            Spec::parse("provider=aws service=ecs ecs_family=chronik")
+                .unwrap()
+                .connect(1)
+                .is_ok()
+        );
         assert_rejected(
             "provider=aws service=ecs",
             "provider=aws: no task to look for: add ecs_family=NAME, or tag_key=KEY tag_value=VALUE",
@@ -362,7 +541,10 @@ mod aws {
                 "service=ecs ecs_family=a page_size=5",
                 "page_size belongs to service=ec2: leave it out, or change service",
             ),
-            ("ecs_cluster=x", "ecs_cluster belongs to service=ecs: leave it out, or change service"),
+            (
+                "ecs_cluster=x",
+                "ecs_cluster belongs to service=ecs: leave it out, or change service",
+            ),
             (
                 "service=ecs ecs_family=a addr_type=public_v4",
                 "ECS does not list the public IPv4 addresses of tasks: leave addr_type out",
@@ -384,8 +566,7 @@ mod aws {
 
     #[test]
     fn secrets_are_redacted() {
-        let text =
-            "provider=aws tag.a=b access_key_id=AKIAHUNTER secret_access_key='hunter2=' session_token=env:T";
+        let text = "provider=aws tag.a=b access_key_id=AKIAHUNTER secret_access_key='hunter2=' session_token=env:T";
         assert_prints(
             text,
             "provider=aws access_key_id=<redacted> secret_access_key=<redacted> session_token=env:T tag.a=b",
@@ -488,7 +669,14 @@ mod aws {
                 ),
             );
         }
-        for url in ["localhost:1", "ftp://a", "http://", "http://a b", "http://u:p@h", "http://h?q"] {
+        for url in [
+            "localhost:1",
+            "ftp://a",
+            "http://",
+            "http://a b",
+            "http://u:p@h",
+            "http://h?q",
+        ] {
             assert_rejected_with(
                 &format!("endpoint={url:?}"),
                 &format!(

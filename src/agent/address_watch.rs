@@ -10,7 +10,8 @@ use std::{
 
 use chronik_core::bootstrap::Attestation;
 use rustix::net::{
-    AddressFamily, RecvFlags, SocketFlags, SocketType, bind, netlink::SocketAddrNetlink, recv, socket_with,
+    AddressFamily, RecvFlags, SocketFlags, SocketType, bind, netlink::SocketAddrNetlink, recv,
+    socket_with,
 };
 use tokio::{
     io::{Interest, unix::AsyncFd},
@@ -60,7 +61,10 @@ pub(super) async fn wait_for_address_change(config: &Config, now: SocketAddr) ->
 
 /// Waits until the previous run's address appears on an interface that comes up later than the agent, and returns it.
 /// Never returns if the agent has that address already, or the host does not get it in time.
-pub(super) async fn wait_for_previous_address(handle: &Handle, previous: Option<IpAddr>) -> Advertised {
+pub(super) async fn wait_for_previous_address(
+    handle: &Handle,
+    previous: Option<IpAddr>,
+) -> Advertised {
     let about = handle.snapshot().about.clone();
     let find = || {
         let interfaces = advertise::interfaces().unwrap_or_default();
@@ -99,7 +103,8 @@ pub(super) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
 
         if seeds != checked {
             let interfaces = advertise::interfaces().unwrap_or_default();
-            if let Some(next) = seed_address::choose(current, &seeds, &interfaces, seed_address::route_source)
+            if let Some(next) =
+                seed_address::choose(current, &seeds, &interfaces, seed_address::route_source)
             {
                 return next;
             }
@@ -118,7 +123,11 @@ pub(super) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
 }
 
 fn describe_seeds(snapshot: &Snapshot) -> Vec<Seed> {
-    let members: BTreeSet<_> = snapshot.membership.active().map(|member| member.addr).collect();
+    let members: BTreeSet<_> = snapshot
+        .membership
+        .active()
+        .map(|member| member.addr)
+        .collect();
 
     let mut seeds = Vec::new();
     for report in &snapshot.discovery.providers {
@@ -133,11 +142,17 @@ fn describe_seeds(snapshot: &Snapshot) -> Vec<Seed> {
 
 /// Returns true if this node has voted, is a voter, has a server with data, or is being admitted.
 fn may_be_configured(snapshot: &Snapshot) -> bool {
-    let Some(me) = snapshot.myself() else { return true };
+    let Some(me) = snapshot.myself() else {
+        return true;
+    };
     let bootstrap = &snapshot.founding;
 
-    let is_voter = bootstrap.cluster.as_ref().is_some_and(|cluster| cluster.has_say(me.id));
-    let has_server = me.founding.attestation == Attestation::HoldsData || bootstrap.admits.is_some();
+    let is_voter = bootstrap
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| cluster.has_say(me.id));
+    let has_server =
+        me.founding.attestation == Attestation::HoldsData || bootstrap.admits.is_some();
     me.founding.has_voted || is_voter || has_server || bootstrap.fault.is_some()
 }
 

@@ -6,7 +6,10 @@ pub(super) fn of(provider: &str, zone: &str) -> Option<String> {
         // The region ends with the first number: `eu-central-1a`, `us-west-2-lax-1a`, `europe-west10-b`.
         "aws" | "gce" => {
             let number = zone.find(|it: char| it.is_ascii_digit())?;
-            let digits = zone[number..].bytes().take_while(u8::is_ascii_digit).count();
+            let digits = zone[number..]
+                .bytes()
+                .take_while(u8::is_ascii_digit)
+                .count();
             Some(zone[..number + digits].to_owned())
         }
         // These clouds have no zones, so their providers report the region.

@@ -26,7 +26,10 @@ pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
     });
     let mut tags = config.tags.clone();
     let host = kubernetes::node_name().filter(|name| check_tag_value(name).is_ok());
-    for (tag, value) in [(ReservedTag::Datacenter, &config.draft.datacenter), (ReservedTag::Host, &host)] {
+    for (tag, value) in [
+        (ReservedTag::Datacenter, &config.draft.datacenter),
+        (ReservedTag::Host, &host),
+    ] {
         tag.write(&mut tags, value.as_deref().or(tag.of(&config.tags)));
     }
     Metadata {
@@ -61,7 +64,11 @@ pub(super) fn bootstrap_config(
             Some(_) | None => ServerJoinMethod::Free,
         },
         seed_gate: config.seed_gate,
-        words: if settings.encryption.is_some() { DirectiveScope::Everywhere } else { DirectiveScope::Here },
+        words: if settings.encryption.is_some() {
+            DirectiveScope::Everywhere
+        } else {
+            DirectiveScope::Here
+        },
         timing: ballot_timing(config.profile),
     }
 }
@@ -72,7 +79,11 @@ pub(super) fn timing(config: &Config) -> Timing {
         Profile::Lan => Timing::LAN,
         Profile::Wan => Timing::WAN,
     };
-    Timing { reap_failed: config.reap_failed.0, reap_left: config.reap_left.0, ..timing }
+    Timing {
+        reap_failed: config.reap_failed.0,
+        reap_left: config.reap_left.0,
+        ..timing
+    }
 }
 
 pub(super) fn ballot_timing(profile: Profile) -> BallotTiming {

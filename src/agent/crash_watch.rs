@@ -35,22 +35,37 @@ impl CrashWatch {
 
     /// Marks the server as down if its last open port has closed. The first call starts the periodic checks.
     pub(super) fn check(&mut self, machine: &mut Machine, now: Instant) {
-        let is_up = machine.founding().server.as_ref().is_some_and(|server| server.up == Some(true));
-        let is_open = is_up && ports(machine).any(|addr| is_listening(addr).unwrap_or(self.was_open));
+        let is_up = machine
+            .founding()
+            .server
+            .as_ref()
+            .is_some_and(|server| server.up == Some(true));
+        let is_open =
+            is_up && ports(machine).any(|addr| is_listening(addr).unwrap_or(self.was_open));
         if is_up && self.was_open && !is_open {
             machine.server_is_silent(now);
         }
-        *self = Self { was_open: is_open, next_check: Some(now + CHECK_INTERVAL) };
+        *self = Self {
+            was_open: is_open,
+            next_check: Some(now + CHECK_INTERVAL),
+        };
     }
 }
 
 /// Returns the addresses of the announced endpoints. A host name stands for the agent's own address.
 fn ports(machine: &Machine) -> impl Iterator<Item = SocketAddr> {
     let own = machine.me().addr().ip();
-    machine.gossip().own_metadata().endpoints.values().filter_map(move |endpoint| {
-        endpoint
-            .parse()
-            .ok()
-            .or_else(|| Some(SocketAddr::new(own, endpoint.rsplit_once(':')?.1.parse().ok()?)))
-    })
+    machine
+        .gossip()
+        .own_metadata()
+        .endpoints
+        .values()
+        .filter_map(move |endpoint| {
+            endpoint.parse().ok().or_else(|| {
+                Some(SocketAddr::new(
+                    own,
+                    endpoint.rsplit_once(':')?.1.parse().ok()?,
+                ))
+            })
+        })
 }

@@ -22,7 +22,8 @@ impl DatacenterOutages {
     /// Returns true while an outage or a recovery has reached only some of a datacenter's members, so that the notice
     /// should wait for the others. `reported` is the membership at the time of the last notices.
     pub(super) fn is_spreading(&self, reported: &Membership, current: &Membership) -> bool {
-        let status = |view: &Membership, id: &NodeId| view.members.get(id).map(|member| member.status);
+        let status =
+            |view: &Membership, id: &NodeId| view.members.get(id).map(|member| member.status);
         let is_returning = |lost: &BTreeSet<NodeId>| {
             let has = |wanted| lost.iter().any(|id| status(current, id) == Some(wanted));
             has(MemberStatus::Alive) && has(MemberStatus::Failed)
@@ -58,14 +59,25 @@ impl DatacenterOutages {
             };
             let subjects: Vec<_> = subjects.extract_if(.., is_there).collect();
             let more = [("datacenter", name.to_owned())];
-            notices.extend((!subjects.is_empty()).then(|| Event::new(row, times, subjects, None, &more)));
+            notices.extend(
+                (!subjects.is_empty()).then(|| Event::new(row, times, subjects, None, &more)),
+            );
         };
-        for name in self.reported.keys().filter(|name| !unreachable.contains_key(name.as_str())) {
+        for name in self
+            .reported
+            .keys()
+            .filter(|name| !unreachable.contains_key(name.as_str()))
+        {
             report(&notice::DATACENTER_RECOVERED, name, joined);
         }
-        unreachable.keys().for_each(|name| report(&notice::DATACENTER_UNREACHABLE, name, failed));
+        unreachable
+            .keys()
+            .for_each(|name| report(&notice::DATACENTER_UNREACHABLE, name, failed));
         let ids = |members: Vec<&Member>| members.iter().map(|member| member.id).collect();
-        self.reported = unreachable.into_iter().map(|(name, lost)| (name.to_owned(), ids(lost))).collect();
+        self.reported = unreachable
+            .into_iter()
+            .map(|(name, lost)| (name.to_owned(), ids(lost)))
+            .collect();
         notices
     }
 

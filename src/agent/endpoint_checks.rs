@@ -29,7 +29,10 @@ const FAILURE_THRESHOLD: u32 = 2;
 
 /// Returns the results before the first check. No endpoint is offered to clients until it has responded.
 pub(super) fn initial_results(checks: &[EndpointCheck]) -> CheckResults {
-    checks.iter().map(|check| (check.endpoint.clone(), CheckState::Failing)).collect()
+    checks
+        .iter()
+        .map(|check| (check.endpoint.clone(), CheckState::Failing))
+        .collect()
 }
 
 pub(super) async fn run_checks(checks: Vec<EndpointCheck>, handle: Handle) -> Infallible {
@@ -75,22 +78,34 @@ fn publish(check: &EndpointCheck, state: CheckState, handle: &Handle) {
 
 /// Checks the endpoint at the address that this agent announces for it, which is the one that clients use.
 async fn probe(check: &EndpointCheck, handle: &Handle) -> Result<(), String> {
-    let address = handle.snapshot().myself().and_then(|me| me.endpoints.get(&check.endpoint).cloned());
+    let address = handle
+        .snapshot()
+        .myself()
+        .and_then(|me| me.endpoints.get(&check.endpoint).cloned());
     let address = address.ok_or("this agent announces no such endpoint")?;
 
-    let stream = TcpStream::connect(&address).await.map_err(|error| format!("{address}: {error}"))?;
+    let stream = TcpStream::connect(&address)
+        .await
+        .map_err(|error| format!("{address}: {error}"))?;
     match &check.http_path {
-        Some(path) => request(stream, &address, path).await.map_err(|error| format!("{address}: {error}")),
+        Some(path) => request(stream, &address, path)
+            .await
+            .map_err(|error| format!("{address}: {error}")),
         None => Ok(()),
     }
 }
 
 /// Sends `GET path`, and succeeds on a status from 200 to 399, as a Kubernetes probe does.
 async fn request(stream: TcpStream, host: &str, path: &str) -> Result<(), String> {
-    let request = Request::get(path).header(HOST, host).header(CONNECTION, "close");
-    let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+    let request = Request::get(path)
+        .header(HOST, host)
+        .header(CONNECTION, "close");
+    let request = request
+        .body(Empty::<Bytes>::new())
+        .map_err(|error| error.to_string())?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(|error| error.to_string())?;
 
     let drive_connection = async {
         // The response reports any error of the connection.
@@ -103,5 +118,9 @@ async fn request(stream: TcpStream, host: &str, path: &str) -> Result<(), String
     };
 
     let status = response.map_err(|error| error.to_string())?.status();
-    if status.is_success() || status.is_redirection() { Ok(()) } else { Err(format!("status {status}")) }
+    if status.is_success() || status.is_redirection() {
+        Ok(())
+    } else {
+        Err(format!("status {status}"))
+    }
 }

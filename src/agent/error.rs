@@ -59,7 +59,8 @@ impl AgentError {
     /// Returns true if only a configuration change can fix the error. Other errors may be transient, so a restart may
     /// succeed.
     pub fn is_of_configuration(&self) -> bool {
-        let is_of_keys = matches!(self, Self::Keys(error) if !matches!(error, KeyFileError::Io { .. }));
+        let is_of_keys =
+            matches!(self, Self::Keys(error) if !matches!(error, KeyFileError::Io { .. }));
         is_of_keys || matches!(self, Self::Metadata(_) | Self::Spec(_))
     }
 }

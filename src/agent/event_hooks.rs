@@ -8,7 +8,8 @@ use futures_util::future::join_all;
 use tokio::process::Command;
 
 use crate::{
-    api::notices, config::event_hook::AnyEventHook, handle::Handle, notice::Event, servers::run_program,
+    api::notices, config::event_hook::AnyEventHook, handle::Handle, notice::Event,
+    servers::run_program,
 };
 
 /// Timeout for one run of a hook command.
@@ -29,9 +30,14 @@ pub(crate) async fn run_hooks(hooks: Vec<AnyEventHook>, handle: Handle) {
 async fn run_hook(hook: AnyEventHook, handle: Handle) {
     let mut last = 0;
     let is_match = |notice: &Event| notice.kind == hook.event;
-    while let Ok(snapshot) = handle.wait_for(|snapshot| snapshot.notices.new_events(last).any(is_match)).await
+    while let Ok(snapshot) = handle
+        .wait_for(|snapshot| snapshot.notices.new_events(last).any(is_match))
+        .await
     {
-        let events = snapshot.notices.new_events(last).filter(|notice| is_match(notice));
+        let events = snapshot
+            .notices
+            .new_events(last)
+            .filter(|notice| is_match(notice));
         let lines = events.map(|notice| {
             let notice = notices::Event::of(notice, &snapshot.about);
             serde_json::to_string(&notice).expect("texts and numbers serialise infallibly") + "\n"
@@ -40,8 +46,13 @@ async fn run_hook(hook: AnyEventHook, handle: Handle) {
         last = snapshot.notices.last();
         let mut shell = Command::new("sh");
         shell.args(["-c", &hook.command]);
-        if let Err(failure) = run_program(shell, input.as_bytes(), HOOK_TIMEOUT, MAX_OUTPUT_BYTES).await {
-            tracing::warn!(event = hook.event.word(), "the command of --on {hook} failed: {failure}");
+        if let Err(failure) =
+            run_program(shell, input.as_bytes(), HOOK_TIMEOUT, MAX_OUTPUT_BYTES).await
+        {
+            tracing::warn!(
+                event = hook.event.word(),
+                "the command of --on {hook} failed: {failure}"
+            );
         }
     }
 }

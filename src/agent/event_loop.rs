@@ -35,7 +35,9 @@ use super::{
 };
 use crate::{
     config::LEAVE_WITHIN,
-    handle::{Command, JoinOutcome, operator_requests::QueuedChangeRequest, planner_link::PlannerMessage},
+    handle::{
+        Command, JoinOutcome, operator_requests::QueuedChangeRequest, planner_link::PlannerMessage,
+    },
     net::{
         sockets::Datagrams,
         transport::{self, CompletedDial, Frame, Request, TransportQuotas},
@@ -184,7 +186,10 @@ impl EventLoop {
         inputs: EventLoopInputs,
         about: Arc<AgentStartupInfo>,
         publisher: Publisher,
-        EventLoopOutputs { key_changes, change_requests }: EventLoopOutputs,
+        EventLoopOutputs {
+            key_changes,
+            change_requests,
+        }: EventLoopOutputs,
         new_key: fn() -> NodeKey,
     ) -> Self {
         let state = Arc::new(state);
@@ -283,7 +288,11 @@ impl EventLoop {
             self.persist(now).await;
             let began = CpuStopwatch::start();
             self.flush_output(
-                if took > INPUT_TIME_PER_ITERATION * 2 { Duration::ZERO } else { DIAL_TIME_PER_ITERATION },
+                if took > INPUT_TIME_PER_ITERATION * 2 {
+                    Duration::ZERO
+                } else {
+                    DIAL_TIME_PER_ITERATION
+                },
                 now,
             );
             self.cpu_limiter.record_iteration(took + began.elapsed());
@@ -301,9 +310,17 @@ impl EventLoop {
     }
 
     fn next_deadline(&self) -> Instant {
-        let deadlines = [self.machine.poll_timeout(), self.persister.retry_deadline(), self.leaving.deadline];
+        let deadlines = [
+            self.machine.poll_timeout(),
+            self.persister.retry_deadline(),
+            self.leaving.deadline,
+        ];
         let at_once = self.dials.has_backlog.then_some(self.about.started.instant);
-        let port_check = self.inputs.crash_watch.as_ref().and_then(CrashWatch::deadline);
+        let port_check = self
+            .inputs
+            .crash_watch
+            .as_ref()
+            .and_then(CrashWatch::deadline);
         deadlines
             .into_iter()
             .chain([at_once, port_check])
@@ -320,14 +337,22 @@ impl EventLoop {
             WakeReason::Refresh => self.publisher.refresh(now),
             WakeReason::Command(command) => self.handle_command(command, now),
             WakeReason::Planner(message) => {
-                self.rpc_router.handle_planner_message(*message, &mut self.machine, now)
+                self.rpc_router
+                    .handle_planner_message(*message, &mut self.machine, now)
             }
             WakeReason::Recovery(_) if self.leaving.deadline.is_some() => {}
             WakeReason::Recovery(input) => {
                 let by = self.author(RECOVERY_AUTHOR.parse().ok(), now);
-                self.publisher.operator.handle_input(input, &mut self.machine, &by, now);
+                self.publisher
+                    .operator
+                    .handle_input(input, &mut self.machine, &by, now);
             }
-            WakeReason::Request(Request { from, mut frame, reply, reservation }) => {
+            WakeReason::Request(Request {
+                from,
+                mut frame,
+                reply,
+                reservation,
+            }) => {
                 if !self.cpu_limiter.allow(from.ip(), now) {
                     return;
                 }
@@ -336,14 +361,23 @@ impl EventLoop {
                 self.cpu_limiter.charge(from.ip(), began, now);
                 drop(reservation);
                 // Like a datagram, the response may depend on state that must be persisted first.
-                let response = answer.and_then(|frame| self.quotas.reserve_response(from.ip(), frame));
+                let response =
+                    answer.and_then(|frame| self.quotas.reserve_response(from.ip(), frame));
                 if let Some(mut response) = response {
                     response.expects_follow_up = self.machine.gossip().expects_follow_up();
                     self.replies.reply_after_iteration(reply, response);
                 }
             }
-            WakeReason::DialCompleted(CompletedDial { exchange, mut answer, reservation, stream }) => {
-                let answer = answer.as_mut().map(Frame::bytes).map_err(|error| error.clone());
+            WakeReason::DialCompleted(CompletedDial {
+                exchange,
+                mut answer,
+                reservation,
+                stream,
+            }) => {
+                let answer = answer
+                    .as_mut()
+                    .map(Frame::bytes)
+                    .map_err(|error| error.clone());
                 self.machine.handle_reply(exchange, answer, now);
                 drop(reservation);
                 if let Some(stream) = stream {
@@ -363,7 +397,9 @@ impl EventLoop {
             }
             WakeReason::WriteCompleted(written) => self.handle_write_result(*written, now),
             WakeReason::SuccessionWritten(written) => {
-                self.inputs.succession_store.handle_result(written, &mut self.machine, now);
+                self.inputs
+                    .succession_store
+                    .handle_result(written, &mut self.machine, now);
             }
             WakeReason::Datagrams | WakeReason::Timer => {}
         }
@@ -375,7 +411,9 @@ impl EventLoop {
             watch.check(&mut self.machine, now);
         }
         // The leader must not learn that a server waits to join before it learns its version.
-        self.publisher.operator.announce_installed_version(&mut self.machine, now);
+        self.publisher
+            .operator
+            .announce_installed_version(&mut self.machine, now);
         self.machine.server_attests(report, now);
     }
 
@@ -393,7 +431,9 @@ impl EventLoop {
             self.machine.server_is_unknown(now);
         }
         self.machine.bootstrap().server_lists(list, now);
-        self.machine.council().note_applied(seen.applied.filter(|_| seen.answers));
+        self.machine
+            .council()
+            .note_applied(seen.applied.filter(|_| seen.answers));
         self.publisher.update_server(seen, now);
     }
 
@@ -402,28 +442,42 @@ impl EventLoop {
         if let Some((provider, zone)) = self.publisher.own_zone() {
             self.machine.note_zone(&zone, now);
 
-            let has_datacenter = datacenter::of(&self.machine.gossip().own_metadata().tags).is_some();
+            let has_datacenter =
+                datacenter::of(&self.machine.gossip().own_metadata().tags).is_some();
             if !has_datacenter && let Some(region) = cloud_region::of(provider, &zone) {
-                self.machine.set_tag(ReservedTag::Datacenter, Some(&region), now);
+                self.machine
+                    .set_tag(ReservedTag::Datacenter, Some(&region), now);
             }
         }
         self.publisher.announce_providers(&mut self.machine, now);
 
-        self.machine.note_unheard_providers(self.publisher.has_pending_provider());
-        self.machine.note_first_poll_running(self.publisher.has_unpolled_provider());
-        self.machine.note_partial_seeds(self.publisher.has_partial_provider());
-        self.machine.set_seed_listings(self.publisher.seed_listings(), now);
+        self.machine
+            .note_unheard_providers(self.publisher.has_pending_provider());
+        self.machine
+            .note_first_poll_running(self.publisher.has_unpolled_provider());
+        self.machine
+            .note_partial_seeds(self.publisher.has_partial_provider());
+        self.machine
+            .set_seed_listings(self.publisher.seed_listings(), now);
         self.machine.set_seeds(self.publisher.seeds(), now);
         self.publisher.refresh(now);
     }
 
     /// Handles received datagrams until none are left or the time `share` has passed since `now`. Returns `None` if
     /// none are left, and otherwise the number handled.
-    fn handle_datagrams(&mut self, buffer: &mut [u8], share: Duration, now: Instant) -> Option<usize> {
+    fn handle_datagrams(
+        &mut self,
+        buffer: &mut [u8],
+        share: Duration,
+        now: Instant,
+    ) -> Option<usize> {
         let mut count = 0;
         while now.elapsed() < share {
             match self.inputs.datagrams.try_receive(buffer) {
-                Ok((length, from)) => self.machine.handle_datagram(canonical(from), &buffer[..length], now),
+                Ok((length, from)) => {
+                    self.machine
+                        .handle_datagram(canonical(from), &buffer[..length], now)
+                }
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return None,
                 // An ICMP error for an earlier send. More datagrams may follow it.
                 Err(error) => tracing::trace!(%error, "datagram error"),
@@ -436,7 +490,8 @@ impl EventLoop {
     /// Handles provider updates and client commands. They originate on this host, so peers cannot flood them.
     fn handle_local_input(&mut self, now: Instant) {
         if let Ok(message) = self.inputs.planner.try_recv() {
-            self.rpc_router.handle_planner_message(message, &mut self.machine, now);
+            self.rpc_router
+                .handle_planner_message(message, &mut self.machine, now);
         }
         for input in self.publisher.operator.queued_inputs() {
             self.handle_wake(WakeReason::Recovery(input), now);
@@ -471,7 +526,8 @@ impl EventLoop {
     fn handle_write_result(&mut self, written: CompletedWrite, now: Instant) {
         // The disk may be slow, but it is not hung.
         self.liveness.heartbeat.beat();
-        self.persister.handle_result(written, &mut self.machine, &mut self.replies, now);
+        self.persister
+            .handle_result(written, &mut self.machine, &mut self.replies, now);
         if self.persister.is_reset() {
             self.leave(now);
         }
@@ -493,7 +549,8 @@ impl EventLoop {
     /// messages that depend on unsaved state.
     async fn persist(&mut self, now: Instant) {
         self.inputs.succession_store.start_write(&self.machine, now);
-        while self.persister.start_next_write(&mut self.machine, now) && self.machine.awaits_save() {
+        while self.persister.start_next_write(&mut self.machine, now) && self.machine.awaits_save()
+        {
             if let Some(written) = self.persister.wait_for_write().await {
                 self.handle_write_result(written, now);
             }
@@ -511,7 +568,8 @@ impl EventLoop {
     }
 
     fn flush_replies(&mut self) {
-        self.replies.flush(self.persister.outcome(&self.machine).as_ref());
+        self.replies
+            .flush(self.persister.outcome(&self.machine).as_ref());
     }
 
     fn publish(&mut self, now: Instant) {
@@ -521,16 +579,31 @@ impl EventLoop {
         let leaving = self.leaving.deadline.is_some();
         // Do not report an in-process restart as stopping, or the service manager would kill the restarted node.
         let ends = leaving && !self.persister.is_reset() && !self.leaving.is_moving;
-        self.liveness.service_manager.tell(if ends { Stage::Stopping } else { Stage::Running });
+        self.liveness.service_manager.tell(if ends {
+            Stage::Stopping
+        } else {
+            Stage::Running
+        });
         if !leaving {
             self.publisher.apply_results(&mut self.machine, now);
         }
         self.machine.refresh_contact();
-        let quotas = self.quotas.use_now().into_iter().chain(self.cpu_limiter.usage(now)).collect();
-        self.publisher.publish(&self.machine, (quotas, self.persister.writes), self.leaving.deadline, now);
+        let quotas = self
+            .quotas
+            .use_now()
+            .into_iter()
+            .chain(self.cpu_limiter.usage(now))
+            .collect();
+        self.publisher.publish(
+            &self.machine,
+            (quotas, self.persister.writes),
+            self.leaving.deadline,
+            now,
+        );
         // The members of a temporary identity must not replace those of the stored one.
         if !leaving && self.machine.fault().is_none() {
-            self.peer_cache.save_if_changed(self.machine.membership(), self.about.id, now);
+            self.peer_cache
+                .save_if_changed(self.machine.membership(), self.about.id, now);
         }
     }
 
@@ -542,9 +615,13 @@ impl EventLoop {
             self.handle_event(event, now);
         }
         if self.machine.take_poll_request() {
-            self.publisher.channels.seed_poll_requested.send_replace(Some(now));
+            self.publisher
+                .channels
+                .seed_poll_requested
+                .send_replace(Some(now));
         }
-        self.publisher.update_shared(self.machine.council().replica().state(), now);
+        self.publisher
+            .update_shared(self.machine.council().replica().state(), now);
         while let Some(event) = self.machine.council().poll_event() {
             self.rpc_router.handle_event(event, &mut self.machine, now);
         }
@@ -558,15 +635,20 @@ impl EventLoop {
         }
         let began = self::now();
         self.dials.has_backlog = loop {
-            let Some(dial) = self.machine.poll_dial() else { break false };
+            let Some(dial) = self.machine.poll_dial() else {
+                break false;
+            };
             let open = self.dials.open.remove(&dial.exchange);
-            let request = transport::send_request(dial, open, self.about.bound.ip(), self.quotas.clone());
+            let request =
+                transport::send_request(dial, open, self.about.bound.ip(), self.quotas.clone());
             self.dials.in_flight.spawn(request);
             if began.elapsed() > dialling {
                 break true;
             }
         };
-        self.dials.open.retain(|exchange, _| self.machine.gossip().is_exchange_pending(*exchange));
+        self.dials
+            .open
+            .retain(|exchange, _| self.machine.gossip().is_exchange_pending(*exchange));
         self.publish(now);
         self.flush_replies();
         self.leaving.is_done |= self.leaving.deadline.is_some_and(|by| by <= now);
@@ -575,15 +657,18 @@ impl EventLoop {
     fn handle_event(&mut self, event: Event, now: Instant) {
         match event {
             Event::JoinEnded(join, outcomes) => {
-                let outcomes =
-                    outcomes.into_iter().map(|(addr, error)| JoinOutcome { addr, error }).collect();
+                let outcomes = outcomes
+                    .into_iter()
+                    .map(|(addr, error)| JoinOutcome { addr, error })
+                    .collect();
                 self.replies.join_ended(join, outcomes);
             }
             Event::KeysAnswered(asked, answers) => self.replies.keys_answered(asked, answers),
             Event::ChangeKeys(change) => {
                 if self.key_changes.try_send(change).is_err() {
-                    self.machine
-                        .set_keyring(Err("too many gossip key changes at once: try again".to_owned()));
+                    self.machine.set_keyring(Err(
+                        "too many gossip key changes at once: try again".to_owned()
+                    ));
                 }
             }
             Event::Left => self.leaving.is_done = true,
@@ -610,7 +695,10 @@ impl EventLoop {
                 node = %founding.node_id(),
                 "another agent has this node's key; continuing under a new node id"
             );
-            let record = NodeRecord { epoch: self.about.epoch, founding };
+            let record = NodeRecord {
+                epoch: self.about.epoch,
+                founding,
+            };
             self.persister.queue_reset(record, None);
         }
     }
@@ -618,7 +706,9 @@ impl EventLoop {
     /// Converts an IPv4 destination to its IPv4-mapped form if the socket is bound to an IPv6 address.
     fn map_to_socket_family(&self, to: SocketAddr) -> SocketAddr {
         match (self.about.bound, to.ip()) {
-            (SocketAddr::V6(_), IpAddr::V4(ip)) => SocketAddr::new(ip.to_ipv6_mapped().into(), to.port()),
+            (SocketAddr::V6(_), IpAddr::V4(ip)) => {
+                SocketAddr::new(ip.to_ipv6_mapped().into(), to.port())
+            }
             _ => to,
         }
     }

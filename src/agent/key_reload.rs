@@ -79,7 +79,9 @@ pub(super) async fn watch_key_file(
             let keyring = reload_keyring(&file, change.as_ref());
             (key_file::version(&file), keyring)
         });
-        let Ok((version, keyring)) = done.await else { continue };
+        let Ok((version, keyring)) = done.await else {
+            continue;
+        };
         seen = version;
         let unchanged = keyring.as_ref().ok() == Some(&used);
         // After an earlier load error, send even an unchanged keyring, to clear the error from snapshots.
@@ -92,7 +94,9 @@ pub(super) async fn watch_key_file(
                 tracing::info!(%sends, keys, "loaded the gossip keys");
                 used = keyring.clone();
             }
-            Err(error) => tracing::error!(%error, "cannot update the gossip keys; keeping the current ones"),
+            Err(error) => {
+                tracing::error!(%error, "cannot update the gossip keys; keeping the current ones")
+            }
         }
         if handle.set_keyring(keyring).await.is_err() {
             return;
@@ -105,7 +109,9 @@ fn reload_keyring(path: &Path, change: Option<&KeyChange>) -> Result<Keyring, St
     let mut keyring = key_file::read(path).map_err(|error| error.to_string())?;
     if let Some(change) = change {
         let before = keyring.clone();
-        change.apply(&mut keyring).map_err(|error| error.to_string())?;
+        change
+            .apply(&mut keyring)
+            .map_err(|error| error.to_string())?;
         if keyring != before {
             key_file::write(path, &keyring).map_err(|error| error.to_string())?;
         }

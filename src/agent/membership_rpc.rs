@@ -32,7 +32,11 @@ pub(super) struct MembershipRpcRouter {
 
 impl MembershipRpcRouter {
     pub(super) fn new(reconciler: mpsc::Sender<QueuedChangeRequest>) -> Self {
-        Self { reconciler, surveys: BTreeMap::new(), forwarded_requests: BTreeMap::new() }
+        Self {
+            reconciler,
+            surveys: BTreeMap::new(),
+            forwarded_requests: BTreeMap::new(),
+        }
     }
 
     /// Handles a membership command from a local client.
@@ -44,21 +48,42 @@ impl MembershipRpcRouter {
         now: Instant,
     ) {
         match command {
-            MembershipRpcCommand::Survey { about, among, reply } => {
+            MembershipRpcCommand::Survey {
+                about,
+                among,
+                reply,
+            } => {
                 let me = machine.me().id;
                 let is_asked = |member: &&Member| {
                     member.id != me
-                        && if among { about.contains(&member.id) } else { member.role == Role::Server }
+                        && if among {
+                            about.contains(&member.id)
+                        } else {
+                            member.role == Role::Server
+                        }
                 };
-                let asked = machine.membership().active().filter(is_asked).map(|member| member.id).collect();
+                let asked = machine
+                    .membership()
+                    .active()
+                    .filter(is_asked)
+                    .map(|member| member.id)
+                    .collect();
                 let number = machine.council().survey(asked, &about, now);
                 self.surveys.retain(|_, reply| !reply.is_closed());
                 self.surveys.insert(number, reply);
             }
             MembershipRpcCommand::Tell(statuses) => {
-                statuses.into_iter().for_each(|(to, status)| machine.council().tell(to, status));
+                statuses
+                    .into_iter()
+                    .for_each(|(to, status)| machine.council().tell(to, status));
             }
-            MembershipRpcCommand::Wish { leader, verb, node, ticket, reply } if leader == machine.me().id => {
+            MembershipRpcCommand::Wish {
+                leader,
+                verb,
+                node,
+                ticket,
+                reply,
+            } if leader == machine.me().id => {
                 let queued = QueuedChangeRequest {
                     operation: verb,
                     node,
@@ -67,16 +92,27 @@ impl MembershipRpcRouter {
                 };
                 self.send_to_reconciler(queued, machine, now);
             }
-            MembershipRpcCommand::Wish { leader, verb, node, ticket, reply } => {
+            MembershipRpcCommand::Wish {
+                leader,
+                verb,
+                node,
+                ticket,
+                reply,
+            } => {
                 let number = machine.council().wish(leader, verb, node, ticket);
-                self.forwarded_requests.retain(|_, reply| !reply.is_closed());
+                self.forwarded_requests
+                    .retain(|_, reply| !reply.is_closed());
                 self.forwarded_requests.insert(number, reply);
             }
             MembershipRpcCommand::Recover { cluster_id, reply } => {
                 let taken = machine.bootstrap().recover(cluster_id, now);
                 replies.reply_after_write(reply, taken);
             }
-            MembershipRpcCommand::Grant { to, wish: request, granted } => {
+            MembershipRpcCommand::Grant {
+                to,
+                wish: request,
+                granted,
+            } => {
                 machine.council().answer_wish(to, &request, granted, now);
             }
         }
@@ -90,7 +126,10 @@ impl MembershipRpcRouter {
         now: Instant,
     ) {
         machine.council().replica().update(message.update, now);
-        self.surveys.insert(machine.council().survey(message.asked, &message.about, now), message.reply);
+        self.surveys.insert(
+            machine.council().survey(message.asked, &message.about, now),
+            message.reply,
+        );
     }
 
     /// Handles a membership RPC event from the state machine.
@@ -110,10 +149,17 @@ impl MembershipRpcRouter {
                 }
             }
             Event::Wished(from, request) => {
-                let ChangeRequest { verb, node, ticket, .. } = request.clone();
+                let ChangeRequest {
+                    verb, node, ticket, ..
+                } = request.clone();
                 let requester = ChangeRequester::Remote(from, request);
                 self.send_to_reconciler(
-                    QueuedChangeRequest { operation: verb, node, execute: ticket.is_some(), requester },
+                    QueuedChangeRequest {
+                        operation: verb,
+                        node,
+                        execute: ticket.is_some(),
+                        requester,
+                    },
                     machine,
                     now,
                 );
@@ -121,8 +167,15 @@ impl MembershipRpcRouter {
         }
     }
 
-    fn send_to_reconciler(&mut self, queued: QueuedChangeRequest, machine: &mut Machine, now: Instant) {
-        let Err(refused) = self.reconciler.try_send(queued) else { return };
+    fn send_to_reconciler(
+        &mut self,
+        queued: QueuedChangeRequest,
+        machine: &mut Machine,
+        now: Instant,
+    ) {
+        let Err(refused) = self.reconciler.try_send(queued) else {
+            return;
+        };
         let text = match refused {
             mpsc::error::TrySendError::Full(_) => {
                 "too many membership change requests are queued: retry in a moment"
@@ -132,11 +185,16 @@ impl MembershipRpcRouter {
                  --server"
             }
         };
-        let granted =
-            ChangeResult { verdict: ChangeResultKind::Refused, text: text.to_owned(), newcomer: None };
+        let granted = ChangeResult {
+            verdict: ChangeResultKind::Refused,
+            text: text.to_owned(),
+            newcomer: None,
+        };
         match refused.into_inner().requester {
             ChangeRequester::Local(reply) => drop(reply.send(ChangeResponse::here(granted))),
-            ChangeRequester::Remote(to, request) => machine.council().answer_wish(to, &request, granted, now),
+            ChangeRequester::Remote(to, request) => {
+                machine.council().answer_wish(to, &request, granted, now)
+            }
         }
     }
 }

@@ -19,17 +19,23 @@ pub(super) async fn watch(sources: Sources, error: watch::Sender<Option<String>>
         sleep(INTERVAL).await;
         let sources = sources.clone();
         // The start has already logged the warnings about these files.
-        let checked = spawn_blocking(move || with_default(NoSubscriber::new(), || check(&sources).err()));
+        let checked =
+            spawn_blocking(move || with_default(NoSubscriber::new(), || check(&sources).err()));
         let found = checked.await.unwrap_or_default();
         if found != *error.borrow() {
-            found.iter().for_each(|error| tracing::warn!(error, "the agent would fail its next start"));
+            found
+                .iter()
+                .for_each(|error| tracing::warn!(error, "the agent would fail its next start"));
             error.send_replace(found);
         }
     }
 }
 
 fn check(sources: &Sources) -> Result<(), String> {
-    let config = sources.reread().and_then(|it| it.config()).map_err(|it| it.to_string())?;
+    let config = sources
+        .reread()
+        .and_then(|it| it.config())
+        .map_err(|it| it.to_string())?;
     // A pipe can be read only once.
     let is_file = |path: &&Path| !path.exists() || path.is_file();
     config

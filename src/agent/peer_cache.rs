@@ -28,7 +28,12 @@ pub(super) struct PeerAddressCache {
 
 impl PeerAddressCache {
     pub(super) fn new(state: Arc<StateDir>, now: Instant) -> Self {
-        Self { state, peers: Vec::new(), next_write_at: now, writes: JoinSet::new() }
+        Self {
+            state,
+            peers: Vec::new(),
+            next_write_at: now,
+            writes: JoinSet::new(),
+        }
     }
 
     /// Saves the addresses of the active members other than `me` if they have changed. Writes on a blocking thread,
@@ -44,7 +49,11 @@ impl PeerAddressCache {
             return;
         }
         self.peers.clone_from(&peers);
-        let interval = if peers.len() < ENOUGH_PEERS { EARLY_WRITE_INTERVAL } else { MIN_WRITE_INTERVAL };
+        let interval = if peers.len() < ENOUGH_PEERS {
+            EARLY_WRITE_INTERVAL
+        } else {
+            MIN_WRITE_INTERVAL
+        };
         self.next_write_at = now + interval;
         let state = self.state.clone();
         self.writes.spawn_blocking(move || {

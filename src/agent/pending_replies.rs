@@ -27,7 +27,11 @@ pub(super) struct PendingReplies {
 }
 
 impl PendingReplies {
-    pub(super) fn reply_after_join(&mut self, join: JoinId, reply: oneshot::Sender<Vec<JoinOutcome>>) {
+    pub(super) fn reply_after_join(
+        &mut self,
+        join: JoinId,
+        reply: oneshot::Sender<Vec<JoinOutcome>>,
+    ) {
         self.joins.insert(join, reply);
     }
 
@@ -50,7 +54,11 @@ impl PendingReplies {
 
     /// Sends `answer` at the end of this loop iteration. By then the agent's published state shows the change, so the
     /// client's next read sees it, and any state that the reply depends on is on disk.
-    pub(super) fn reply_after_iteration<T: Send + 'static>(&mut self, reply: oneshot::Sender<T>, answer: T) {
+    pub(super) fn reply_after_iteration<T: Send + 'static>(
+        &mut self,
+        reply: oneshot::Sender<T>,
+        answer: T,
+    ) {
         self.deferred.push(Box::new(move || send(reply, answer)));
     }
 
@@ -62,13 +70,17 @@ impl PendingReplies {
     ) {
         self.durable.push(Box::new(move |written| {
             let written = written.map_err(HandleError::Unwritten);
-            send(reply, written.and_then(|()| answer.map_err(HandleError::Refused)));
+            send(
+                reply,
+                written.and_then(|()| answer.map_err(HandleError::Refused)),
+            );
         }));
     }
 
     /// Sends `answer` once the write has ended, even if it has failed.
     pub(super) fn reply_after_attempt<T: Send + 'static>(&mut self, reply: Reply<T>, answer: T) {
-        self.durable.push(Box::new(move |_| send(reply, Ok(answer))));
+        self.durable
+            .push(Box::new(move |_| send(reply, Ok(answer))));
     }
 
     pub(super) fn join_ended(&mut self, join: JoinId, outcomes: Vec<JoinOutcome>) {
@@ -93,7 +105,9 @@ impl PendingReplies {
     pub(super) fn flush(&mut self, written: Option<&Result<(), Unwritten>>) {
         self.deferred.drain(..).for_each(|answer| answer());
         if let Some(written) = written {
-            self.durable.drain(..).for_each(|answer| answer(written.clone()));
+            self.durable
+                .drain(..)
+                .for_each(|answer| answer(written.clone()));
         }
     }
 }

@@ -14,8 +14,11 @@ use crate::os::quota::{QuotaUsage, source_key};
 
 /// CPU time that requests from one IP address may use in a burst before they are rate-limited. Handling a join by a
 /// node that knows 10,000 members uses half of it.
-const BURST_ALLOWANCE: Duration =
-    if cfg!(debug_assertions) { Duration::from_secs(8) } else { Duration::from_secs(1) };
+const BURST_ALLOWANCE: Duration = if cfg!(debug_assertions) {
+    Duration::from_secs(8)
+} else {
+    Duration::from_secs(1)
+};
 /// Divisor that limits one source IP address to a quarter of the event loop's time in the long run.
 const SHARE_DIVISOR: u32 = 4;
 /// Target maximum duration of one event loop iteration, so that probes and clients wait no longer than a network round
@@ -48,19 +51,26 @@ struct SourceCpuUsage {
 impl SourceCpuUsage {
     /// Returns the CPU time still counted against the source at `now`.
     fn remaining(&self, now: Instant) -> Duration {
-        self.used.saturating_sub(now.saturating_duration_since(self.at) / SHARE_DIVISOR)
+        self.used
+            .saturating_sub(now.saturating_duration_since(self.at) / SHARE_DIVISOR)
     }
 }
 
 impl CpuLimiter {
     /// Returns true if the address `from` is within its CPU time allowance, so that its request should be handled.
     pub(super) fn allow(&mut self, from: IpAddr, now: Instant) -> bool {
-        let usage = self.sources.get(&source_key(from)).map(|usage| usage.remaining(now));
+        let usage = self
+            .sources
+            .get(&source_key(from))
+            .map(|usage| usage.remaining(now));
         if usage.is_none_or(|usage| usage < BURST_ALLOWANCE) {
             return true;
         }
         self.refused += 1;
-        if self.last_logged.is_none_or(|logged| now.saturating_duration_since(logged) >= LOG_INTERVAL) {
+        if self
+            .last_logged
+            .is_none_or(|logged| now.saturating_duration_since(logged) >= LOG_INTERVAL)
+        {
             self.last_logged = Some(now);
             tracing::warn!(
                 budget = "core_milliseconds", %from, limit = BURST_ALLOWANCE.as_secs_f64() * 1000.0, refused = self.refused,
@@ -78,13 +88,24 @@ impl CpuLimiter {
         if self.sources.len() >= MAX_SOURCES && !self.sources.contains_key(&from) {
             self.evict(now);
         }
-        let usage = self.sources.entry(from).or_insert(SourceCpuUsage { used: Duration::ZERO, at: now });
-        *usage = SourceCpuUsage { used: usage.remaining(now) + took, at: now };
+        let usage = self.sources.entry(from).or_insert(SourceCpuUsage {
+            used: Duration::ZERO,
+            at: now,
+        });
+        *usage = SourceCpuUsage {
+            used: usage.remaining(now) + took,
+            at: now,
+        };
     }
 
     fn evict(&mut self, now: Instant) {
-        self.sources.retain(|_, usage| !usage.remaining(now).is_zero());
-        let least = self.sources.iter().min_by_key(|(_, usage)| usage.remaining(now)).map(|(from, _)| *from);
+        self.sources
+            .retain(|_, usage| !usage.remaining(now).is_zero());
+        let least = self
+            .sources
+            .iter()
+            .min_by_key(|(_, usage)| usage.remaining(now))
+            .map(|(from, _)| *from);
         if self.sources.len() >= MAX_SOURCES
             && let Some(least) = least
         {
@@ -100,7 +121,12 @@ impl CpuLimiter {
 
     /// Returns the usage of the heaviest source and the duration of the longest loop iteration, for metrics.
     pub(super) fn usage(&self, now: Instant) -> [QuotaUsage; 2] {
-        let max = self.sources.values().map(|usage| usage.remaining(now)).max().unwrap_or_default();
+        let max = self
+            .sources
+            .values()
+            .map(|usage| usage.remaining(now))
+            .max()
+            .unwrap_or_default();
         let ms = |time: Duration| usize::try_from(time.as_millis()).unwrap_or(usize::MAX);
         [
             QuotaUsage {
@@ -145,17 +171,24 @@ mod tests {
 
     #[test]
     fn throttles_only_the_source_that_exceeded_its_share() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let begin = Instant::now();
         let (greedy, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         let mut limiter = CpuLimiter::default();
-        let set_usage =
-            |limiter: &mut CpuLimiter, used, at| limiter.sources.insert(greedy, SourceCpuUsage { used, at });
+        let set_usage = |limiter: &mut CpuLimiter, used, at| {
+            limiter.sources.insert(greedy, SourceCpuUsage { used, at })
+        };
         assert!(limiter.allow(greedy, begin));
         set_usage(&mut limiter, BURST_ALLOWANCE, begin);
         assert!(!limiter.allow(greedy, begin) && limiter.allow(other, begin));
         assert_eq!(limiter.usage(begin)[0].refused, 1);
-        assert!(limiter.allow(greedy, begin + Duration::from_millis(1)), "the allowance refills over time");
+        assert!(
+            limiter.allow(greedy, begin + Duration::from_millis(1)),
+            "the allowance refills over time"
+        );
         set_usage(&mut limiter, 2 * BURST_ALLOWANCE, begin);
         assert!(
             !limiter.allow(greedy, begin + BURST_ALLOWANCE * SHARE_DIVISOR)
@@ -165,14 +198,25 @@ mod tests {
 
     #[test]
     fn source_table_is_bounded_and_keeps_heaviest_source() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let begin = Instant::now();
         let mut limiter = CpuLimiter::default();
-        limiter
-            .sources
-            .insert(IpAddr::from([9, 9, 9, 9]), SourceCpuUsage { used: BURST_ALLOWANCE * 9, at: begin });
+        limiter.sources.insert(
+            IpAddr::from([9, 9, 9, 9]),
+            SourceCpuUsage {
+                used: BURST_ALLOWANCE * 9,
+                at: begin,
+            },
+        );
         for number in 0..10_000_u32 {
-            limiter.charge(IpAddr::from(number.to_be_bytes()), CpuStopwatch(Duration::ZERO), begin);
+            limiter.charge(
+                IpAddr::from(number.to_be_bytes()),
+                CpuStopwatch(Duration::ZERO),
+                begin,
+            );
         }
         assert_eq!(limiter.sources.len(), MAX_SOURCES);
         assert!(

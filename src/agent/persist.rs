@@ -82,7 +82,10 @@ impl StatePersister {
 
     /// Returns the time at which a failed write of the state file should be retried.
     pub(super) fn retry_deadline(&self) -> Option<Instant> {
-        let refused = self.failed.as_ref().filter(|_| self.is_idle() && !self.is_reset);
+        let refused = self
+            .failed
+            .as_ref()
+            .filter(|_| self.is_idle() && !self.is_reset);
         refused.map(|refused| refused.retry_at)
     }
 
@@ -97,14 +100,20 @@ impl StatePersister {
     }
 
     /// Queues a reset of the agent to a new node. It takes effect once `record`, the new node's state, is on disk.
-    pub(super) fn queue_reset(&mut self, record: NodeRecord, reply: Option<Reply<NodeId, ResetRefused>>) {
+    pub(super) fn queue_reset(
+        &mut self,
+        record: NodeRecord,
+        reply: Option<Reply<NodeId, ResetRefused>>,
+    ) {
         self.resets.push(PendingReset { record, reply });
     }
 
     /// Starts the next write unless one is in progress. Returns true if a write is now in progress.
     pub(super) fn start_next_write(&mut self, machine: &mut Machine, now: Instant) -> bool {
         if self.is_idle() {
-            let Some(write) = self.next_write(machine, now) else { return false };
+            let Some(write) = self.next_write(machine, now) else {
+                return false;
+            };
             self.spawn_write(write, machine.pending_recovery());
         }
         true
@@ -128,7 +137,9 @@ impl StatePersister {
         self.writes.took += written.took;
         match written.write {
             StateWrite::Save(save) => self.handle_save_result(save, written.result, machine, now),
-            StateWrite::PendingReset(next) => self.handle_reset_result(*next, written.result, replies),
+            StateWrite::PendingReset(next) => {
+                self.handle_reset_result(*next, written.result, replies)
+            }
         }
     }
 
@@ -154,8 +165,13 @@ impl StatePersister {
         if let Some(next) = self.resets.pop() {
             return Some(StateWrite::PendingReset(Box::new(next)));
         }
-        let again = self.failed.take_if(|refused| refused.retry_at <= now).map(|refused| refused.save);
-        again.or_else(|| machine.poll_save().map(Box::new)).map(StateWrite::Save)
+        let again = self
+            .failed
+            .take_if(|refused| refused.retry_at <= now)
+            .map(|refused| refused.save);
+        again
+            .or_else(|| machine.poll_save().map(Box::new))
+            .map(StateWrite::Save)
     }
 
     fn spawn_write(&mut self, write: StateWrite, request: Option<RecoveryRequest>) {
@@ -183,7 +199,11 @@ impl StatePersister {
                 Ok(result) => result.map_err(|error| error.to_string()),
                 Err(error) => Err(error.to_string()),
             };
-            CompletedWrite { write, result, took: began.elapsed() }
+            CompletedWrite {
+                write,
+                result,
+                took: began.elapsed(),
+            }
         });
     }
 
@@ -199,14 +219,22 @@ impl StatePersister {
             Ok(()) => {
                 machine.saved(*save, now);
                 if before.is_some() && machine.fault().is_none() {
-                    tracing::info!("the state file was written: this agent can take part in bootstrap again");
+                    tracing::info!(
+                        "the state file was written: this agent can take part in bootstrap again"
+                    );
                 }
             }
             Err(why) => {
                 machine.save_failed(why, now);
-                self.failed = Some(FailedWrite { save, retry_at: now + RETRY_DELAY });
+                self.failed = Some(FailedWrite {
+                    save,
+                    retry_at: now + RETRY_DELAY,
+                });
                 // Logged once, not at every attempt.
-                if let Some(fault) = machine.fault().filter(|fault| before.as_ref() != Some(fault)) {
+                if let Some(fault) = machine
+                    .fault()
+                    .filter(|fault| before.as_ref() != Some(fault))
+                {
                     tracing::error!("{fault}");
                 }
             }
@@ -225,7 +253,9 @@ impl StatePersister {
         self.is_reset = result.is_ok();
         let answer = match result {
             Ok(()) => Ok(record.founding.node_id()),
-            Err(why) => Err(HandleError::Unwritten(Unwritten(format!("the node was not reset: {why}")))),
+            Err(why) => Err(HandleError::Unwritten(Unwritten(format!(
+                "the node was not reset: {why}"
+            )))),
         };
         match (reply, answer) {
             (Some(reply), answer) => replies.reply_after_iteration(reply, answer),
@@ -235,7 +265,10 @@ impl StatePersister {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a stored request expires by the wall clock")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a stored request expires by the wall clock"
+)]
 fn wall_clock() -> SystemTime {
     SystemTime::now()
 }

@@ -14,7 +14,9 @@ use chronik_core::{
 };
 use tokio::sync::watch;
 
-use super::{seed_listings::SeedListingTracker, snapshot_diff::SnapshotDiffer, wait_reason_log::ReasonLog};
+use super::{
+    seed_listings::SeedListingTracker, snapshot_diff::SnapshotDiffer, wait_reason_log::ReasonLog,
+};
 use crate::{
     endpoint_check,
     handle::LoopChannels,
@@ -24,7 +26,9 @@ use crate::{
     os::quota::QuotaUsage,
     retry_join::Update,
     servers::PolledServerStatus,
-    snapshot::{AgentStartupInfo, Discovery, MemberVersions, ProviderReport, Snapshot, StateWriteStats},
+    snapshot::{
+        AgentStartupInfo, Discovery, MemberVersions, ProviderReport, Snapshot, StateWriteStats,
+    },
 };
 
 /// Interval at which the agent's state is published even if nothing has changed, to keep `last_heard` current.
@@ -62,7 +66,10 @@ impl Publisher {
         operator: LoopHooks,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
         let refresh_at = about.started.instant;
-        let discovery = Arc::new(Discovery { index: about.index_base() + 1, providers: reports });
+        let discovery = Arc::new(Discovery {
+            index: about.index_base() + 1,
+            providers: reports,
+        });
         let first = Arc::new(Snapshot {
             notices: Arc::new(History::starting_after(about.index_base())),
             ..snapshot(machine, &about, &discovery, None, None, refresh_at)
@@ -100,17 +107,29 @@ impl Publisher {
 
     /// Publishes the other tasks' results in gossip, and reaps terminated members.
     pub(super) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
-        let (last, detach) = (self.snapshots.borrow().clone(), *self.channels.detach.borrow());
+        let (last, detach) = (
+            self.snapshots.borrow().clone(),
+            *self.channels.detach.borrow(),
+        );
         let checks = endpoint_check::encode(&self.channels.endpoint_checks.borrow());
-        machine.set_tags([(ReservedTag::Detach, detach), (ReservedTag::Checks, checks.as_deref())], now);
+        machine.set_tags(
+            [
+                (ReservedTag::Detach, detach),
+                (ReservedTag::Checks, checks.as_deref()),
+            ],
+            now,
+        );
         machine.request_succession(*self.channels.succession_request.borrow());
-        self.operator.announce(machine, self.server.as_deref(), &last.encryption, now);
+        self.operator
+            .announce(machine, self.server.as_deref(), &last.encryption, now);
     }
 
     /// Stores a provider's status. Returns true if it has been polled since its previous status.
     pub(super) fn update_provider(&mut self, Update { position, report }: Update) -> bool {
         let discovery = Arc::make_mut(&mut self.discovery);
-        let Some(known) = discovery.providers.get_mut(position) else { return false };
+        let Some(known) = discovery.providers.get_mut(position) else {
+            return false;
+        };
         // Ignore a late report from a provider that a reload has just replaced.
         if known.spec != report.spec {
             return false;
@@ -128,21 +147,36 @@ impl Publisher {
         let shared = reports.filter(|report| !UNRATIONED_PROVIDERS.contains(&report.provider));
         let providers = shared.map(|report| (report.spec.as_str(), report.error.is_some()));
 
-        machine.set_tag(ReservedTag::Seeds, poll_schedule::announcement(providers).as_deref(), now);
+        machine.set_tag(
+            ReservedTag::Seeds,
+            poll_schedule::announcement(providers).as_deref(),
+            now,
+        );
     }
 
     /// Replaces the latest poll results of all discovery providers.
     pub(super) fn set_providers(&mut self, reports: Vec<ProviderReport>) {
-        self.discovery = Arc::new(Discovery { index: self.discovery.index + 1, providers: reports });
+        self.discovery = Arc::new(Discovery {
+            index: self.discovery.index + 1,
+            providers: reports,
+        });
     }
 
     /// Returns the seeds from all providers, each labelled with its provider.
     pub(super) fn seeds(&self) -> Vec<Seed> {
-        let seeds = (1..).zip(&self.discovery.providers).flat_map(|(number, report)| {
-            let by: Arc<str> =
-                format!("provider {}, number {number} of `chronik-agent discovery`", report.provider).into();
-            report.addrs.iter().map(move |addr| Seed { addr: *addr, by: by.clone() })
-        });
+        let seeds = (1..)
+            .zip(&self.discovery.providers)
+            .flat_map(|(number, report)| {
+                let by: Arc<str> = format!(
+                    "provider {}, number {number} of `chronik-agent discovery`",
+                    report.provider
+                )
+                .into();
+                report.addrs.iter().map(move |addr| Seed {
+                    addr: *addr,
+                    by: by.clone(),
+                })
+            });
         seeds.collect()
     }
 
@@ -165,7 +199,11 @@ impl Publisher {
 
     /// Stores the latest observation of the local server.
     pub(super) fn update_server(&mut self, latest: PolledServerStatus, now: Instant) {
-        if self.server.as_ref().is_none_or(|last| last.index != latest.index) {
+        if self
+            .server
+            .as_ref()
+            .is_none_or(|last| last.index != latest.index)
+        {
             self.refresh(now);
         }
         self.server = Some(Arc::new(latest));
@@ -180,12 +218,18 @@ impl Publisher {
 
     /// Returns true if any provider has not yet had a successful poll.
     pub(super) fn has_pending_provider(&self) -> bool {
-        self.discovery.providers.iter().any(|report| report.answered.is_none())
+        self.discovery
+            .providers
+            .iter()
+            .any(|report| report.answered.is_none())
     }
 
     /// Returns true if any provider's first poll has not ended.
     pub(super) fn has_unpolled_provider(&self) -> bool {
-        self.discovery.providers.iter().any(|report| report.polls == 0)
+        self.discovery
+            .providers
+            .iter()
+            .any(|report| report.polls == 0)
     }
 
     /// Returns true if the agent's state has changed since it was last published, or a periodic refresh is due.
@@ -213,13 +257,31 @@ impl Publisher {
             budgets: quotas,
             writes,
             notices: last.notices.clone(),
-            ..snapshot(machine, &self.about, &self.discovery, self.server.clone(), leave_by, now)
+            ..snapshot(
+                machine,
+                &self.about,
+                &self.discovery,
+                self.server.clone(),
+                leave_by,
+                now,
+            )
         };
-        let Assessment { status, notices, has_changed } = self.operator.assess(&next, now);
+        let Assessment {
+            status,
+            notices,
+            has_changed,
+        } = self.operator.assess(&next, now);
         let started = self.about.started;
-        for notice in self.differ.diff(&last, &next, &status).into_iter().chain(notices) {
+        for notice in self
+            .differ
+            .diff(&last, &next, &status)
+            .into_iter()
+            .chain(notices)
+        {
             if !notice.is_past {
-                notice.log(&humantime::format_rfc3339_seconds(started.wall_at(notice.since)).to_string());
+                notice.log(
+                    &humantime::format_rfc3339_seconds(started.wall_at(notice.since)).to_string(),
+                );
             }
             Arc::make_mut(&mut next.notices).add(notice);
         }
@@ -250,7 +312,10 @@ impl Publisher {
 
 fn versions(machine: &Machine) -> Arc<MemberVersions> {
     let ids = machine.membership().members.keys();
-    Arc::new(ids.filter_map(|id| Some((*id, machine.gossip().agent_version(*id)?.clone()))).collect())
+    Arc::new(
+        ids.filter_map(|id| Some((*id, machine.gossip().agent_version(*id)?.clone())))
+            .collect(),
+    )
 }
 
 fn server_index(snapshot: &Snapshot) -> Option<u64> {
@@ -284,10 +349,29 @@ fn snapshot(
     }
 }
 
-fn dial_usage(DialStats { in_flight, waiting, given_up }: DialStats) -> Vec<QuotaUsage> {
+fn dial_usage(
+    DialStats {
+        in_flight,
+        waiting,
+        given_up,
+    }: DialStats,
+) -> Vec<QuotaUsage> {
     let (max, waits) = (DialStats::MAX_IN_FLIGHT, DialStats::MAX_WAITING);
-    let under_way = QuotaUsage { name: "dials", used: in_flight, limit: max, refused: 0 };
-    vec![under_way, QuotaUsage { name: "dials_waiting", used: waiting, limit: waits, refused: given_up }]
+    let under_way = QuotaUsage {
+        name: "dials",
+        used: in_flight,
+        limit: max,
+        refused: 0,
+    };
+    vec![
+        under_way,
+        QuotaUsage {
+            name: "dials_waiting",
+            used: waiting,
+            limit: waits,
+            refused: given_up,
+        },
+    ]
 }
 
 /// Logs at debug level each member that is new or has restarted or has a new status. The events reported to operators
@@ -301,7 +385,9 @@ fn log_changes(before: &Membership, after: &Membership) {
             Some(before) => {
                 tracing::debug!(target: MEMBERS_LOG_TARGET, %name, %id, %addr, %status, was = %before.status, "member")
             }
-            None => tracing::debug!(target: MEMBERS_LOG_TARGET, %name, %id, %addr, %status, "member"),
+            None => {
+                tracing::debug!(target: MEMBERS_LOG_TARGET, %name, %id, %addr, %status, "member")
+            }
         }
     }
 }

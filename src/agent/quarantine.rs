@@ -75,14 +75,29 @@ impl Arrival {
         (addr, interfaces): (SocketAddr, &[InterfaceAddr]),
         unix_ms: u64,
     ) -> Result<Self, StateError> {
-        let (dir, own_ips) = (&config.state_dir, interfaces.iter().map(|it| it.ip).collect::<Vec<_>>());
-        let here = Location::current(config, addr, core_settings::metadata(config, addr).endpoints, &own_ips);
+        let (dir, own_ips) = (
+            &config.state_dir,
+            interfaces.iter().map(|it| it.ip).collect::<Vec<_>>(),
+        );
+        let here = Location::current(
+            config,
+            addr,
+            core_settings::metadata(config, addr).endpoints,
+            &own_ips,
+        );
         let mut stored = LocationRecord::read(dir);
         if let Some(Step::Renew { adopt }) = stored.as_ref().and_then(|it| it.step.clone()) {
-            let next = stored.insert(LocationRecord::new(here.clone(), Some(Step::Join { adopt })));
+            let next = stored.insert(LocationRecord::new(
+                here.clone(),
+                Some(Step::Join { adopt }),
+            ));
             files::move_identity_aside(dir, unix_ms)
                 .and_then(|()| next.write(dir))
-                .map_err(|error| StateError::Io { path: dir.clone(), action: "write to it", error })?;
+                .map_err(|error| StateError::Io {
+                    path: dir.clone(),
+                    action: "write to it",
+                    error,
+                })?;
         }
         let node = state.node().ok().flatten();
         let record = stored.unwrap_or_else(|| {
@@ -90,7 +105,12 @@ impl Arrival {
             let home = earlier.and_then(|node| Location::infer(&node.founding, &here));
             LocationRecord::new(home.unwrap_or_else(|| here.clone()), None)
         });
-        Ok(Self { displaced: node.filter(|_| !record.belongs_at(&here)), record, here, own_ips })
+        Ok(Self {
+            displaced: node.filter(|_| !record.belongs_at(&here)),
+            record,
+            here,
+            own_ips,
+        })
     }
 
     pub(super) fn is_displaced(&self) -> bool {
@@ -104,19 +124,41 @@ impl Arrival {
         config: &Config,
         mut rng: StdRng,
     ) -> Result<Clearance, AgentError> {
-        let Self { mut record, here, own_ips, displaced } = self;
+        let Self {
+            mut record,
+            here,
+            own_ips,
+            displaced,
+        } = self;
         let step = record.step.clone().filter(|_| !record.awaits_exec());
-        let (settled, has_moved) =
-            (Box::new(LocationRecord::new(here.clone(), step)), state.locations().has_moved());
+        let (settled, has_moved) = (
+            Box::new(LocationRecord::new(here.clone(), step)),
+            state.locations().has_moved(),
+        );
         let key = NodeKey::new(&Zeroizing::new(rng.random()));
-        let is_dispensable =
-            displaced.as_ref().is_some_and(|node| node.founding.afresh(key.clone()).is_some());
+        let is_dispensable = displaced
+            .as_ref()
+            .is_some_and(|node| node.founding.afresh(key.clone()).is_some());
         let Some(node) = displaced.filter(|_| !(is_dispensable && has_moved)) else {
-            return Ok(Clearance::Free { record: settled, is_copy: has_moved });
+            return Ok(Clearance::Free {
+                record: settled,
+                is_copy: has_moved,
+            });
         };
-        let keyring = config.encrypt_key_file.as_deref().map(key_file::read).transpose()?;
-        let encryption = keyring.map(|keyring| Encryption { keyring, boot: rng.random() });
-        let cluster = node.founding.cluster_name.clone().unwrap_or_else(|| config.cluster.clone());
+        let keyring = config
+            .encrypt_key_file
+            .as_deref()
+            .map(key_file::read)
+            .transpose()?;
+        let encryption = keyring.map(|keyring| Encryption {
+            keyring,
+            boot: rng.random(),
+        });
+        let cluster = node
+            .founding
+            .cluster_name
+            .clone()
+            .unwrap_or_else(|| config.cluster.clone());
         let is_quick = is_dispensable || record.home.is_same_pod(&here);
         let mut search = Search {
             query: MemberQuery::new(cluster, encryption, key.id(), here.addr),
@@ -130,38 +172,64 @@ impl Arrival {
             listed_alive_since: None,
         };
         let began = now();
-        let seeds = if is_quick { Some(Vec::new()) } else { poll_seeds(config).await };
+        let seeds = if is_quick {
+            Some(Vec::new())
+        } else {
+            poll_seeds(config).await
+        };
         let verdict = loop {
-            let (findings, verdict) = rule::judge(record.findings, search.run(seeds.as_deref()).await);
+            let (findings, verdict) =
+                rule::judge(record.findings, search.run(seeds.as_deref()).await);
             record.findings = findings;
-            let may_change = verdict == Verdict::ListedAlive || verdict == Verdict::Moved && !is_quick;
+            let may_change =
+                verdict == Verdict::ListedAlive || verdict == Verdict::Moved && !is_quick;
             if !may_change || began.elapsed() >= GRACE {
                 break verdict;
             }
             sleep(RETRY_INTERVAL).await;
         };
         if is_dispensable {
-            return Ok(Clearance::Free { record: settled, is_copy: verdict == Verdict::Copied });
+            return Ok(Clearance::Free {
+                record: settled,
+                is_copy: verdict == Verdict::Copied,
+            });
         }
         if verdict == Verdict::Moved && !record.awaits_exec() {
             tracing::info!(from = %record.home, "the state was moved here, and no original was found");
-            return Ok(Clearance::Free { record: settled, is_copy: false });
+            return Ok(Clearance::Free {
+                record: settled,
+                is_copy: false,
+            });
         }
-        let failed = |error| StateError::Io { path: config.state_dir.clone(), action: "write to it", error };
+        let failed = |error| StateError::Io {
+            path: config.state_dir.clone(),
+            action: "write to it",
+            error,
+        };
         record.write(&config.state_dir).map_err(failed)?;
-        Ok(Clearance::Held(Box::new(Quarantine::new(search, record, verdict))))
+        Ok(Clearance::Held(Box::new(Quarantine::new(
+            search, record, verdict,
+        ))))
     }
 }
 
 impl Clearance {
     pub(super) fn quarantine(&self) -> Option<&Quarantine> {
-        if let Self::Held(quarantine) = self { Some(quarantine) } else { None }
+        if let Self::Held(quarantine) = self {
+            Some(quarantine)
+        } else {
+            None
+        }
     }
 
     /// Keeps a former copy from bootstrapping an empty cluster before it has found its new one.
     pub(super) fn restrict(&self, policy: BootstrapPolicy) -> BootstrapPolicy {
         let must_join = matches!(self, Self::Free { record, .. } if record.step.is_some());
-        if must_join && policy == BootstrapPolicy::Found { BootstrapPolicy::JoinOnly } else { policy }
+        if must_join && policy == BootstrapPolicy::Found {
+            BootstrapPolicy::JoinOnly
+        } else {
+            policy
+        }
     }
 
     /// Runs the quarantine, or the last step after one.
@@ -187,7 +255,9 @@ pub(super) fn settle(record: &LocationRecord, state_dir: &Path) {
 }
 
 async fn join(mut record: Box<LocationRecord>, handle: Handle, state_dir: PathBuf) {
-    let Some(Step::Join { adopt }) = record.step.take() else { return };
+    let Some(Step::Join { adopt }) = record.step.take() else {
+        return;
+    };
     while handle.snapshot().founding.cluster.is_none() {
         if let Some(cluster_id) = adopt {
             let voters = vec![VoterRef::Id(handle.snapshot().about.id).into()];
@@ -204,7 +274,9 @@ async fn join(mut record: Box<LocationRecord>, handle: Handle, state_dir: PathBu
         }
         sleep(RETRY_INTERVAL).await;
     }
-    tokio::task::spawn_blocking(move || settle(&record, &state_dir)).await.ok();
+    tokio::task::spawn_blocking(move || settle(&record, &state_dir))
+        .await
+        .ok();
 }
 
 /// Polls every provider once. Returns `None` if there are providers, but none lists a seed.
@@ -213,8 +285,18 @@ async fn poll_seeds(config: &Config) -> Option<Vec<SocketAddr>> {
     let reach = seed_polling::reach(config);
     for spec in &config.retry_join {
         let provider = spec.connect_within(reach, DEFAULT_GOSSIP_PORT).ok()?;
-        polls.push(async move { timeout(PROVIDER_TIMEOUT, provider.discover()).await.ok()?.ok() });
+        polls.push(async move {
+            timeout(PROVIDER_TIMEOUT, provider.discover())
+                .await
+                .ok()?
+                .ok()
+        });
     }
-    let seeds: Vec<_> = join_all(polls).await.into_iter().flatten().flat_map(|seeds| seeds.addrs).collect();
+    let seeds: Vec<_> = join_all(polls)
+        .await
+        .into_iter()
+        .flatten()
+        .flat_map(|seeds| seeds.addrs)
+        .collect();
     (config.retry_join.is_empty() || !seeds.is_empty()).then_some(seeds)
 }

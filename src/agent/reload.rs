@@ -10,7 +10,9 @@ use crate::{
     config::{Change, Config, DEFAULT_GOSSIP_PORT, sources::Sources},
     handle::{
         Handle,
-        live_config::{ActiveConfig, ConfigUpdate, ConfigUpdateRequest, ConfigUpdateResult, LiveConfig},
+        live_config::{
+            ActiveConfig, ConfigUpdate, ConfigUpdateRequest, ConfigUpdateResult, LiveConfig,
+        },
     },
     os::{log::subscriber::Levels, signals::SighupListener},
     storage::{api_token::Token, key_file},
@@ -46,16 +48,39 @@ impl ConfigReloader {
         sources: Sources,
         levels: Levels,
     ) -> Result<(Self, LiveConfig), AgentError> {
-        let token = config.http_token_file.as_deref().map(Token::read).transpose()?;
+        let token = config
+            .http_token_file
+            .as_deref()
+            .map(Token::read)
+            .transpose()?;
         let (configuration, active, requests) = LiveConfig::new(Arc::new(config), token);
-        let sighup = SighupListener::catch("run `chronik-agent config reload` to reload the --config file");
-        let LiveConfig { is_rejected, start_error, .. } = configuration.clone();
-        Ok((Self { sources, levels, active, requests, sighup, is_rejected, start_error }, configuration))
+        let sighup =
+            SighupListener::catch("run `chronik-agent config reload` to reload the --config file");
+        let LiveConfig {
+            is_rejected,
+            start_error,
+            ..
+        } = configuration.clone();
+        Ok((
+            Self {
+                sources,
+                levels,
+                active,
+                requests,
+                sighup,
+                is_rejected,
+                start_error,
+            },
+            configuration,
+        ))
     }
 
     /// Applies each reload or override request to the agent behind `handle`.
     pub(super) async fn serve(&mut self, handle: &Handle) {
-        let mut file_check = Box::pin(next_start::watch(self.sources.clone(), self.start_error.clone()));
+        let mut file_check = Box::pin(next_start::watch(
+            self.sources.clone(),
+            self.start_error.clone(),
+        ));
         loop {
             let (update, reply) = tokio::select! {
                 never = &mut file_check => match never {},
@@ -80,16 +105,31 @@ impl ConfigReloader {
         // Disk I/O may be slow, so it runs on a blocking thread.
         let checked = tokio::task::spawn_blocking(move || validate_change(&used, &sources, update));
         let checked = checked.await.map_err(|error| error.to_string())??;
-        let ValidatedConfigChange { sources, config, token, mut changes } = checked;
+        let ValidatedConfigChange {
+            sources,
+            config,
+            token,
+            mut changes,
+        } = checked;
         let announced = core_settings::metadata(&config, handle.snapshot().about.advertised);
         let announced = handle.announce(announced.endpoints, announced.tags).await;
-        announced.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        if token.as_ref().zip(before.token.as_ref()).is_some_and(|(new, old)| !new.is_same_as(old)) {
+        announced
+            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())?;
+        if token
+            .as_ref()
+            .zip(before.token.as_ref())
+            .is_some_and(|(new, old)| !new.is_same_as(old))
+        {
             tracing::info!("replaced the API token");
         }
         self.levels.set(&config.log_level);
         self.sources = sources;
-        let waiting = changes.iter().filter(|change| change.waits).cloned().collect();
+        let waiting = changes
+            .iter()
+            .filter(|change| change.waits)
+            .cloned()
+            .collect();
         let readings = before.readings + u64::from(is_reload);
         self.active.send_replace(Arc::new(ActiveConfig {
             config: Arc::new(config),
@@ -116,7 +156,11 @@ fn validate_change(
     let sources = sources.map_err(|error| error.to_string())?;
     let next = sources.config().map_err(|error| error.to_string())?;
     let (config, changes) = used.follow(&next).map_err(|error| error.to_string())?;
-    let token = config.http_token_file.as_deref().map(Token::read).transpose();
+    let token = config
+        .http_token_file
+        .as_deref()
+        .map(Token::read)
+        .transpose();
     let token = token.map_err(|error| error.to_string())?;
     let reach = super::seed_polling::reach(&config);
     for spec in &config.retry_join {
@@ -126,7 +170,12 @@ fn validate_change(
     if let Some(path) = &config.encrypt_key_file {
         key_file::read(path).map_err(|error| error.to_string())?;
     }
-    Ok(ValidatedConfigChange { sources, config, token, changes })
+    Ok(ValidatedConfigChange {
+        sources,
+        config,
+        token,
+        changes,
+    })
 }
 
 /// Logs one line per change, or the error.
@@ -146,6 +195,8 @@ fn log_result(changed: &ConfigUpdateResult) {
                 }
             }
         }
-        Err(error) => tracing::error!("cannot apply the new configuration; keeping the current one: {error}"),
+        Err(error) => {
+            tracing::error!("cannot apply the new configuration; keeping the current one: {error}")
+        }
     }
 }

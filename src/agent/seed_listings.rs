@@ -20,18 +20,34 @@ impl SeedListingTracker {
     pub(super) fn update(&mut self, reports: &[ProviderReport]) -> SeedListings {
         let before = std::mem::take(&mut self.listed_at);
         for report in reports {
-            let Some(answered) = report.answered else { continue };
+            let Some(answered) = report.answered else {
+                continue;
+            };
             // The result may describe any moment of the poll.
-            let began = report.took.and_then(|took| answered.checked_sub(took)).unwrap_or(answered);
-            let keeps_earlier = report.error.is_some() || ProviderReport::is_partial(&report.warnings);
+            let began = report
+                .took
+                .and_then(|took| answered.checked_sub(took))
+                .unwrap_or(answered);
+            let keeps_earlier =
+                report.error.is_some() || ProviderReport::is_partial(&report.warnings);
             for addr in &report.addrs {
-                let at = before.get(addr).copied().filter(|_| keeps_earlier).unwrap_or(began);
-                self.listed_at.entry(*addr).and_modify(|known| *known = at.max(*known)).or_insert(at);
+                let at = before
+                    .get(addr)
+                    .copied()
+                    .filter(|_| keeps_earlier)
+                    .unwrap_or(began);
+                self.listed_at
+                    .entry(*addr)
+                    .and_modify(|known| *known = at.max(*known))
+                    .or_insert(at);
             }
         }
         let finds_all =
             |it: &ProviderReport| it.answered.is_none() || !MANUAL_PROVIDERS.contains(&it.provider);
-        SeedListings { listed_at: self.listed_at.clone(), finds_all_hosts: reports.iter().any(finds_all) }
+        SeedListings {
+            listed_at: self.listed_at.clone(),
+            finds_all_hosts: reports.iter().any(finds_all),
+        }
     }
 }
 
@@ -70,15 +86,30 @@ mod tests {
         let later = first + Duration::from_secs(60);
         tracker.update(&[report("aws", &[1, 2], Some(first))]);
         let warnings = vec![Seeds::PARTIAL.to_owned()];
-        let partial = ProviderReport { warnings, ..report("aws", &[1, 2, 3], Some(later)) };
+        let partial = ProviderReport {
+            warnings,
+            ..report("aws", &[1, 2, 3], Some(later))
+        };
         let listed = tracker.update(&[partial]).listed_at;
-        assert_eq!(listed, [(addr(1), first), (addr(2), first), (addr(3), later)].into());
-        assert_eq!(tracker.update(&[report("aws", &[1], Some(later))]).listed_at, [(addr(1), later)].into());
+        assert_eq!(
+            listed,
+            [(addr(1), first), (addr(2), first), (addr(3), later)].into()
+        );
+        assert_eq!(
+            tracker
+                .update(&[report("aws", &[1], Some(later))])
+                .listed_at,
+            [(addr(1), later)].into()
+        );
     }
 
     #[test]
     fn only_a_manual_list_that_has_been_read_may_omit_hosts() {
-        let finds_all = |report| SeedListingTracker::default().update(&[report]).finds_all_hosts;
+        let finds_all = |report| {
+            SeedListingTracker::default()
+                .update(&[report])
+                .finds_all_hosts
+        };
         assert!(finds_all(report("aws", &[1], Some(now()))));
         assert!(finds_all(report("static", &[], None)));
         assert!(!finds_all(report("static", &[1], Some(now()))));

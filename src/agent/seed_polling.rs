@@ -21,7 +21,13 @@ pub(super) fn create_pollers(
 ) -> Result<Vec<ProviderPoller>, SpecError> {
     let poller = |(position, spec): (usize, &chronik_providers::Spec)| {
         let provider = spec.connect_within(Reach::of(bound), DEFAULT_GOSSIP_PORT)?;
-        Ok(ProviderPoller::new(position, spec.provider(), spec.to_string(), provider, rng.next_u64()))
+        Ok(ProviderPoller::new(
+            position,
+            spec.provider(),
+            spec.to_string(),
+            provider,
+            rng.next_u64(),
+        ))
     };
     config.retry_join.iter().enumerate().map(poller).collect()
 }
@@ -58,14 +64,21 @@ pub(super) async fn poll_providers(
                 Ok(next) => break next,
                 // Unlikely: the reload validated these specs a moment ago.
                 Err(error) => {
-                    tracing::error!("cannot reload the seed providers; keeping the current ones: {error}")
+                    tracing::error!(
+                        "cannot reload the seed providers; keeping the current ones: {error}"
+                    )
                 }
             }
         };
         tasks.shutdown().await;
         let known = handle.snapshot().discovery.clone();
-        next.iter_mut().for_each(|poller| poller.restore_report(&known.providers));
-        if handle.set_providers(next.iter().map(ProviderPoller::report).collect()).await.is_err() {
+        next.iter_mut()
+            .for_each(|poller| poller.restore_report(&known.providers));
+        if handle
+            .set_providers(next.iter().map(ProviderPoller::report).collect())
+            .await
+            .is_err()
+        {
             return;
         }
         pollers = next;

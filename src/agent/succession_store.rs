@@ -50,18 +50,26 @@ impl SuccessionStore {
                 None
             }
         };
-        Self { state_dir, in_flight: JoinSet::new(), retry_at: None }
+        Self {
+            state_dir,
+            in_flight: JoinSet::new(),
+            retry_at: None,
+        }
     }
 
     /// Starts writing the record if it has changed.
     pub(super) fn start_write(&mut self, machine: &Machine, now: Instant) {
-        let Some(state_dir) = &self.state_dir else { return };
+        let Some(state_dir) = &self.state_dir else {
+            return;
+        };
         let is_waiting = self.retry_at.is_some_and(|at| now < at);
         // A temporary identity must not replace the record of the stored one.
         if is_waiting || !self.in_flight.is_empty() || machine.fault().is_some() {
             return;
         }
-        let Some(record) = machine.poll_succession_save() else { return };
+        let Some(record) = machine.poll_succession_save() else {
+            return;
+        };
 
         let state_dir = state_dir.clone();
         self.in_flight.spawn_blocking(move || {
@@ -75,7 +83,12 @@ impl SuccessionStore {
         self.in_flight.join_next().await?.ok()
     }
 
-    pub(super) fn handle_result(&mut self, written: WrittenRecord, machine: &mut Machine, now: Instant) {
+    pub(super) fn handle_result(
+        &mut self,
+        written: WrittenRecord,
+        machine: &mut Machine,
+        now: Instant,
+    ) {
         match written {
             (record, Ok(())) => {
                 self.retry_at = None;

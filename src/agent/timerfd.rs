@@ -10,7 +10,8 @@ use std::{
 };
 
 use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
 };
 use tokio::io::unix::AsyncFd;
 
@@ -26,16 +27,21 @@ pub(super) struct DeadlineTimer {
 
 impl DeadlineTimer {
     pub(super) fn new() -> Self {
-        let timer =
-            kernel_timer().inspect_err(|error| tracing::debug!(%error, "cannot create a kernel timer"));
-        Self { timer: timer.ok(), set: None }
+        let timer = kernel_timer()
+            .inspect_err(|error| tracing::debug!(%error, "cannot create a kernel timer"));
+        Self {
+            timer: timer.ok(),
+            set: None,
+        }
     }
 
     /// Waits until `at`; may return early. Cancel-safe: after the future is dropped, it may be called with any other
     /// deadline.
     pub(super) async fn wait(&mut self, at: Instant, now: Instant) {
         let wait = at.saturating_duration_since(now);
-        let Some(timer) = &self.timer else { return tokio::time::sleep(wait).await };
+        let Some(timer) = &self.timer else {
+            return tokio::time::sleep(wait).await;
+        };
         if wait.is_zero() {
             return;
         }
@@ -54,12 +60,18 @@ impl DeadlineTimer {
 }
 
 fn kernel_timer() -> io::Result<AsyncFd<OwnedFd>> {
-    let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
+    let timer = timerfd_create(
+        TimerfdClockId::Monotonic,
+        TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC,
+    )?;
     register_readable(timer)
 }
 
 fn set(timer: &AsyncFd<OwnedFd>, wait: Duration) -> io::Result<()> {
-    let once = Itimerspec { it_interval: Timespec::default(), it_value: timespec(wait)? };
+    let once = Itimerspec {
+        it_interval: Timespec::default(),
+        it_value: timespec(wait)?,
+    };
     timerfd_settime(timer, TimerfdTimerFlags::empty(), &once)?;
     Ok(())
 }
@@ -74,7 +86,11 @@ mod tests {
     use crate::os::clock::now;
 
     /// Sets the timer to `start + after`, and returns the time from `start` until it fires.
-    async fn time_until_wake(timer: &mut DeadlineTimer, start: Instant, after: Duration) -> Duration {
+    async fn time_until_wake(
+        timer: &mut DeadlineTimer,
+        start: Instant,
+        after: Duration,
+    ) -> Duration {
         timer.wait(start + after, now()).await;
         start.elapsed()
     }
@@ -82,12 +98,19 @@ mod tests {
     #[tokio::test]
     async fn wakes_at_most_recently_set_deadline() {
         const MS: Duration = Duration::from_millis(1);
-        for mut timer in [DeadlineTimer::new(), DeadlineTimer { timer: None, set: None }] {
+        for mut timer in [
+            DeadlineTimer::new(),
+            DeadlineTimer {
+                timer: None,
+                set: None,
+            },
+        ] {
             let start = now();
             assert!(time_until_wake(&mut timer, start, 20 * MS).await >= 20 * MS);
             let start = now();
             let cancelled =
-                tokio::time::timeout(20 * MS, time_until_wake(&mut timer, start, 10_000 * MS)).await;
+                tokio::time::timeout(20 * MS, time_until_wake(&mut timer, start, 10_000 * MS))
+                    .await;
             cancelled.expect_err("the timer fired early");
             let sooner = time_until_wake(&mut timer, start, 40 * MS).await;
             assert!(sooner >= 40 * MS && sooner < 9_000 * MS, "{sooner:?}");

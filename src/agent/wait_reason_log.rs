@@ -29,16 +29,32 @@ impl ReasonLog {
     /// Logs each explanation of the bootstrap decision once, after it has held for `LOG_DELAY`. Reasons why the local
     /// server cannot start yet are logged at info level, and any other remarks as warnings.
     pub(super) fn update(&mut self, snapshot: &Snapshot, now: Instant) {
-        let Snapshot { founding: bootstrap, about, .. } = snapshot;
+        let Snapshot {
+            founding: bootstrap,
+            about,
+            ..
+        } = snapshot;
         let waits = match &bootstrap.decision {
             Decision::Wait { reasons } => reasons.as_slice(),
             // A conflict is reported immediately, as a notice.
-            Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) | Decision::Conflict(_) => &[],
+            Decision::Bootstrap(_)
+            | Decision::Resume(_)
+            | Decision::Join(_)
+            | Decision::Conflict(_) => &[],
         };
-        let all = || waits.iter().chain(&bootstrap.remarks).map(|reason| (reason.cause(), reason));
-        self.0.retain(|key, _| all().any(|(cause, _)| cause == *key));
+        let all = || {
+            waits
+                .iter()
+                .chain(&bootstrap.remarks)
+                .map(|reason| (reason.cause(), reason))
+        };
+        self.0
+            .retain(|key, _| all().any(|(cause, _)| cause == *key));
         for (cause, reason) in all() {
-            let tracked = self.0.entry(cause).or_insert(TrackedReason { since: now, is_logged: false });
+            let tracked = self.0.entry(cause).or_insert(TrackedReason {
+                since: now,
+                is_logged: false,
+            });
             if tracked.is_logged || now < tracked.since + LOG_DELAY {
                 continue;
             }

@@ -124,7 +124,14 @@ pub(crate) struct RestoreRequest {
 
 impl From<&Backup> for BackupEntry {
     fn from(backup: &Backup) -> Self {
-        let Backup { id, origin, bytes, sha256, is_corrupt, .. } = backup.clone();
+        let Backup {
+            id,
+            origin,
+            bytes,
+            sha256,
+            is_corrupt,
+            ..
+        } = backup.clone();
         let (cluster_id, taken) = (origin.cluster_id, Time(timestamp(origin.unix_ms)));
         Self {
             id,

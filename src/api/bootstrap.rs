@@ -85,13 +85,19 @@ bootstrap_response!(pub(crate) BootstrapResponse, ReasonWithCause,
 impl Bootstrap {
     /// Returns the messages of all reasons, joined by semicolons.
     pub fn why(&self) -> String {
-        let messages: Vec<&str> = self.reasons.iter().map(|reason| reason.message.as_str()).collect();
+        let messages: Vec<&str> = self
+            .reasons
+            .iter()
+            .map(|reason| reason.message.as_str())
+            .collect();
         messages.join("; ")
     }
 }
 
 /// The bootstrap decision: what the local server should do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum DecisionName {
     /// Do not start the server yet.
@@ -108,7 +114,13 @@ pub enum DecisionName {
 
 impl DecisionName {
     /// All decisions.
-    pub const ALL: [Self; 5] = [Self::Wait, Self::Bootstrap, Self::Resume, Self::Join, Self::Conflict];
+    pub const ALL: [Self; 5] = [
+        Self::Wait,
+        Self::Bootstrap,
+        Self::Resume,
+        Self::Join,
+        Self::Conflict,
+    ];
 
     /// Returns the name used in responses and metrics.
     pub fn as_str(self) -> &'static str {
@@ -370,7 +382,10 @@ pub struct ResetAnswer {
 /// The whole response to `POST /v1/bootstrap/reset`. [`ResetAnswer`] cannot gain fields, because callers may build it
 /// with a struct literal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "ResetAnswer", description = "The response to `POST /v1/bootstrap/reset`.")]
+#[schemars(
+    rename = "ResetAnswer",
+    description = "The response to `POST /v1/bootstrap/reset`."
+)]
 pub(crate) struct ResetResponse {
     /// Whether the reset gave up one cluster or all bootstrap state. Some earlier agents omit it.
     #[serde(default)]

@@ -59,6 +59,10 @@ pub struct Instance {
 
 impl From<&chronik_providers::Instance> for Instance {
     fn from(instance: &chronik_providers::Instance) -> Self {
-        Self { id: instance.id.clone(), state: instance.state.clone(), zone: instance.zone.clone() }
+        Self {
+            id: instance.id.clone(),
+            state: instance.state.clone(),
+            zone: instance.zone.clone(),
+        }
     }
 }

@@ -39,7 +39,9 @@ impl FailureDomain {
         match (&self.datacenter, &self.zone) {
             (Some(datacenter), Some(zone)) => format!("zone {zone} in {datacenter}"),
             (None, Some(zone)) => format!("zone {zone}"),
-            (datacenter, None) => format!("datacenter {}", datacenter.as_deref().unwrap_or_default()),
+            (datacenter, None) => {
+                format!("datacenter {}", datacenter.as_deref().unwrap_or_default())
+            }
         }
     }
 }
@@ -48,7 +50,11 @@ impl FailureDomain {
 pub(crate) fn of(snapshot: &Snapshot) -> Vec<FailureDomain> {
     let quorum = &snapshot.quorum;
     let is_alive = |id: NodeId| quorum.missing.iter().all(|missing| missing.id != Some(id));
-    with_liveness(snapshot, is_alive, quorum.voters_alive.checked_sub(quorum.required))
+    with_liveness(
+        snapshot,
+        is_alive,
+        quorum.voters_alive.checked_sub(quorum.required),
+    )
 }
 
 /// Like [`of`], for a caller that knows better than gossip which voters are alive, and how many of them can fail.
@@ -57,11 +63,21 @@ pub(crate) fn with_liveness(
     is_alive: impl Fn(NodeId) -> bool,
     tolerated: Option<usize>,
 ) -> Vec<FailureDomain> {
-    let Snapshot { membership, founding: bootstrap, .. } = snapshot;
-    let voters = Quorum::known_voters(membership, bootstrap).into_iter().filter_map(|id| {
-        let tags = &membership.members.get(&id)?.tags;
-        Some((datacenter::of(tags).map(str::to_owned), zone_of(tags), is_alive(id)))
-    });
+    let Snapshot {
+        membership,
+        founding: bootstrap,
+        ..
+    } = snapshot;
+    let voters = Quorum::known_voters(membership, bootstrap)
+        .into_iter()
+        .filter_map(|id| {
+            let tags = &membership.members.get(&id)?.tags;
+            Some((
+                datacenter::of(tags).map(str::to_owned),
+                zone_of(tags),
+                is_alive(id),
+            ))
+        });
     count(voters, tolerated)
 }
 
@@ -74,18 +90,24 @@ fn count(
     let mut counts: BTreeMap<_, (usize, usize)> = BTreeMap::new();
     for (datacenter, zone, is_alive) in voters {
         let whole = datacenter.is_some().then(|| (datacenter.clone(), None));
-        for domain in whole.into_iter().chain(zone.is_some().then_some((datacenter, zone))) {
+        for domain in whole
+            .into_iter()
+            .chain(zone.is_some().then_some((datacenter, zone)))
+        {
             let (voters, alive) = counts.entry(domain).or_default();
             (*voters, *alive) = (*voters + 1, *alive + usize::from(is_alive));
         }
     }
-    let domains = counts.into_iter().map(|((datacenter, zone), (voters, voters_alive))| FailureDomain {
-        datacenter,
-        zone,
-        voters,
-        voters_alive,
-        survives_loss: tolerated.is_some_and(|tolerated| voters_alive <= tolerated),
-    });
+    let domains =
+        counts.into_iter().map(
+            |((datacenter, zone), (voters, voters_alive))| FailureDomain {
+                datacenter,
+                zone,
+                voters,
+                voters_alive,
+                survives_loss: tolerated.is_some_and(|tolerated| voters_alive <= tolerated),
+            },
+        );
     domains.collect()
 }
 
@@ -95,14 +117,22 @@ mod tests {
 
     fn survived(voters: &[(&str, &str, bool)], tolerated: Option<usize>) -> Vec<(String, bool)> {
         let named = |name: &str| (!name.is_empty()).then(|| name.to_owned());
-        let voters =
-            voters.iter().map(|(datacenter, zone, is_alive)| (named(datacenter), named(zone), *is_alive));
-        count(voters, tolerated).iter().map(|domain| (domain.label(), domain.survives_loss)).collect()
+        let voters = voters
+            .iter()
+            .map(|(datacenter, zone, is_alive)| (named(datacenter), named(zone), *is_alive));
+        count(voters, tolerated)
+            .iter()
+            .map(|domain| (domain.label(), domain.survives_loss))
+            .collect()
     }
 
     #[test]
     fn zones_with_the_same_name_in_two_datacenters_are_separate() {
-        let voters = [("east", "a", true), ("east", "b", true), ("west", "a", true)];
+        let voters = [
+            ("east", "a", true),
+            ("east", "b", true),
+            ("west", "a", true),
+        ];
         let expected = [
             ("datacenter east", false),
             ("zone a in east", true),
@@ -110,13 +140,23 @@ mod tests {
             ("datacenter west", true),
             ("zone a in west", true),
         ];
-        assert_eq!(survived(&voters, Some(1)), expected.map(|(name, survives)| (name.to_owned(), survives)));
+        assert_eq!(
+            survived(&voters, Some(1)),
+            expected.map(|(name, survives)| (name.to_owned(), survives))
+        );
     }
 
     #[test]
     fn voters_that_are_already_down_use_up_the_tolerance() {
         let voters = [("", "a", true), ("", "b", false), ("", "", true)];
-        assert_eq!(survived(&voters, Some(0)), [("zone a".to_owned(), false), ("zone b".to_owned(), true)]);
-        assert!(survived(&voters, None).iter().all(|(_, survives)| !survives));
+        assert_eq!(
+            survived(&voters, Some(0)),
+            [("zone a".to_owned(), false), ("zone b".to_owned(), true)]
+        );
+        assert!(
+            survived(&voters, None)
+                .iter()
+                .all(|(_, survives)| !survives)
+        );
     }
 }

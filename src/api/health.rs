@@ -73,18 +73,30 @@ pub(crate) struct HealthEvidence {
 
 impl HealthEvidence {
     /// Returns true if a bootstrap decision with these reason codes keeps the server out because the cluster is full.
-    pub(crate) fn is_surplus<'a>(decision: DecisionName, mut reasons: impl Iterator<Item = &'a str>) -> bool {
+    pub(crate) fn is_surplus<'a>(
+        decision: DecisionName,
+        mut reasons: impl Iterator<Item = &'a str>,
+    ) -> bool {
         decision == DecisionName::Wait && reasons.any(|code| code == "enough_voters")
     }
 
     /// Returns a sentence if the condition holds, and otherwise the reasons why it does not.
     pub(crate) fn check(&self, what: HealthCheck) -> Result<&'static str, Vec<String>> {
         let is_surplus = what == HealthCheck::CaughtUp && self.is_surplus;
-        let mut problems = if is_surplus { self.surplus_problems() } else { self.member_problems(what) };
-        problems.extend(self.status.iter().flat_map(|status| progress_problems(status, what)));
+        let mut problems = if is_surplus {
+            self.surplus_problems()
+        } else {
+            self.member_problems(what)
+        };
+        problems.extend(
+            self.status
+                .iter()
+                .flat_map(|status| progress_problems(status, what)),
+        );
         if what == HealthCheck::CaughtUp {
             let voters = self.status.iter().flat_map(|status| &status.voters);
-            let down = voters.filter(|voter| !voter.available && voter.progress != Some(Progress::Stalled));
+            let down = voters
+                .filter(|voter| !voter.available && voter.progress != Some(Progress::Stalled));
             problems.extend(down.map(|voter| format!("voter {} is not up", shown(&voter.name))));
         }
         match what {
@@ -97,11 +109,21 @@ impl HealthEvidence {
     }
 
     fn member_problems(&self, what: HealthCheck) -> Vec<String> {
-        let mut members = self.voters.iter().flat_map(|response| &response.voters.members);
+        let mut members = self
+            .voters
+            .iter()
+            .flat_map(|response| &response.voters.members);
         let is_learner =
             what == HealthCheck::CaughtUp && members.any(|it| it.id == Some(self.id) && !it.votes);
-        let problems = self.role_problem(what, is_learner).into_iter().chain(self.reported_problem());
-        let mut causes = self.status.iter().flat_map(|it| &it.problems).filter_map(|it| it.cause.as_deref());
+        let problems = self
+            .role_problem(what, is_learner)
+            .into_iter()
+            .chain(self.reported_problem());
+        let mut causes = self
+            .status
+            .iter()
+            .flat_map(|it| &it.problems)
+            .filter_map(|it| it.cause.as_deref());
         // Every pod would become unready at once, and cut off the clients that can log in.
         let is_excused = what == HealthCheck::Vote
             && kubernetes::is_in_pod()
@@ -109,7 +131,9 @@ impl HealthEvidence {
         let of_server = if is_excused {
             None
         } else {
-            self.voters.as_ref().and_then(|it| server_problem(it, what, is_learner))
+            self.voters
+                .as_ref()
+                .and_then(|it| server_problem(it, what, is_learner))
         };
         problems.map(str::to_owned).chain(of_server).collect()
     }
@@ -124,13 +148,16 @@ impl HealthEvidence {
 
     fn role_problem(&self, what: HealthCheck, is_learner: bool) -> Option<&'static str> {
         match (what, &self.voters) {
-            (HealthCheck::CaughtUp, _) => (!self.is_voter && !is_learner)
-                .then_some("the local server is neither a voter nor a learner: see `chronik-agent status`"),
+            (HealthCheck::CaughtUp, _) => (!self.is_voter && !is_learner).then_some(
+                "the local server is neither a voter nor a learner: see `chronik-agent status`",
+            ),
             _ if !self.is_voter => Some(
                 "the local server is not a voter: \
                 see `chronik-agent bootstrap` and `chronik-agent voters`",
             ),
-            (HealthCheck::Leader, None) => Some("only an agent with --server knows whether its server leads"),
+            (HealthCheck::Leader, None) => {
+                Some("only an agent with --server knows whether its server leads")
+            }
             (HealthCheck::Leader, Some(response)) => {
                 let leader = response.voters.leader.as_ref().and_then(|leader| leader.id);
                 (leader != Some(self.id)).then_some("the local server is not the leader")
@@ -160,32 +187,45 @@ impl HealthEvidence {
 /// the readers, and the operator who must free the space.
 fn progress_problems(status: &ClusterStatus, what: HealthCheck) -> Vec<String> {
     let is_readiness = what.is_readiness();
-    let others = status.voters.iter().filter(|voter| !is_readiness && voter.name != status.node);
-    let servers =
-        others.map(|voter| (&voter.name, voter.progress)).chain([(&status.node, status.local_progress)]);
+    let others = status
+        .voters
+        .iter()
+        .filter(|voter| !is_readiness && voter.name != status.node);
+    let servers = others
+        .map(|voter| (&voter.name, voter.progress))
+        .chain([(&status.node, status.local_progress)]);
     let lagging = servers.filter_map(|(name, progress)| match progress {
-        Some(Progress::Stalled) => {
-            Some(format!("the server of {} responds, but does not replicate", shown(name)))
-        }
-        Some(Progress::Behind) if !is_readiness => {
-            Some(format!("the server of {} lags behind the leader", shown(name)))
-        }
+        Some(Progress::Stalled) => Some(format!(
+            "the server of {} responds, but does not replicate",
+            shown(name)
+        )),
+        Some(Progress::Behind) if !is_readiness => Some(format!(
+            "the server of {} lags behind the leader",
+            shown(name)
+        )),
         Some(_) | None => None,
     });
     let mut problems: Vec<_> = lagging.collect();
     if !is_readiness {
         problems.extend(
-            (status.writable == Some(false)).then(|| "the cluster does not accept writes".to_owned()),
+            (status.writable == Some(false))
+                .then(|| "the cluster does not accept writes".to_owned()),
         );
-        let unconfirmed =
-            status.problems.iter().filter(|problem| problem.code == Code::HealthUnconfirmed.as_str());
+        let unconfirmed = status
+            .problems
+            .iter()
+            .filter(|problem| problem.code == Code::HealthUnconfirmed.as_str());
         problems.extend(unconfirmed.map(|problem| shown(&problem.message).into_owned()));
     }
     problems
 }
 
 /// Returns the reason why the local server is not a healthy member, if there is one.
-fn server_problem(response: &VotersResponse, what: HealthCheck, is_learner: bool) -> Option<String> {
+fn server_problem(
+    response: &VotersResponse,
+    what: HealthCheck,
+    is_learner: bool,
+) -> Option<String> {
     let voters = &response.voters;
     if !voters.answers || response.state == Some(LocalServerState::WrongCluster) {
         let cause = response.troubles.join("; ");
@@ -200,7 +240,9 @@ fn server_problem(response: &VotersResponse, what: HealthCheck, is_learner: bool
     // An etcd learner that requires a login cannot name the leader, but it reports a problem if there is none.
     let has_leader = voters.leader.is_some() || is_learner && response.troubles.is_empty();
     if !has_leader && !voters.server.parse().is_ok_and(is_leader_optional) {
-        return Some("the server has no leader: check that it can reach a majority of the voters".to_owned());
+        return Some(
+            "the server has no leader: check that it can reach a majority of the voters".to_owned(),
+        );
     }
     response
         .replication_pending

@@ -78,8 +78,14 @@ impl DiskVerdict {
 
     pub(crate) fn disk(&self) -> Disk {
         Disk {
-            volume: self.missing_volume.as_ref().map(|why| ObstacleKind::VolumeMissing.because(why)),
-            refusal: self.start_refusal.as_ref().map(|why| ObstacleKind::Refused.because(why)),
+            volume: self
+                .missing_volume
+                .as_ref()
+                .map(|why| ObstacleKind::VolumeMissing.because(why)),
+            refusal: self
+                .start_refusal
+                .as_ref()
+                .map(|why| ObstacleKind::Refused.because(why)),
             is_replaceable: self.allows_rebuild || self.can_recover,
         }
     }

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::snapshot::AgentStartupInfo;
 
 /// An RFC 3339 timestamp in UTC, with millisecond precision.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(try_from = "String", into = "String")]
 pub struct Time(#[schemars(with = "String")] pub jiff::Timestamp);
 
@@ -16,7 +18,13 @@ impl Time {
     /// Converts an instant on the core's monotonic clock to a wall-clock timestamp.
     pub(crate) fn at(about: &AgentStartupInfo, instant: Instant) -> Self {
         // The conversion fails only for a clock outside the years -9999 to 9999; fall back to the Unix epoch.
-        Self(about.started.wall_at(instant).try_into().unwrap_or_default())
+        Self(
+            about
+                .started
+                .wall_at(instant)
+                .try_into()
+                .unwrap_or_default(),
+        )
     }
 }
 

@@ -28,8 +28,13 @@ pub(super) enum Failure {
     #[error("{0}")]
     Corrupt(String),
     /// A retention policy or a hold forbids changing the object.
-    #[cfg_attr(not(feature = "backup"), expect(dead_code, reason = "only a bucket has such rules"))]
-    #[error("a retention policy or a hold protects the object, so old backups stay until that ends")]
+    #[cfg_attr(
+        not(feature = "backup"),
+        expect(dead_code, reason = "only a bucket has such rules")
+    )]
+    #[error(
+        "a retention policy or a hold protects the object, so old backups stay until that ends"
+    )]
     Retained,
     /// A cause and its fix. It proves nothing about the object.
     #[error("{0}")]
@@ -112,7 +117,10 @@ pub(super) trait Backend: Debug + Send + Sync {
     /// Creates the probe `name`, and fails if the store lets it be created twice.
     async fn require_exclusive_create(&self, name: &str) -> Result<(), Failure> {
         for _ in 0..2 {
-            if !self.create(Folder::Probes, name, Bytes::from_static(b"probe\n")).await? {
+            if !self
+                .create(Folder::Probes, name, Bytes::from_static(b"probe\n"))
+                .await?
+            {
                 return Ok(());
             }
         }
@@ -147,10 +155,12 @@ pub(super) async fn within<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    tokio::time::timeout(limit, request).await.unwrap_or_else(|_| {
-        let seconds = limit.as_secs();
-        Err(Failure::Other(format!(
-            "no response within {seconds} s: check that this host can reach the store"
-        )))
-    })
+    tokio::time::timeout(limit, request)
+        .await
+        .unwrap_or_else(|_| {
+            let seconds = limit.as_secs();
+            Err(Failure::Other(format!(
+                "no response within {seconds} s: check that this host can reach the store"
+            )))
+        })
 }

@@ -10,7 +10,9 @@ use std::{
 use bytes::Bytes;
 use chronik_providers::async_trait;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture};
-use object_store::{Error, ObjectMeta, ObjectStoreExt as _, PutMode, multipart::PartId, path::Path};
+use object_store::{
+    Error, ObjectMeta, ObjectStoreExt as _, PutMode, multipart::PartId, path::Path,
+};
 use tokio::{sync::OnceCell, task::JoinSet};
 
 use super::{
@@ -68,8 +70,13 @@ impl Bucket {
         let (deadline, mut pause) = (now() + patience, FIRST_PAUSE);
         let mut has_checksums = self.checksum_client.initialized();
         loop {
-            let cell = if has_checksums { &self.checksum_client } else { &self.client };
-            let client = cell.get_or_try_init(|| bucket_client::connect(self.address.clone(), has_checksums));
+            let cell = if has_checksums {
+                &self.checksum_client
+            } else {
+                &self.client
+            };
+            let client = cell
+                .get_or_try_init(|| bucket_client::connect(self.address.clone(), has_checksums));
             let error = match request(&**client.await?).await {
                 Ok(response) => return Ok(Ok(response)),
                 Err(error) => error,
@@ -86,12 +93,18 @@ impl Bucket {
     }
 
     async fn put(&self, path: &Path, body: Bytes, patience: Duration) -> Result<(), Failure> {
-        let put = self.send(patience, |client| client.put(path, body.clone().into()).boxed()).await?;
+        let put = self
+            .send(patience, |client| {
+                client.put(path, body.clone().into()).boxed()
+            })
+            .await?;
         put.map(drop).map_err(self.explain(Operation::Put))
     }
 
     async fn begin_upload(&self, path: &Path) -> Result<String, Failure> {
-        let id = self.send(REQUEST_PATIENCE, |client| client.create_multipart(path)).await?;
+        let id = self
+            .send(REQUEST_PATIENCE, |client| client.create_multipart(path))
+            .await?;
         id.map_err(self.explain(Operation::Multipart))
     }
 
@@ -100,7 +113,9 @@ impl Bucket {
         if id.is_empty() {
             return Ok(());
         }
-        let aborted = self.send(REQUEST_PATIENCE, |client| client.abort_multipart(path, &id)).await?;
+        let aborted = self
+            .send(REQUEST_PATIENCE, |client| client.abort_multipart(path, &id))
+            .await?;
         ignore_missing(aborted.map_err(self.explain(Operation::Abort)))
     }
 
@@ -118,7 +133,9 @@ impl Bucket {
 #[async_trait]
 impl Backend for Bucket {
     async fn names(&self) -> Result<Vec<String>, Failure> {
-        Ok(vec![Location::Bucket(self.address.clone()).name(&self.cluster)])
+        Ok(vec![
+            Location::Bucket(self.address.clone()).name(&self.cluster),
+        ])
     }
 
     async fn list(&self, folder: Folder, after: Option<&str>) -> Result<Vec<Entry>, Failure> {
@@ -129,16 +146,27 @@ impl Backend for Bucket {
                 Some(name) => client.list_with_offset(Some(&path), &self.path(folder, name)),
                 None => client.list(Some(&path)),
             };
-            objects.map_ok(|object| entry(&object, &prefix)).try_collect().boxed()
+            objects
+                .map_ok(|object| entry(&object, &prefix))
+                .try_collect()
+                .boxed()
         });
         listed.await?.map_err(self.explain(Operation::List))
     }
 
     async fn open(&self, folder: Folder, name: &str) -> Result<(u64, Chunks<'static>), Failure> {
         let path = self.path(folder, name);
-        let object = self.send(REQUEST_PATIENCE, |client| client.get(&path).boxed()).await?;
+        let object = self
+            .send(REQUEST_PATIENCE, |client| client.get(&path).boxed())
+            .await?;
         let object = object.map_err(self.explain(Operation::Get))?;
-        Ok((object.meta.size, object.into_stream().map_err(self.explain(Operation::Get)).boxed()))
+        Ok((
+            object.meta.size,
+            object
+                .into_stream()
+                .map_err(self.explain(Operation::Get))
+                .boxed(),
+        ))
     }
 
     async fn open_root(&self) -> Result<(Entry, Chunks<'static>), Failure> {
@@ -147,10 +175,21 @@ impl Backend for Bucket {
             return Err(Failure::Missing);
         }
         let path = key.into();
-        let object = self.send(REQUEST_PATIENCE, |client| client.get(&path).boxed()).await?;
+        let object = self
+            .send(REQUEST_PATIENCE, |client| client.get(&path).boxed())
+            .await?;
         // For a folder, servers answer with various errors or with an empty object.
-        let object = object.ok().filter(|it| it.meta.size > 0).ok_or(Failure::Missing)?;
-        Ok((entry(&object.meta, ""), object.into_stream().map_err(self.explain(Operation::Get)).boxed()))
+        let object = object
+            .ok()
+            .filter(|it| it.meta.size > 0)
+            .ok_or(Failure::Missing)?;
+        Ok((
+            entry(&object.meta, ""),
+            object
+                .into_stream()
+                .map_err(self.explain(Operation::Get))
+                .boxed(),
+        ))
     }
 
     async fn create(&self, folder: Folder, name: &str, body: Bytes) -> Result<bool, Failure> {
@@ -159,8 +198,9 @@ impl Backend for Bucket {
             self.require_exclusive_create("conditional-write").await?;
         }
         let path = self.path(folder, name);
-        let put =
-            self.send(REQUEST_PATIENCE, |it| it.put_opts(&path, body.clone().into(), PutMode::Create.into()));
+        let put = self.send(REQUEST_PATIENCE, |it| {
+            it.put_opts(&path, body.clone().into(), PutMode::Create.into())
+        });
         match put.await? {
             Ok(_) => Ok(true),
             Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(false),
@@ -173,14 +213,18 @@ impl Backend for Bucket {
             }
             Err(error) => match self.explain(Operation::Create)(error) {
                 Failure::Retained => Ok(false),
-                failure @ (Failure::Missing | Failure::Corrupt(_) | Failure::Other(_)) => Err(failure),
+                failure @ (Failure::Missing | Failure::Corrupt(_) | Failure::Other(_)) => {
+                    Err(failure)
+                }
             },
         }
     }
 
     async fn delete(&self, folder: Folder, name: &str) -> Result<(), Failure> {
         let path = self.path(folder, name);
-        let deleted = self.send(REQUEST_PATIENCE, |client| client.delete(&path).boxed()).await?;
+        let deleted = self
+            .send(REQUEST_PATIENCE, |client| client.delete(&path).boxed())
+            .await?;
         ignore_missing(deleted.map_err(self.explain(Operation::Delete)))
     }
 
@@ -201,13 +245,15 @@ impl Backend for Bucket {
             Ok(id) => String::from_utf8_lossy(&id).into_owned(),
             Err(failure) => return ignore_missing(Err(failure)),
         };
-        self.abort_upload(&self.path(Folder::Backups, name), id).await?;
+        self.abort_upload(&self.path(Folder::Backups, name), id)
+            .await?;
         self.delete(Folder::Backups, partial).await
     }
 
     async fn probe_large_upload(&self, name: &str) -> Result<(), Failure> {
         let path = self.path(Folder::Probes, name);
-        self.abort_upload(&path, self.begin_upload(&path).await?).await
+        self.abort_upload(&path, self.begin_upload(&path).await?)
+            .await
     }
 }
 
@@ -229,13 +275,17 @@ impl MultipartWriter {
         }
         let had_checksums = self.bucket.checksum_client.initialized();
         let mut id = self.bucket.begin_upload(&self.path).await?;
-        self.bucket.create(Folder::Backups, &self.partial, id.clone().into()).await?;
+        self.bucket
+            .create(Folder::Backups, &self.partial, id.clone().into())
+            .await?;
         if self.bucket.checksum_client.initialized() != had_checksums {
             // Parts may have checksums only if the upload was begun with them.
             self.bucket.abort_upload(&self.path, id).await.ok();
             id = self.bucket.begin_upload(&self.path).await?;
             let partial = self.bucket.path(Folder::Backups, &self.partial);
-            self.bucket.put(&partial, id.clone().into(), REQUEST_PATIENCE).await?;
+            self.bucket
+                .put(&partial, id.clone().into(), REQUEST_PATIENCE)
+                .await?;
         }
         Ok(self.upload_id.insert(id).clone())
     }
@@ -255,18 +305,25 @@ impl Writer for MultipartWriter {
     async fn write(&mut self, part: Bytes) -> Result<(), Failure> {
         let id = self.begin().await?;
         // On a slow link, five parts at once would show no progress for five times as long as the first alone.
-        self.drain_to(self.stored.len().min(PARTS_IN_FLIGHT - 1)).await?;
+        self.drain_to(self.stored.len().min(PARTS_IN_FLIGHT - 1))
+            .await?;
         if now() > self.marked_at + MARKER_INTERVAL {
             self.marked_at = now();
             // A locked bucket refuses this, and the marker's deletion too.
             let marker = self.bucket.path(Folder::Backups, &self.partial);
-            self.bucket.put(&marker, id.clone().into(), REQUEST_PATIENCE).await.ok();
+            self.bucket
+                .put(&marker, id.clone().into(), REQUEST_PATIENCE)
+                .await
+                .ok();
         }
         let (bucket, path) = (self.bucket.clone(), self.path.clone());
         let index = self.stored.len() + self.in_flight.len();
         self.in_flight.spawn(async move {
-            let stored =
-                bucket.send(PART_PATIENCE, |it| it.put_part(&path, &id, index, part.clone().into())).await?;
+            let stored = bucket
+                .send(PART_PATIENCE, |it| {
+                    it.put_part(&path, &id, index, part.clone().into())
+                })
+                .await?;
             Ok((index, stored.map_err(bucket.explain(Operation::Multipart))?))
         });
         Ok(())
@@ -281,22 +338,38 @@ impl Writer for MultipartWriter {
         }
         self.drain_to(0).await?;
         let parts = || self.stored.values().cloned().collect();
-        let completed = self.bucket.send(PART_PATIENCE, |it| it.complete_multipart(&self.path, &id, parts()));
-        completed.await?.map_err(self.bucket.explain(Operation::Multipart))?;
+        let completed = self.bucket.send(PART_PATIENCE, |it| {
+            it.complete_multipart(&self.path, &id, parts())
+        });
+        completed
+            .await?
+            .map_err(self.bucket.explain(Operation::Multipart))?;
         // The snapshot is complete either way, and a later upload tries again.
-        self.bucket.delete(Folder::Backups, &self.partial).await.ok();
+        self.bucket
+            .delete(Folder::Backups, &self.partial)
+            .await
+            .ok();
         Ok(())
     }
 }
 
 fn entry(object: &ObjectMeta, prefix: &str) -> Entry {
     Entry {
-        name: object.location.as_ref().strip_prefix(prefix).unwrap_or_default().to_owned(),
+        name: object
+            .location
+            .as_ref()
+            .strip_prefix(prefix)
+            .unwrap_or_default()
+            .to_owned(),
         bytes: object.size,
         modified_unix_ms: u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0),
     }
 }
 
 fn ignore_missing(result: Result<(), Failure>) -> Result<(), Failure> {
-    if matches!(result, Err(Failure::Missing)) { Ok(()) } else { result }
+    if matches!(result, Err(Failure::Missing)) {
+        Ok(())
+    } else {
+        result
+    }
 }

@@ -53,7 +53,11 @@ pub(super) async fn connect(
     built.await?
 }
 
-fn s3(address: &BucketAddress, access: S3Access, needs_checksums: bool) -> Result<Arc<dyn Client>, Failure> {
+fn s3(
+    address: &BucketAddress,
+    access: S3Access,
+    needs_checksums: bool,
+) -> Result<Arc<dyn Client>, Failure> {
     let mut builder = AmazonS3Builder::new();
     // Object Lock requires checksums, and some other servers reject them.
     if needs_checksums || access.is_amazon {
@@ -61,7 +65,10 @@ fn s3(address: &BucketAddress, access: S3Access, needs_checksums: bool) -> Resul
     }
     // `from_env` would mistake an empty variable for a value.
     for (name, value) in std::env::vars_os() {
-        let (name, value) = (name.to_string_lossy().to_lowercase(), value.to_string_lossy());
+        let (name, value) = (
+            name.to_string_lossy().to_lowercase(),
+            value.to_string_lossy(),
+        );
         if name.starts_with("aws_")
             && !value.trim().is_empty()
             && let Ok(key) = name.parse()
@@ -71,7 +78,8 @@ fn s3(address: &BucketAddress, access: S3Access, needs_checksums: bool) -> Resul
     }
     let mut options = options(access.endpoint.as_deref());
     if let Some(endpoint) = &access.endpoint {
-        check_endpoint(endpoint).map_err(|rule| Failure::Other(format!("AWS_ENDPOINT_URL {rule}")))?;
+        check_endpoint(endpoint)
+            .map_err(|rule| Failure::Other(format!("AWS_ENDPOINT_URL {rule}")))?;
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
         options = options.with_no_system_certificates(endpoint.starts_with("http:"));
     }
@@ -81,18 +89,28 @@ fn s3(address: &BucketAddress, access: S3Access, needs_checksums: bool) -> Resul
         for certificate in
             Certificate::from_pem_bundle(pem.as_bytes()).map_err(|it| setup_failure(&it, fix))?
         {
-            options = options.with_no_system_certificates(true).with_root_certificate(certificate);
+            options = options
+                .with_no_system_certificates(true)
+                .with_root_certificate(certificate);
         }
     }
     let builder = builder
         .with_bucket_name(&address.bucket)
         .with_region(&access.region)
-        .with_credentials(Arc::new(AwsChain(watch::Sender::new((clock::now(), Arc::new(access))))))
+        .with_credentials(Arc::new(AwsChain(watch::Sender::new((
+            clock::now(),
+            Arc::new(access),
+        )))))
         // Signing would hash each part a second time, on a thread of the runtime.
         .with_unsigned_payload(true)
         .with_disable_bulk_delete(true);
-    let built = builder.with_client_options(options).with_retry(retries()).build();
-    Ok(Arc::new(built.map_err(|error| setup_failure(&error, "correct the AWS_* variables"))?))
+    let built = builder
+        .with_client_options(options)
+        .with_retry(retries())
+        .build();
+    Ok(Arc::new(built.map_err(|error| {
+        setup_failure(&error, "correct the AWS_* variables")
+    })?))
 }
 
 fn gcs(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
@@ -102,7 +120,9 @@ fn gcs(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
     }
     let builder = builder.with_disable_bulk_delete(true).with_retry(retries());
     // The metadata server speaks plain HTTP.
-    let built = builder.with_client_options(options(None).with_allow_http(true)).build();
+    let built = builder
+        .with_client_options(options(None).with_allow_http(true))
+        .build();
     let explain = |error: object_store::Error| {
         if !error.to_string().contains("unknown variant") {
             return setup_failure(&error, "correct GOOGLE_APPLICATION_CREDENTIALS");
@@ -124,10 +144,18 @@ fn azure(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
     if let Some(endpoint) = &address.endpoint {
         builder = builder.with_endpoint(endpoint.clone());
     }
-    let has_account = builder.get_config_value(&object_store::azure::AzureConfigKey::AccountName).is_some();
-    let fix = if has_account { "correct the AZURE_* variables" } else { "add ?account=NAME to the URL" };
-    let built =
-        builder.with_client_options(options(address.endpoint.as_deref())).with_retry(retries()).build();
+    let has_account = builder
+        .get_config_value(&object_store::azure::AzureConfigKey::AccountName)
+        .is_some();
+    let fix = if has_account {
+        "correct the AZURE_* variables"
+    } else {
+        "add ?account=NAME to the URL"
+    };
+    let built = builder
+        .with_client_options(options(address.endpoint.as_deref()))
+        .with_retry(retries())
+        .build();
     Ok(Arc::new(built.map_err(|error| setup_failure(&error, fix))?))
 }
 
@@ -143,7 +171,11 @@ fn options(endpoint: Option<&str>) -> ClientOptions {
 /// Three retries wait for under a second in total, so that the cause is reported instead of a timeout. `Bucket` retries
 /// a throttled request for longer.
 fn retries() -> RetryConfig {
-    RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(60), ..RetryConfig::default() }
+    RetryConfig {
+        max_retries: 3,
+        retry_timeout: Duration::from_secs(60),
+        ..RetryConfig::default()
+    }
 }
 
 fn setup_failure(error: &(dyn std::error::Error + 'static), fix: &str) -> Failure {
@@ -159,9 +191,12 @@ fn setup_failure(error: &(dyn std::error::Error + 'static), fix: &str) -> Failur
 async fn resolve(region: Option<&str>, endpoint: Option<&str>) -> Result<S3Access, Failure> {
     // The messages are worded for `--retry-join`.
     let reword = |text: String| {
-        text.replace("in the spec, ", "in ").replace("add region=REGION", "add ?region=REGION to the URL")
+        text.replace("in the spec, ", "in ")
+            .replace("add region=REGION", "add ?region=REGION to the URL")
     };
-    Box::pin(S3Access::resolve(region, endpoint)).await.map_err(|text| Failure::Other(reword(text)))
+    Box::pin(S3Access::resolve(region, endpoint))
+        .await
+        .map_err(|text| Failure::Other(reword(text)))
 }
 
 /// The latest credentials from the chain of `provider=aws`, and when they were last looked up.
@@ -182,24 +217,39 @@ impl CredentialProvider for AwsChain {
         let must_renew = expires_soon(&access);
         if must_renew || clock::now().duration_since(looked_up) > RENEW_EVERY {
             // Other requests keep using valid credentials, even if this lookup hangs.
-            self.0.send_modify(|(looked_up, _)| *looked_up = clock::now());
+            self.0
+                .send_modify(|(looked_up, _)| *looked_up = clock::now());
             match resolve(Some(&access.region), None).await {
                 Ok(renewed) => {
                     access = Arc::new(renewed);
                     self.0.send_replace((clock::now(), Arc::clone(&access)));
                 }
                 Err(failure) if must_renew => {
-                    return Err(object_store::Error::Generic { store: "S3", source: Box::new(failure) });
+                    return Err(object_store::Error::Generic {
+                        store: "S3",
+                        source: Box::new(failure),
+                    });
                 }
-                Err(failure) => tracing::debug!(%failure, "keeping the previous credentials for S3"),
+                Err(failure) => {
+                    tracing::debug!(%failure, "keeping the previous credentials for S3")
+                }
             }
         }
         let (key_id, secret_key) = (access.key_id.clone(), access.secret_key.clone());
-        Ok(Arc::new(AwsCredential { key_id, secret_key, token: access.token.clone() }))
+        Ok(Arc::new(AwsCredential {
+            key_id,
+            secret_key,
+            token: access.token.clone(),
+        }))
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "credentials expire by the wall clock")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "credentials expire by the wall clock"
+)]
 fn expires_soon(access: &S3Access) -> bool {
-    access.expiry.is_some_and(|expiry| expiry < SystemTime::now() + RENEW_BEFORE)
+    access
+        .expiry
+        .is_some_and(|expiry| expiry < SystemTime::now() + RENEW_BEFORE)
 }

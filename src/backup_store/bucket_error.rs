@@ -30,8 +30,9 @@ pub(super) enum Refusal {
 
 pub(super) fn refusal(error: &Error) -> Option<Refusal> {
     let cause = root_cause(error).to_string();
-    let asks_for_checksum =
-        ["Object Lock", "Content-MD5", "MissingContentMD5"].iter().any(|it| cause.contains(it));
+    let asks_for_checksum = ["Object Lock", "Content-MD5", "MissingContentMD5"]
+        .iter()
+        .any(|it| cause.contains(it));
     match status_and_code(&cause) {
         ("429" | "503", _) | (_, "SlowDown") => Some(Refusal::Throttled),
         ("400", _) if asks_for_checksum => Some(Refusal::NeedsChecksum),
@@ -51,7 +52,12 @@ pub(super) fn explain(error: &Error, service: Service, operation: Operation) -> 
         (_, "NoSuchBucket" | "ContainerNotFound") => {
             "the bucket does not exist: create it, or correct its name"
         }
-        _ if is_not_found && matches!(operation, Operation::Get | Operation::Delete | Operation::Abort) => {
+        _ if is_not_found
+            && matches!(
+                operation,
+                Operation::Get | Operation::Delete | Operation::Abort
+            ) =>
+        {
             return Failure::Missing;
         }
         (_, "RetentionPolicyNotMet" | "ObjectUnderActiveHold") => return Failure::Retained,
@@ -62,14 +68,25 @@ pub(super) fn explain(error: &Error, service: Service, operation: Operation) -> 
         (_, "RequestTimeTooSkewed") => "this host's clock is wrong: set it with NTP",
         (_, "ExpiredToken") => "the credentials have expired: renew them",
         ("401", _)
-        | (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "AuthenticationFailed") => {
-            "the store rejects the credentials: correct them"
+        | (
+            _,
+            "InvalidAccessKeyId"
+            | "SignatureDoesNotMatch"
+            | "InvalidToken"
+            | "AuthenticationFailed",
+        ) => "the store rejects the credentials: correct them",
+        _ if status == "507" || code.contains("Quota") => {
+            "the store is full: free some space or enlarge it"
         }
-        _ if status == "507" || code.contains("Quota") => "the store is full: free some space or enlarge it",
-        _ if code == "AuthorizationHeaderMalformed" || cause.contains("redirect without LOCATION") => {
+        _ if code == "AuthorizationHeaderMalformed"
+            || cause.contains("redirect without LOCATION") =>
+        {
             "the bucket is in another region: name it with ?region=REGION in the URL"
         }
-        ("403", _) => &format!("access is denied{}", denial(&cause, code, permission(service, operation))),
+        ("403", _) => &format!(
+            "access is denied{}",
+            denial(&cause, code, permission(service, operation))
+        ),
         _ if let Some(refusal) = refusal(error) => describe_refusal(refusal, operation),
         ("", "") if cause.contains("certificate") => {
             &format!("{cause}: name the store's CA in SSL_CERT_FILE")
@@ -90,7 +107,11 @@ pub(super) fn explain(error: &Error, service: Service, operation: Operation) -> 
 /// Most causes of a 403 are not a missing permission.
 fn denial(cause: &str, code: &str, permission: &str) -> String {
     let is_kms = cause.contains("kms:");
-    let permission = if is_kms { "kms:GenerateDataKey and kms:Decrypt" } else { permission };
+    let permission = if is_kms {
+        "kms:GenerateDataKey and kms:Decrypt"
+    } else {
+        permission
+    };
     let limits = [
         "service control policy",
         "resource control policy",
@@ -101,7 +122,8 @@ fn denial(cause: &str, code: &str, permission: &str) -> String {
     let limit = limits.into_iter().find(|policy| cause.contains(policy));
     match code {
         "AuthorizationFailure" | "AuthorizationSourceIPMismatch" => {
-            " by the account's network rules: allow this host's address, or use a private endpoint".to_owned()
+            " by the account's network rules: allow this host's address, or use a private endpoint"
+                .to_owned()
         }
         "KeyBasedAuthenticationNotPermitted" => {
             ": the account accepts no keys, so use a managed identity".to_owned()
@@ -110,14 +132,18 @@ fn denial(cause: &str, code: &str, permission: &str) -> String {
             " by the instance's access scopes: add the scope cloud-platform".to_owned()
         }
         _ if cause.contains("explicit deny") => {
-            let policy = limit.or(cause.contains("resource-based").then_some("resource-based policy"));
+            let policy = limit.or(cause
+                .contains("resource-based")
+                .then_some("resource-based policy"));
             format!(
                 " explicitly by a {}, which no grant overrides: change its Deny for {permission}",
                 policy.unwrap_or("policy")
             )
         }
         _ if let Some(limit) = limit => format!(" by a {limit}: allow {permission} there"),
-        _ => format!(": grant {permission}, and check that no policy or network rule forbids the request"),
+        _ => format!(
+            ": grant {permission}, and check that no policy or network rule forbids the request"
+        ),
     }
 }
 
@@ -133,7 +159,9 @@ fn describe_refusal(refusal: Refusal, operation: Operation) -> &'static str {
         (Refusal::NotImplemented, Operation::Multipart | Operation::Abort) => {
             "the store lacks multipart uploads, which a backup of 5 MiB or more needs: use another store"
         }
-        (Refusal::NotImplemented, Operation::List) => "the store lacks ListObjectsV2: use another store",
+        (Refusal::NotImplemented, Operation::List) => {
+            "the store lacks ListObjectsV2: use another store"
+        }
         (Refusal::NotImplemented, _) => {
             "the store does not implement this request: unset any AWS_CHECKSUM_ALGORITHM or AWS_SERVER_SIDE_ENCRYPTION"
         }
@@ -160,9 +188,10 @@ fn permission(service: Service, operation: Operation) -> &'static str {
     let (s3, gcs) = match operation {
         Operation::List => ("s3:ListBucket", "storage.objects.list"),
         Operation::Get => ("s3:GetObject", "storage.objects.get"),
-        Operation::Put | Operation::Create | Operation::Multipart => {
-            ("s3:PutObject", "storage.objects.create and storage.multipartUploads.create")
-        }
+        Operation::Put | Operation::Create | Operation::Multipart => (
+            "s3:PutObject",
+            "storage.objects.create and storage.multipartUploads.create",
+        ),
         Operation::Delete => ("s3:DeleteObject", "storage.objects.delete"),
         Operation::Abort => ("s3:AbortMultipartUpload", "storage.multipartUploads.abort"),
     };

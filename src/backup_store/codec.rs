@@ -24,11 +24,22 @@ const QUEUED_CHUNKS: usize = 4;
 pub(super) fn encode(data: Chunks<'_>, key: Option<Identity>) -> Chunks<'_> {
     let work = move |input, output| {
         let mut output = BufWriter::with_capacity(CHUNK_BYTES, output);
-        let Some(key) = key else { return compress(input, output)?.flush() };
+        let Some(key) = key else {
+            return compress(input, output)?.flush();
+        };
         let encryptor = Encryptor::with_recipients(iter::once(&key.to_public() as _));
-        compress(input, encryptor.map_err(io::Error::other)?.wrap_output(&mut output)?)?.finish()?.flush()
+        compress(
+            input,
+            encryptor
+                .map_err(io::Error::other)?
+                .wrap_output(&mut output)?,
+        )?
+        .finish()?
+        .flush()
     };
-    pipe(data, |input, output| work(input, output).map_err(local_failure))
+    pipe(data, |input, output| {
+        work(input, output).map_err(local_failure)
+    })
 }
 
 /// Decrypts if there are `keys`. The caller limits the size of the result.
@@ -38,15 +49,21 @@ pub(super) fn decode(data: Chunks<'_>, keys: Vec<Identity>) -> Chunks<'_> {
             return decompress(input, output);
         }
         let mut head = Vec::new();
-        input.by_ref().take(MAX_HEADER_BYTES).read_to_end(&mut head).map_err(local_failure)?;
+        input
+            .by_ref()
+            .take(MAX_HEADER_BYTES)
+            .read_to_end(&mut head)
+            .map_err(local_failure)?;
         let whole = Read::chain(&head[..], input);
         let opened = Decryptor::new_buffered(&head[..]).and_then(|_| Decryptor::new(whole));
         match opened.and_then(|it| it.decrypt(keys.iter().map(|key| key as _))) {
             Ok(plain) => decompress(plain, output),
-            Err(DecryptError::NoMatchingKeys) => {
-                Err(Failure::Corrupt("no key in --backup-key-file decrypts it".to_owned()))
-            }
-            Err(_) => Err(Failure::Corrupt("it cannot be decoded (invalid age header)".to_owned())),
+            Err(DecryptError::NoMatchingKeys) => Err(Failure::Corrupt(
+                "no key in --backup-key-file decrypts it".to_owned(),
+            )),
+            Err(_) => Err(Failure::Corrupt(
+                "it cannot be decoded (invalid age header)".to_owned(),
+            )),
         }
     })
 }
@@ -63,7 +80,9 @@ fn compress<W: Write>(mut input: Input, output: W) -> io::Result<W> {
 
 fn decompress(input: impl Read, mut output: Output) -> Result<(), Failure> {
     let mut decoder = zstd::Decoder::new(input).map_err(local_failure)?;
-    decoder.window_log_max(MAX_WINDOW_LOG).map_err(local_failure)?;
+    decoder
+        .window_log_max(MAX_WINDOW_LOG)
+        .map_err(local_failure)?;
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         match decoder.read(&mut buffer) {
@@ -82,7 +101,15 @@ fn pipe<'a>(
 ) -> Chunks<'a> {
     let ((input, chunks), (output, mut results)) =
         (mpsc::channel(QUEUED_CHUNKS), mpsc::channel(QUEUED_CHUNKS));
-    let worker = spawn_blocking(|| work(Input { chunks, unread: Bytes::new() }, Output(output)));
+    let worker = spawn_blocking(|| {
+        work(
+            Input {
+                chunks,
+                unread: Bytes::new(),
+            },
+            Output(output),
+        )
+    });
     let feeder = async move {
         while let Some(chunk) = data.try_next().await?
             && input.send(chunk).await.is_ok()
@@ -90,11 +117,17 @@ fn pipe<'a>(
         Ok(())
     };
     let results = stream::poll_fn(move |context| results.poll_recv(context)).map(Ok);
-    stream::select(errors_of(feeder), results.chain(errors_of(async { worker.await? }))).boxed()
+    stream::select(
+        errors_of(feeder),
+        results.chain(errors_of(async { worker.await? })),
+    )
+    .boxed()
 }
 
 fn errors_of<'a>(task: impl Future<Output = Result<(), Failure>> + Send + 'a) -> Chunks<'a> {
-    task.into_stream().try_filter_map(|()| ready(Ok(None))).boxed()
+    task.into_stream()
+        .try_filter_map(|()| ready(Ok(None)))
+        .boxed()
 }
 
 fn local_failure(error: io::Error) -> Failure {
@@ -121,7 +154,9 @@ struct Output(mpsc::Sender<Bytes>);
 
 impl Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.blocking_send(Bytes::copy_from_slice(bytes)).map_err(io::Error::other)?;
+        self.0
+            .blocking_send(Bytes::copy_from_slice(bytes))
+            .map_err(io::Error::other)?;
         Ok(bytes.len())
     }
 

@@ -60,7 +60,10 @@ impl Directory {
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
-        let (this, permit) = (self.clone(), Arc::clone(&self.threads).acquire_owned().await);
+        let (this, permit) = (
+            self.clone(),
+            Arc::clone(&self.threads).acquire_owned().await,
+        );
         spawn_blocking(move || {
             let _permit = permit;
             work(&this).map_err(|error| this.explain(&error))
@@ -81,7 +84,9 @@ impl Directory {
                 "{error}: run this agent as the directory's owner or, if no other agent uses it, make user {user} the \
                  owner of the directory and its contents"
             )
-        } else if kind == ErrorKind::ReadOnlyFilesystem && std::env::var_os("STATE_DIRECTORY").is_some() {
+        } else if kind == ErrorKind::ReadOnlyFilesystem
+            && std::env::var_os("STATE_DIRECTORY").is_some()
+        {
             format!(
                 "{error}: add the directory to ReadWritePaths= with `systemctl edit chronik-agent`, and restart the agent"
             )
@@ -100,7 +105,11 @@ impl Directory {
                 sync_dir(parent)?;
             }
         }
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(dir.join(name))
+        OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(dir.join(name))
     }
 
     fn chunks(&self, file: File) -> Chunks<'static> {
@@ -118,12 +127,18 @@ impl Backend for Directory {
         // Every mount of a share shows the same inode number, but its own device number.
         let inode = self.run(|this| fs::metadata(&this.root)).await?.ino();
         let folder = self.cluster.file_name().unwrap_or_default().display();
-        Ok(vec![Location::Directory(self.cluster.clone()).name(""), format!("inode:{inode}/{folder}")])
+        Ok(vec![
+            Location::Directory(self.cluster.clone()).name(""),
+            format!("inode:{inode}/{folder}"),
+        ])
     }
 
     async fn list(&self, folder: Folder, after: Option<&str>) -> Result<Vec<Entry>, Failure> {
         let after = after.unwrap_or_default().to_owned();
-        match self.run(move |this| list_files(&this.path(folder), &after)).await {
+        match self
+            .run(move |this| list_files(&this.path(folder), &after))
+            .await
+        {
             Err(Failure::Missing) => Ok(Vec::new()),
             listed => listed,
         }
@@ -131,8 +146,9 @@ impl Backend for Directory {
 
     async fn open(&self, folder: Folder, name: &str) -> Result<(u64, Chunks<'static>), Failure> {
         let path = self.path(folder).join(name);
-        let (bytes, file) =
-            self.run(|_| File::open(path).and_then(|it| Ok((it.metadata()?.len(), it)))).await?;
+        let (bytes, file) = self
+            .run(|_| File::open(path).and_then(|it| Ok((it.metadata()?.len(), it))))
+            .await?;
         Ok((bytes, self.chunks(file)))
     }
 
@@ -142,10 +158,18 @@ impl Backend for Directory {
             it if it.is_file() => Ok(Some((describe(String::new(), &it), File::open(path)?))),
             _ => Err(io::Error::other("it is not a regular file")),
         };
-        let explain =
-            |error| Failure::Other(format!("{error}: name a snapshot or a store that this user can read"));
-        let opened = self.run(move |this| Ok(open(&this.root))).await?.map_err(explain)?;
-        opened.map(|(entry, file)| (entry, self.chunks(file))).ok_or(Failure::Missing)
+        let explain = |error| {
+            Failure::Other(format!(
+                "{error}: name a snapshot or a store that this user can read"
+            ))
+        };
+        let opened = self
+            .run(move |this| Ok(open(&this.root)))
+            .await?
+            .map_err(explain)?;
+        opened
+            .map(|(entry, file)| (entry, self.chunks(file)))
+            .ok_or(Failure::Missing)
     }
 
     async fn create(&self, folder: Folder, name: &str, body: Bytes) -> Result<bool, Failure> {
@@ -175,7 +199,13 @@ impl Backend for Directory {
 
     fn writer(&self, name: &str, partial: &str) -> Box<dyn Writer> {
         let (name, partial) = (name.to_owned(), partial.to_owned());
-        Box::new(FileWriter { directory: self.clone(), name, partial, file: None, parts: 0 })
+        Box::new(FileWriter {
+            directory: self.clone(),
+            name,
+            partial,
+            file: None,
+            parts: 0,
+        })
     }
 
     async fn abort(&self, _: &str, partial: &str) -> Result<(), Failure> {
@@ -195,7 +225,8 @@ impl FileWriter {
     async fn append(&mut self, part: Bytes, syncs: bool) -> Result<File, Failure> {
         let (file, partial) = (self.file.take(), self.partial.clone());
         let append = move |directory: &Directory| {
-            let mut file = file.map_or_else(|| directory.create_file(Folder::Backups, &partial), Ok)?;
+            let mut file =
+                file.map_or_else(|| directory.create_file(Folder::Backups, &partial), Ok)?;
             file.write_all(&part)?;
             if syncs {
                 file.sync_all()?;
@@ -220,14 +251,17 @@ impl Writer for FileWriter {
         self.append(last, true).await?;
         let dir = self.directory.path(Folder::Backups);
         let (from, to) = (dir.join(&self.partial), dir.join(&self.name));
-        self.directory.run(move |_| fs::rename(from, to).and_then(|()| sync_dir(&dir))).await
+        self.directory
+            .run(move |_| fs::rename(from, to).and_then(|()| sync_dir(&dir)))
+            .await
     }
 }
 
 impl Drop for FileWriter {
     fn drop(&mut self) {
         // Closing a file on NFS waits until its data is written.
-        if let (Some(file), Ok(runtime)) = (self.file.take(), tokio::runtime::Handle::try_current()) {
+        if let (Some(file), Ok(runtime)) = (self.file.take(), tokio::runtime::Handle::try_current())
+        {
             runtime.spawn_blocking(|| drop(file));
         }
     }
@@ -235,7 +269,10 @@ impl Drop for FileWriter {
 
 /// Streams a file from its current position.
 pub(crate) fn read_file(file: File) -> BoxStream<'static, io::Result<Bytes>> {
-    stream::try_unfold(file, |file| async { spawn_blocking(|| read_chunk(file)).await? }).boxed()
+    stream::try_unfold(file, |file| async {
+        spawn_blocking(|| read_chunk(file)).await?
+    })
+    .boxed()
 }
 
 fn read_chunk(file: File) -> io::Result<Option<(Bytes, File)>> {
@@ -245,8 +282,14 @@ fn read_chunk(file: File) -> io::Result<Option<(Bytes, File)>> {
 }
 
 fn describe(name: String, metadata: &fs::Metadata) -> Entry {
-    let modified_unix_ms = u64::try_from(metadata.mtime()).unwrap_or(0).saturating_mul(1000);
-    Entry { name, bytes: metadata.len(), modified_unix_ms }
+    let modified_unix_ms = u64::try_from(metadata.mtime())
+        .unwrap_or(0)
+        .saturating_mul(1000);
+    Entry {
+        name,
+        bytes: metadata.len(),
+        modified_unix_ms,
+    }
 }
 
 fn list_files(dir: &Path, after: &str) -> io::Result<Vec<Entry>> {

@@ -21,7 +21,10 @@ pub(crate) struct KeyFile {
 
 impl fmt::Debug for KeyFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("KeyFile").field("path", &self.path).field("is_read", &self.text.is_some()).finish()
+        f.debug_struct("KeyFile")
+            .field("path", &self.path)
+            .field("is_read", &self.text.is_some())
+            .finish()
     }
 }
 
@@ -36,17 +39,26 @@ pub(super) enum Direction {
 
 impl KeyFile {
     pub(crate) fn of_agent(path: Option<PathBuf>) -> Self {
-        Self { path: path.map(|path| (path, AllowedOwner::CurrentUserOrRoot)), text: None }
+        Self {
+            path: path.map(|path| (path, AllowedOwner::CurrentUserOrRoot)),
+            text: None,
+        }
     }
 
     /// A command only decrypts, and root may use the agent's file for that.
     pub(crate) fn of_command(path: Option<PathBuf>) -> Self {
-        Self { path: path.map(|path| (path, AllowedOwner::Any)), text: None }
+        Self {
+            path: path.map(|path| (path, AllowedOwner::Any)),
+            text: None,
+        }
     }
 
     #[cfg(all(feature = "tls", feature = "backup"))]
     pub(crate) fn of_text(path: PathBuf, text: Zeroizing<String>) -> Self {
-        Self { text: Some(text), ..Self::of_command(Some(path)) }
+        Self {
+            text: Some(text),
+            ..Self::of_command(Some(path))
+        }
     }
 }
 
@@ -77,18 +89,24 @@ impl KeyFile {
     async fn find(&self, id: Option<&str>) -> Result<Vec<age::x25519::Identity>, String> {
         let mut found = self.read().await?;
         found.retain(|key| id.is_none_or(|id| keys::id(key) == id));
-        let needed = id.map_or("a backup key".to_owned(), |id| format!("the backup key {id}…"));
+        let needed = id.map_or("a backup key".to_owned(), |id| {
+            format!("the backup key {id}…")
+        });
         match &self.path {
             _ if !found.is_empty() => Ok(found),
-            Some((path, owner)) if self.text.is_some() || *owner != AllowedOwner::Any => Err(format!(
-                "it needs {needed}: use that cluster's current secrets file, which `secrets export` writes on its hosts, or add the key to {}",
-                path.display()
-            )),
+            Some((path, owner)) if self.text.is_some() || *owner != AllowedOwner::Any => {
+                Err(format!(
+                    "it needs {needed}: use that cluster's current secrets file, which `secrets export` writes on its hosts, or add the key to {}",
+                    path.display()
+                ))
+            }
             Some((path, _)) => Err(format!(
                 "it needs {needed}: name that cluster's key or secrets file with --backup-key-file, or add the key to {}",
                 path.display()
             )),
-            None => Err(format!("it needs {needed}: name its file with --backup-key-file")),
+            None => Err(format!(
+                "it needs {needed}: name its file with --backup-key-file"
+            )),
         }
     }
 
@@ -96,18 +114,23 @@ impl KeyFile {
         if let Some(text) = &self.text {
             return keys::parse(text);
         }
-        let Some((path, owner)) = self.path.clone() else { return Ok(Vec::new()) };
+        let Some((path, owner)) = self.path.clone() else {
+            return Ok(Vec::new());
+        };
         let read = move || {
             keys::read(&path, owner)
                 .map_err(|why| format!("cannot use --backup-key-file {}: {why}", path.display()))
         };
-        tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?
+        tokio::task::spawn_blocking(read)
+            .await
+            .map_err(|error| error.to_string())?
     }
 }
 
 #[cfg(not(feature = "backup"))]
 impl KeyFile {
-    const UNSUPPORTED: &str = "compressed and encrypted backups need a build with the `backup` feature";
+    const UNSUPPORTED: &str =
+        "compressed and encrypted backups need a build with the `backup` feature";
 
     pub(crate) fn ids(&self) -> std::future::Ready<Result<Vec<String>, String>> {
         std::future::ready(if self.path.is_none() {
@@ -125,6 +148,10 @@ impl KeyFile {
     ) -> std::future::Ready<Result<Converter, Failure>> {
         let unchanged: Converter = Box::new(|data| data);
         let unsupported = Failure::Other(Self::UNSUPPORTED.to_owned());
-        std::future::ready(if format == Format::Plain { Ok(unchanged) } else { Err(unsupported) })
+        std::future::ready(if format == Format::Plain {
+            Ok(unchanged)
+        } else {
+            Err(unsupported)
+        })
     }
 }

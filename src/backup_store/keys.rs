@@ -14,7 +14,10 @@ const MAX_KEYS: usize = 8;
 const ID_LEN: usize = 16;
 
 /// Returns a new key, without a newline.
-#[expect(deprecated, reason = "the `age` command reads post-quantum keys only from version 1.3 on")]
+#[expect(
+    deprecated,
+    reason = "the `age` command reads post-quantum keys only from version 1.3 on"
+)]
 pub(crate) fn generate() -> Zeroizing<String> {
     Zeroizing::new(Identity::generate().to_string().expose_secret().to_owned())
 }
@@ -32,7 +35,9 @@ pub(super) fn id(key: &Identity) -> String {
 /// Returns the ids of the keys in `text`, in their order.
 #[cfg(feature = "tls")]
 pub(crate) fn ids(text: &str) -> Vec<String> {
-    text.lines().filter_map(|line| Some(id(&line.trim().parse().ok()?))).collect()
+    text.lines()
+        .filter_map(|line| Some(id(&line.trim().parse().ok()?)))
+        .collect()
 }
 
 pub(super) fn read(path: &Path, owner: AllowedOwner) -> Result<Vec<Identity>, String> {
@@ -48,12 +53,18 @@ pub(super) fn read(path: &Path, owner: AllowedOwner) -> Result<Vec<Identity>, St
             format!("it belongs to user {owner}: make root or user {user} its owner")
         }
     })?;
-    parse(&Zeroizing::new(text::decode_commented(&bytes).map_err(|error| error.to_string())?))
+    parse(&Zeroizing::new(
+        text::decode_commented(&bytes).map_err(|error| error.to_string())?,
+    ))
 }
 
 pub(super) fn parse(text: &str) -> Result<Vec<Identity>, String> {
     // Skipping a damaged key, or one of another kind, would make the next one encrypt.
-    let lines = text.lines().map(str::trim).zip(1..).filter(|(line, _)| line.starts_with("AGE-"));
+    let lines = text
+        .lines()
+        .map(str::trim)
+        .zip(1..)
+        .filter(|(line, _)| line.starts_with("AGE-"));
     let parse_line = |(line, number): (&str, usize)| {
         line.parse().map_err(|_| {
             format!("line {number} is not a valid backup key: copy the whole line AGE-SECRET-KEY-1… again")
@@ -63,7 +74,9 @@ pub(super) fn parse(text: &str) -> Result<Vec<Identity>, String> {
     match keys.len() {
         0 => Err("it has no backup key: add a line AGE-SECRET-KEY-1… from `age-keygen`".to_owned()),
         1..=MAX_KEYS => Ok(keys),
-        count => Err(format!("it has {count} backup keys: keep at most {MAX_KEYS}")),
+        count => Err(format!(
+            "it has {count} backup keys: keep at most {MAX_KEYS}"
+        )),
     }
 }
 
@@ -74,14 +87,22 @@ mod tests {
     #[test]
     fn other_text_is_ignored_and_a_damaged_key_is_not_quoted() {
         let key = generate().to_string();
-        assert_eq!(parse(&format!("# a comment\r\n {key}\r\nother\n{key}")).unwrap().len(), 2);
+        assert_eq!(
+            parse(&format!("# a comment\r\n {key}\r\nother\n{key}"))
+                .unwrap()
+                .len(),
+            2
+        );
         for (text, expected) in [
             (format!("# {key}"), "no backup key"),
             (format!("\n{}\n{key}", &key[..60]), "line 2"),
             (format!("{key}\n").repeat(9), "at most 8"),
         ] {
             let error = check(&text).unwrap_err();
-            assert!(error.contains(expected) && !error.contains(&key[16..30]), "{error}");
+            assert!(
+                error.contains(expected) && !error.contains(&key[16..30]),
+                "{error}"
+            );
         }
     }
 }

@@ -38,14 +38,17 @@ impl Format {
 
     /// The content cannot decide, because a hook's own snapshot may be a zstd or age file.
     pub(super) fn of_file(name: &str) -> Self {
-        let matches = |format: &Self| name.ends_with(&format!(".{}", Kind::Snapshot(*format).extension()));
+        let matches =
+            |format: &Self| name.ends_with(&format!(".{}", Kind::Snapshot(*format).extension()));
         Self::ALL.into_iter().find(matches).unwrap_or(Self::Plain)
     }
 }
 
 impl Kind {
     fn all() -> impl Iterator<Item = Self> {
-        let data = Format::ALL.into_iter().flat_map(|it| [Self::Partial(it), Self::Snapshot(it)]);
+        let data = Format::ALL
+            .into_iter()
+            .flat_map(|it| [Self::Partial(it), Self::Snapshot(it)]);
         data.chain([Self::Manifest, Self::CorruptMark])
     }
 
@@ -76,7 +79,11 @@ impl BackupKey {
     pub(super) fn next(cluster_id: ClusterId, existing: &BTreeMap<Self, BackupObjects>) -> Self {
         let latest = existing.keys().rfind(|key| key.cluster_id == cluster_id);
         let number = latest.map_or(1, |key| key.number.saturating_add(1));
-        Self { cluster_id, number, id: format!("{number}-{}", random_suffix()) }
+        Self {
+            cluster_id,
+            number,
+            id: format!("{number}-{}", random_suffix()),
+        }
     }
 
     pub(super) fn name(&self, kind: Kind) -> String {
@@ -88,7 +95,11 @@ impl BackupKey {
         let cluster_id = parts.next()?.parse().ok()?;
         let (number, suffix) = parts.next()?.split_once('-')?;
         let (number, suffix) = (number.parse().ok()?, u32::from_str_radix(suffix, 16).ok()?);
-        let key = Self { cluster_id, number, id: format!("{number}-{suffix:08x}") };
+        let key = Self {
+            cluster_id,
+            number,
+            id: format!("{number}-{suffix:08x}"),
+        };
         let kind = Kind::all().find(|kind| key.name(*kind) == name)?;
         Some((key, kind))
     }
@@ -124,7 +135,10 @@ pub(super) fn record_name(number: u64) -> String {
 }
 
 pub(super) fn record_number(name: &str) -> Option<u64> {
-    name.strip_suffix(".json")?.parse().ok().filter(|number| record_name(*number) == name)
+    name.strip_suffix(".json")?
+        .parse()
+        .ok()
+        .filter(|number| record_name(*number) == name)
 }
 
 pub(super) fn random_suffix() -> String {

@@ -74,8 +74,24 @@ struct Manifest {
 
 /// Describes the backups that can be restored.
 pub(crate) fn intact(backups: &[Backup]) -> Vec<StoredBackup> {
-    let describe = |Backup { id, number, origin, bytes, encoding, .. }| {
-        let BackupOrigin { cluster_id, unix_ms, index, data_version, is_final, branch, log_end, .. } = origin;
+    let describe = |Backup {
+                        id,
+                        number,
+                        origin,
+                        bytes,
+                        encoding,
+                        ..
+                    }| {
+        let BackupOrigin {
+            cluster_id,
+            unix_ms,
+            index,
+            data_version,
+            is_final,
+            branch,
+            log_end,
+            ..
+        } = origin;
         StoredBackup {
             id,
             cluster_id,
@@ -90,7 +106,12 @@ pub(crate) fn intact(backups: &[Backup]) -> Vec<StoredBackup> {
             encoding,
         }
     };
-    backups.iter().filter(|backup| !backup.is_corrupt).cloned().map(describe).collect()
+    backups
+        .iter()
+        .filter(|backup| !backup.is_corrupt)
+        .cloned()
+        .map(describe)
+        .collect()
 }
 
 impl BackupOrigin {
@@ -149,13 +170,18 @@ impl Backup {
             sha256,
             is_corrupt: false,
         };
-        (version == layout::version(&backup.encoding) && bytes > 0 && backup.has_manifest()).then_some(backup)
+        (version == layout::version(&backup.encoding) && bytes > 0 && backup.has_manifest())
+            .then_some(backup)
     }
 
     /// Describes a backup with an invalid manifest from the listing alone.
     pub(super) fn without_manifest(key: &BackupKey, objects: &BackupObjects) -> Self {
-        let unix_ms = objects.get(&Kind::Manifest).map_or(0, |entry| entry.modified_unix_ms);
-        let snapshot = objects.iter().find(|(kind, _)| matches!(kind, Kind::Snapshot(_)));
+        let unix_ms = objects
+            .get(&Kind::Manifest)
+            .map_or(0, |entry| entry.modified_unix_ms);
+        let snapshot = objects
+            .iter()
+            .find(|(kind, _)| matches!(kind, Kind::Snapshot(_)));
         let bytes = snapshot.map_or(0, |(_, entry)| entry.bytes);
         let origin = BackupOrigin {
             cluster_id: key.cluster_id,
@@ -185,9 +211,24 @@ impl Backup {
     }
 
     pub(super) fn to_manifest(&self) -> Bytes {
-        let Self { origin, bytes, sha256, encoding, stored_bytes, .. } = self.clone();
+        let Self {
+            origin,
+            bytes,
+            sha256,
+            encoding,
+            stored_bytes,
+            ..
+        } = self.clone();
         let BackupOrigin {
-            node, unix_ms, index, data_version, is_requested, is_final, branch, log_end, ..
+            node,
+            unix_ms,
+            index,
+            data_version,
+            is_requested,
+            is_final,
+            branch,
+            log_end,
+            ..
         } = origin;
         let manifest = Manifest {
             version: layout::version(&encoding),
@@ -204,7 +245,8 @@ impl Backup {
             log_end,
             branch,
         };
-        (serde_json::to_string_pretty(&manifest).expect("strings and numbers serialise") + "\n").into()
+        (serde_json::to_string_pretty(&manifest).expect("strings and numbers serialise") + "\n")
+            .into()
     }
 
     pub(super) fn snapshot_kind(&self) -> Kind {
@@ -212,6 +254,10 @@ impl Backup {
     }
 
     pub(super) fn key(&self) -> BackupKey {
-        BackupKey { cluster_id: self.origin.cluster_id, number: self.number, id: self.id.clone() }
+        BackupKey {
+            cluster_id: self.origin.cluster_id,
+            number: self.number,
+            id: self.id.clone(),
+        }
     }
 }

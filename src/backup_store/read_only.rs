@@ -57,5 +57,7 @@ impl Writer for ReadOnly {
 }
 
 fn refuse<T>() -> Result<T, Failure> {
-    Err(Failure::Other("the source of a restore is read-only".to_owned()))
+    Err(Failure::Other(
+        "the source of a restore is read-only".to_owned(),
+    ))
 }

@@ -61,7 +61,9 @@ impl RestoreSource {
             Contents::Snapshot(entry) => return self.single(&entry, keys).await,
         };
         let chosen = if let Some(id) = id {
-            let named = backups.iter().find(|backup| backup.id == id && !backup.is_corrupt);
+            let named = backups
+                .iter()
+                .find(|backup| backup.id == id && !backup.is_corrupt);
             named.ok_or_else(|| format!("has no intact backup {}", id.escape_debug()))
         } else if let Some(record) = record(&store).await? {
             latest(&record, &backups)
@@ -69,8 +71,8 @@ impl RestoreSource {
         } else {
             Err("has no readable record that says whose backups count".to_owned())
         };
-        let backup =
-            chosen.map_err(|why| self.error(&format!("{why}: name an id from `backup list --from`")))?;
+        let backup = chosen
+            .map_err(|why| self.error(&format!("{why}: name an id from `backup list --from`")))?;
         drop(store.decoder(backup).await?);
         let wanted = backup.clone();
         let data = stream::once(async move { store.download(&wanted).await }).try_flatten();
@@ -83,7 +85,11 @@ impl RestoreSource {
     }
 
     /// Fails unless `keys` has the key of the next backups too, which may be newer than that of the latest.
-    pub(crate) async fn check_keys(&self, cluster: &ClusterName, keys: &KeyFile) -> Result<(), StoreError> {
+    pub(crate) async fn check_keys(
+        &self,
+        cluster: &ClusterName,
+        keys: &KeyFile,
+    ) -> Result<(), StoreError> {
         if let Contents::Backups(store, _) = Box::pin(self.contents(cluster)).await?
             && let Some(record) = record(&store).await?
         {
@@ -139,9 +145,9 @@ impl RestoreSource {
             while let Some(chunk) = data.try_next().await.map_err(&explain)? {
                 bytes += chunk.len() as u64;
                 if bytes > MAX_SNAPSHOT_GIB << 30 {
-                    return Err(
-                        self.error(&format!("holds over {MAX_SNAPSHOT_GIB} GiB: decompress it first"))
-                    );
+                    return Err(self.error(&format!(
+                        "holds over {MAX_SNAPSHOT_GIB} GiB: decompress it first"
+                    )));
                 }
             }
         }
@@ -161,7 +167,10 @@ impl RestoreSource {
     }
 
     fn read_single(&self, entry: &Entry, format: Format, keys: KeyFile) -> Chunks<'static> {
-        let (backend, version) = (self.store("").backend, (entry.bytes, entry.modified_unix_ms));
+        let (backend, version) = (
+            self.store("").backend,
+            (entry.bytes, entry.modified_unix_ms),
+        );
         let open = async move {
             let decode = keys.converter(Direction::Decode, format, None).await?;
             let (entry, chunks) = within(REQUEST_TIMEOUT, backend.open_root()).await?;
@@ -175,7 +184,10 @@ impl RestoreSource {
 
     fn store(&self, folder: &str) -> BackupStore {
         let store = BackupStore::in_folder(&self.0, folder);
-        BackupStore { backend: Arc::new(ReadOnly(store.backend)), ..store }
+        BackupStore {
+            backend: Arc::new(ReadOnly(store.backend)),
+            ..store
+        }
     }
 
     fn error(&self, problem: &str) -> StoreError {
@@ -197,7 +209,9 @@ impl FromStr for RestoreSource {
         } else {
             // An agent whose cluster exists never opens the source, and must start whatever the path is.
             let path = std::path::absolute(expand_path(text).unwrap_or_else(|_| text.into()));
-            path.map_err(|error| format!("is not a usable path: {error}"))?.to_string_lossy().parse()?
+            path.map_err(|error| format!("is not a usable path: {error}"))?
+                .to_string_lossy()
+                .parse()?
         };
         if cfg!(not(feature = "backup")) && matches!(url.location(), Location::Bucket(_)) {
             return Err("is a bucket, which needs a build with the `backup` feature".to_owned());

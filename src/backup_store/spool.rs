@@ -53,10 +53,26 @@ pub(crate) fn spool(
         freed.try_send(Slot::Memory).ok();
     }
     let (fast, slowest) = (FAST_STORE, SLOWEST_STORE);
-    let filler = Filler { dir: dir.to_owned(), last: None, free, fast, slowest, total_bytes: 0 };
+    let filler = Filler {
+        dir: dir.to_owned(),
+        last: None,
+        free,
+        fast,
+        slowest,
+        total_bytes: 0,
+    };
     let mut task = JoinSet::new();
     task.spawn(filler.run(data, filled));
-    stream::try_unfold(Reader { task, blocks, freed }, Reader::next).fuse().boxed()
+    stream::try_unfold(
+        Reader {
+            task,
+            blocks,
+            freed,
+        },
+        Reader::next,
+    )
+    .fuse()
+    .boxed()
 }
 
 /// Room for one block. The reader returns it for reuse.
@@ -92,7 +108,11 @@ impl Reader {
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         let block = self.blocks.recv().await;
         // A failure overtakes the backlog, which is of no use then.
-        let ended = if block.is_some() { self.task.try_join_next() } else { self.task.join_next().await };
+        let ended = if block.is_some() {
+            self.task.try_join_next()
+        } else {
+            self.task.join_next().await
+        };
         ended.transpose()?.transpose()?;
         let (bytes, slot) = match block {
             None => return Ok(None),
@@ -133,7 +153,8 @@ impl Filler {
         let mut block = Vec::with_capacity(BLOCK_BYTES);
         while let Some(mut chunk) = data.try_next().await? {
             while !chunk.is_empty() {
-                block.extend_from_slice(&chunk.split_to(chunk.len().min(BLOCK_BYTES - block.len())));
+                block
+                    .extend_from_slice(&chunk.split_to(chunk.len().min(BLOCK_BYTES - block.len())));
                 if block.len() == BLOCK_BYTES {
                     let full = std::mem::replace(&mut block, Vec::with_capacity(BLOCK_BYTES));
                     filled.send(self.place(full.into()).await?).await.ok();
@@ -156,21 +177,32 @@ impl Filler {
             let cause = match written {
                 Ok(extent) if self.total_bytes.is_multiple_of(BYTES_PER_SYNC) => {
                     // After a failed sync, earlier blocks may be lost.
-                    return spawn_blocking(|| extent.file.sync_data().map(|()| Block::File(extent))).await?;
+                    return spawn_blocking(|| {
+                        extent.file.sync_data().map(|()| Block::File(extent))
+                    })
+                    .await?;
                 }
                 Ok(extent) => return Ok(Block::File(extent)),
                 Err(cause) => cause,
             };
-            slot = Some(self.slowest.wait(&mut self.free).await.ok_or_else(|| self.too_slow(&cause))?);
+            slot = Some(
+                self.slowest
+                    .wait(&mut self.free)
+                    .await
+                    .ok_or_else(|| self.too_slow(&cause))?,
+            );
         }
     }
 
     async fn append(&mut self, bytes: Bytes) -> io::Result<Extent> {
         let (dir, last, total_bytes) = (self.dir.clone(), self.last.clone(), self.total_bytes);
         let extend = move || {
-            let offset = last.as_ref().map_or(0, |last| last.offset + BLOCK_BYTES as u64);
+            let offset = last
+                .as_ref()
+                .map_or(0, |last| last.offset + BLOCK_BYTES as u64);
             require_room(&dir, offset, total_bytes)?;
-            let file = last.map_or_else(|| create_unlinked(&dir).map(Arc::new), |last| Ok(last.file))?;
+            let file =
+                last.map_or_else(|| create_unlinked(&dir).map(Arc::new), |last| Ok(last.file))?;
             io::Result::Ok(Extent { file, offset })
         };
         let extent = spawn_blocking(extend).await??;
@@ -197,7 +229,11 @@ struct Pace {
 
 impl Pace {
     const fn new(mib_per_second: u32, longest_pause: Duration) -> Self {
-        Self { mib_per_second, longest_pause, left: longest_pause }
+        Self {
+            mib_per_second,
+            longest_pause,
+            left: longest_pause,
+        }
     }
 
     /// Returns `None` if the store has fallen behind this pace.
@@ -216,11 +252,15 @@ fn require_room(dir: &Path, file_bytes: u64, snapshot_bytes: u64) -> io::Result<
         return Err(io::Error::other("it is in memory"));
     }
     let space = rustix::fs::statvfs(dir)?;
-    let [free, size] = [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
+    let [free, size] =
+        [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
     // The kubelet evicts pods below 15%. The server may have to defragment its database and to receive another.
     let reserve = MIN_FREE_BYTES.max(size / 6).max(2 * snapshot_bytes);
     if free < reserve {
-        return Err(io::Error::other(format!("{} MiB must stay free", reserve >> 20)));
+        return Err(io::Error::other(format!(
+            "{} MiB must stay free",
+            reserve >> 20
+        )));
     }
     Ok(())
 }
@@ -228,6 +268,11 @@ fn require_room(dir: &Path, file_bytes: u64, snapshot_bytes: u64) -> io::Result<
 /// Not every file system has `O_TMPFILE`.
 fn create_unlinked(dir: &Path) -> io::Result<File> {
     let path = dir.join(format!(".spool-{}", random_suffix()));
-    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&path)?;
     fs::remove_file(path).map(|()| file)
 }

@@ -25,15 +25,26 @@ async fn golden_store_is_read_and_its_manifest_reproduced() {
         branch: Some(1),
         ..origin(1)
     };
-    for (name, origin) in [("backup-store-1", origin(1)), ("backup-store-1-final", last)] {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state").join(name);
+    for (name, origin) in [
+        ("backup-store-1", origin(1)),
+        ("backup-store-1-final", last),
+    ] {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/golden/state")
+            .join(name);
         let store = open(&root);
         assert_eq!(store.read_record().await, Ok(Some((3, "{}\n".into()))));
         assert_eq!(store.read_record_at(3).await, Ok(Some("{}\n".into())));
         assert_eq!(store.read_record_at(2).await, Ok(None));
         let [backup] = store.list().await.unwrap().try_into().unwrap();
-        assert_eq!((backup.id.as_str(), backup.number, &backup.origin), ("7-9f3c1a7e", 7, &origin));
-        assert_eq!(backup.to_manifest(), fs::read(path(&root, &backup, Kind::Manifest)).unwrap());
+        assert_eq!(
+            (backup.id.as_str(), backup.number, &backup.origin),
+            ("7-9f3c1a7e", 7, &origin)
+        );
+        assert_eq!(
+            backup.to_manifest(),
+            fs::read(path(&root, &backup, Kind::Manifest)).unwrap()
+        );
         store.verify(&backup).await.unwrap();
     }
 }
@@ -43,11 +54,22 @@ async fn one_of_many_writers_creates_a_record() {
     let (dir, store) = empty();
     assert_eq!(store.read_record().await, Ok(None));
     for number in [9, 10] {
-        let won = join_all((0..8).map(|writer| store.write_record(number, vec![writer].into()))).await;
-        let winners: Vec<u8> = (0..8).filter(|it| won[usize::from(*it)].clone().unwrap()).collect();
-        assert_eq!(store.read_record().await, Ok(Some((number, winners.into()))));
+        let won =
+            join_all((0..8).map(|writer| store.write_record(number, vec![writer].into()))).await;
+        let winners: Vec<u8> = (0..8)
+            .filter(|it| won[usize::from(*it)].clone().unwrap())
+            .collect();
+        assert_eq!(
+            store.read_record().await,
+            Ok(Some((number, winners.into())))
+        );
     }
-    fs::remove_file(dir.path().join("default/records").join(layout::record_name(10))).unwrap();
+    fs::remove_file(
+        dir.path()
+            .join("default/records")
+            .join(layout::record_name(10)),
+    )
+    .unwrap();
     assert_eq!(store.read_record().await.unwrap().unwrap().0, 9);
 }
 
@@ -57,8 +79,17 @@ async fn missing_directory_is_an_error_and_is_not_created() {
     store.check().await.unwrap();
     fs::remove_dir(dir.path()).unwrap();
     let written = store.write_record(1, Bytes::new()).await;
-    for error in [written.err(), store.read_record().await.err(), store.list().await.err()] {
-        assert!(error.unwrap().0.ends_with("the directory does not exist: mount or create it"));
+    for error in [
+        written.err(),
+        store.read_record().await.err(),
+        store.list().await.err(),
+    ] {
+        assert!(
+            error
+                .unwrap()
+                .0
+                .ends_with("the directory does not exist: mount or create it")
+        );
     }
 }
 
@@ -68,8 +99,17 @@ async fn sizes_around_a_part_round_trip() {
     let data = Bytes::from(b"0123456".repeat(PART_BYTES / 3));
     for size in [1, PART_BYTES, 2 * PART_BYTES + 1] {
         let chunks = [data.slice(..1), Bytes::new(), data.slice(1..size)].map(Ok);
-        let backup = store.upload(origin(1), Encoding::Plain, stream::iter(chunks).boxed()).await.unwrap();
-        let read: Vec<_> = store.download(&backup).await.unwrap().try_collect().await.unwrap();
+        let backup = store
+            .upload(origin(1), Encoding::Plain, stream::iter(chunks).boxed())
+            .await
+            .unwrap();
+        let read: Vec<_> = store
+            .download(&backup)
+            .await
+            .unwrap()
+            .try_collect()
+            .await
+            .unwrap();
         assert!(read.concat() == data[..size], "{size}");
     }
 }
@@ -77,10 +117,24 @@ async fn sizes_around_a_part_round_trip() {
 #[tokio::test]
 async fn failed_or_empty_snapshot_leaves_nothing() {
     let (dir, store) = empty();
-    for chunks in [vec![], vec![Ok(vec![0; 2 * PART_BYTES].into()), Err(io::Error::other("cut"))]] {
-        store.upload(origin(1), Encoding::Plain, stream::iter(chunks).boxed()).await.unwrap_err();
+    for chunks in [
+        vec![],
+        vec![
+            Ok(vec![0; 2 * PART_BYTES].into()),
+            Err(io::Error::other("cut")),
+        ],
+    ] {
+        store
+            .upload(origin(1), Encoding::Plain, stream::iter(chunks).boxed())
+            .await
+            .unwrap_err();
     }
-    assert_eq!(fs::read_dir(dir.path().join("default/backups")).unwrap().count(), 0);
+    assert_eq!(
+        fs::read_dir(dir.path().join("default/backups"))
+            .unwrap()
+            .count(),
+        0
+    );
 }
 
 #[tokio::test]
@@ -94,12 +148,20 @@ async fn damage_is_visible_to_other_agents_and_hides_no_backup() {
     ] {
         fs::write(path(dir.path(), &upload(&store, 1).await, kind), content).unwrap();
     }
-    fs::remove_file(path(dir.path(), &upload(&store, 1).await, Kind::Snapshot(Format::Plain))).unwrap();
+    fs::remove_file(path(
+        dir.path(),
+        &upload(&store, 1).await,
+        Kind::Snapshot(Format::Plain),
+    ))
+    .unwrap();
     for backup in &store.list().await.unwrap()[1..] {
         store.verify(backup).await.unwrap_err();
     }
     let listed = open(dir.path()).list().await.unwrap();
-    assert_eq!(listed.iter().map(|it| it.is_corrupt).collect::<Vec<_>>(), [false, true, true, true, true]);
+    assert_eq!(
+        listed.iter().map(|it| it.is_corrupt).collect::<Vec<_>>(),
+        [false, true, true, true, true]
+    );
 }
 
 #[tokio::test]
@@ -123,7 +185,9 @@ async fn snapshot_without_manifest_is_removed_once_its_own_cluster_has_a_newer_o
     for expected in [[true, true], [false, true]] {
         upload(&store, 1).await;
         assert_eq!(
-            orphans.each_ref().map(|it| path(dir.path(), it, Kind::Snapshot(Format::Plain)).exists()),
+            orphans
+                .each_ref()
+                .map(|it| path(dir.path(), it, Kind::Snapshot(Format::Plain)).exists()),
             expected
         );
     }
@@ -136,8 +200,15 @@ fn retention_thins_out_and_survives_clock_jumps() {
         backups.push(described(number, 1, number * HOUR_MS / 12));
         backups = kept(&backups, WEEK);
     }
-    let minutes_old: Vec<_> = backups.iter().rev().map(|it| (10 * 288 - 1 - it.number) * 5).collect();
-    let expected = (0..60).step_by(5).chain((60..1440).step_by(60)).chain((1440..=7 * 1440).step_by(1440));
+    let minutes_old: Vec<_> = backups
+        .iter()
+        .rev()
+        .map(|it| (10 * 288 - 1 - it.number) * 5)
+        .collect();
+    let expected = (0..60)
+        .step_by(5)
+        .chain((60..1440).step_by(60))
+        .chain((1440..=7 * 1440).step_by(1440));
     assert_eq!(minutes_old, expected.collect::<Vec<_>>());
     for unix_ms in [0, u64::MAX] {
         let jumped = [backups.clone(), vec![described(9999, 1, unix_ms)]].concat();
@@ -150,7 +221,9 @@ fn retention_thins_out_and_survives_clock_jumps() {
 fn retention_never_loses_recent_good_or_foreign_backups() {
     let is_safe = |rule: fn(&[Backup]) -> Vec<Backup>| {
         (0..5_u64.pow(4)).all(|choices| {
-            let mut backups: Vec<_> = (0..16).map(|number| described(number, 1, 99 * HOUR_MS)).collect();
+            let mut backups: Vec<_> = (0..16)
+                .map(|number| described(number, 1, 99 * HOUR_MS))
+                .collect();
             backups[0].origin = origin(2);
             for (backup, place) in backups[12..].iter_mut().zip(0..) {
                 match choices / 5_u64.pow(place) % 5 {
@@ -162,14 +235,21 @@ fn retention_never_loses_recent_good_or_foreign_backups() {
                 }
             }
             let left = rule(&backups);
-            let (foreign, own): (Vec<_>, Vec<_>) = backups.iter().partition(|it| it.origin == origin(2));
+            let (foreign, own): (Vec<_>, Vec<_>) =
+                backups.iter().partition(|it| it.origin == origin(2));
             let recent = own.into_iter().rev().filter(|it| !it.is_corrupt).take(12);
             recent.chain(foreign).all(|needed| left.contains(needed))
         })
     };
     assert!(is_safe(|backups| kept(backups, Duration::ZERO)));
     let counts_corrupt_as_good = |backups: &[Backup]| {
-        let all_good: Vec<_> = backups.iter().map(|it| Backup { is_corrupt: false, ..it.clone() }).collect();
+        let all_good: Vec<_> = backups
+            .iter()
+            .map(|it| Backup {
+                is_corrupt: false,
+                ..it.clone()
+            })
+            .collect();
         kept(&all_good, Duration::ZERO)
     };
     assert!(!is_safe(counts_corrupt_as_good));
@@ -208,11 +288,18 @@ fn final_backups_displace_neither_a_better_one_nor_a_scheduled_one() {
     let is_safe = |is_final| {
         (0..27).all(|choices| {
             let mut backups: Vec<_> = (0..12).map(|number| described(number, 1, 0)).collect();
-            let positions = [1, 3, 9].map(|place| [(50, 50), (50, 52), (51, 51)][choices / place % 3]);
-            for ((index, end), number) in positions.into_iter().chain([(50, 49); 30]).zip(12_u64..) {
+            let positions =
+                [1, 3, 9].map(|place| [(50, 50), (50, 52), (51, 51)][choices / place % 3]);
+            for ((index, end), number) in positions.into_iter().chain([(50, 49); 30]).zip(12_u64..)
+            {
                 let mut backup = described(number, 1, number.saturating_sub(14) * 24 * HOUR_MS);
                 let (index, log_end) = (Some(index), Some(LogEnd::new(1, end)));
-                backup.origin = BackupOrigin { is_final, index, log_end, ..backup.origin };
+                backup.origin = BackupOrigin {
+                    is_final,
+                    index,
+                    log_end,
+                    ..backup.origin
+                };
                 backups.push(backup);
             }
             kept(&backups, WEEK) == [&backups[..15], &backups[33..]].concat()
@@ -231,16 +318,23 @@ async fn final_uploads_leave_a_slower_one_alone() {
     )
     .unwrap();
     for _ in 0..2 {
-        let origin = BackupOrigin { is_final: true, ..origin(1) };
-        store.upload(origin, Encoding::Plain, stream::iter([Ok("data".into())]).boxed()).await.unwrap();
+        let origin = BackupOrigin {
+            is_final: true,
+            ..origin(1)
+        };
+        store
+            .upload(
+                origin,
+                Encoding::Plain,
+                stream::iter([Ok("data".into())]).boxed(),
+            )
+            .await
+            .unwrap();
     }
     assert!(
-        [Kind::Partial(Format::Plain), Kind::Snapshot(Format::Plain)].iter().all(|kind| path(
-            dir.path(),
-            &slow,
-            *kind
-        )
-        .exists())
+        [Kind::Partial(Format::Plain), Kind::Snapshot(Format::Plain)]
+            .iter()
+            .all(|kind| path(dir.path(), &slow, *kind).exists())
     );
 }
 
@@ -264,30 +358,67 @@ async fn names_identify_a_store_under_any_spelling() {
 #[tokio::test]
 async fn source_offers_the_recorded_cluster_and_marks_nothing() {
     let (dir, store) = empty();
-    let [own, _replaced, _foreign] =
-        [upload(&store, 2).await, upload(&store, 1).await, upload(&store, 3).await];
-    let source: RestoreSource = dir.path().join("default").to_str().unwrap().parse().unwrap();
+    let [own, _replaced, _foreign] = [
+        upload(&store, 2).await,
+        upload(&store, 1).await,
+        upload(&store, 3).await,
+    ];
+    let source: RestoreSource = dir
+        .path()
+        .join("default")
+        .to_str()
+        .unwrap()
+        .parse()
+        .unwrap();
     let name = "staging".parse().unwrap();
     assert!(source.open(&name, None, store.keys()).await.is_err());
     let ids = [1, 2].map(|cluster| [origin(cluster).cluster_id]);
     let record = serde_json::json!({
         "version": ClusterRecord::VERSION, "token": 0, "cluster_id": ids[1][0], "generations": ids, "members": [],
     });
-    store.write_record(1, record.to_string().into()).await.unwrap();
-    fs::write(path(dir.path(), &own, Kind::Snapshot(Format::Plain)), "dato").unwrap();
-    let error = source.open(&name, None, store.keys()).await.unwrap().data.try_next().await.unwrap_err();
-    assert!(error.to_string().contains(&own.id) && !path(dir.path(), &own, Kind::CorruptMark).exists());
+    store
+        .write_record(1, record.to_string().into())
+        .await
+        .unwrap();
+    fs::write(
+        path(dir.path(), &own, Kind::Snapshot(Format::Plain)),
+        "dato",
+    )
+    .unwrap();
+    let error = source
+        .open(&name, None, store.keys())
+        .await
+        .unwrap()
+        .data
+        .try_next()
+        .await
+        .unwrap_err();
+    assert!(
+        error.to_string().contains(&own.id) && !path(dir.path(), &own, Kind::CorruptMark).exists()
+    );
 }
 
 #[tokio::test]
 async fn spool_without_room_passes_on_data_and_errors() {
-    let (dir, data) = (tempfile::tempdir().unwrap(), Bytes::from(b"0123456".repeat(PART_BYTES / 3)));
+    let (dir, data) = (
+        tempfile::tempdir().unwrap(),
+        Bytes::from(b"0123456".repeat(PART_BYTES / 3)),
+    );
     let read = |last| {
-        spool(stream::iter([Ok(data.clone()), last]).boxed(), &dir.path().join("missing"))
-            .try_collect::<Vec<_>>()
+        spool(
+            stream::iter([Ok(data.clone()), last]).boxed(),
+            &dir.path().join("missing"),
+        )
+        .try_collect::<Vec<_>>()
     };
     assert!(read(Ok(Bytes::new())).await.unwrap().concat() == data);
-    assert_eq!(read(Err(io::Error::other("cut"))).await.unwrap_err().to_string(), "cut");
+    assert_eq!(
+        read(Err(io::Error::other("cut")))
+            .await
+            .unwrap_err()
+            .to_string(),
+        "cut"
+    );
 }
 
 #[test]
@@ -314,7 +445,11 @@ fn urls_are_validated_without_being_quoted() {
     ] {
         assert!(StoreUrl::parse(text).is_err(), "{text}");
     }
-    for text in ["s3://id:a/SECRET@b", "az://c?sig=SECRET", "s3://b?endpoint=http://id:SECRET%40h"] {
+    for text in [
+        "s3://id:a/SECRET@b",
+        "az://c?sig=SECRET",
+        "s3://b?endpoint=http://id:SECRET%40h",
+    ] {
         assert!(!StoreUrl::parse(text).unwrap_err().contains("SECRET"));
     }
 }
@@ -333,7 +468,10 @@ fn operations_can_run_in_a_spawned_task() {
 }
 
 fn open(root: &Path) -> BackupStore {
-    BackupStore::open(&StoreUrl::parse(root.to_str().unwrap()).unwrap(), &"default".parse().unwrap())
+    BackupStore::open(
+        &StoreUrl::parse(root.to_str().unwrap()).unwrap(),
+        &"default".parse().unwrap(),
+    )
 }
 
 fn empty() -> (tempfile::TempDir, BackupStore) {
@@ -361,11 +499,21 @@ fn origin(cluster: u8) -> BackupOrigin {
 }
 
 async fn upload(store: &BackupStore, cluster: u8) -> Backup {
-    store.upload(origin(cluster), Encoding::Plain, stream::iter([Ok("data".into())]).boxed()).await.unwrap()
+    store
+        .upload(
+            origin(cluster),
+            Encoding::Plain,
+            stream::iter([Ok("data".into())]).boxed(),
+        )
+        .await
+        .unwrap()
 }
 
 fn described(number: u64, cluster: u8, unix_ms: u64) -> Backup {
-    let origin = BackupOrigin { unix_ms, ..origin(cluster) };
+    let origin = BackupOrigin {
+        unix_ms,
+        ..origin(cluster)
+    };
     Backup {
         id: number.to_string(),
         number,
@@ -380,5 +528,9 @@ fn described(number: u64, cluster: u8, unix_ms: u64) -> Backup {
 
 fn kept(backups: &[Backup], retention: Duration) -> Vec<Backup> {
     let expired = retention::expired(backups, origin(1).cluster_id, retention);
-    backups.iter().filter(|it| !expired.contains(it)).cloned().collect()
+    backups
+        .iter()
+        .filter(|it| !expired.contains(it))
+        .cloned()
+        .collect()
 }

@@ -43,22 +43,38 @@ pub(super) async fn upload(
     encode: Converter,
     mut writer: Box<dyn Writer>,
 ) -> Result<Uploaded, Failure> {
-    let mut snapshot = SnapshotReader { data, bytes: 0, hash: Sha256::new() };
+    let mut snapshot = SnapshotReader {
+        data,
+        bytes: 0,
+        hash: Sha256::new(),
+    };
     let data = encode(stream::try_unfold(&mut snapshot, SnapshotReader::next).boxed());
-    let mut parts = PartReader { data, unread: Bytes::new(), total_bytes: 0 };
+    let mut parts = PartReader {
+        data,
+        unread: Bytes::new(),
+        total_bytes: 0,
+    };
     let (mut part, mut limit) = (parts.next().await?, PART_TIMEOUT);
     while part.len() == PART_BYTES {
         // A read error waits for the write, which could otherwise create its object after the cleanup.
         let read = async { Ok(parts.next().await) };
         let start = now();
-        let write = async { within(limit, writer.write(part)).await.map(|()| now() - start) };
+        let write = async {
+            within(limit, writer.write(part))
+                .await
+                .map(|()| now() - start)
+        };
         let (took, next) = try_join!(write, read)?;
         (part, limit) = (next?, limit.max(MAX_SLOWDOWN * took));
     }
     within(limit, writer.finish(part)).await?;
     let stored_bytes = parts.total_bytes;
     drop(parts);
-    Ok(Uploaded { bytes: snapshot.bytes, sha256: HEXLOWER.encode(&snapshot.hash.finalize()), stored_bytes })
+    Ok(Uploaded {
+        bytes: snapshot.bytes,
+        sha256: HEXLOWER.encode(&snapshot.hash.finalize()),
+        stored_bytes,
+    })
 }
 
 /// Reads a snapshot, up to the size in its manifest. The last chunk is withheld unless the hash matches.
@@ -68,15 +84,25 @@ pub(super) async fn download(
     decode: Converter,
 ) -> Result<Chunks<'static>, Failure> {
     if !backup.has_manifest() {
-        return Err(Failure::Other("its manifest is damaged or too new: use another backup".to_owned()));
+        return Err(Failure::Other(
+            "its manifest is damaged or too new: use another backup".to_owned(),
+        ));
     }
     let name = backup.key().name(backup.snapshot_kind());
     let (bytes, chunks) = within(REQUEST_TIMEOUT, backend.open(Folder::Backups, &name)).await?;
     if bytes != backup.stored_bytes {
-        return Err(Failure::Corrupt(format!("it has {bytes} bytes instead of {}", backup.stored_bytes)));
+        return Err(Failure::Corrupt(format!(
+            "it has {bytes} bytes instead of {}",
+            backup.stored_bytes
+        )));
     }
     let (chunks, expected) = (decode(whole(chunks, bytes)), backup.sha256.clone());
-    let verifier = Verifier { chunks, bytes_left: backup.bytes, hash: Sha256::new(), expected };
+    let verifier = Verifier {
+        chunks,
+        bytes_left: backup.bytes,
+        hash: Sha256::new(),
+        expected,
+    };
     Ok(stream::try_unfold(verifier, Verifier::next).boxed())
 }
 
@@ -87,7 +113,8 @@ pub(super) fn whole(chunks: Chunks<'static>, bytes: u64) -> Chunks<'static> {
             return Ok(None);
         }
         let chunk = within(REQUEST_TIMEOUT, chunks.try_next()).await?;
-        let chunk = chunk.ok_or_else(|| Failure::Other("the download ended early: try again".to_owned()))?;
+        let chunk = chunk
+            .ok_or_else(|| Failure::Other("the download ended early: try again".to_owned()))?;
         let left = left.saturating_sub(chunk.len() as u64);
         Ok(Some((chunk, (chunks, left))))
     };
@@ -104,7 +131,10 @@ impl SnapshotReader<'_> {
     async fn next(&mut self) -> Result<Option<(Bytes, &mut Self)>, Failure> {
         // Hashing a backlog must not keep the other tasks waiting.
         tokio::task::yield_now().await;
-        match timeout(SOURCE_TIMEOUT, self.data.next()).await.map_err(|_| source_failure("it has stalled"))? {
+        match timeout(SOURCE_TIMEOUT, self.data.next())
+            .await
+            .map_err(|_| source_failure("it has stalled"))?
+        {
             Some(Ok(chunk)) => {
                 self.hash.update(&chunk);
                 self.bytes += chunk.len() as u64;
@@ -132,7 +162,9 @@ impl PartReader<'_> {
         let mut filled = 0;
         while filled < PART_BYTES {
             if self.unread.is_empty() {
-                let Some(chunk) = self.data.try_next().await? else { break };
+                let Some(chunk) = self.data.try_next().await? else {
+                    break;
+                };
                 self.unread = chunk;
             }
             let end = PART_BYTES.min(filled + self.unread.len());
@@ -156,16 +188,22 @@ impl Verifier {
         if self.bytes_left == 0 {
             return Ok(None);
         }
-        let wrong_size = || Failure::Corrupt("its size differs from the one in its manifest".to_owned());
+        let wrong_size =
+            || Failure::Corrupt("its size differs from the one in its manifest".to_owned());
         let chunk = self.chunks.try_next().await?.ok_or_else(wrong_size)?;
         // A chunk has a few hundred KiB at most, which takes about a millisecond.
         self.hash.update(&chunk);
-        self.bytes_left = self.bytes_left.checked_sub(chunk.len() as u64).ok_or_else(wrong_size)?;
+        self.bytes_left = self
+            .bytes_left
+            .checked_sub(chunk.len() as u64)
+            .ok_or_else(wrong_size)?;
         if self.bytes_left == 0 && self.chunks.try_next().await?.is_some() {
             return Err(wrong_size());
         }
         if self.bytes_left == 0 && HEXLOWER.encode(&self.hash.finalize_reset()) != self.expected {
-            return Err(Failure::Corrupt("its SHA-256 hash differs from the one in its manifest".to_owned()));
+            return Err(Failure::Corrupt(
+                "its SHA-256 hash differs from the one in its manifest".to_owned(),
+            ));
         }
         Ok(Some((chunk, self)))
     }

@@ -44,7 +44,11 @@ pub(super) struct BucketAddress {
 impl StoreUrl {
     #[cfg(all(feature = "tls", feature = "backup"))]
     pub(crate) fn directory(&self) -> Option<&std::path::Path> {
-        if let Location::Directory(path) = &self.location { Some(path) } else { None }
+        if let Location::Directory(path) = &self.location {
+            Some(path)
+        } else {
+            None
+        }
     }
 
     pub(super) fn location(&self) -> &Location {
@@ -53,7 +57,9 @@ impl StoreUrl {
 
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
         let location = match text.split_once("://") {
-            _ if !text.chars().all(is_plain) => return Err("has an invisible character: remove it"),
+            _ if !text.chars().all(is_plain) => {
+                return Err("has an invisible character: remove it");
+            }
             None if text.starts_with('/') => Location::Directory(text.into()),
             Some(("file", path)) if path.contains(['%', '?', '#']) => {
                 return Err("has escapes or parameters: write the plain path, without file://");
@@ -70,7 +76,10 @@ impl StoreUrl {
             }
             _ => return Err(EXPECTED),
         };
-        Ok(Self { text: text.to_owned(), location })
+        Ok(Self {
+            text: text.to_owned(),
+            location,
+        })
     }
 }
 
@@ -79,17 +88,34 @@ impl Location {
     pub(super) fn name(&self, folder: &str) -> String {
         match self {
             Self::Directory(root) => {
-                format!("file://{}", PathBuf::from_iter(root.join(folder).components()).display())
+                format!(
+                    "file://{}",
+                    PathBuf::from_iter(root.join(folder).components()).display()
+                )
             }
-            Self::Bucket(BucketAddress { service, bucket, prefix, account, .. }) => {
-                let from_env = || std::env::var_os("AZURE_STORAGE_ACCOUNT_NAME")?.into_string().ok();
+            Self::Bucket(BucketAddress {
+                service,
+                bucket,
+                prefix,
+                account,
+                ..
+            }) => {
+                let from_env = || {
+                    std::env::var_os("AZURE_STORAGE_ACCOUNT_NAME")?
+                        .into_string()
+                        .ok()
+                };
                 let (scheme, account) = match service {
                     Service::S3 => ("s3", None),
                     Service::Gcs => ("gs", None),
                     Service::Azure => ("az", account.clone().or_else(from_env)),
                 };
-                let mut parts =
-                    vec![account.as_deref().unwrap_or(""), bucket, prefix.trim_end_matches('/'), folder];
+                let mut parts = vec![
+                    account.as_deref().unwrap_or(""),
+                    bucket,
+                    prefix.trim_end_matches('/'),
+                    folder,
+                ];
                 parts.retain(|part| !part.is_empty());
                 format!("{scheme}://{}", parts.join("/"))
             }
@@ -122,7 +148,10 @@ fn parse_bucket(service: Service, text: &str) -> Result<BucketAddress, &'static 
     if !is_name(bucket) {
         return Err("has no valid bucket name: use the characters a-z A-Z 0-9 - _ .");
     }
-    if !prefix.split_terminator('/').all(|segment| is_name(&segment.replace('=', "-"))) {
+    if !prefix
+        .split_terminator('/')
+        .all(|segment| is_name(&segment.replace('=', "-")))
+    {
         return Err(
             "has an invalid prefix: write one like team/prod, with names of the characters a-z A-Z 0-9 - _ . =",
         );
@@ -159,8 +188,9 @@ pub(super) fn check_endpoint(text: &str) -> Result<(), &'static str> {
     if text.contains('@') {
         return Err(NO_CREDENTIALS);
     }
-    let is_http =
-        text.parse::<hyper::Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+    let is_http = text
+        .parse::<hyper::Uri>()
+        .is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
     if is_http && !text.contains(['?', '#']) {
         Ok(())
     } else {
@@ -170,5 +200,7 @@ pub(super) fn check_endpoint(text: &str) -> Result<(), &'static str> {
 
 fn is_name(text: &str) -> bool {
     !matches!(text, "" | "." | "..")
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }

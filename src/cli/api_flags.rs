@@ -29,21 +29,34 @@ pub(crate) struct ApiFlags {
 impl ApiFlags {
     /// Creates a client for the agent, reading the token file if one is set.
     pub(crate) fn client(&self) -> Result<Client, TokenError> {
-        Ok(Client::new(self.http.clone(), self.named_token()?.or_else(|| self.system_token())))
+        Ok(Client::new(
+            self.http.clone(),
+            self.named_token()?.or_else(|| self.system_token()),
+        ))
     }
 
     /// Reads the token for local use, from the default file unless one is set.
     pub(crate) fn token(&self) -> Result<Token, TokenError> {
-        self.named_token()?.map_or_else(|| Token::read_shared(Path::new(SYSTEM_FILE)), Ok)
+        self.named_token()?
+            .map_or_else(|| Token::read_shared(Path::new(SYSTEM_FILE)), Ok)
     }
 
     fn named_token(&self) -> Result<Option<Token>, TokenError> {
         // Treat an empty value as unset: `${NAME:-}` in a Compose file produces one.
-        let file = self.http_token_file.as_deref().filter(|file| !file.is_empty());
+        let file = self
+            .http_token_file
+            .as_deref()
+            .filter(|file| !file.is_empty());
         let token = file.map(|file| {
-            let path = expand_path(file).map_err(|problem| TokenError { path: file.into(), problem })?;
+            let path = expand_path(file).map_err(|problem| TokenError {
+                path: file.into(),
+                problem,
+            })?;
             if let Some((shown, problem)) = secret_sources::find_exposed(&path) {
-                return Err(TokenError { path: shown.into(), problem: problem.to_owned() });
+                return Err(TokenError {
+                    path: shown.into(),
+                    problem: problem.to_owned(),
+                });
             }
             Token::read_shared(&path)
         });
@@ -65,7 +78,10 @@ pub(crate) fn is_default(http: &HttpAddr) -> bool {
 /// Parses the first address of a comma-separated list, because the environment variable is shared with the agent, which
 /// may listen on several. An empty value counts as unset, as for all variables.
 fn parse_first_http_addr(text: &str) -> Result<HttpAddr, String> {
-    let first = unquoted(text.trim()).split(',').map(str::trim).find(|addr| !addr.is_empty());
+    let first = unquoted(text.trim())
+        .split(',')
+        .map(str::trim)
+        .find(|addr| !addr.is_empty());
     parse_value::http(first.unwrap_or(DEFAULT_HTTP))
 }
 

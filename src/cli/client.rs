@@ -109,7 +109,15 @@ pub enum ClientError {
 impl ClientError {
     /// Explains a 404 from a route that older agents do not have, and suggests `fix`. Other errors are unchanged.
     pub(crate) fn explain_missing_route(self, fix: &str) -> Self {
-        let Self::Refused { status: 404, at, path, .. } = self else { return self };
+        let Self::Refused {
+            status: 404,
+            at,
+            path,
+            ..
+        } = self
+        else {
+            return self;
+        };
         Self::Refused {
             status: 404,
             at,
@@ -156,22 +164,36 @@ impl Client {
     pub(crate) fn new(at: HttpAddr, token: Option<Token>) -> Self {
         let at = match at {
             HttpAddr::Tcp(addr) if addr.ip().is_unspecified() => {
-                let loopback: IpAddr =
-                    if addr.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
+                let loopback: IpAddr = if addr.is_ipv4() {
+                    Ipv4Addr::LOCALHOST.into()
+                } else {
+                    Ipv6Addr::LOCALHOST.into()
+                };
                 HttpAddr::Tcp(SocketAddr::new(loopback, addr.port()))
             }
             at @ (HttpAddr::Tcp(_) | HttpAddr::Unix(_)) => at,
         };
-        Self { addr: at, token, keep_alive: None }
+        Self {
+            addr: at,
+            token,
+            keep_alive: None,
+        }
     }
 
     /// Sends the `PUT` requests over one connection. One fails if the agent closes it just then, so the caller must repeat them.
     pub(crate) fn with_keep_alive(self, keep_alive: &KeepAlive) -> Self {
-        Self { keep_alive: Some(keep_alive.clone()), ..self }
+        Self {
+            keep_alive: Some(keep_alive.clone()),
+            ..self
+        }
     }
 
     /// Sends a `GET` request. `wait` is the long-poll duration requested in `path`, and extends the timeout.
-    pub(crate) async fn get(&self, path: &str, wait: Duration) -> Result<RawApiResponse, ClientError> {
+    pub(crate) async fn get(
+        &self,
+        path: &str,
+        wait: Duration,
+    ) -> Result<RawApiResponse, ClientError> {
         self.request(Method::GET, path, Bytes::new(), wait).await
     }
 
@@ -195,7 +217,11 @@ impl Client {
     }
 
     /// Sends a `POST` request with a raw body, which may be empty.
-    pub(crate) async fn post_bytes(&self, path: &str, body: Bytes) -> Result<RawApiResponse, ClientError> {
+    pub(crate) async fn post_bytes(
+        &self,
+        path: &str,
+        body: Bytes,
+    ) -> Result<RawApiResponse, ClientError> {
         self.request(Method::POST, path, body, Duration::ZERO).await
     }
 
@@ -206,14 +232,17 @@ impl Client {
         path: &str,
         body: Bytes,
     ) -> Result<RawApiResponse, ClientError> {
-        self.while_responsive(self.request(method, path, body, Duration::MAX)).await?
+        self.while_responsive(self.request(method, path, body, Duration::MAX))
+            .await?
     }
 
     async fn while_responsive<T>(&self, work: impl Future<Output = T>) -> Result<T, ClientError> {
         let silence = async {
             loop {
                 tokio::time::sleep(LIVENESS_INTERVAL).await;
-                if let Err(error @ ClientError::Silent { .. }) = self.get("/livez", LIVENESS_INTERVAL).await {
+                if let Err(error @ ClientError::Silent { .. }) =
+                    self.get("/livez", LIVENESS_INTERVAL).await
+                {
                     return error;
                 }
             }
@@ -230,7 +259,12 @@ impl Client {
         path: &str,
         request: &impl Serialize,
     ) -> Result<T, ClientError> {
-        self.parse(path, &self.request_slow(Method::POST, path, to_json_body(request)).await?)
+        self.parse(
+            path,
+            &self
+                .request_slow(Method::POST, path, to_json_body(request))
+                .await?,
+        )
     }
 
     /// Streams `data` in a `POST` request. An error in `data` aborts the request, so the agent never takes it as complete.
@@ -244,7 +278,12 @@ impl Client {
     }
 
     /// Sends a `POST` request, and streams the response into `file`.
-    pub(crate) async fn download(&self, path: &str, request: &impl Serialize, file: File) -> io::Result<()> {
+    pub(crate) async fn download(
+        &self,
+        path: &str,
+        request: &impl Serialize,
+        file: File,
+    ) -> io::Result<()> {
         let mut file = tokio::fs::File::from_std(file);
         let transfer = async {
             let connection = self.connect().await.map_err(io::Error::other)?;
@@ -253,13 +292,17 @@ impl Client {
                 .await
                 .map_err(io::Error::other)?;
             while let Some(frame) = response.frame().await {
-                let frame = frame
-                    .map_err(|_| io::Error::other("the agent broke off the transfer; its log says why"))?;
-                file.write_all(&frame.into_data().unwrap_or_default()).await?;
+                let frame = frame.map_err(|_| {
+                    io::Error::other("the agent broke off the transfer; its log says why")
+                })?;
+                file.write_all(&frame.into_data().unwrap_or_default())
+                    .await?;
             }
             file.flush().await
         };
-        self.while_responsive(transfer).await.map_err(io::Error::other)?
+        self.while_responsive(transfer)
+            .await
+            .map_err(io::Error::other)?
     }
 
     pub(crate) async fn put<T: DeserializeOwned>(
@@ -267,11 +310,21 @@ impl Client {
         path: &str,
         request: &impl Serialize,
     ) -> Result<T, ClientError> {
-        self.parse(path, &self.request(Method::PUT, path, to_json_body(request), Duration::ZERO).await?)
+        self.parse(
+            path,
+            &self
+                .request(Method::PUT, path, to_json_body(request), Duration::ZERO)
+                .await?,
+        )
     }
 
     pub(crate) async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.parse(path, &self.request(Method::DELETE, path, Bytes::new(), Duration::ZERO).await?)
+        self.parse(
+            path,
+            &self
+                .request(Method::DELETE, path, Bytes::new(), Duration::ZERO)
+                .await?,
+        )
     }
 
     /// Parses the JSON response from `path`, falling back to the schema of the first release.
@@ -303,9 +356,20 @@ impl Client {
         let mut request = (path.to_owned(), body);
         loop {
             let (path, body) = &request;
-            let result = self.send(method.clone(), path, body.clone().into(), wait).await;
-            let Err(ClientError::Refused { status: 400, detail, .. }) = &result else { return result };
-            let Some(reduced) = legacy::strip_unsupported(path, body, detail) else { return result };
+            let result = self
+                .send(method.clone(), path, body.clone().into(), wait)
+                .await;
+            let Err(ClientError::Refused {
+                status: 400,
+                detail,
+                ..
+            }) = &result
+            else {
+                return result;
+            };
+            let Some(reduced) = legacy::strip_unsupported(path, body, detail) else {
+                return result;
+            };
             request = reduced;
         }
     }
@@ -327,25 +391,42 @@ impl Client {
             let (response, connection) = self.exchange(connection, method, path, body).await?;
             let index = response.headers().get(INDEX_HEADER);
             let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
-            let broken = |error| ClientError::Broken { at: self.addr.clone(), error };
-            let body = response.into_body().collect().await.map_err(broken)?.to_bytes();
+            let broken = |error| ClientError::Broken {
+                at: self.addr.clone(),
+                error,
+            };
+            let body = response
+                .into_body()
+                .collect()
+                .await
+                .map_err(broken)?
+                .to_bytes();
             if let Some(keep_alive) = keep_alive {
                 keep_alive.put(connection);
             }
             Ok(RawApiResponse { index, body })
         };
-        let timed_out = |_| ClientError::Silent { at: self.addr.clone(), within };
-        tokio::time::timeout(within, response).await.map_err(timed_out)?
+        let timed_out = |_| ClientError::Silent {
+            at: self.addr.clone(),
+            within,
+        };
+        tokio::time::timeout(within, response)
+            .await
+            .map_err(timed_out)?
     }
 
     async fn connect(&self) -> Result<Connection, ClientError> {
         match &self.addr {
             HttpAddr::Tcp(addr) => {
-                let stream = TcpStream::connect(addr).await.map_err(|error| self.unreachable(&error))?;
+                let stream = TcpStream::connect(addr)
+                    .await
+                    .map_err(|error| self.unreachable(&error))?;
                 self.handshake(stream).await
             }
             HttpAddr::Unix(socket) => {
-                let stream = UnixStream::connect(socket).await.map_err(|error| self.unreachable(&error))?;
+                let stream = UnixStream::connect(socket)
+                    .await
+                    .map_err(|error| self.unreachable(&error))?;
                 self.handshake(stream).await
             }
         }
@@ -355,18 +436,33 @@ impl Client {
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> Result<Connection, ClientError> {
-        let broken = |error| ClientError::Broken { at: self.addr.clone(), error };
-        let (sender, io) = http1::handshake(TokioIo::new(ReadAfterClose(stream))).await.map_err(broken)?;
+        let broken = |error| ClientError::Broken {
+            at: self.addr.clone(),
+            error,
+        };
+        let (sender, io) = http1::handshake(TokioIo::new(ReadAfterClose(stream)))
+            .await
+            .map_err(broken)?;
         let mut task = JoinSet::new();
         task.spawn(io);
-        Ok(Connection { sender, _task: task })
+        Ok(Connection {
+            sender,
+            _task: task,
+        })
     }
 
     fn unreachable(&self, error: &io::Error) -> ClientError {
         // Drop the error number from messages such as "Connection refused (os error 111)"; it adds nothing.
         let text = error.to_string();
-        let text = text.split(" (os error").next().unwrap_or(&text).to_lowercase();
-        ClientError::Unreachable { at: self.addr.clone(), error: text }
+        let text = text
+            .split(" (os error")
+            .next()
+            .unwrap_or(&text)
+            .to_lowercase();
+        ClientError::Unreachable {
+            at: self.addr.clone(),
+            error: text,
+        }
     }
 
     async fn exchange(
@@ -376,7 +472,10 @@ impl Client {
         path: &str,
         body: Body,
     ) -> Result<OpenResponse, ClientError> {
-        let broken = |error| ClientError::Broken { at: self.addr.clone(), error };
+        let broken = |error| ClientError::Broken {
+            at: self.addr.clone(),
+            error,
+        };
         let host = match &self.addr {
             HttpAddr::Tcp(addr) => addr.to_string(),
             HttpAddr::Unix(_) => "localhost".to_owned(),
@@ -395,19 +494,36 @@ impl Client {
             request = request.header(AUTHORIZATION, token.bearer());
         }
         let request = request.body(body).expect("request paths are URL-encoded");
-        let response = connection.sender.send_request(request).await.map_err(broken)?;
+        let response = connection
+            .sender
+            .send_request(request)
+            .await
+            .map_err(broken)?;
         let status = response.status();
         if status == StatusCode::OK {
             return Ok((response, connection));
         }
-        let body = response.into_body().collect().await.map_err(broken)?.to_bytes();
+        let body = response
+            .into_body()
+            .collect()
+            .await
+            .map_err(broken)?
+            .to_bytes();
         let problem: api::Problem = serde_json::from_slice(&body)
             .map_err(|_| self.invalid_response(path, format!("status {status}")))?;
         let (at, path, status) = (self.addr.clone(), path.to_owned(), status.as_u16());
         let is_local = matches!(at, HttpAddr::Tcp(addr) if addr.ip().is_loopback());
         let lacks_token = status == StatusCode::UNAUTHORIZED && is_local && self.token.is_none();
-        let detail = lacks_token.then(explain_system_token).flatten().unwrap_or(problem.detail);
-        Err(ClientError::Refused { at, path, status, detail })
+        let detail = lacks_token
+            .then(explain_system_token)
+            .flatten()
+            .unwrap_or(problem.detail);
+        Err(ClientError::Refused {
+            at,
+            path,
+            status,
+            detail,
+        })
     }
 }
 
@@ -430,20 +546,30 @@ fn explain_system_token() -> Option<String> {
     let error = File::open(SYSTEM_FILE).err()?;
     let cause = if error.kind() == io::ErrorKind::PermissionDenied {
         "this user cannot read: run the command as root"
-    } else if fs::read_to_string("/etc/chronik-agent.toml").ok()?.contains(SYSTEM_FILE) {
+    } else if fs::read_to_string("/etc/chronik-agent.toml")
+        .ok()?
+        .contains(SYSTEM_FILE)
+    {
         "is missing: create it again, as under \"Restrict changes\" in manual-setup.md"
     } else {
         return None;
     };
-    Some(format!("this request needs the token in {SYSTEM_FILE}, which {cause}"))
+    Some(format!(
+        "this request needs the token in {SYSTEM_FILE}, which {cause}"
+    ))
 }
 
 fn to_json_body(request: &impl Serialize) -> Bytes {
-    serde_json::to_vec(request).expect("requests have only string keys").into()
+    serde_json::to_vec(request)
+        .expect("requests have only string keys")
+        .into()
 }
 
 /// Returns `path` with `pairs` appended as a URL-encoded query string.
-pub(crate) fn with_query<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a str, String)>) -> String {
+pub(crate) fn with_query<'a>(
+    path: &str,
+    pairs: impl IntoIterator<Item = (&'a str, String)>,
+) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.extend_pairs(pairs);
     match query.finish().as_str() {
@@ -455,6 +581,8 @@ pub(crate) fn with_query<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a st
 /// Returns the login name of the user running the command, which the agent records with manual interventions such as a
 /// bootstrap override.
 fn operator_name() -> Option<PersonName> {
-    let names = ["SUDO_USER", "USER", "LOGNAME"].into_iter().filter_map(std::env::var_os);
+    let names = ["SUDO_USER", "USER", "LOGNAME"]
+        .into_iter()
+        .filter_map(std::env::var_os);
     names.filter_map(|name| name.to_str()?.parse().ok()).next()
 }

@@ -189,22 +189,34 @@ enum CommandKind {
 /// Returns the definition of the whole command line.
 pub(super) fn program() -> clap::Command {
     Cli::command()
-        .subcommand(setup::command::SecretsArgs::augment_args(clap::Command::new("secrets")))
+        .subcommand(setup::command::SecretsArgs::augment_args(
+            clap::Command::new("secrets"),
+        ))
         .subcommand(setup::command::command())
-        .subcommand(setup::eject_command::EjectArgs::augment_args(clap::Command::new("eject")))
+        .subcommand(setup::eject_command::EjectArgs::augment_args(
+            clap::Command::new("eject"),
+        ))
         .subcommand(StatusArgs::augment_args(clap::Command::new("status")))
         .subcommand(ServersArgs::augment_args(clap::Command::new("servers")))
-        .subcommand(tls::command::TlsArgs::augment_args(clap::Command::new("tls")))
-        .subcommand(MaintenanceArgs::augment_args(clap::Command::new("maintenance")))
+        .subcommand(tls::command::TlsArgs::augment_args(clap::Command::new(
+            "tls",
+        )))
+        .subcommand(MaintenanceArgs::augment_args(clap::Command::new(
+            "maintenance",
+        )))
         .subcommand(BackupArgs::augment_args(clap::Command::new("backup")))
         .subcommand(CloneArgs::augment_args(clap::Command::new("clone")))
-        .subcommand(CopyBinaryArgs::augment_args(clap::Command::new("copy-binary")))
+        .subcommand(CopyBinaryArgs::augment_args(clap::Command::new(
+            "copy-binary",
+        )))
 }
 
 fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
     let is_summary = words.iter().any(|word| word == "-h");
     let program = flag_compat::with_expanded_paths(help::with_grouped_help(program, is_summary));
-    program.try_get_matches_from(&words).map_err(|error| flag_compat::with_advice(error, &words))
+    program
+        .try_get_matches_from(&words)
+        .map_err(|error| flag_compat::with_advice(error, &words))
 }
 
 impl Cli {
@@ -213,7 +225,10 @@ impl Cli {
     /// # Errors
     /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
     pub fn read() -> Result<Self, clap::Error> {
-        Self::from_arg_matches(&parse(Self::command(), flag_compat::normalized(std::env::args_os()))?)
+        Self::from_arg_matches(&parse(
+            Self::command(),
+            flag_compat::normalized(std::env::args_os()),
+        )?)
     }
 }
 
@@ -225,7 +240,9 @@ impl Invocation {
     pub fn read() -> Result<Self, clap::Error> {
         let words = flag_compat::normalized(std::env::args_os());
         // Parse the agent's flags without building the subcommands, which would permanently fragment the agent's heap.
-        let is_agent = words.get(1).is_none_or(|first| first.as_encoded_bytes().starts_with(b"-"));
+        let is_agent = words
+            .get(1)
+            .is_none_or(|first| first.as_encoded_bytes().starts_with(b"-"));
         if is_agent
             && let Ok(matches) =
                 Options::augment_args(clap::Command::new("agent")).try_get_matches_from(&words)
@@ -244,13 +261,21 @@ impl Invocation {
             Some(("eject", matches)) => {
                 CommandKind::Eject(setup::eject_command::EjectArgs::from_arg_matches(matches)?)
             }
-            Some(("status", matches)) => CommandKind::Status(StatusArgs::from_arg_matches(matches)?),
-            Some(("tls", matches)) => CommandKind::Tls(tls::command::TlsArgs::from_arg_matches(matches)?),
-            Some(("servers", matches)) => CommandKind::Servers(ServersArgs::from_arg_matches(matches)?),
+            Some(("status", matches)) => {
+                CommandKind::Status(StatusArgs::from_arg_matches(matches)?)
+            }
+            Some(("tls", matches)) => {
+                CommandKind::Tls(tls::command::TlsArgs::from_arg_matches(matches)?)
+            }
+            Some(("servers", matches)) => {
+                CommandKind::Servers(ServersArgs::from_arg_matches(matches)?)
+            }
             Some(("maintenance", matches)) => {
                 CommandKind::Maintenance(MaintenanceArgs::from_arg_matches(matches)?)
             }
-            Some(("backup", matches)) => CommandKind::Backup(BackupArgs::from_arg_matches(matches)?),
+            Some(("backup", matches)) => {
+                CommandKind::Backup(BackupArgs::from_arg_matches(matches)?)
+            }
             Some(("clone", matches)) => CommandKind::Clone(CloneArgs::from_arg_matches(matches)?),
             Some(("copy-binary", matches)) => {
                 CommandKind::CopyBinary(CopyBinaryArgs::from_arg_matches(matches)?)
@@ -269,7 +294,11 @@ impl Invocation {
             }
             Self::Command(command) => matches!(command.0, CommandKind::Backup(_)),
         };
-        if reads_store { environment_file::restart_with_system_file() } else { Ok(()) }
+        if reads_store {
+            environment_file::restart_with_system_file()
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -301,9 +330,13 @@ impl AnyCommand {
             CommandKind::Status(args) => status::command::run(&args, output).await,
             CommandKind::Tls(args) => Ok(tls::command::run(&args, output)?.into()),
             CommandKind::Servers(args) => Ok(clients::command::run(&args, output).await?.into()),
-            CommandKind::Maintenance(args) => Box::pin(turns::command::run(&args, output, interrupt)).await,
+            CommandKind::Maintenance(args) => {
+                Box::pin(turns::command::run(&args, output, interrupt)).await
+            }
             CommandKind::Backup(args) => {
-                Ok(Box::pin(backup::command::run(&args, output, interrupt)).await?.into())
+                Ok(Box::pin(backup::command::run(&args, output, interrupt))
+                    .await?
+                    .into())
             }
             CommandKind::Clone(args) => Ok(clone::run(&args, output).await?.into()),
             CommandKind::CopyBinary(args) => Ok(copy_binary::run(&args, output)?.into()),
@@ -332,9 +365,11 @@ impl Command {
             Self::Discovery(args) => show_endpoint::run(&args, "/v1/discovery", output).await,
             Self::Myself(args) => show_endpoint::run(&args, "/v1/self", output).await,
             Self::Info(args) => show_endpoint::run(&args, "/v1/info", output).await,
-            Self::Wait(args) => wait_progress::run_interruptible(wait::run(&args, output), interrupt)
-                .await
-                .unwrap_or(Ok(Outcome::Stopped)),
+            Self::Wait(args) => {
+                wait_progress::run_interruptible(wait::run(&args, output), interrupt)
+                    .await
+                    .unwrap_or(Ok(Outcome::Stopped))
+            }
             Self::Exec(args) => Box::pin(exec::run(args, output, interrupt)).await,
             Self::Join(args) => join_leave::join(args, output).await,
             Self::Voters(args) => voters::run(args, output).await,

@@ -14,15 +14,27 @@ use crate::config::other_names::{self, EQUIVALENTS};
 
 /// Commands and flags that other programs have, each with what to do instead.
 const WITHOUT_EQUIVALENT: &[(&[&str], &str)] = &[
-    (&["start", "run", "serve", "daemon"], "leave it out: without a command, the program runs the agent"),
-    (&["peers", "nodes", "list", "ls"], "'members' lists the agents"),
+    (
+        &["start", "run", "serve", "daemon"],
+        "leave it out: without a command, the program runs the agent",
+    ),
+    (
+        &["peers", "nodes", "list", "ls"],
+        "'members' lists the agents",
+    ),
     (&["--json"], "most commands take '--format json'"),
-    (&["--ui"], "leave it out: the API always serves a status page"),
+    (
+        &["--ui"],
+        "leave it out: the API always serves a status page",
+    ),
     (
         &["--rejoin", "--retry-interval", "--retry-max"],
         "leave it out: the agent always rejoins, and never stops trying",
     ),
-    (&["kv", "lock"], "the agent stores no data: use the server's own client, such as etcdctl"),
+    (
+        &["kv", "lock"],
+        "the agent stores no data: use the server's own client, such as etcdctl",
+    ),
     (
         &["event", "query", "services"],
         "there are no user events, queries or services: publish a value with 'tags set'",
@@ -32,7 +44,9 @@ const WITHOUT_EQUIVALENT: &[(&[&str], &str)] = &[
 /// Rewrites a command line, including the program's name, into the form that clap expects.
 pub(super) fn normalized(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words = with_double_dashes(words);
-    let has_only_flags = words.get(2).is_none_or(|word| word.as_encoded_bytes().starts_with(b"-"));
+    let has_only_flags = words
+        .get(2)
+        .is_none_or(|word| word.as_encoded_bytes().starts_with(b"-"));
     match words.get(1).and_then(|word| word.to_str()) {
         Some("agent") if has_only_flags => drop(words.remove(1)),
         Some("version" | "-v") if words.len() == 2 => words[1] = "--version".into(),
@@ -50,15 +64,23 @@ fn with_joined_specs(words: Vec<OsString>) -> Vec<OsString> {
     while let Some(mut word) = rest.next_if(|word| word != "--") {
         let text = word.to_str().unwrap_or_default();
         let expects_spec = is_discover || joined.last().is_some_and(|flag| flag == "--retry-join");
-        let spec = text.strip_prefix("--retry-join=").or(expects_spec.then_some(text));
+        let spec = text
+            .strip_prefix("--retry-join=")
+            .or(expects_spec.then_some(text));
         if let Some(first) = spec.filter(|first| is_pair(first)) {
             // An expanded variable is split at spaces, but keeps its quotes.
-            let keeps_quotes = first.trim_start_matches(['"', '\'', '“', '‘']).starts_with("provider=")
+            let keeps_quotes = first
+                .trim_start_matches(['"', '\'', '“', '‘'])
+                .starts_with("provider=")
                 && !first.starts_with("provider=");
             while let Some(pair) = rest.next_if(|next| next.to_str().is_some_and(is_pair)) {
                 let pair = pair.to_string_lossy();
                 word.push(" ");
-                word.push(if keeps_quotes { pair.into_owned() } else { with_quoted_value(&pair) });
+                word.push(if keeps_quotes {
+                    pair.into_owned()
+                } else {
+                    with_quoted_value(&pair)
+                });
             }
         }
         joined.push(word);
@@ -70,9 +92,20 @@ fn with_joined_specs(words: Vec<OsString>) -> Vec<OsString> {
 fn with_quoted_value(pair: &str) -> String {
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
     // A command's quotes are for the shell that runs it.
-    let value = if key == "command" { value } else { unquoted(value) };
-    let key = if key.contains(char::is_whitespace) { format!("'{key}'") } else { key.to_owned() };
-    format!("{key}=\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\""))
+    let value = if key == "command" {
+        value
+    } else {
+        unquoted(value)
+    };
+    let key = if key.contains(char::is_whitespace) {
+        format!("'{key}'")
+    } else {
+        key.to_owned()
+    };
+    format!(
+        "{key}=\"{}\"",
+        value.replace('\\', "\\\\").replace('"', "\\\"")
+    )
 }
 
 /// Rewrites `-name` to `--name`, up to the `--` that begins the command of `exec`.
@@ -91,13 +124,15 @@ fn with_double_dashes(words: impl IntoIterator<Item = OsString>) -> Vec<OsString
 
 /// Makes every path argument of `command` and its subcommands expand `~`, which a shell does not do in `--flag=~/path`.
 pub(super) fn with_expanded_paths(command: Command) -> Command {
-    command.mut_subcommands(with_expanded_paths).mut_args(|arg| {
-        if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
-            arg.value_parser(PathBufValueParser::new().try_map(expand_path))
-        } else {
-            arg
-        }
-    })
+    command
+        .mut_subcommands(with_expanded_paths)
+        .mut_args(|arg| {
+            if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+                arg.value_parser(PathBufValueParser::new().try_map(expand_path))
+            } else {
+                arg
+            }
+        })
 }
 
 /// Returns advice on a command or flag that does not exist. `is_agent` is true if there is no subcommand.
@@ -108,13 +143,20 @@ fn advice_for_unknown(word: &str, is_agent: bool) -> Option<String> {
         "leave out the program's name: a container's command is appended to the image's entry point"
     } else if word.starts_with("provider=") {
         "put a provider spec after --retry-join, or try it with 'discover'"
-    } else if let Some(usage) = other_names::guess(word).filter(|_| is_agent && word.starts_with('-')) {
+    } else if let Some(usage) =
+        other_names::guess(word).filter(|_| is_agent && word.starts_with('-'))
+    {
         return Some(format!("use '{usage}'"));
     } else if let Some((_, ours)) = EQUIVALENTS.iter().find(|(name, _)| *name == word) {
         let theirs = word.strip_prefix('-').unwrap_or(word);
-        return Some(format!("the equivalent of Consul's or Serf's '{theirs}' is '{ours}'"));
+        return Some(format!(
+            "the equivalent of Consul's or Serf's '{theirs}' is '{ours}'"
+        ));
     } else {
-        WITHOUT_EQUIVALENT.iter().find(|(names, _)| names.contains(&word))?.1
+        WITHOUT_EQUIVALENT
+            .iter()
+            .find(|(names, _)| names.contains(&word))?
+            .1
     };
     Some(advice.to_owned())
 }
@@ -122,19 +164,30 @@ fn advice_for_unknown(word: &str, is_agent: bool) -> Option<String> {
 /// Replaces clap's guess at an unknown command or flag by what is known about it. `words` is the command line.
 pub(super) fn with_advice(mut error: clap::Error, words: &[OsString]) -> clap::Error {
     let command = error.get(ContextKind::InvalidSubcommand);
-    let word = command.or(error.get(ContextKind::InvalidArg)).map(ToString::to_string).unwrap_or_default();
-    let is_agent = words.get(1).is_some_and(|first| first.as_encoded_bytes().starts_with(b"-"));
+    let word = command
+        .or(error.get(ContextKind::InvalidArg))
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let is_agent = words
+        .get(1)
+        .is_some_and(|first| first.as_encoded_bytes().starts_with(b"-"));
     // Clap takes any stray word for a subcommand.
     let is_stray = error.kind() == ErrorKind::ArgumentConflict && command.is_some();
     let tip = if is_stray || word.starts_with("provider=") {
         // The value of a pair may be a secret.
         let word = word.split_inclusive('=').next().unwrap_or_default();
         error = clap::Error::new(ErrorKind::UnknownArgument);
-        error.insert(ContextKind::InvalidArg, ContextValue::String(word.to_owned()));
+        error.insert(
+            ContextKind::InvalidArg,
+            ContextValue::String(word.to_owned()),
+        );
         advice_for_unknown(word, is_agent).filter(|_| word == "provider=").or_else(|| {
             Some("put a command before its flags, quote a value with spaces, and write a list as A,B and a switch as --flag=false".to_owned())
         })
-    } else if matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand) {
+    } else if matches!(
+        error.kind(),
+        ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand
+    ) {
         advice_for_unknown(&word, is_agent)
     } else {
         (error.kind() == ErrorKind::InvalidValue && word.starts_with("--server <")).then(|| {
@@ -145,7 +198,10 @@ pub(super) fn with_advice(mut error: clap::Error, words: &[OsString]) -> clap::E
     if let Some(tip) = tip {
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::SuggestedSubcommand);
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        error.insert(
+            ContextKind::Suggested,
+            ContextValue::StyledStrs(vec![tip.into()]),
+        );
     }
     error
 }
@@ -159,7 +215,10 @@ mod tests {
     fn rewrites_only_long_flags_before_exec_command() {
         let words = "-agent exec -h -for=quorum -timeout 1s --rewrite - -15 -- etcd -name a";
         let expected = "-agent exec -h --for=quorum --timeout 1s --rewrite - -15 -- etcd -name a";
-        assert_eq!(with_double_dashes(words.split(' ').map(OsString::from)).join(" ".as_ref()), expected);
+        assert_eq!(
+            with_double_dashes(words.split(' ').map(OsString::from)).join(" ".as_ref()),
+            expected
+        );
     }
 
     #[test]
@@ -167,7 +226,11 @@ mod tests {
         let mut commands = vec![program()];
         while let Some(command) = commands.pop() {
             for arg in command.get_arguments() {
-                assert!(arg.get_short().is_none() && !arg.is_allow_hyphen_values_set(), "{}", arg.get_id());
+                assert!(
+                    arg.get_short().is_none() && !arg.is_allow_hyphen_values_set(),
+                    "{}",
+                    arg.get_id()
+                );
             }
             commands.extend(command.get_subcommands().cloned());
         }

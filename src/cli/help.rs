@@ -29,7 +29,10 @@ pub(super) const FIRST_STEPS: &[(&str, &str)] = &[
         "chronik-agent --retry-join SPEC --bootstrap-expect 3 --server chronik \\\n    --server-secret-file FILE",
         "runs beside Chronik, as a sidecar container or a service",
     ),
-    ("curl localhost:7947/v1/members", "lists the agents and their addresses as JSON"),
+    (
+        "curl localhost:7947/v1/members",
+        "lists the agents and their addresses as JSON",
+    ),
 ];
 
 const COMMON_FLAGS: &str = "
@@ -45,11 +48,39 @@ Common flags of the agent:
 
 /// The other subcommands, grouped by purpose for `--help`.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("The servers' cluster, in more detail than `status`", &["voters", "bootstrap", "clone"]),
-    ("All agents", &["join", "forget", "keys", "reachability", "rtt"]),
-    ("This agent", &["config", "tags", "discovery", "self", "info", "monitor", "debug", "leave"]),
+    (
+        "The servers' cluster, in more detail than `status`",
+        &["voters", "bootstrap", "clone"],
+    ),
+    (
+        "All agents",
+        &["join", "forget", "keys", "reachability", "rtt"],
+    ),
+    (
+        "This agent",
+        &[
+            "config",
+            "tags",
+            "discovery",
+            "self",
+            "info",
+            "monitor",
+            "debug",
+            "leave",
+        ],
+    ),
     ("For scripts and probes", &["wait", "health"]),
-    ("Without an agent", &["keygen", "tls", "eject", "copy-binary", "completions", "man"]),
+    (
+        "Without an agent",
+        &[
+            "keygen",
+            "tls",
+            "eject",
+            "copy-binary",
+            "completions",
+            "man",
+        ],
+    ),
 ];
 
 /// Usage examples as (subcommand, arguments, explanation). An empty subcommand means the agent itself.
@@ -66,23 +97,51 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "shows what the agent would do at startup, and any configuration \
         problems",
     ),
-    ("secrets", "secrets create cluster.secrets", "run once, and copy the file to every host"),
+    (
+        "secrets",
+        "secrets create cluster.secrets",
+        "run once, and copy the file to every host",
+    ),
     (
         "setup",
         "setup --secrets cluster.secrets --retry-join host-1,host-2,host-3",
         "run on every host, including later ones; add --backup URL for backups",
     ),
-    ("status", "status --watch", "shows the cluster's health and what to do, and again after each change"),
-    ("members", "members --status failed", "lists failed members; exit code 2 if there are none"),
+    (
+        "status",
+        "status --watch",
+        "shows the cluster's health and what to do, and again after each change",
+    ),
+    (
+        "members",
+        "members --status failed",
+        "lists failed members; exit code 2 if there are none",
+    ),
     (
         "members",
         "members --format template --template '{{ name }} {{ addr }}'",
         "prints one line per member, for scripts",
     ),
-    ("servers", "servers --watch", "lists the usable servers, and again after each change"),
-    ("quorum", "quorum --watch", "shows the quorum status, and again after each change"),
-    ("bootstrap", "bootstrap", "shows the bootstrap decision, and why the server is waiting"),
-    ("voters", "voters replace host-2", "replaces a dead voter with a server that is waiting to join"),
+    (
+        "servers",
+        "servers --watch",
+        "lists the usable servers, and again after each change",
+    ),
+    (
+        "quorum",
+        "quorum --watch",
+        "shows the quorum status, and again after each change",
+    ),
+    (
+        "bootstrap",
+        "bootstrap",
+        "shows the bootstrap decision, and why the server is waiting",
+    ),
+    (
+        "voters",
+        "voters replace host-2",
+        "replaces a dead voter with a server that is waiting to join",
+    ),
     (
         "wait",
         "wait --for quorum --timeout 5m",
@@ -93,40 +152,90 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "exec -- etcd --data-dir /var/lib/etcd --listen-peer-urls http://0.0.0.0:2380 --listen-client-urls http://0.0.0.0:2379",
         "waits for the decision of an agent with --server etcd, then runs etcd",
     ),
-    ("health", "health --for vote", "healthy once the server is a voter"),
-    ("monitor", "monitor --since 1h", "shows the last hour's events, then streams new ones"),
-    ("forget", "forget host-2", "removes a dead member from every agent's member list"),
+    (
+        "health",
+        "health --for vote",
+        "healthy once the server is a voter",
+    ),
+    (
+        "monitor",
+        "monitor --since 1h",
+        "shows the last hour's events, then streams new ones",
+    ),
+    (
+        "forget",
+        "forget host-2",
+        "removes a dead member from every agent's member list",
+    ),
     (
         "maintenance",
         "maintenance run -- systemctl reboot",
         "reboots when the cluster can do without this host",
     ),
-    ("maintenance", "maintenance on --for 30m", "pauses automatic voter replacement for 30 minutes"),
+    (
+        "maintenance",
+        "maintenance on --for 30m",
+        "pauses automatic voter replacement for 30 minutes",
+    ),
     ("backup", "backup now", "takes a backup"),
-    ("backup", "backup restore", "after the loss of a majority, shows what a recovery would lose"),
-    ("clone", "clone detach", "turns copies of a cluster's disks into an independent cluster"),
-    ("tags", "tags set draining=true", "sets a tag until the agent restarts"),
-    ("config", "config show", "each setting and where it comes from"),
-    ("config", "config reload", "reloads the configuration file atomically"),
+    (
+        "backup",
+        "backup restore",
+        "after the loss of a majority, shows what a recovery would lose",
+    ),
+    (
+        "clone",
+        "clone detach",
+        "turns copies of a cluster's disks into an independent cluster",
+    ),
+    (
+        "tags",
+        "tags set draining=true",
+        "sets a tag until the agent restarts",
+    ),
+    (
+        "config",
+        "config show",
+        "each setting and where it comes from",
+    ),
+    (
+        "config",
+        "config reload",
+        "reloads the configuration file atomically",
+    ),
     (
         "discover",
         "discover 'provider=static addrs=host-1,host-2'",
         "shows the addresses that a provider spec finds, and any errors",
     ),
-    ("tls", "tls issue app", "writes a client certificate to the current directory"),
+    (
+        "tls",
+        "tls issue app",
+        "writes a client certificate to the current directory",
+    ),
     ("keys", "keys list", "which keys each member has"),
-    ("debug", "debug bundle --output -", "prints all of the agent's diagnostics, without secrets"),
+    (
+        "debug",
+        "debug bundle --output -",
+        "prints all of the agent's diagnostics, without secrets",
+    ),
 ];
 
 /// Exit codes and their meanings.
 pub(super) const EXIT_CODES: &[(u8, &str)] = &[
     (0, "done"),
     (1, "failed"),
-    (2, "nothing matched; for `quorum` and `status`: there is no quorum"),
+    (
+        2,
+        "nothing matched; for `quorum` and `status`: there is no quorum",
+    ),
     (3, "timed out"),
     (4, "a provider failed"),
     (5, "for `status`: the cluster is degraded"),
-    (64, "invalid usage or configuration: the message names the flag, the value and the fix"),
+    (
+        64,
+        "invalid usage or configuration: the message names the flag, the value and the fix",
+    ),
 ];
 
 /// The room for an example's arguments in a terminal of 80 columns.
@@ -137,9 +246,10 @@ const WRITE_INFALLIBLE: &str = "writing to a String cannot fail";
 /// Returns `program` with its subcommands grouped in the help text and examples appended to each command's help. The
 /// summary, for `-h`, has only the first steps and the common commands and flags.
 pub(super) fn with_grouped_help(program: Command, is_summary: bool) -> Command {
-    let mut text = "{about-with-newline}\n{usage-heading} chronik-agent [OPTIONS]   Run the agent\n       \
+    let mut text =
+        "{about-with-newline}\n{usage-heading} chronik-agent [OPTIONS]   Run the agent\n       \
                     chronik-agent <COMMAND>   Run a command; each has its own --help\n"
-        .to_owned();
+            .to_owned();
     text += "\nGet started:\n";
     for (command, meaning) in FIRST_STEPS {
         writeln!(text, "  {command}\n      {meaning}").expect(WRITE_INFALLIBLE);
@@ -148,24 +258,42 @@ pub(super) fn with_grouped_help(program: Command, is_summary: bool) -> Command {
     if is_summary {
         text += "\nUse --help for all commands and flags, and for more examples.";
     } else {
-        text.extend(GROUPS.iter().map(|(title, names)| group(&program, title, names)));
+        text.extend(
+            GROUPS
+                .iter()
+                .map(|(title, names)| group(&program, title, names)),
+        );
         text += &format!("\n{{all-args}}{{after-help}}\n\n{}", examples(""));
     }
     let with_examples = |command: Command| {
-        if EXAMPLES.iter().all(|(name, ..)| *name != command.get_name()) {
+        if EXAMPLES
+            .iter()
+            .all(|(name, ..)| *name != command.get_name())
+        {
             return command;
         }
-        let own = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+        let own = command
+            .get_after_help()
+            .map(|text| format!("{text}\n\n"))
+            .unwrap_or_default();
         let text = own + &examples(command.get_name());
         command.after_help(text)
     };
-    program.mut_subcommands(|command| with_examples(command).hide(true)).help_template(text)
+    program
+        .mut_subcommands(|command| with_examples(command).hide(true))
+        .help_template(text)
 }
 
 fn group(program: &Command, title: &str, names: &[&str]) -> String {
     let mut text = format!("\n{title}:\n");
-    for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
-        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+    for command in names
+        .iter()
+        .filter_map(|name| program.find_subcommand(name))
+    {
+        let about = command
+            .get_about()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         // List only the first clause. The subcommand's own help shows the rest.
         let about = about.split([';', ':']).next().unwrap_or_default();
         writeln!(text, "  {:<13} {about}", command.get_name()).expect(WRITE_INFALLIBLE);
@@ -178,7 +306,9 @@ fn examples(name: &str) -> String {
     for (_, command, meaning) in EXAMPLES.iter().filter(|(of, ..)| *of == name) {
         // Clap would wrap a long line without a backslash, so that it could not be pasted.
         let command = if command.len() > MAX_EXAMPLE_LEN {
-            command.replace(" --", " \\\n    --").replace(" \\\n    -- ", " -- ")
+            command
+                .replace(" --", " \\\n    --")
+                .replace(" \\\n    -- ", " -- ")
         } else {
             (*command).to_owned()
         };
@@ -195,26 +325,45 @@ mod tests {
     #[test]
     fn every_command_is_in_one_group_and_every_example_parses() {
         let program = commands::program();
-        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let mut grouped: Vec<&str> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| names.iter().copied())
+            .collect();
         grouped.extend(COMMON_COMMANDS);
         grouped.sort_unstable();
         let mut defined: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
         defined.sort_unstable();
         assert_eq!(grouped, defined);
-        let first_steps = FIRST_STEPS.iter().flat_map(|(command, _)| command.split_whitespace());
-        for flag in
-            COMMON_FLAGS.split_whitespace().chain(first_steps).filter_map(|word| word.strip_prefix("--"))
+        let first_steps = FIRST_STEPS
+            .iter()
+            .flat_map(|(command, _)| command.split_whitespace());
+        for flag in COMMON_FLAGS
+            .split_whitespace()
+            .chain(first_steps)
+            .filter_map(|word| word.strip_prefix("--"))
         {
-            assert!(program.get_arguments().any(|arg| arg.get_long() == Some(flag)), "{flag}");
+            assert!(
+                program
+                    .get_arguments()
+                    .any(|arg| arg.get_long() == Some(flag)),
+                "{flag}"
+            );
         }
         for (name, example, _) in EXAMPLES {
             // A quoted argument is always the last one.
             let (plain, quoted) = example.split_once('\'').unwrap_or((example, ""));
             let quoted = quoted.strip_suffix('\'');
-            let words = ["chronik-agent"].into_iter().chain(plain.split_whitespace()).chain(quoted);
+            let words = ["chronik-agent"]
+                .into_iter()
+                .chain(plain.split_whitespace())
+                .chain(quoted);
             let parsed = commands::program().try_get_matches_from(words);
             let parsed = parsed.unwrap_or_else(|error| panic!("{example}: {error}"));
-            assert_eq!(parsed.subcommand_name().unwrap_or_default(), *name, "{example}");
+            assert_eq!(
+                parsed.subcommand_name().unwrap_or_default(),
+                *name,
+                "{example}"
+            );
         }
     }
 }

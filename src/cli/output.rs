@@ -41,7 +41,11 @@ pub struct Completion {
 
 impl From<Outcome> for Completion {
     fn from(outcome: Outcome) -> Self {
-        Self { outcome, degraded: false, exit_code: None }
+        Self {
+            outcome,
+            degraded: false,
+            exit_code: None,
+        }
     }
 }
 

@@ -105,7 +105,10 @@ impl Condition {
 
     /// Returns the query parameters that a launcher such as `exec` adds to `GET /v1/bootstrap`: `look=true`, so that
     /// the agent does not record the request, and the server's id if it is known. Other requests get none.
-    fn requester_query(self, requester: &DecisionRequester) -> impl Iterator<Item = (&'static str, String)> {
+    fn requester_query(
+        self,
+        requester: &DecisionRequester,
+    ) -> impl Iterator<Item = (&'static str, String)> {
         let launcher = match requester {
             DecisionRequester::Launcher(id) if self.path() == "/v1/bootstrap" => Some(id),
             DecisionRequester::Launcher(_) | DecisionRequester::Server => None,
@@ -115,15 +118,23 @@ impl Condition {
         look.into_iter().chain(server_id)
     }
 
-    fn evaluate(self, client: &Client, response: &RawApiResponse) -> Result<ConditionStatus, ClientError> {
+    fn evaluate(
+        self,
+        client: &Client,
+        response: &RawApiResponse,
+    ) -> Result<ConditionStatus, ClientError> {
         let unmet = match self {
             Self::Joined => {
                 let myself: api::LocalAgentInfo = client.parse(self.path(), response)?;
-                (!myself.joined).then(|| "the agent has not been in contact with any other agent".to_owned())
+                (!myself.joined)
+                    .then(|| "the agent has not been in contact with any other agent".to_owned())
             }
             Self::Members(wanted) => {
                 let members: api::Members = client.parse(self.path(), response)?;
-                let alive = members.members.iter().filter(|member| member.status == MemberStatus::Alive);
+                let alive = members
+                    .members
+                    .iter()
+                    .filter(|member| member.status == MemberStatus::Alive);
                 let alive = alive.count();
                 (alive < wanted).then(|| format!("{alive} of {wanted} members are alive"))
             }
@@ -137,16 +148,28 @@ impl Condition {
                     return Ok(ConditionStatus::Conflict(bootstrap.why()));
                 }
                 let waits = bootstrap.decision == DecisionName::Wait;
-                let votes = bootstrap.established && bootstrap.me.as_ref().is_some_and(|me| me.voter);
+                let votes =
+                    bootstrap.established && bootstrap.me.as_ref().is_some_and(|me| me.voter);
                 let (met, unmet) = match self {
-                    Self::Vote => (votes, "the local server is not a voter yet: see `chronik-agent voters`"),
+                    Self::Vote => (
+                        votes,
+                        "the local server is not a voter yet: see `chronik-agent voters`",
+                    ),
                     Self::Established => (
                         bootstrap.established,
                         "no server has told its agent yet that the cluster has formed",
                     ),
-                    Self::Joined | Self::Members(_) | Self::Quorum | Self::Bootstrap => (!waits, ""),
+                    Self::Joined | Self::Members(_) | Self::Quorum | Self::Bootstrap => {
+                        (!waits, "")
+                    }
                 };
-                (!met).then(|| if waits { bootstrap.why() } else { unmet.to_owned() })
+                (!met).then(|| {
+                    if waits {
+                        bootstrap.why()
+                    } else {
+                        unmet.to_owned()
+                    }
+                })
             }
         };
         Ok(unmet.map_or(ConditionStatus::Met, ConditionStatus::Unmet))
@@ -163,9 +186,9 @@ impl Condition {
         let polling = self.poll_until_met(client, requester, waiting);
         match limit {
             None => polling.await,
-            Some(limit) => {
-                tokio::time::timeout(limit, polling).await.unwrap_or(Ok(ConditionWaitResult::TimedOut))
-            }
+            Some(limit) => tokio::time::timeout(limit, polling)
+                .await
+                .unwrap_or(Ok(ConditionWaitResult::TimedOut)),
         }
     }
 
@@ -178,16 +201,27 @@ impl Condition {
         let mut index: Option<u64> = None;
         loop {
             let poll = index.map(|index| {
-                [("index", index.to_string()), ("wait", format!("{}s", LONG_POLL_DURATION.as_secs()))]
+                [
+                    ("index", index.to_string()),
+                    ("wait", format!("{}s", LONG_POLL_DURATION.as_secs())),
+                ]
             });
-            let path =
-                with_query(self.path(), self.requester_query(requester).chain(poll.into_iter().flatten()));
-            let response = match waiting.report_during(client.get(&path, LONG_POLL_DURATION)).await {
+            let path = with_query(
+                self.path(),
+                self.requester_query(requester)
+                    .chain(poll.into_iter().flatten()),
+            );
+            let response = match waiting
+                .report_during(client.get(&path, LONG_POLL_DURATION))
+                .await
+            {
                 // Retry without the index, because a restarted agent numbers its changes from the beginning.
                 Err(error) if error.is_transient() => {
                     waiting.set_reason(error.to_string());
                     let path = with_query(self.path(), self.requester_query(requester));
-                    waiting.retry(async || client.get(&path, LONG_POLL_DURATION).await).await?
+                    waiting
+                        .retry(async || client.get(&path, LONG_POLL_DURATION).await)
+                        .await?
                 }
                 result => result?,
             };

@@ -66,7 +66,13 @@ impl fmt::Display for HttpAddr {
 
 impl fmt::Display for EndpointFlag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}:{}", self.name, self.host.as_deref().unwrap_or(""), self.port)
+        write!(
+            f,
+            "{}={}:{}",
+            self.name,
+            self.host.as_deref().unwrap_or(""),
+            self.port
+        )
     }
 }
 

@@ -1,8 +1,8 @@
 //! Applies a reloaded configuration. Some settings take effect immediately; the rest need a restart.
 
 use super::{
-    Config, admission, error::ConfigError, flags::FLAGS, parsed_settings::ParsedFlags, replace_failed,
-    retry_join, runtime_config_change::Change, validate,
+    Config, admission, error::ConfigError, flags::FLAGS, parsed_settings::ParsedFlags,
+    replace_failed, retry_join, runtime_config_change::Change, validate,
 };
 use crate::servers::ServerFlag;
 
@@ -17,11 +17,17 @@ impl Config {
         draft.retry_join.clone_from(&next.draft.retry_join);
         draft.join.clone_from(&next.draft.join);
         draft.tags.clone_from(&next.draft.tags);
-        draft.http_allow_hosts.clone_from(&next.draft.http_allow_hosts);
-        draft.http_token_file.clone_from(&next.draft.http_token_file);
+        draft
+            .http_allow_hosts
+            .clone_from(&next.draft.http_allow_hosts);
+        draft
+            .http_token_file
+            .clone_from(&next.draft.http_token_file);
         draft.log_level.clone_from(&next.draft.log_level);
         // A policy that was written for another kind of server waits for the restart that switches to it.
-        if draft.server.as_ref().map(ServerFlag::kind) == next.draft.server.as_ref().map(ServerFlag::kind) {
+        if draft.server.as_ref().map(ServerFlag::kind)
+            == next.draft.server.as_ref().map(ServerFlag::kind)
+        {
             draft.voters = next.draft.voters;
             draft.replace_failed = next.draft.replace_failed;
             draft.auto_defrag = next.draft.auto_defrag;
@@ -35,15 +41,24 @@ impl Config {
         let mut origins = self.origins.clone();
         let mut changes = Vec::new();
         for flag in FLAGS {
-            let [was, used, now] = [&self.draft, &draft, &next.draft].map(|draft| flag.show_parsed(draft));
+            let [was, used, now] =
+                [&self.draft, &draft, &next.draft].map(|draft| flag.show_parsed(draft));
             let waits = used != now || differs_including_secrets(flag.name, &draft, &next.draft);
             if !waits {
                 origins.remove(flag.name);
-                origins
-                    .extend(next.origins.get_key_value(flag.name).map(|(flag, from)| (*flag, from.clone())));
+                origins.extend(
+                    next.origins
+                        .get_key_value(flag.name)
+                        .map(|(flag, from)| (*flag, from.clone())),
+                );
             }
             if was != now || differs_including_secrets(flag.name, &self.draft, &next.draft) {
-                changes.push(Change { flag: flag.name, was, now, waits });
+                changes.push(Change {
+                    flag: flag.name,
+                    was,
+                    now,
+                    waits,
+                });
             }
         }
         let followed = Self {
@@ -77,14 +92,26 @@ mod tests {
     use crate::config::{Host, Options};
 
     fn config(flags: &[(&str, &str)]) -> Config {
-        let host = Host { name: "box".to_owned(), is_root: true, ..Host::default() };
+        let host = Host {
+            name: "box".to_owned(),
+            is_root: true,
+            ..Host::default()
+        };
         Config::resolve(&Options::from_flags(flags.iter().copied()), &host).unwrap()
     }
 
     #[test]
     fn reload_reports_all_changes_and_applies_reloadable_ones() {
-        let before = config(&[("tag", "zone=a"), ("bind", "10.0.0.1:1"), ("join", "10.0.0.9")]);
-        let next = config(&[("tag", "zone=b"), ("bind", "10.0.0.1:2"), ("endpoint", "raft=:5001")]);
+        let before = config(&[
+            ("tag", "zone=a"),
+            ("bind", "10.0.0.1:1"),
+            ("join", "10.0.0.9"),
+        ]);
+        let next = config(&[
+            ("tag", "zone=b"),
+            ("bind", "10.0.0.1:2"),
+            ("endpoint", "raft=:5001"),
+        ]);
         let (followed, changes) = before.follow(&next).unwrap();
         let message: Vec<String> = changes.iter().map(ToString::to_string).collect();
         assert_eq!(
@@ -103,18 +130,38 @@ mod tests {
 
     #[test]
     fn membership_policy_is_reloaded_unless_the_kind_of_server_changes() {
-        let before = config(&[("server", "etcd"), ("voters", "3"), ("replace-failed", "never")]);
+        let before = config(&[
+            ("server", "etcd"),
+            ("voters", "3"),
+            ("replace-failed", "never"),
+        ]);
         for (server, expected) in [("etcd", (5, "10m")), ("nats", (3, "never"))] {
-            let (followed, _) = before.follow(&config(&[("server", server), ("voters", "5")])).unwrap();
-            assert_eq!((followed.voters.unwrap().get(), &*followed.replace_failed.to_string()), expected);
+            let (followed, _) = before
+                .follow(&config(&[("server", server), ("voters", "5")]))
+                .unwrap();
+            assert_eq!(
+                (
+                    followed.voters.unwrap().get(),
+                    &*followed.replace_failed.to_string()
+                ),
+                expected
+            );
         }
     }
 
     #[test]
     fn changed_hook_arguments_require_restart() {
         let before = config(&[("on", "decision=page --team a")]);
-        let (followed, changes) = before.follow(&config(&[("on", "decision=page --team b")])).unwrap();
-        assert_eq!(changes.iter().map(|change| change.waits).collect::<Vec<_>>(), [true]);
+        let (followed, changes) = before
+            .follow(&config(&[("on", "decision=page --team b")]))
+            .unwrap();
+        assert_eq!(
+            changes
+                .iter()
+                .map(|change| change.waits)
+                .collect::<Vec<_>>(),
+            [true]
+        );
         assert_eq!(followed.reactions, before.reactions);
     }
 
@@ -122,6 +169,9 @@ mod tests {
     fn rejects_reload_that_conflicts_with_non_reloadable_settings() {
         let before = config(&[("http", "10.0.0.1:1"), ("http-token-file", "/t")]);
         let error = before.follow(&config(&[])).unwrap_err().to_string();
-        assert!(error.starts_with("--http 10.0.0.1:1 is not a loopback address"), "{error}");
+        assert!(
+            error.starts_with("--http 10.0.0.1:1 is not a loopback address"),
+            "{error}"
+        );
     }
 }

@@ -17,7 +17,9 @@ pub(super) fn check(draft: &ParsedFlags) -> Result<(), ConfigError> {
         (None, _) if draft.tls != TlsSettings::default() => {
             "--tls-name, --tls-lifetime and --tls-allow-plain need --tls-ca-file: set it, or leave them out"
         }
-        (Some(_), None) => "--tls-ca-file needs --server: keep the CA's key off hosts that have no server",
+        (Some(_), None) => {
+            "--tls-ca-file needs --server: keep the CA's key off hosts that have no server"
+        }
         (Some(_), _) if files.ca.is_some() || files.cert.is_some() || files.key.is_some() => {
             "--tls-ca-file replaces --server-ca-file, --server-cert-file and --server-key-file: leave those out"
         }
@@ -40,11 +42,20 @@ pub(super) fn use_certificates(draft: &mut ParsedFlags, state_dir: &Path) {
 
 /// Announces etcd's client port under its name for TLS too.
 pub(super) fn with_tls_endpoint(mut draft: ParsedFlags) -> ParsedFlags {
-    let find = |name| draft.endpoints.iter().find(|it| it.name.as_str() == name).cloned();
+    let find = |name| {
+        draft
+            .endpoints
+            .iter()
+            .find(|it| it.name.as_str() == name)
+            .cloned()
+    };
     if let (Some(_), Some(ServerFlag::Etcd(_)), false) =
         (&draft.tls.ca_file, &draft.server, draft.tls.allows_plain)
-        && let (Some(client), None, Ok(name)) =
-            (find("client"), find(TLS_CLIENT_ENDPOINT), TLS_CLIENT_ENDPOINT.parse())
+        && let (Some(client), None, Ok(name)) = (
+            find("client"),
+            find(TLS_CLIENT_ENDPOINT),
+            TLS_CLIENT_ENDPOINT.parse(),
+        )
     {
         draft.endpoints.push(EndpointFlag { name, ..client });
     }

@@ -62,7 +62,9 @@ impl ConfigError {
             } else {
                 value.find('?').map(|at| at + 1)
             };
-            shown.into_iter().for_each(|length| value.replace_range(length.., "***"));
+            shown
+                .into_iter()
+                .for_each(|length| value.replace_range(length.., "***"));
         }
         self
     }
@@ -70,7 +72,14 @@ impl ConfigError {
 
 /// Returns the error's message. For an unknown key without a hint, adds the valid keys.
 pub(crate) fn explain_spec_error(error: &SpecError) -> String {
-    let SpecError::UnknownKey { key, provider, hint: None } = error else { return error.to_string() };
+    let SpecError::UnknownKey {
+        key,
+        provider,
+        hint: None,
+    } = error
+    else {
+        return error.to_string();
+    };
     let keys = Spec::keys_of(provider).join(", ");
     if key.starts_with('-') {
         format!("{error}: a flag goes outside the spec and its quotes")

@@ -29,12 +29,20 @@ impl AnyEventHook {
     }
 
     pub(super) fn of(hook: &EventHook) -> Self {
-        Self { event: EventKind::Notice(hook.event), command: hook.command.clone() }
+        Self {
+            event: EventKind::Notice(hook.event),
+            command: hook.command.clone(),
+        }
     }
 
     pub(super) fn to_public(&self) -> Option<EventHook> {
-        let EventKind::Notice(event) = self.event else { return None };
-        Some(EventHook { event, command: self.command.clone() })
+        let EventKind::Notice(event) = self.event else {
+            return None;
+        };
+        Some(EventHook {
+            event,
+            command: self.command.clone(),
+        })
     }
 }
 
@@ -47,9 +55,13 @@ impl FromStr for EventHook {
 }
 
 fn parse<E: StringEnum>(text: &str) -> Result<(E, String), String> {
-    let pair = text.split_once('=').filter(|(_, command)| !command.trim().is_empty());
-    let (event, command) = pair.ok_or("is not EVENT=CMD, such as quorum-lost=/usr/local/bin/page")?;
-    let event = parse_value::choice(event).map_err(|error| format!("names an event that {error}"))?;
+    let pair = text
+        .split_once('=')
+        .filter(|(_, command)| !command.trim().is_empty());
+    let (event, command) =
+        pair.ok_or("is not EVENT=CMD, such as quorum-lost=/usr/local/bin/page")?;
+    let event =
+        parse_value::choice(event).map_err(|error| format!("names an event that {error}"))?;
     Ok((event, command.to_owned()))
 }
 
@@ -62,7 +74,11 @@ impl fmt::Display for EventHook {
 
 impl fmt::Display for AnyEventHook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (program, arguments) = self.command.trim().split_once(' ').unwrap_or((self.command.trim(), ""));
+        let (program, arguments) = self
+            .command
+            .trim()
+            .split_once(' ')
+            .unwrap_or((self.command.trim(), ""));
         let more = if arguments.is_empty() { "" } else { " …" };
         write!(f, "{}={program}{more}", self.event.word())
     }
@@ -75,11 +91,21 @@ mod tests {
     #[test]
     fn parses_hook_and_hides_its_arguments() {
         let hook: EventHook = "quorum-lost=curl -H token=x https://page".parse().unwrap();
-        assert_eq!((hook.event, hook.to_string().as_str()), (EventName::QuorumLost, "quorum-lost=curl …"));
         assert_eq!(
-            "quorum-lots=x".parse::<EventHook>().unwrap_err().split(": ").last(),
+            (hook.event, hook.to_string().as_str()),
+            (EventName::QuorumLost, "quorum-lost=curl …")
+        );
+        assert_eq!(
+            "quorum-lots=x"
+                .parse::<EventHook>()
+                .unwrap_err()
+                .split(": ")
+                .last(),
             Some("did you mean `quorum-lost`?")
         );
-        assert!("quorum-lost".parse::<EventHook>().is_err() && "quorum-lost= ".parse::<EventHook>().is_err());
+        assert!(
+            "quorum-lost".parse::<EventHook>().is_err()
+                && "quorum-lost= ".parse::<EventHook>().is_err()
+        );
     }
 }

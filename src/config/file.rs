@@ -22,7 +22,8 @@ const MAX_DISPLAYED_KEY_LEN: usize = 80;
 /// Maximum number of warnings kept.
 const MAX_WARNINGS: usize = 16;
 /// Hint for the error about an unexpected TOML table.
-const TABLES_HINT: &str = "settings belong at the top level, and only `tag` and `endpoint` are tables";
+const TABLES_HINT: &str =
+    "settings belong at the top level, and only `tag` and `endpoint` are tables";
 
 /// The parsed config file.
 #[derive(Debug, Default)]
@@ -35,28 +36,50 @@ pub(super) struct ParsedConfigFile {
 
 /// Reads and parses the file.
 pub(super) fn read(path: &Path) -> Result<ParsedConfigFile, ConfigError> {
-    let text = text::read_bytes(path, MAX_FILE_BYTES).and_then(|bytes| text::decode_commented(&bytes));
-    parse(path, &text.map_err(|error| file_error(path, format!("cannot be read: {error}")))?)
+    let text =
+        text::read_bytes(path, MAX_FILE_BYTES).and_then(|bytes| text::decode_commented(&bytes));
+    parse(
+        path,
+        &text.map_err(|error| file_error(path, format!("cannot be read: {error}")))?,
+    )
 }
 
 fn file_error(path: &Path, problem: String) -> ConfigError {
-    ConfigError::File { path: path.display().to_string(), problem }
+    ConfigError::File {
+        path: path.display().to_string(),
+        problem,
+    }
 }
 
 pub(super) fn parse(path: &Path, source: &str) -> Result<ParsedConfigFile, ConfigError> {
-    let table = DeTable::parse(source).map_err(|error| file_error(path, syntax_error(source, &error)))?;
-    let mut parser = Parser { path, source, warnings: Vec::new() };
+    let table =
+        DeTable::parse(source).map_err(|error| file_error(path, syntax_error(source, &error)))?;
+    let mut parser = Parser {
+        path,
+        source,
+        warnings: Vec::new(),
+    };
     if source.trim().is_empty() {
         // A failed command or a truncated copy would otherwise silently drop every setting, including encryption.
-        parser.warnings.push(format!("--config {}: the file is empty", path.display()));
+        parser
+            .warnings
+            .push(format!("--config {}: the file is empty", path.display()));
     }
     let mut values = BTreeMap::new();
     for (key, value) in table.get_ref() {
         let flag = find_flag(key.get_ref())
             .ok_or_else(|| unknown_key_error(path, key.get_ref(), value.get_ref()))?;
-        values.insert(flag.name, parser.values(flag, value).map_err(|problem| file_error(path, problem))?);
+        values.insert(
+            flag.name,
+            parser
+                .values(flag, value)
+                .map_err(|problem| file_error(path, problem))?,
+        );
     }
-    Ok(ParsedConfigFile { values, warnings: parser.warnings })
+    Ok(ParsedConfigFile {
+        values,
+        warnings: parser.warnings,
+    })
 }
 
 /// Describes a syntax error by its position and key. The rest of the line is not quoted, because it may hold a secret.
@@ -65,9 +88,14 @@ fn syntax_error(source: &str, error: &toml::de::Error) -> String {
         source.split_at(source.floor_char_boundary(error.span().map_or(0, |span| span.start)));
     let start = before.rsplit('\n').next().unwrap_or_default();
     let (number, column) = (before.matches('\n').count() + 1, start.chars().count() + 1);
-    let line = source[before.len() - start.len()..].lines().next().unwrap_or_default();
-    let key =
-        line.trim_start().split(|char: char| !char.is_ascii_alphanumeric() && !"-_.".contains(char)).next();
+    let line = source[before.len() - start.len()..]
+        .lines()
+        .next()
+        .unwrap_or_default();
+    let key = line
+        .trim_start()
+        .split(|char: char| !char.is_ascii_alphanumeric() && !"-_.".contains(char))
+        .next();
     let key = key.filter(|key| find_flag(&key.replace('_', "-")).is_some());
     let key = key.map(|key| format!(" (`{key}`)")).unwrap_or_default();
     let hint = match after
@@ -86,7 +114,9 @@ fn syntax_error(source: &str, error: &toml::de::Error) -> String {
         _ if line.split('=').next().is_some_and(|key| key.contains(':')) => {
             "; the file must be TOML (key = \"value\"), not YAML".to_owned()
         }
-        _ if !key.is_empty() && is_bare_string(line) => "; put quotes around a value that is text".to_owned(),
+        _ if !key.is_empty() && is_bare_string(line) => {
+            "; put quotes around a value that is text".to_owned()
+        }
         _ => String::new(),
     };
     let message = abridged(error.message().trim_end(), 4 * MAX_DISPLAYED_KEY_LEN);
@@ -95,13 +125,13 @@ fn syntax_error(source: &str, error: &toml::de::Error) -> String {
 
 /// Returns true if `line` assigns a value that has neither quotes nor brackets, and is not a number or a switch.
 fn is_bare_string(line: &str) -> bool {
-    line.split_once('=').map(|(_, value)| value.split('#').next().unwrap_or(value).trim()).is_some_and(
-        |value| {
+    line.split_once('=')
+        .map(|(_, value)| value.split('#').next().unwrap_or(value).trim())
+        .is_some_and(|value| {
             !value.contains(['"', '\'', '[', '{'])
                 && value.parse::<i64>().is_err()
                 && !["", "true", "false"].contains(&value)
-        },
-    )
+        })
 }
 
 fn unknown_key_error(path: &Path, key: &str, value: &DeValue<'_>) -> ConfigError {
@@ -111,13 +141,20 @@ fn unknown_key_error(path: &Path, key: &str, value: &DeValue<'_>) -> ConfigError
         ("config" | "check" | "skip-store", _) => "it is a command-line flag only".to_owned(),
         (_, DeValue::Table(_)) => other_names::setting(&key)
             .filter(|known| ["tag", "endpoint"].contains(known))
-            .map_or_else(|| TABLES_HINT.to_owned(), |known| format!("did you mean `{known}`?")),
+            .map_or_else(
+                || TABLES_HINT.to_owned(),
+                |known| format!("did you mean `{known}`?"),
+            ),
         _ => other_names::setting(&key).map_or_else(
             || format!("known keys: {}", names.collect::<Vec<_>>().join(", ")),
             |known| format!("did you mean `{known}`?"),
         ),
     };
-    ConfigError::UnknownKey { path: path.display().to_string(), key, remedy }
+    ConfigError::UnknownKey {
+        path: path.display().to_string(),
+        key,
+        remedy,
+    }
 }
 
 /// A converter from TOML values to the strings that the flags accept.
@@ -131,7 +168,8 @@ impl Parser<'_> {
     fn values(&mut self, flag: &Flag, value: &Spanned<DeValue<'_>>) -> Result<Vec<String>, String> {
         let key = flag.name;
         let item = |item: &Spanned<DeValue<'_>>| {
-            self.scalar(item).filter(|_| matches!(flag.arity, FlagArity::Switch) || !item.get_ref().is_bool())
+            self.scalar(item)
+                .filter(|_| matches!(flag.arity, FlagArity::Switch) || !item.get_ref().is_bool())
         };
         let values: Option<Vec<_>> = match (flag.arity, value.get_ref()) {
             (FlagArity::Pairs(..), DeValue::Table(table)) => return self.pairs(flag, "", table),
@@ -150,21 +188,38 @@ impl Parser<'_> {
             FlagArity::Switch => format!("`{key}` must be true or false"),
             FlagArity::One(_) => format!("`{key}` must be a single string or number"),
             FlagArity::Many(..) => format!("`{key}` must be a string or a list of strings"),
-            FlagArity::Pairs(..) => format!("`{key}` must be a list of `KEY=VALUE` strings or a table"),
+            FlagArity::Pairs(..) => {
+                format!("`{key}` must be a list of `KEY=VALUE` strings or a table")
+            }
         })?;
         if !matches!(
             flag.arity,
-            FlagArity::Many(_, FlagValueSeparator::Comma) | FlagArity::Pairs(_, FlagValueSeparator::Comma)
+            FlagArity::Many(_, FlagValueSeparator::Comma)
+                | FlagArity::Pairs(_, FlagValueSeparator::Comma)
         ) {
             return Ok(values);
         }
         // Commas separate values as on the command line, unless they are part of one, such as a socket path.
-        let split: Vec<_> = values.iter().flat_map(|value| split_commas(value)).collect();
-        Ok(if split.is_empty() || (flag.accepts(&values) && !flag.accepts(&split)) { values } else { split })
+        let split: Vec<_> = values
+            .iter()
+            .flat_map(|value| split_commas(value))
+            .collect();
+        Ok(
+            if split.is_empty() || (flag.accepts(&values) && !flag.accepts(&split)) {
+                values
+            } else {
+                split
+            },
+        )
     }
 
     /// Flattens a table into `KEY=VALUE` texts. TOML parses a key with dots as nested tables.
-    fn pairs(&mut self, flag: &Flag, prefix: &str, table: &DeTable<'_>) -> Result<Vec<String>, String> {
+    fn pairs(
+        &mut self,
+        flag: &Flag,
+        prefix: &str,
+        table: &DeTable<'_>,
+    ) -> Result<Vec<String>, String> {
         let mut pairs = Vec::new();
         for (key, value) in table {
             // No valid key is this long, and a long prefix would be copied for every key below it.
@@ -179,7 +234,8 @@ impl Parser<'_> {
             }
             let text = self.scalar(value);
             self.check_placement(flag, key.get_ref(), key.span().start, text.as_deref())?;
-            let text = text.ok_or_else(|| format!("`{}.{name}` must be one value, not a list", flag.name))?;
+            let text = text
+                .ok_or_else(|| format!("`{}.{name}` must be one value, not a list", flag.name))?;
             pairs.push(format!("{name}={text}"));
         }
         Ok(pairs)
@@ -197,7 +253,9 @@ impl Parser<'_> {
         at: usize,
         value: Option<&str>,
     ) -> Result<(), String> {
-        let Some(setting) = find_flag(&key.to_lowercase().replace('_', "-")) else { return Ok(()) };
+        let Some(setting) = find_flag(&key.to_lowercase().replace('_', "-")) else {
+            return Ok(());
+        };
         let before = self.source[..at].trim_end_matches([' ', '\t']);
         // Inline tables and dotted keys name their table on the same line, so they are deliberate.
         if !before.ends_with('\n') {
@@ -214,10 +272,11 @@ impl Parser<'_> {
         match value.filter(|value| !is_protective && table.accepts(&[format!("{key}={value}")])) {
             None => return Err(message()),
             Some(value) => {
-                let is_plausible =
-                    setting.name.contains('-') || setting.accepts(&split_commas(value).collect::<Vec<_>>());
+                let is_plausible = setting.name.contains('-')
+                    || setting.accepts(&split_commas(value).collect::<Vec<_>>());
                 if is_plausible && self.warnings.len() < MAX_WARNINGS {
-                    self.warnings.push(format!("--config {}: {}", self.path.display(), message()));
+                    self.warnings
+                        .push(format!("--config {}: {}", self.path.display(), message()));
                 }
             }
         }
@@ -242,7 +301,11 @@ impl Parser<'_> {
 
 /// Returns true if ignoring the setting would disable encryption or authentication, or allow a second cluster.
 fn is_safety_critical(setting: &Flag) -> bool {
-    setting.name.ends_with("-file") || matches!(setting.name, "require-encryption" | "join-only" | "founders")
+    setting.name.ends_with("-file")
+        || matches!(
+            setting.name,
+            "require-encryption" | "join-only" | "founders"
+        )
 }
 
 #[cfg(test)]
@@ -250,7 +313,9 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> Result<BTreeMap<&'static str, Vec<String>>, String> {
-        parse(Path::new("agent.toml"), text).map(|parsed| parsed.values).map_err(|error| error.to_string())
+        parse(Path::new("agent.toml"), text)
+            .map(|parsed| parsed.values)
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -267,7 +332,8 @@ mod tests {
             ("join", vec!["a"]),
             ("tag", vec!["rack=7", "zone=a"]),
         ];
-        let expected = expected.map(|(name, values)| (name, values.into_iter().map(str::to_owned).collect()));
+        let expected =
+            expected.map(|(name, values)| (name, values.into_iter().map(str::to_owned).collect()));
         assert_eq!(values, Ok(BTreeMap::from(expected)));
     }
 
@@ -279,10 +345,18 @@ mod tests {
                 "tag",
                 "ssd=true v=1.10 w=2024-01-02 x=16",
             ),
-            ("[tag]\ntopology.zone = 'a'\n[tag.k8s]\nio.app = 'b'", "tag", "k8s.io.app=b topology.zone=a"),
+            (
+                "[tag]\ntopology.zone = 'a'\n[tag.k8s]\nio.app = 'b'",
+                "tag",
+                "k8s.io.app=b topology.zone=a",
+            ),
             ("tag = 'a=1,2'", "tag", "a=1,2"),
             ("join = '10.0.0.1, 10.0.0.2,'", "join", "10.0.0.1 10.0.0.2"),
-            ("http = ['unix:/a,127.0.0.1:1']", "http", "unix:/a 127.0.0.1:1"),
+            (
+                "http = ['unix:/a,127.0.0.1:1']",
+                "http",
+                "unix:/a 127.0.0.1:1",
+            ),
             ("http = 'unix:/a,b'", "http", "unix:/a,b"),
         ] {
             assert_eq!(parsed(text).unwrap()[flag].join(" "), expected, "{text}");
@@ -312,18 +386,31 @@ mod tests {
                 "{line}: {message}"
             );
         }
-        for deliberate in
-            ["[tag]\nrole = 'db'", "tag = { cluster = 'a' }", "tag.cluster = 'a'", "tag = ['join-only=1']"]
-        {
-            assert_eq!(outcome(deliberate), ("accepted", String::new()), "{deliberate}");
+        for deliberate in [
+            "[tag]\nrole = 'db'",
+            "tag = { cluster = 'a' }",
+            "tag.cluster = 'a'",
+            "tag = ['join-only=1']",
+        ] {
+            assert_eq!(
+                outcome(deliberate),
+                ("accepted", String::new()),
+                "{deliberate}"
+            );
         }
     }
 
     #[test]
     fn errors_name_the_cause_without_quoting_values() {
         for (text, cause) in [
-            ("retry-join = \"secret_access_key=hush", "line 1, column 37 (`retry-join`)"),
-            ("cluster = 'a'\ncluster = 'hush'", "line 2, column 1 (`cluster`): duplicate key"),
+            (
+                "retry-join = \"secret_access_key=hush",
+                "line 1, column 37 (`retry-join`)",
+            ),
+            (
+                "cluster = 'a'\ncluster = 'hush'",
+                "line 2, column 1 (`cluster`): duplicate key",
+            ),
             ("cluster = “hush”", "U+201C"),
             ("{\"cluster\": \"hush\"}", "not JSON"),
             ("cluster: hush", "not YAML"),
@@ -333,7 +420,10 @@ mod tests {
             ("[tag]\nzones = ['hush']", "`tag.zones` must be one value"),
         ] {
             let error = parsed(text).unwrap_err();
-            assert!(error.contains(cause) && !error.contains("hush"), "{text}: {error}");
+            assert!(
+                error.contains(cause) && !error.contains("hush"),
+                "{text}: {error}"
+            );
         }
     }
 
@@ -341,7 +431,10 @@ mod tests {
     fn suggests_correction_for_unknown_key() {
         assert_eq!(
             parsed("bootstrap_expect = 3"),
-            Err("agent.toml: unknown key `bootstrap_expect`: did you mean `bootstrap-expect`?".to_owned())
+            Err(
+                "agent.toml: unknown key `bootstrap_expect`: did you mean `bootstrap-expect`?"
+                    .to_owned()
+            )
         );
         assert_eq!(
             parsed("check = true"),
@@ -360,6 +453,9 @@ mod tests {
             Err("--config agent.toml: `http` must be a string or a list of strings".to_owned())
         );
         let broken = parsed("cluster = ").unwrap_err();
-        assert!(broken.starts_with("--config agent.toml: TOML parse error at line 1, column 11"), "{broken}");
+        assert!(
+            broken.starts_with("--config agent.toml: TOML parse error at line 1, column 11"),
+            "{broken}"
+        );
     }
 }

@@ -64,7 +64,9 @@ impl Flag {
 
     /// Returns the default as shown in the help text, or `None` if there is none to show.
     pub fn default(&self) -> Option<String> {
-        let value = || Some(self.show(&ConfigBuilder::default()).join(",")).filter(|value| !value.is_empty());
+        let value = || {
+            Some(self.show(&ConfigBuilder::default()).join(",")).filter(|value| !value.is_empty())
+        };
         self.default.map(str::to_owned).or_else(value)
     }
 
@@ -81,7 +83,11 @@ impl Flag {
 
     /// Returns true if `values` are valid for this flag.
     pub(super) fn accepts(&self, values: &[String]) -> bool {
-        let given = RawFlagValues { flag: self.name, values: values.to_vec(), origin: Origin::Flag };
+        let given = RawFlagValues {
+            flag: self.name,
+            values: values.to_vec(),
+            origin: Origin::Flag,
+        };
         (self.set)(&mut ParsedFlags::default(), &given).is_ok()
     }
 
@@ -100,7 +106,10 @@ impl Flag {
 
     /// Returns the help text, including the default.
     pub(super) fn help(&self) -> String {
-        let kinds: Vec<_> = Kind::ALL.iter().map(|kind| format!("`{}`", kind.word())).collect();
+        let kinds: Vec<_> = Kind::ALL
+            .iter()
+            .map(|kind| format!("`{}`", kind.word()))
+            .collect();
         let mut help = self.help.replace("{server_kinds}", &kinds.join(", "));
         if self.is_secret_source() {
             help.push_str(". Also takes env:NAME");
@@ -146,7 +155,9 @@ impl RawFlagValues {
         place: &mut T,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<(), ConfigError> {
-        self.parse_all(parse)?.into_iter().for_each(|value| *place = value);
+        self.parse_all(parse)?
+            .into_iter()
+            .for_each(|value| *place = value);
         Ok(())
     }
 
@@ -178,7 +189,8 @@ impl RawFlagValues {
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<Vec<T>, ConfigError> {
         let parsed = self.values.iter().map(|value| {
-            let parsed = parse(value).or_else(|problem| parse_leniently(value, &parse).ok_or(problem));
+            let parsed =
+                parse(value).or_else(|problem| parse_leniently(value, &parse).ok_or(problem));
             parsed.map_err(|problem| ConfigError::Value {
                 flag: self.flag,
                 value: abridged(value, MAX_DISPLAYED_LEN).into_owned(),
@@ -217,5 +229,8 @@ fn parse_leniently<T>(value: &str, parse: impl Fn(&str) -> Result<T, String>) ->
 
 /// Splits a comma-separated list, and drops empty items.
 pub(super) fn split_commas(list: &str) -> impl Iterator<Item = String> {
-    list.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned)
+    list.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+        .map(str::to_owned)
 }

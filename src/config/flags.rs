@@ -69,7 +69,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("ID"),
         help: "Join only the cluster with this id; never bootstrap",
         default: Some("any, or bootstrap one"),
-        set: |draft, given| given.store_optional(&mut draft.cluster_id, parse_value::parse_validated),
+        set: |draft, given| {
+            given.store_optional(&mut draft.cluster_id, parse_value::parse_validated)
+        },
         show: |draft| to_strings(draft.cluster_id),
     },
     Flag {
@@ -121,7 +123,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("NAME"),
         help: "Human-readable name of this node; should be unique",
         default: Some("the host's name"),
-        set: |draft, given| given.store_optional(&mut draft.node_name, parse_value::parse_validated),
+        set: |draft, given| {
+            given.store_optional(&mut draft.node_name, parse_value::parse_validated)
+        },
         show: |draft| to_strings(&draft.node_name),
     },
     Flag {
@@ -147,7 +151,9 @@ pub const FLAGS: &[Flag] = &[
         help: "Kind and URL of the local server. The kinds are {server_kinds}; `hooks` runs programs in a directory. \
                The agent then publishes the server's endpoints and polls it for its members. With `api`, the server \
                reports them itself",
-        default: Some("none: the agents decide how the server starts, but do not repair its cluster"),
+        default: Some(
+            "none: the agents decide how the server starts, but do not repair its cluster",
+        ),
         set: |draft, given| given.store_optional(&mut draft.server, str::parse),
         show: |draft| to_strings(&draft.server),
     },
@@ -165,7 +171,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Many("NAME", Comma),
         help: "Additional DNS name or IP address for the server's certificate, such as a load balancer's. Repeatable",
         default: None,
-        set: |draft, given| given.store_many(&mut draft.tls.names, crate::pki::settings::parse_name),
+        set: |draft, given| {
+            given.store_many(&mut draft.tls.names, crate::pki::settings::parse_name)
+        },
         show: |draft| to_strings(&draft.tls.names),
     },
     Flag {
@@ -173,7 +181,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("DURATION"),
         help: "How long this host's certificates are valid. They are renewed after a third of that time",
         default: Some("7days"),
-        set: |draft, given| given.store_one(&mut draft.tls.lifetime, |text| text.to_owned().try_into()),
+        set: |draft, given| {
+            given.store_one(&mut draft.tls.lifetime, |text| text.to_owned().try_into())
+        },
         show: |draft| vec![draft.tls.lifetime.into()],
     },
     Flag {
@@ -197,7 +207,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("FILE"),
         help: "Client certificate (PEM), with its chain, that the agent presents to the local server",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.server_tls.cert, parse_value::file_name),
+        set: |draft, given| {
+            given.store_optional(&mut draft.server_tls.cert, parse_value::file_name)
+        },
         show: |draft| to_strings(draft.server_tls.cert.iter().map(|path| path.display())),
     },
     Flag {
@@ -213,7 +225,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("FILE"),
         help: "File containing the local server's admin credential. It must be private (mode 0600 or 0640)",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.server_tls.secret, parse_value::file_name),
+        set: |draft, given| {
+            given.store_optional(&mut draft.server_tls.secret, parse_value::file_name)
+        },
         show: |draft| to_strings(draft.server_tls.secret.iter().map(|path| path.display())),
     },
     Flag {
@@ -229,7 +243,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("DURATION"),
         help: "Time limit for one hook of --server hooks=DIR, or for one step of --server api",
         default: Some("10s"),
-        set: |draft, given| given.store_optional(&mut draft.server_timeout, parse_value::short_duration),
+        set: |draft, given| {
+            given.store_optional(&mut draft.server_timeout, parse_value::short_duration)
+        },
         show: |draft| to_strings(Some(humantime::format_duration(draft.server_timeout()))),
     },
     Flag {
@@ -258,7 +274,10 @@ pub const FLAGS: &[Flag] = &[
                then complete this lifecycle hook and stop",
         default: None,
         set: |draft, given| {
-            given.store_optional(&mut draft.aws_hooks.termination, parse_value::lifecycle_hook)
+            given.store_optional(
+                &mut draft.aws_hooks.termination,
+                parse_value::lifecycle_hook,
+            )
         },
         show: |draft| to_strings(&draft.aws_hooks.termination),
     },
@@ -267,7 +286,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("NAME"),
         help: "On EC2, complete this Auto Scaling launch hook once `health --for caught-up` passes",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.aws_hooks.launch, parse_value::lifecycle_hook),
+        set: |draft, given| {
+            given.store_optional(&mut draft.aws_hooks.launch, parse_value::lifecycle_hook)
+        },
         show: |draft| to_strings(&draft.aws_hooks.launch),
     },
     Flag {
@@ -275,7 +296,12 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Switch,
         help: "On EC2, have the Auto Scaling group terminate and replace an instance whose server cannot be repaired",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.aws_hooks.reports_unhealthy, parse_value::parse_bool),
+        set: |draft, given| {
+            given.store_one(
+                &mut draft.aws_hooks.reports_unhealthy,
+                parse_value::parse_bool,
+            )
+        },
         show: |draft| to_strings(draft.aws_hooks.reports_unhealthy.then_some(true)),
     },
     Flag {
@@ -291,7 +317,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("DURATION"),
         help: "Time that clients and load balancers get to leave the server before its maintenance turn begins",
         default: Some("3s"),
-        set: |draft, given| given.store_optional(&mut draft.drain_time, parse_value::short_duration),
+        set: |draft, given| {
+            given.store_optional(&mut draft.drain_time, parse_value::short_duration)
+        },
         show: |draft| to_strings(Some(humantime::format_duration(draft.drain_time()))),
     },
     Flag {
@@ -307,7 +335,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Switch,
         help: "Do not compare the data of etcd's members again while they agree; a new member is still compared",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.no_periodic_comparison, parse_value::parse_bool),
+        set: |draft, given| {
+            given.store_one(&mut draft.no_periodic_comparison, parse_value::parse_bool)
+        },
         show: |draft| to_strings(draft.no_periodic_comparison.then_some(true)),
     },
     Flag {
@@ -316,7 +346,9 @@ pub const FLAGS: &[Flag] = &[
         help: "Shared directory or bucket (s3://, gs:// or az://) that holds backups and remembers the cluster",
         default: None,
         set: |draft, given| {
-            given.store_optional(&mut draft.backup.url, str::parse).map_err(ConfigError::mask_url)
+            given
+                .store_optional(&mut draft.backup.url, str::parse)
+                .map_err(ConfigError::mask_url)
         },
         show: |draft| to_strings(&draft.backup.url),
     },
@@ -325,7 +357,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("DURATION"),
         help: "Time between backups while the data changes",
         default: Some("5m"),
-        set: |draft, given| given.store_one(&mut draft.backup.interval, parse_value::backup_interval),
+        set: |draft, given| {
+            given.store_one(&mut draft.backup.interval, parse_value::backup_interval)
+        },
         show: |draft| to_strings(Some(humantime::format_duration(draft.backup.interval))),
     },
     Flag {
@@ -333,7 +367,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("DURATION"),
         help: "How long hourly and daily backups are kept",
         default: Some("7days"),
-        set: |draft, given| given.store_one(&mut draft.backup.retention, parse_value::backup_retention),
+        set: |draft, given| {
+            given.store_one(&mut draft.backup.retention, parse_value::backup_retention)
+        },
         show: |draft| to_strings(Some(humantime::format_duration(draft.backup.retention))),
     },
     Flag {
@@ -342,7 +378,10 @@ pub const FLAGS: &[Flag] = &[
         help: "Compression of the backups. Agents of release 0.3.0 cannot use a store with compressed ones",
         default: Some("zstd in a new store"),
         set: |draft, given| {
-            given.store_optional(&mut draft.backup.compresses, parse_value::backup_compression)
+            given.store_optional(
+                &mut draft.backup.compresses,
+                parse_value::backup_compression,
+            )
         },
         show: |draft| to_strings(draft.backup.compression()),
     },
@@ -351,7 +390,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("FILE"),
         help: "File of age keys for the backups, one per line: the first encrypts, all decrypt. Reloaded when it changes",
         default: Some("not encrypted"),
-        set: |draft, given| given.store_optional(&mut draft.backup.key_file, parse_value::file_name),
+        set: |draft, given| {
+            given.store_optional(&mut draft.backup.key_file, parse_value::file_name)
+        },
         show: |draft| to_strings(draft.backup.key_file.iter().map(|path| path.display())),
     },
     Flag {
@@ -359,7 +400,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Switch,
         help: "Accept --backup for a server that cannot be backed up. The store then only remembers the cluster",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.backup.is_record_only, parse_value::parse_bool),
+        set: |draft, given| {
+            given.store_one(&mut draft.backup.is_record_only, parse_value::parse_bool)
+        },
         show: |draft| to_strings(draft.backup.is_record_only.then_some(true)),
     },
     Flag {
@@ -367,7 +410,9 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Switch,
         help: "Rebuild the cluster from its most advanced copy once a majority is proven to be lost",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.backup.auto_recover, parse_value::parse_bool),
+        set: |draft, given| {
+            given.store_one(&mut draft.backup.auto_recover, parse_value::parse_bool)
+        },
         show: |draft| to_strings(draft.backup.auto_recover.then_some(true)),
     },
     Flag {
@@ -376,7 +421,9 @@ pub const FLAGS: &[Flag] = &[
         help: "Create the cluster from another cluster's latest backup, or from a snapshot, if the --backup store is empty",
         default: None,
         set: |draft, given| {
-            given.store_optional(&mut draft.backup.restore_from, str::parse).map_err(ConfigError::mask_url)
+            given
+                .store_optional(&mut draft.backup.restore_from, str::parse)
+                .map_err(ConfigError::mask_url)
         },
         show: |draft| to_strings(&draft.backup.restore_from),
     },
@@ -396,7 +443,14 @@ pub const FLAGS: &[Flag] = &[
                with `,`",
         default: None,
         set: set_tags,
-        show: |draft| to_strings(draft.tags.iter().map(|(key, value)| format!("{key}={value}"))),
+        show: |draft| {
+            to_strings(
+                draft
+                    .tags
+                    .iter()
+                    .map(|(key, value)| format!("{key}={value}")),
+            )
+        },
     },
     Flag {
         name: "bind",
@@ -422,7 +476,12 @@ pub const FLAGS: &[Flag] = &[
         default: None,
         set: |draft, given| given.store_many(&mut draft.http, parse_value::http),
         show: |draft| {
-            to_strings(draft.http.iter().map(|at| at.to_string().trim_start_matches("http://").to_owned()))
+            to_strings(
+                draft
+                    .http
+                    .iter()
+                    .map(|at| at.to_string().trim_start_matches("http://").to_owned()),
+            )
         },
     },
     Flag {
@@ -440,7 +499,9 @@ pub const FLAGS: &[Flag] = &[
         help: "File containing the API token on one line. Write requests require the token; if --http is not a \
                loopback address, so do reads, except /livez and /readyz",
         default: Some("none; any local user can make changes"),
-        set: |draft, given| given.store_optional(&mut draft.http_token_file, parse_value::file_name),
+        set: |draft, given| {
+            given.store_optional(&mut draft.http_token_file, parse_value::file_name)
+        },
         show: |draft| to_strings(draft.http_token_file.iter().map(|path| path.display())),
     },
     Flag {
@@ -474,7 +535,9 @@ pub const FLAGS: &[Flag] = &[
         help: "File of gossip encryption keys from `keygen`, one per line: the first encrypts, all decrypt. Reloaded \
                when it changes and on SIGHUP",
         default: Some("not encrypted"),
-        set: |draft, given| given.store_optional(&mut draft.encrypt_key_file, parse_value::file_name),
+        set: |draft, given| {
+            given.store_optional(&mut draft.encrypt_key_file, parse_value::file_name)
+        },
         show: |draft| to_strings(draft.encrypt_key_file.iter().map(|path| path.display())),
     },
     Flag {
@@ -534,7 +597,9 @@ pub const FLAGS: &[Flag] = &[
         default: None,
         set: |draft, given| {
             let mut hooks = draft.hooks();
-            given.store_many(&mut hooks, AnyEventHook::parse).map(|()| draft.set_hooks(hooks))
+            given
+                .store_many(&mut hooks, AnyEventHook::parse)
+                .map(|()| draft.set_hooks(hooks))
         },
         show: |draft| to_strings(draft.hooks()),
     },
@@ -576,7 +641,10 @@ const HEADINGS: [(&str, &str); 11] = [
 /// Returns the help heading under which a flag appears.
 pub(super) fn heading(name: &str) -> &'static str {
     let place = |name: &str| FLAGS.iter().position(|flag| flag.name == name);
-    let above = HEADINGS.iter().rev().find(|(first, _)| place(first) <= place(name));
+    let above = HEADINGS
+        .iter()
+        .rev()
+        .find(|(first, _)| place(first) <= place(name));
     above.map_or("Running the agent", |(_, heading)| heading)
 }
 
@@ -593,13 +661,21 @@ fn to_strings<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
 fn set_retry_join(draft: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
     let spec = |(number, text): (usize, &String)| {
         Spec::parse(text).map_err(|error| match list_mistake(text, given.values.get(number)) {
-            Some(problem) => {
-                ConfigError::Together(format!("--retry-join number {number}{} {problem}", given.origin()))
-            }
-            None => ConfigError::Spec { number, origin: given.origin(), error },
+            Some(problem) => ConfigError::Together(format!(
+                "--retry-join number {number}{} {problem}",
+                given.origin()
+            )),
+            None => ConfigError::Spec {
+                number,
+                origin: given.origin(),
+                error,
+            },
         })
     };
-    draft.retry_join = (1..).zip(&given.values).map(spec).collect::<Result<_, _>>()?;
+    draft.retry_join = (1..)
+        .zip(&given.values)
+        .map(spec)
+        .collect::<Result<_, _>>()?;
     Ok(())
 }
 
@@ -608,7 +684,9 @@ fn list_mistake(text: &str, next: Option<&String>) -> Option<&'static str> {
     if !text.contains("provider=") {
         None
     } else if text.trim_start().starts_with('[') {
-        Some("is a list: write the spec without brackets; in the variable, separate several specs with `;`")
+        Some(
+            "is a list: write the spec without brackets; in the variable, separate several specs with `;`",
+        )
     } else {
         next.filter(|next| next.contains('=') && !next.contains("provider")).map(
             |_| "continues in the next value: put a provider and its keys in one string, separated by spaces",
@@ -627,7 +705,8 @@ fn set_founders(draft: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), Co
     if founders.is_empty() {
         return Ok(());
     }
-    let refused = |error: InvalidFounderCount| ConfigError::Together(format!("--founders: {error}"));
+    let refused =
+        |error: InvalidFounderCount| ConfigError::Together(format!("--founders: {error}"));
     draft.founders = Some(founders.try_into().map_err(refused)?);
     Ok(())
 }
@@ -653,7 +732,13 @@ mod tests {
 
     /// Sample values for each flag, in the form in which the flag displays them.
     const SAMPLES: &[(&str, &[&str])] = &[
-        ("retry-join", &["provider=static addrs=10.0.0.9", "provider=static addrs=a,b:1"]),
+        (
+            "retry-join",
+            &[
+                "provider=static addrs=10.0.0.9",
+                "provider=static addrs=a,b:1",
+            ],
+        ),
         ("join", &["10.0.0.1:7946", "[::1]:9"]),
         ("bootstrap-expect", &["3"]),
         ("founders", &[ID]),
@@ -711,16 +796,26 @@ mod tests {
         ("reap-left", &["10m"]),
         ("log-format", &["json"]),
         ("log-level", &["chronik_agent=debug,info"]),
-        ("on", &["quorum-lost=/usr/local/bin/page", "decision=logger"]),
+        (
+            "on",
+            &["quorum-lost=/usr/local/bin/page", "decision=logger"],
+        ),
     ];
 
     #[test]
     fn every_flag_round_trips_and_sets_only_its_own_field() {
         let names: Vec<_> = FLAGS.iter().map(|flag| flag.name).collect();
-        assert_eq!(names, SAMPLES.iter().map(|(name, _)| *name).collect::<Vec<_>>());
+        assert_eq!(
+            names,
+            SAMPLES.iter().map(|(name, _)| *name).collect::<Vec<_>>()
+        );
         for (flag, (_, sample)) in FLAGS.iter().zip(SAMPLES) {
             let mut draft = ParsedFlags::default();
-            let given = RawFlagValues { flag: flag.name, values: to_strings(*sample), origin: Origin::Flag };
+            let given = RawFlagValues {
+                flag: flag.name,
+                values: to_strings(*sample),
+                origin: Origin::Flag,
+            };
             (flag.set)(&mut draft, &given).unwrap();
             assert_eq!(flag.show_parsed(&draft), *sample, "{}", flag.name);
             assert_ne!(
@@ -742,13 +837,23 @@ mod tests {
 
     #[test]
     fn empty_list_keeps_the_default() {
-        for flag in
-            FLAGS.iter().filter(|flag| matches!(flag.arity, FlagArity::Many(..) | FlagArity::Pairs(..)))
+        for flag in FLAGS
+            .iter()
+            .filter(|flag| matches!(flag.arity, FlagArity::Many(..) | FlagArity::Pairs(..)))
         {
             let mut draft = ParsedFlags::default();
-            let given = RawFlagValues { flag: flag.name, values: Vec::new(), origin: Origin::Flag };
+            let given = RawFlagValues {
+                flag: flag.name,
+                values: Vec::new(),
+                origin: Origin::Flag,
+            };
             (flag.set)(&mut draft, &given).unwrap();
-            assert_eq!(flag.show_parsed(&draft), flag.show_parsed(&ParsedFlags::default()), "{}", flag.name);
+            assert_eq!(
+                flag.show_parsed(&draft),
+                flag.show_parsed(&ParsedFlags::default()),
+                "{}",
+                flag.name
+            );
         }
     }
 
@@ -760,6 +865,9 @@ mod tests {
         assert!(help("log-level").ends_with(" [default: info]"));
         assert!(help("node-name").ends_with(" [default: the host's name]"));
         assert!(!help("join-only").contains("default") && !help("tag").contains("default"));
-        assert_eq!(find_flag("retry-join").unwrap().variable(), "CHRONIK_AGENT_RETRY_JOIN");
+        assert_eq!(
+            find_flag("retry-join").unwrap().variable(),
+            "CHRONIK_AGENT_RETRY_JOIN"
+        );
     }
 }

@@ -20,9 +20,16 @@ pub struct Host {
 impl Host {
     /// Reads the properties of the current host and process.
     pub fn here() -> Self {
-        let path = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+        let path = |name: &str| {
+            std::env::var_os(name)
+                .map(PathBuf::from)
+                .filter(|path| path.is_absolute())
+        };
         Self {
-            name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            name: rustix::system::uname()
+                .nodename()
+                .to_string_lossy()
+                .into_owned(),
             is_root: rustix::process::geteuid().is_root(),
             xdg_state_home: path("XDG_STATE_HOME"),
             home: path("HOME"),
@@ -38,8 +45,10 @@ impl Host {
         if self.is_root {
             return Some(PathBuf::from("/var/lib/chronik-agent"));
         }
-        let state_home =
-            self.xdg_state_home.clone().or_else(|| Some(self.home.as_ref()?.join(".local/state")))?;
+        let state_home = self
+            .xdg_state_home
+            .clone()
+            .or_else(|| Some(self.home.as_ref()?.join(".local/state")))?;
         Some(state_home.join("chronik-agent"))
     }
 }

@@ -53,39 +53,113 @@ pub(crate) const EQUIVALENTS: &[(&str, &str)] = &[
 
 /// Names that other programs use or that are natural guesses, each with the flag to use.
 const GUESSES: &[(&[&str], &str)] = &[
-    (&["seed", "seeds", "peer", "peers", "discovery", "start-join", "initial-cluster"], "--retry-join SPEC"),
     (
-        &["provider", "tag-key", "tag-value", "region", "aws-region", "retry-join-ec2"],
+        &[
+            "seed",
+            "seeds",
+            "peer",
+            "peers",
+            "discovery",
+            "start-join",
+            "initial-cluster",
+        ],
+        "--retry-join SPEC",
+    ),
+    (
+        &[
+            "provider",
+            "tag-key",
+            "tag-value",
+            "region",
+            "aws-region",
+            "retry-join-ec2",
+        ],
         "--retry-join \"provider=aws tag_key=KEY tag_value=VALUE\"",
     ),
-    (&["expect", "cluster-size", "size", "nodes", "replicas", "quorum"], "--bootstrap-expect N"),
-    (&["port", "gossip-port", "listen", "bind-addr", "bind-address", "bind-port"], "--bind ADDR:PORT"),
-    (&["advertise-addr", "advertise-address", "advertised-addr", "interface"], "--advertise ADDR"),
-    (&["api", "api-addr", "api-port", "client-addr"], "--http ADDR:PORT"),
+    (
+        &[
+            "expect",
+            "cluster-size",
+            "size",
+            "nodes",
+            "replicas",
+            "quorum",
+        ],
+        "--bootstrap-expect N",
+    ),
+    (
+        &[
+            "port",
+            "gossip-port",
+            "listen",
+            "bind-addr",
+            "bind-address",
+            "bind-port",
+        ],
+        "--bind ADDR:PORT",
+    ),
+    (
+        &[
+            "advertise-addr",
+            "advertise-address",
+            "advertised-addr",
+            "interface",
+        ],
+        "--advertise ADDR",
+    ),
+    (
+        &["api", "api-addr", "api-port", "client-addr"],
+        "--http ADDR:PORT",
+    ),
     (&["name", "hostname", "node-id"], "--node-name NAME"),
     (&["cluster-name"], "--cluster NAME"),
-    (&["key", "key-file", "gossip-key", "encrypt-key", "encryption-key"], "--encrypt-key-file FILE"),
+    (
+        &[
+            "key",
+            "key-file",
+            "gossip-key",
+            "encrypt-key",
+            "encryption-key",
+        ],
+        "--encrypt-key-file FILE",
+    ),
     (&["debug", "verbose"], "--log-level debug"),
 ];
 
 /// Returns the flag, with an example value, for a name that no setting has but that people try.
 pub(crate) fn guess(name: &str) -> Option<&'static str> {
     let name = flag_spelling(name);
-    GUESSES.iter().find(|(names, _)| names.contains(&name.as_str())).map(|(_, usage)| *usage)
+    GUESSES
+        .iter()
+        .find(|(names, _)| names.contains(&name.as_str()))
+        .map(|(_, usage)| *usage)
 }
 
 /// Returns the name of the setting that `name` means, if it is a known synonym or a misspelling.
 pub(super) fn setting(name: &str) -> Option<&'static str> {
     let name = flag_spelling(name);
     let names = || FLAGS.iter().map(|flag| flag.name);
-    let equivalent = || EQUIVALENTS.iter().find(|(theirs, _)| theirs.strip_prefix("--") == Some(&name));
+    let equivalent = || {
+        EQUIVALENTS
+            .iter()
+            .find(|(theirs, _)| theirs.strip_prefix("--") == Some(&name))
+    };
     let synonym = || {
-        let flag = guess(&name).or_else(|| Some(equivalent()?.1))?.split(' ').next()?.strip_prefix("--")?;
+        let flag = guess(&name)
+            .or_else(|| Some(equivalent()?.1))?
+            .split(' ')
+            .next()?
+            .strip_prefix("--")?;
         names().find(|known| *known == flag)
     };
-    names().find(|known| *known == name).or_else(synonym).or_else(|| misspelling_of(&name, names()))
+    names()
+        .find(|known| *known == name)
+        .or_else(synonym)
+        .or_else(|| misspelling_of(&name, names()))
 }
 
 fn flag_spelling(name: &str) -> String {
-    name.trim_start_matches('-').replace('_', "-").to_lowercase()
+    name.trim_start_matches('-')
+        .replace('_', "-")
+        .to_lowercase()
 }

@@ -24,7 +24,10 @@ use crate::os::spelling::{authority, ip_and_port, listener};
 /// Parses a peer's IP address and port. The port defaults to the gossip port.
 pub(crate) fn gossip_addr(text: &str) -> Option<SocketAddr> {
     let (ip, port) = ip_and_port(text)?;
-    Some(SocketAddr::new(ip, nonzero(port).ok()?.unwrap_or(DEFAULT_GOSSIP_PORT)))
+    Some(SocketAddr::new(
+        ip,
+        nonzero(port).ok()?.unwrap_or(DEFAULT_GOSSIP_PORT),
+    ))
 }
 
 pub(super) fn bind(text: &str) -> Result<SocketAddr, String> {
@@ -49,17 +52,21 @@ pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
     let (name, port) = split_port(text);
     let port = port
         .map(|port| {
-            port.parse().map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535"))
+            port.parse()
+                .map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535"))
         })
         .transpose()?;
     let port = nonzero(port)?;
     if name.contains('/') {
-        let network: IpNet =
-            name.parse().map_err(|_| "is not a network; write it as 10.0.0.0/8 or fd00::/8".to_owned())?;
+        let network: IpNet = name
+            .parse()
+            .map_err(|_| "is not a network; write it as 10.0.0.0/8 or fd00::/8".to_owned())?;
         return Ok(Advertise::Network(network, port));
     }
-    let like_an_address =
-        name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') || name.contains(':');
+    let like_an_address = name
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || byte == b'.')
+        || name.contains(':');
     // The kernel's IFNAMSIZ is 16, including the terminating NUL. Interface names contain no whitespace or slashes.
     if like_an_address || name.is_empty() || name.len() > 15 || name.contains(char::is_whitespace) {
         return Err("is neither an address (10.0.0.1, 10.0.0.1:7946, [fd00::1]:7946), nor an interface (eth0), nor a \
@@ -71,7 +78,9 @@ pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
 
 fn nonzero(port: Option<u16>) -> Result<Option<u16>, String> {
     match port {
-        Some(0) => Err("has port 0, which is unreachable; write the port that peers connect to".to_owned()),
+        Some(0) => {
+            Err("has port 0, which is unreachable; write the port that peers connect to".to_owned())
+        }
         port => Ok(port),
     }
 }
@@ -80,7 +89,10 @@ fn nonzero(port: Option<u16>) -> Result<Option<u16>, String> {
 fn split_port(text: &str) -> (&str, Option<&str>) {
     let from = text.find('/').unwrap_or(0);
     match text.get(from..).and_then(|rest| rest.rfind(':')) {
-        Some(colon) => (text.get(..from + colon).unwrap_or(text), text.get(from + colon + 1..)),
+        Some(colon) => (
+            text.get(..from + colon).unwrap_or(text),
+            text.get(from + colon + 1..),
+        ),
         None => (text, None),
     }
 }
@@ -115,7 +127,8 @@ pub(super) fn dns(text: &str) -> Result<SocketAddr, String> {
 }
 
 pub(super) fn statefulset(text: &str) -> Result<String, String> {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
+    let is_allowed =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     let is_name = !text.is_empty() && text.bytes().all(is_allowed);
     is_name
         .then(|| text.to_owned())
@@ -124,13 +137,16 @@ pub(super) fn statefulset(text: &str) -> Result<String, String> {
 
 /// Parses `--server-timeout` and `--drain-time`.
 pub(super) fn short_duration(text: &str) -> Result<std::time::Duration, String> {
-    let timeout =
-        humantime::parse_duration(text).ok().filter(|it| (1000..=300_000).contains(&it.as_millis()));
+    let timeout = humantime::parse_duration(text)
+        .ok()
+        .filter(|it| (1000..=300_000).contains(&it.as_millis()));
     timeout.ok_or_else(|| "is not a duration from 1s to 5m: write 30s, for example".to_owned())
 }
 
 pub(super) fn backup_interval(text: &str) -> Result<std::time::Duration, String> {
-    let interval = humantime::parse_duration(text).ok().filter(|it| (1..=86_400).contains(&it.as_secs()));
+    let interval = humantime::parse_duration(text)
+        .ok()
+        .filter(|it| (1..=86_400).contains(&it.as_secs()));
     interval.ok_or_else(|| "is not a duration from 1s to 24h: write 5m, for example".to_owned())
 }
 
@@ -143,8 +159,9 @@ pub(super) fn backup_compression(text: &str) -> Result<bool, String> {
 }
 
 pub(super) fn backup_retention(text: &str) -> Result<std::time::Duration, String> {
-    let retention =
-        humantime::parse_duration(text).ok().filter(|it| (1..=3653 * 86_400).contains(&it.as_secs()));
+    let retention = humantime::parse_duration(text)
+        .ok()
+        .filter(|it| (1..=3653 * 86_400).contains(&it.as_secs()));
     retention.ok_or_else(|| "is not a duration from 1s to 10y: write 30d, for example".to_owned())
 }
 
@@ -171,14 +188,20 @@ pub(super) fn voters(text: &str) -> Result<VoterCount, String> {
     let count = text.parse::<u16>().map_err(|_| {
         "is not a valid number of voters: write an odd one, such as 3 or 5, or leave the flag out".to_owned()
     })?;
-    count.try_into().map_err(|error: InvalidVoterCount| error.advice())
+    count
+        .try_into()
+        .map_err(|error: InvalidVoterCount| error.advice())
 }
 
 pub(super) fn endpoint(text: &str) -> Result<EndpointFlag, String> {
-    let shape =
-        || "is not NAME=[HOST]:PORT, such as raft=:5001, kafka=db1:9092 or raft=[fd00::1]:5001".to_owned();
+    let shape = || {
+        "is not NAME=[HOST]:PORT, such as raft=:5001, kafka=db1:9092 or raft=[fd00::1]:5001"
+            .to_owned()
+    };
     let (name, addr) = text.split_once('=').ok_or_else(shape)?;
-    let name = name.parse().map_err(|error| format!("is not NAME=[HOST]:PORT: {error}"))?;
+    let name = name
+        .parse()
+        .map_err(|error| format!("is not NAME=[HOST]:PORT: {error}"))?;
     let addr = authority(addr);
     let (host, port) = addr.rsplit_once(':').unwrap_or(("", addr));
     let port = parse_port(port)
@@ -193,12 +216,14 @@ pub(super) fn endpoint(text: &str) -> Result<EndpointFlag, String> {
 
 fn endpoint_host(text: &str, port: u16) -> Result<String, String> {
     match text.parse() {
-        Ok(Host::Ip(IpAddr::V6(_))) if !text.starts_with('[') => {
-            Err(format!("has an IPv6 address without brackets: write [{text}]:{port}"))
-        }
+        Ok(Host::Ip(IpAddr::V6(_))) if !text.starts_with('[') => Err(format!(
+            "has an IPv6 address without brackets: write [{text}]:{port}"
+        )),
         Ok(Host::Ip(_) | Host::Name(_)) => {
             let checked = check_endpoint(&format!("{text}:{port}"));
-            checked.map(|()| text.to_owned()).map_err(|error| format!("has no valid host: {error}"))
+            checked
+                .map(|()| text.to_owned())
+                .map_err(|error| format!("has no valid host: {error}"))
         }
         Err(fault) => Err(format!("has no valid host: `{text}` {fault}")),
     }
@@ -216,8 +241,12 @@ pub(super) fn web_host(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn tag(text: &str) -> Result<(TagKey, String), String> {
-    let (key, value) = text.split_once('=').ok_or_else(|| "is not KEY=VALUE, such as zone=a".to_owned())?;
-    let key = key.parse().map_err(|error| format!("is not KEY=VALUE: {error}"))?;
+    let (key, value) = text
+        .split_once('=')
+        .ok_or_else(|| "is not KEY=VALUE, such as zone=a".to_owned())?;
+    let key = key
+        .parse()
+        .map_err(|error| format!("is not KEY=VALUE: {error}"))?;
     check_tag_value(value).map_err(|error| format!("has an invalid value: {}", error.rule))?;
     Ok((key, value.to_owned()))
 }
@@ -237,37 +266,49 @@ pub(super) fn log_level(text: &str) -> Result<Targets, String> {
     };
     let directive = |word: &str| match word.split_once('=') {
         // Modules are named after the crate, `chronik_agent`, and not after the program.
-        Some((module, word)) if !module.is_empty() && !word.is_empty() => {
-            Some(format!("{}={}", module.trim().replace('-', "_"), level(word)))
-        }
+        Some((module, word)) if !module.is_empty() && !word.is_empty() => Some(format!(
+            "{}={}",
+            module.trim().replace('-', "_"),
+            level(word)
+        )),
         Some(_) => None,
         None => Some(level(word)).filter(|level| levels.contains(&level.as_str())),
     };
-    let directives = text.split(',').map(str::trim).map(|word| directive(word).ok_or(word));
+    let directives = text
+        .split(',')
+        .map(str::trim)
+        .map(|word| directive(word).ok_or(word));
     let directives: Vec<_> = directives.collect::<Result<_, _>>().map_err(|word| {
         format!(
             "has an invalid level `{word}`; write one of {}, or directives such as info,chronik_agent=debug",
             levels.join(", ")
         )
     })?;
-    let targets: Targets = directives
-        .join(",")
-        .parse()
-        .map_err(|error| format!("cannot be read: {error}; write a filter like info,chronik_agent=debug"))?;
+    let targets: Targets = directives.join(",").parse().map_err(|error| {
+        format!("cannot be read: {error}; write a filter like info,chronik_agent=debug")
+    })?;
     // Directives that match nothing in the agent, perhaps through a typo, must not silence even its errors.
-    let covers_agent =
-        targets.default_level().is_some() || targets.iter().any(|(module, _)| is_own_module(module));
-    Ok(if covers_agent { targets } else { targets.with_default(Level::INFO) })
+    let covers_agent = targets.default_level().is_some()
+        || targets.iter().any(|(module, _)| is_own_module(module));
+    Ok(if covers_agent {
+        targets
+    } else {
+        targets.with_default(Level::INFO)
+    })
 }
 
 fn is_own_module(module: &str) -> bool {
     let first = module.split("::").next().unwrap_or(module);
-    ["chronik_agent", "chronik_core", "chronik_providers"].iter().any(|own| own.starts_with(first))
+    ["chronik_agent", "chronik_core", "chronik_providers"]
+        .iter()
+        .any(|own| own.starts_with(first))
 }
 
 /// Parses a validated name or id type. The error states that type's syntax rule.
 pub(super) fn parse_validated<T: FromStr<Err = InvalidName>>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|error: InvalidName| format!("is not a valid {}: write {}", error.what, error.rule))
+    text.parse().map_err(|error: InvalidName| {
+        format!("is not a valid {}: write {}", error.what, error.rule)
+    })
 }
 
 /// Parses one of a fixed set of values. The error suggests the closest match.
@@ -283,7 +324,10 @@ pub(super) fn choice<T: StringEnum>(text: &str) -> Result<T, String> {
 }
 
 pub(super) fn count(text: &str) -> Result<NonZeroU16, String> {
-    let count = text.parse().ok().filter(|count: &NonZeroU16| usize::from(count.get()) <= MOST_FOUNDERS);
+    let count = text
+        .parse()
+        .ok()
+        .filter(|count: &NonZeroU16| usize::from(count.get()) <= MOST_FOUNDERS);
     count.ok_or_else(|| {
         format!(
             "is not a valid number of servers: write 1 to {MOST_FOUNDERS}, usually 3 or 5, or leave the flag out to \
@@ -317,11 +361,19 @@ pub(super) fn seed_addr(text: &str) -> Result<SocketAddr, String> {
 }
 
 pub(super) fn file_name(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() { Err("is an empty path".to_owned()) } else { expand_path(text) }
+    if text.is_empty() {
+        Err("is an empty path".to_owned())
+    } else {
+        expand_path(text)
+    }
 }
 
 pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() { Err("is an empty path".to_owned()) } else { expand_path(text) }
+    if text.is_empty() {
+        Err("is an empty path".to_owned())
+    } else {
+        expand_path(text)
+    }
 }
 
 #[cfg(test)]
@@ -358,7 +410,12 @@ mod tests {
     #[test]
     fn log_directive_requires_module_and_level() {
         for text in ["=", "=debug", "chronik_agent=", "info,="] {
-            assert!(log_level(text).unwrap_err().starts_with("has an invalid level"), "{text}");
+            assert!(
+                log_level(text)
+                    .unwrap_err()
+                    .starts_with("has an invalid level"),
+                "{text}"
+            );
         }
         assert!(log_level("info, chronik_agent=debug").is_ok());
     }
@@ -380,7 +437,10 @@ mod tests {
         assert_eq!(bind("127.0.0.1:0"), Ok("127.0.0.1:0".parse().unwrap()));
         assert_eq!(bind("[::1]:0"), Ok("[::1]:0".parse().unwrap()));
         assert_eq!(gossip_addr("10.0.0.1:0"), None);
-        assert_eq!(gossip_addr("10.0.0.1"), Some("10.0.0.1:7946".parse().unwrap()));
+        assert_eq!(
+            gossip_addr("10.0.0.1"),
+            Some("10.0.0.1:7946".parse().unwrap())
+        );
     }
 
     #[test]
@@ -393,14 +453,27 @@ mod tests {
             ("fd00::1", Advertise::Addr(ip("fd00::1"), None)),
             ("eth0", Advertise::Interface("eth0".to_owned(), None)),
             ("eth0:9", Advertise::Interface("eth0".to_owned(), Some(9))),
-            ("10.0.0.0/8", Advertise::Network("10.0.0.0/8".parse().unwrap(), None)),
-            ("fd00::/8:9", Advertise::Network("fd00::/8".parse().unwrap(), Some(9))),
+            (
+                "10.0.0.0/8",
+                Advertise::Network("10.0.0.0/8".parse().unwrap(), None),
+            ),
+            (
+                "fd00::/8:9",
+                Advertise::Network("fd00::/8".parse().unwrap(), Some(9)),
+            ),
         ] {
             assert_eq!(advertise(text), Ok(expected), "{text}");
         }
-        for text in
-            ["0.0.0.0", "10.0.0.300", "10.0.0.1:0", "eth0:http", "10.0.0.0/40", "db1.example.com.", "a b", ""]
-        {
+        for text in [
+            "0.0.0.0",
+            "10.0.0.300",
+            "10.0.0.1:0",
+            "eth0:http",
+            "10.0.0.0/40",
+            "db1.example.com.",
+            "a b",
+            "",
+        ] {
             assert!(advertise(text).is_err(), "{text}");
         }
     }
@@ -411,9 +484,14 @@ mod tests {
         assert_eq!(http("127.0.0.1:7947"), Ok(tcp("127.0.0.1:7947")));
         assert_eq!(http("http://localhost:1/"), Ok(tcp("127.0.0.1:1")));
         assert_eq!(http("[::1]:1"), Ok(tcp("[::1]:1")));
-        assert_eq!(http("unix:/run/a.sock"), Ok(HttpAddr::Unix("/run/a.sock".into())));
+        assert_eq!(
+            http("unix:/run/a.sock"),
+            Ok(HttpAddr::Unix("/run/a.sock".into()))
+        );
         assert!(
-            http("unix:").is_err() && http("79470").is_err() && http("unix:/".to_owned().as_str()).is_ok()
+            http("unix:").is_err()
+                && http("79470").is_err()
+                && http("unix:/".to_owned().as_str()).is_ok()
         );
     }
 
@@ -427,13 +505,24 @@ mod tests {
             ("raft=[fd00::1]:5001", Some("[fd00::1]"), 5001),
         ] {
             let endpoint = endpoint(text).unwrap();
-            assert_eq!((endpoint.host.as_deref(), endpoint.port), (host, port), "{text}");
+            assert_eq!(
+                (endpoint.host.as_deref(), endpoint.port),
+                (host, port),
+                "{text}"
+            );
         }
         assert_eq!(
             endpoint("raft=fd00::1:5001").unwrap_err(),
             "has an IPv6 address without brackets: write [fd00::1]:5001"
         );
-        for text in ["raft", "raft=", "raft=:0", "raft=:x", "raft=:+1", "two words=:1"] {
+        for text in [
+            "raft",
+            "raft=",
+            "raft=:0",
+            "raft=:x",
+            "raft=:+1",
+            "two words=:1",
+        ] {
             assert!(endpoint(text).is_err(), "{text}");
         }
     }
@@ -454,7 +543,10 @@ mod tests {
             ("-x", name),
             ("a b", name),
             ("db1..example.com", name),
-            ("[10.0.0.1]", "has no IPv6 address between its brackets: write [IPv6]:PORT"),
+            (
+                "[10.0.0.1]",
+                "has no IPv6 address between its brackets: write [IPv6]:PORT",
+            ),
         ] {
             let error = endpoint(&format!("raft={host}:5001")).unwrap_err();
             assert_eq!(error, format!("has no valid host: `{host}` {message}"));
@@ -463,7 +555,10 @@ mod tests {
 
     #[test]
     fn parses_tag_as_key_value_pair() {
-        assert_eq!(tag("note=a=b"), Ok(("note".parse().unwrap(), "a=b".to_owned())));
+        assert_eq!(
+            tag("note=a=b"),
+            Ok(("note".parse().unwrap(), "a=b".to_owned()))
+        );
         assert_eq!(tag("zone="), Ok(("zone".parse().unwrap(), String::new())));
         assert!(tag("zone").is_err() && tag("a b=c").is_err() && tag("a=b\nc").is_err());
     }
@@ -472,7 +567,10 @@ mod tests {
     fn mistyped_log_level_is_not_treated_as_module() {
         for text in ["info,chronik_agent=debug", " Info, chronik_agent=debug"] {
             let levels = log_level(text).unwrap();
-            assert!(levels.would_enable("chronik_agent::agent", &Level::DEBUG), "{text}");
+            assert!(
+                levels.would_enable("chronik_agent::agent", &Level::DEBUG),
+                "{text}"
+            );
             assert!(levels.would_enable("hyper", &Level::INFO), "{text}");
             assert!(!levels.would_enable("hyper", &Level::DEBUG), "{text}");
         }

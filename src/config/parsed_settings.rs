@@ -115,7 +115,9 @@ impl Default for ConfigBuilder {
             join_only: false,
             seed_gate: SeedGate::Patient,
             role: Role::Server,
-            cluster: "chronik".parse().expect("the default cluster name is valid"),
+            cluster: "chronik"
+                .parse()
+                .expect("the default cluster name is valid"),
             node_name: None,
             endpoints: Vec::new(),
             server: None,
@@ -127,7 +129,10 @@ impl Default for ConfigBuilder {
             tags: Tags::new(),
             bind: SocketAddr::from(([0, 0, 0, 0], DEFAULT_GOSSIP_PORT)),
             advertise: None,
-            http: vec![HttpAddr::Tcp(SocketAddr::from(([127, 0, 0, 1], DEFAULT_HTTP_PORT)))],
+            http: vec![HttpAddr::Tcp(SocketAddr::from((
+                [127, 0, 0, 1],
+                DEFAULT_HTTP_PORT,
+            )))],
             http_allow_hosts: Vec::new(),
             http_token_file: None,
             state_dir: None,
@@ -193,7 +198,8 @@ pub(crate) struct BackupSettings {
 
 impl BackupSettings {
     pub(crate) fn compression(&self) -> Option<&'static str> {
-        self.compresses.map(|compresses| if compresses { "zstd" } else { "none" })
+        self.compresses
+            .map(|compresses| if compresses { "zstd" } else { "none" })
     }
 
     pub(crate) fn keys(&self) -> KeyFile {
@@ -220,14 +226,19 @@ impl Default for BackupSettings {
 impl ParsedFlags {
     /// Returns true if the agent can back up its server.
     pub(crate) fn has_snapshots(&self) -> bool {
-        self.server.as_ref().is_some_and(|it| it.snapshots(&self.server_tls).is_some())
+        self.server
+            .as_ref()
+            .is_some_and(|it| it.snapshots(&self.server_tls).is_some())
     }
 
     /// Returns the reason why the agents cannot recover the cluster with these settings, as the predicate of a sentence.
     pub(crate) fn recovery_obstacle(&self) -> Option<&'static str> {
         let obstacles = [
             (self.backup.url.is_none(), "needs --backup URL"),
-            (!self.has_snapshots(), "needs --server etcd, or the hooks `snapshot` and `restore`"),
+            (
+                !self.has_snapshots(),
+                "needs --server etcd, or the hooks `snapshot` and `restore`",
+            ),
             (
                 self.encrypt_key_file.is_none(),
                 "needs --encrypt-key-file, because it trusts the other agents' reports",
@@ -243,12 +254,15 @@ impl ParsedFlags {
                 "needs --voters with hooks, as the size to grow back to",
             ),
         ];
-        obstacles.into_iter().find_map(|(applies, obstacle)| applies.then_some(obstacle))
+        obstacles
+            .into_iter()
+            .find_map(|(applies, obstacle)| applies.then_some(obstacle))
     }
 
     /// Returns `--drain-time`.
     pub(crate) fn drain_time(&self) -> Duration {
-        self.drain_time.unwrap_or(chronik_core::turn::DEFAULT_DRAIN_TIME)
+        self.drain_time
+            .unwrap_or(chronik_core::turn::DEFAULT_DRAIN_TIME)
     }
 
     /// Returns `--server-timeout`.
@@ -258,18 +272,28 @@ impl ParsedFlags {
 
     /// Returns all values of `--on`.
     pub(crate) fn hooks(&self) -> Vec<AnyEventHook> {
-        self.reactions.iter().map(AnyEventHook::of).chain(self.other_hooks.iter().cloned()).collect()
+        self.reactions
+            .iter()
+            .map(AnyEventHook::of)
+            .chain(self.other_hooks.iter().cloned())
+            .collect()
     }
 
     pub(super) fn set_hooks(&mut self, hooks: Vec<AnyEventHook>) {
         self.reactions = hooks.iter().filter_map(AnyEventHook::to_public).collect();
-        self.other_hooks = hooks.into_iter().filter(|hook| hook.to_public().is_none()).collect();
+        self.other_hooks = hooks
+            .into_iter()
+            .filter(|hook| hook.to_public().is_none())
+            .collect();
     }
 }
 
 impl From<ConfigBuilder> for ParsedFlags {
     fn from(builder: ConfigBuilder) -> Self {
-        Self { builder, ..Self::default() }
+        Self {
+            builder,
+            ..Self::default()
+        }
     }
 }
 

@@ -12,7 +12,9 @@ use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint, parser::ValueSource};
 
 use super::{
     error::ConfigError,
-    flag_definition::{Flag, FlagArity, FlagValueSeparator, Origin, RawFlagValues, split_commas, variable},
+    flag_definition::{
+        Flag, FlagArity, FlagValueSeparator, Origin, RawFlagValues, split_commas, variable,
+    },
     flags::{FLAGS, heading},
     parsed_settings::ParsedFlags,
 };
@@ -47,14 +49,25 @@ impl Options {
 
     /// Returns the source of each given value, by flag name.
     pub(super) fn origins(&self) -> BTreeMap<&'static str, String> {
-        self.given.iter().map(|(flag, given)| (*flag, given.source())).collect()
+        self.given
+            .iter()
+            .map(|(flag, given)| (*flag, given.source()))
+            .collect()
     }
 
     /// Adds the values from the config file at `path`, for flags that no other source sets.
-    pub(super) fn add_from_file(&mut self, path: &Path, values: BTreeMap<&'static str, Vec<String>>) {
+    pub(super) fn add_from_file(
+        &mut self,
+        path: &Path,
+        values: BTreeMap<&'static str, Vec<String>>,
+    ) {
         for (flag, values) in values {
             let origin = Origin::File(path.to_owned());
-            self.given.entry(flag).or_insert(RawFlagValues { flag, values, origin });
+            self.given.entry(flag).or_insert(RawFlagValues {
+                flag,
+                values,
+                origin,
+            });
         }
     }
 
@@ -70,9 +83,20 @@ impl Options {
     pub fn from_flags<'a>(flags: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let mut options = Self::default();
         for (name, value) in flags {
-            let flag = super::flags::find_flag(name).expect("the caller names a flag in FLAGS").name;
-            let given = RawFlagValues { flag, values: Vec::new(), origin: Origin::Flag };
-            options.given.entry(flag).or_insert(given).values.push(value.to_owned());
+            let flag = super::flags::find_flag(name)
+                .expect("the caller names a flag in FLAGS")
+                .name;
+            let given = RawFlagValues {
+                flag,
+                values: Vec::new(),
+                origin: Origin::Flag,
+            };
+            options
+                .given
+                .entry(flag)
+                .or_insert(given)
+                .values
+                .push(value.to_owned());
         }
         options
     }
@@ -129,9 +153,13 @@ fn arg(flag: &Flag) -> Arg {
         .help_heading(heading(flag.name))
         .help(flag.help());
     match flag.arity {
-        FlagArity::Switch => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
+        FlagArity::Switch => arg
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("true"),
         FlagArity::One(_) => arg,
-        FlagArity::Many(_, FlagValueSeparator::Comma) | FlagArity::Pairs(_, FlagValueSeparator::Comma) => {
+        FlagArity::Many(_, FlagValueSeparator::Comma)
+        | FlagArity::Pairs(_, FlagValueSeparator::Comma) => {
             arg.action(ArgAction::Append).value_delimiter(',')
         }
         FlagArity::Many(_, FlagValueSeparator::InVariable(_))
@@ -141,14 +169,17 @@ fn arg(flag: &Flag) -> Arg {
 
 impl clap::FromArgMatches for Options {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = FLAGS.iter().filter_map(|flag| Some((flag.name, read_raw_values(flag, matches)?)));
+        let given = FLAGS
+            .iter()
+            .filter_map(|flag| Some((flag.name, read_raw_values(flag, matches)?)));
         Ok(Self {
             given: given.collect(),
             // An empty environment variable counts as unset, as for the other flags.
             config: matches
                 .get_one::<OsString>("config")
                 .filter(|path| {
-                    !path.is_empty() || matches.value_source("config") != Some(ValueSource::EnvVariable)
+                    !path.is_empty()
+                        || matches.value_source("config") != Some(ValueSource::EnvVariable)
                 })
                 .map(PathBuf::from),
             check: matches.get_flag("check"),
@@ -170,7 +201,8 @@ fn read_raw_values(flag: &Flag, matches: &ArgMatches) -> Option<RawFlagValues> {
         // A script that builds a list often leaves a trailing comma.
         let is_list = matches!(
             flag.arity,
-            FlagArity::Many(_, FlagValueSeparator::Comma) | FlagArity::Pairs(_, FlagValueSeparator::Comma)
+            FlagArity::Many(_, FlagValueSeparator::Comma)
+                | FlagArity::Pairs(_, FlagValueSeparator::Comma)
         );
         // Without a shell, the quotes in `--join="a,b"` remain, and clap's split separates them.
         let joined = values.join(",");
@@ -180,24 +212,36 @@ fn read_raw_values(flag: &Flag, matches: &ArgMatches) -> Option<RawFlagValues> {
         if is_list && values.iter().any(|value| !value.trim().is_empty()) {
             values.retain(|value| !value.trim().is_empty());
         }
-        return Some(RawFlagValues { flag: flag.name, values, origin: Origin::Flag });
+        return Some(RawFlagValues {
+            flag: flag.name,
+            values,
+            origin: Origin::Flag,
+        });
     }
     // Undoes clap's split at commas, because `docker run --env-file` keeps the quotes around the whole value.
     let variable = values.join(",");
     let text = unquoted(variable.trim());
     let values = match flag.arity {
         FlagArity::Many(_, FlagValueSeparator::InVariable(separator))
-        | FlagArity::Pairs(_, FlagValueSeparator::InVariable(separator)) => split_unquoted(text, separator),
-        FlagArity::Many(_, FlagValueSeparator::Comma) | FlagArity::Pairs(_, FlagValueSeparator::Comma) => {
-            split_commas(text).collect()
+        | FlagArity::Pairs(_, FlagValueSeparator::InVariable(separator)) => {
+            split_unquoted(text, separator)
         }
+        FlagArity::Many(_, FlagValueSeparator::Comma)
+        | FlagArity::Pairs(_, FlagValueSeparator::Comma) => split_commas(text).collect(),
         // A path keeps its quotes until it is known that no such file exists.
         FlagArity::One("FILE" | "DIR") if !text.is_empty() => vec![variable.clone()],
         FlagArity::Switch | FlagArity::One(_) => vec![text.to_owned()],
     };
-    let values = values.iter().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
+    let values = values
+        .iter()
+        .map(|value| value.trim().to_owned())
+        .filter(|value| !value.is_empty());
     let values: Vec<String> = values.collect();
-    (!values.is_empty()).then_some(RawFlagValues { flag: flag.name, values, origin: Origin::Environment })
+    (!values.is_empty()).then_some(RawFlagValues {
+        flag: flag.name,
+        values,
+        origin: Origin::Environment,
+    })
 }
 
 /// Splits at `separator` outside of quotes; an unbalanced quote is left for the parser of the value to report.
@@ -229,7 +273,10 @@ mod tests {
 
     #[test]
     fn splits_variable_only_outside_quotes() {
-        assert_eq!(split_unquoted(r#"a=1;b="x;\";y";c='z;'"#, ';'), ["a=1", r#"b="x;\";y""#, "c='z;'"]);
+        assert_eq!(
+            split_unquoted(r#"a=1;b="x;\";y";c='z;'"#, ';'),
+            ["a=1", r#"b="x;\";y""#, "c='z;'"]
+        );
         assert_eq!(split_unquoted("a=\"open;b", ';'), ["a=\"open;b"]);
     }
 }

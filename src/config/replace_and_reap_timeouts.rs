@@ -28,9 +28,12 @@ impl FromStr for ReplaceFailed {
         if text == "never" {
             return Ok(Self(None));
         }
-        humantime::parse_duration(text).map(|after| Self(Some(after))).map_err(|_| {
-            "is neither a duration nor `never`: write 10m, or never to disable replacement".to_owned()
-        })
+        humantime::parse_duration(text)
+            .map(|after| Self(Some(after)))
+            .map_err(|_| {
+                "is neither a duration nor `never`: write 10m, or never to disable replacement"
+                    .to_owned()
+            })
     }
 }
 
@@ -67,7 +70,8 @@ impl FromStr for ReapAfter {
 
     /// Parses a duration and checks its range. The error text is phrased to follow the value in a message.
     fn from_str(text: &str) -> Result<Self, String> {
-        let after = humantime::parse_duration(text).map_err(|_| "is not a duration: write 24h or 7days")?;
+        let after =
+            humantime::parse_duration(text).map_err(|_| "is not a duration: write 24h or 7days")?;
         if (Self::MIN..=Self::MAX).contains(&after) {
             Ok(Self(after))
         } else {
@@ -91,12 +95,24 @@ mod tests {
         for text in ["never", "10m", "5s", "1h 30m"] {
             assert_eq!(text.parse::<ReplaceFailed>().unwrap().to_string(), text);
         }
-        for (server, usual) in [(None, "10m"), (Some("etcd"), "10m"), (Some("chronik"), "never")] {
+        for (server, usual) in [
+            (None, "10m"),
+            (Some("etcd"), "10m"),
+            (Some("chronik"), "never"),
+        ] {
             let server = server.map(|server| server.parse().unwrap());
-            assert_eq!(ReplaceFailed::default_for(server.as_ref()).to_string(), usual);
+            assert_eq!(
+                ReplaceFailed::default_for(server.as_ref()).to_string(),
+                usual
+            );
         }
         for wrong in ["10", "soon", ""] {
-            assert!(wrong.parse::<ReplaceFailed>().unwrap_err().starts_with("is neither a duration nor"));
+            assert!(
+                wrong
+                    .parse::<ReplaceFailed>()
+                    .unwrap_err()
+                    .starts_with("is neither a duration nor")
+            );
         }
     }
 
@@ -112,7 +128,10 @@ mod tests {
             ("9s", "is not between"),
             ("367days", "is not between"),
         ] {
-            assert!(wrong.parse::<ReapAfter>().unwrap_err().starts_with(why), "{wrong}");
+            assert!(
+                wrong.parse::<ReapAfter>().unwrap_err().starts_with(why),
+                "{wrong}"
+            );
         }
     }
 }

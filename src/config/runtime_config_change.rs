@@ -17,9 +17,19 @@ pub struct Change {
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown =
-            |values: &[String]| if values.is_empty() { "unset".to_owned() } else { values.join(", ") };
-        let Self { flag, was, now, waits } = self;
+        let shown = |values: &[String]| {
+            if values.is_empty() {
+                "unset".to_owned()
+            } else {
+                values.join(", ")
+            }
+        };
+        let Self {
+            flag,
+            was,
+            now,
+            waits,
+        } = self;
         let (was, now) = (shown(was), shown(now));
         match (waits, was == now) {
             (true, _) => write!(f, "--{flag} stays {was} until a restart, and is {now} then"),

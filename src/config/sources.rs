@@ -8,8 +8,9 @@ use chronik_providers::expand_path;
 use tracing_subscriber::filter::Targets;
 
 use super::{
-    Config, ParsedFlags, error::ConfigError, file, host_defaults::Host, likely_mistakes, parse_value,
-    parsed_settings::ConfigBuilder, raw_values::Options, secret_sources, unknown_variables,
+    Config, ParsedFlags, error::ConfigError, file, host_defaults::Host, likely_mistakes,
+    parse_value, parsed_settings::ConfigBuilder, raw_values::Options, secret_sources,
+    unknown_variables,
 };
 
 /// The origin shown for a value that was overridden at run time.
@@ -41,8 +42,14 @@ impl RuntimeOverrides {
     }
 
     fn origins(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let flags = [("tag", !self.tags.is_empty()), ("log-level", self.log_level.is_some())];
-        flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| (flag, OVERRIDE_ORIGIN.to_owned()))
+        let flags = [
+            ("tag", !self.tags.is_empty()),
+            ("log-level", self.log_level.is_some()),
+        ];
+        flags
+            .into_iter()
+            .filter(|(_, is_set)| *is_set)
+            .map(|(flag, _)| (flag, OVERRIDE_ORIGIN.to_owned()))
     }
 }
 
@@ -67,9 +74,16 @@ impl Sources {
     pub fn read(given: Options, host: Host) -> Result<Self, ConfigError> {
         let (read, warnings) = merge_config_file(&given)?;
         let mut host = host;
-        host.variables.retain(|name| !secret_sources::is_named(name, &read));
+        host.variables
+            .retain(|name| !secret_sources::is_named(name, &read));
         unknown_variables::check(&host.variables, &read)?;
-        Ok(Self { cli_and_env: given, read, warnings, host, overrides: RuntimeOverrides::default() })
+        Ok(Self {
+            cli_and_env: given,
+            read,
+            warnings,
+            host,
+            overrides: RuntimeOverrides::default(),
+        })
     }
 
     /// Returns probable mistakes that do not stop the agent: ignored variables, keys that seem misplaced in the
@@ -84,8 +98,14 @@ impl Sources {
             )
         });
         let mut draft = ParsedFlags::default();
-        let doubts = self.read.apply_to(&mut draft).map(|()| likely_mistakes::find(&self.read, &draft));
-        variables.chain(self.warnings.iter().cloned()).chain(doubts.unwrap_or_default()).collect()
+        let doubts = self
+            .read
+            .apply_to(&mut draft)
+            .map(|()| likely_mistakes::find(&self.read, &draft));
+        variables
+            .chain(self.warnings.iter().cloned())
+            .chain(doubts.unwrap_or_default())
+            .collect()
     }
 
     /// Reloads the config file.
@@ -102,7 +122,11 @@ impl Sources {
         for warning in &warnings {
             tracing::warn!("possible configuration mistake: {warning}");
         }
-        Ok(Self { read, warnings, ..self.clone() })
+        Ok(Self {
+            read,
+            warnings,
+            ..self.clone()
+        })
     }
 
     /// Returns a copy with run-time overrides for tags and the log level. The level `configured` clears the log level
@@ -142,22 +166,38 @@ impl Sources {
         let mut draft = ParsedFlags::default();
         self.read.apply_to(&mut draft)?;
         self.overrides.apply_to(&mut draft);
-        let origins = self.read.origins().into_iter().chain(self.overrides.origins()).collect();
-        Ok(Config { origins, skips_store: self.read.skips_store, ..Config::from_parsed(draft, &self.host)? })
+        let origins = self
+            .read
+            .origins()
+            .into_iter()
+            .chain(self.overrides.origins())
+            .collect();
+        Ok(Config {
+            origins,
+            skips_store: self.read.skips_store,
+            ..Config::from_parsed(draft, &self.host)?
+        })
     }
 }
 
 fn config_path(given: &Options) -> Result<Option<PathBuf>, ConfigError> {
-    let Some(path) = &given.config else { return Ok(None) };
+    let Some(path) = &given.config else {
+        return Ok(None);
+    };
     expand_path(path)
         .map(Some)
-        .map_err(|problem| ConfigError::File { path: path.display().to_string(), problem })
+        .map_err(|problem| ConfigError::File {
+            path: path.display().to_string(),
+            problem,
+        })
 }
 
 /// Returns the options merged with the config file's values, and any warnings about the file.
 fn merge_config_file(given: &Options) -> Result<(Options, Vec<String>), ConfigError> {
     let mut options = given.clone();
-    let Some(path) = config_path(given)? else { return Ok((options, Vec::new())) };
+    let Some(path) = config_path(given)? else {
+        return Ok((options, Vec::new()));
+    };
     let file::ParsedConfigFile { values, warnings } = file::read(&path)?;
     options.add_from_file(&path, values);
     Ok((options, warnings))

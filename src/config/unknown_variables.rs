@@ -20,14 +20,28 @@ const MAX_TYPO_DISTANCE: usize = 2;
 /// Rejects an unknown variable that looks like a typo of a safety-critical setting.
 pub(super) fn check(variables: &[String], options: &Options) -> Result<(), ConfigError> {
     let flags = FLAGS.iter().map(|flag| flag.name).chain(["config"]);
-    let critical: Vec<_> = flags.filter(|flag| is_safety_critical(flag, options)).map(variable).collect();
+    let critical: Vec<_> = flags
+        .filter(|flag| is_safety_critical(flag, options))
+        .map(variable)
+        .collect();
     // `CLUSTER_IP` is a common name in Kubernetes, and not a typo of `CLUSTER_ID`.
     let typos = unknown_variables(variables).filter(|name| !name.ends_with("_IP"));
     let typos = typos.filter_map(|name| {
-        Some((name, critical.iter().find(|known| levenshtein(name, known) <= MAX_TYPO_DISTANCE)?))
+        Some((
+            name,
+            critical
+                .iter()
+                .find(|known| levenshtein(name, known) <= MAX_TYPO_DISTANCE)?,
+        ))
     });
-    let typos: Vec<_> = typos.map(|(name, known)| format!("{name} (did you mean `{known}`?)")).collect();
-    if typos.is_empty() { Ok(()) } else { Err(ConfigError::UnknownVariables(typos.join(", "))) }
+    let typos: Vec<_> = typos
+        .map(|(name, known)| format!("{name} (did you mean `{known}`?)"))
+        .collect();
+    if typos.is_empty() {
+        Ok(())
+    } else {
+        Err(ConfigError::UnknownVariables(typos.join(", ")))
+    }
 }
 
 /// Returns true if omitting this flag could make the agent run without encryption or authentication, bootstrap a second
@@ -39,7 +53,8 @@ fn is_safety_critical(flag: &str, options: &Options) -> bool {
         "backup-key-file" | "config" | "http-token-file" | "state-dir" => !options.is_set(flag),
         "cluster" => options.is_set("bootstrap-expect") && !options.is_set(flag),
         _ if RESTRICTIONS.contains(&flag) => {
-            options.is_set("bootstrap-expect") && !RESTRICTIONS.iter().any(|flag| options.is_set(flag))
+            options.is_set("bootstrap-expect")
+                && !RESTRICTIONS.iter().any(|flag| options.is_set(flag))
         }
         _ => false,
     }
@@ -48,9 +63,17 @@ fn is_safety_critical(flag: &str, options: &Options) -> bool {
 /// Returns the known variable that `name` may be a typo or another name of.
 pub(super) fn find_similar_variable(name: &str) -> Option<String> {
     let name = name.to_uppercase().replace('-', "_");
-    let distances = known_variables().into_iter().map(|known| (levenshtein(&name, &known), known));
-    let typo = distances.min().filter(|(distance, _)| *distance <= MAX_TYPO_DISTANCE).map(|(_, known)| known);
-    let rest = name.strip_prefix(PREFIX).or(name.strip_prefix("CHRONIK_")).unwrap_or(&name);
+    let distances = known_variables()
+        .into_iter()
+        .map(|known| (levenshtein(&name, &known), known));
+    let typo = distances
+        .min()
+        .filter(|(distance, _)| *distance <= MAX_TYPO_DISTANCE)
+        .map(|(_, known)| known);
+    let rest = name
+        .strip_prefix(PREFIX)
+        .or(name.strip_prefix("CHRONIK_"))
+        .unwrap_or(&name);
     other_names::setting(rest).map(variable).or(typo)
 }
 
@@ -61,13 +84,19 @@ pub(super) fn unknown_variables(variables: &[String]) -> impl Iterator<Item = &s
         let upper = name.to_uppercase();
         let rest = upper.strip_prefix(PREFIX);
         rest.is_some_and(|rest| !known.iter().any(|known| known == name) && !is_service_link(rest))
-            || upper.strip_prefix("CHRONIK_").is_some_and(|rest| DISTINCTIVE.contains(&rest))
+            || upper
+                .strip_prefix("CHRONIK_")
+                .is_some_and(|rest| DISTINCTIVE.contains(&rest))
     };
     variables.iter().map(String::as_str).filter(is_unknown)
 }
 
 fn known_variables() -> Vec<String> {
-    FLAGS.iter().map(Flag::variable).chain([variable("config")]).collect()
+    FLAGS
+        .iter()
+        .map(Flag::variable)
+        .chain([variable("config")])
+        .collect()
 }
 
 /// Returns true for the service link variables that Kubernetes and Docker set if a service is named `chronik-agent`:
@@ -83,17 +112,23 @@ mod tests {
 
     fn check_error(names: &[&str]) -> Option<String> {
         let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
-        check(&names, &Options::default()).err().map(|error| error.to_string())
+        check(&names, &Options::default())
+            .err()
+            .map(|error| error.to_string())
     }
 
     #[test]
     fn suggests_correction_for_misspelt_variable() {
-        let wrong = ["REQUIRE_ENCRYPION", "ENCRYPT_KEYFILE", "CONFG"].map(|rest| format!("{PREFIX}{rest}"));
+        let wrong =
+            ["REQUIRE_ENCRYPION", "ENCRYPT_KEYFILE", "CONFG"].map(|rest| format!("{PREFIX}{rest}"));
         let expected = "unknown environment variables CHRONIK_AGENT_REQUIRE_ENCRYPION (did you mean \
                         `CHRONIK_AGENT_REQUIRE_ENCRYPTION`?), CHRONIK_AGENT_ENCRYPT_KEYFILE (did you mean \
                         `CHRONIK_AGENT_ENCRYPT_KEY_FILE`?), CHRONIK_AGENT_CONFG (did you mean \
                         `CHRONIK_AGENT_CONFIG`?): correct or unset them";
-        assert_eq!(check_error(&["PATH", &wrong[0], &wrong[1], &wrong[2]]).as_deref(), Some(expected));
+        assert_eq!(
+            check_error(&["PATH", &wrong[0], &wrong[1], &wrong[2]]).as_deref(),
+            Some(expected)
+        );
     }
 
     #[test]
@@ -113,19 +148,46 @@ mod tests {
             ("JOINONLY", &[bootstraps, ("join-only", "true")], false),
         ] {
             let options = Options::from_flags(flags.iter().copied());
-            assert_eq!(check(&[format!("{PREFIX}{name}")], &options).is_err(), stops, "{name} {flags:?}");
+            assert_eq!(
+                check(&[format!("{PREFIX}{name}")], &options).is_err(),
+                stops,
+                "{name} {flags:?}"
+            );
         }
-        assert_eq!(find_similar_variable("CHRONIK_AGENT_BIN").as_deref(), Some("CHRONIK_AGENT_BIND"));
-        assert_eq!(find_similar_variable("chronik_agent_join").as_deref(), Some("CHRONIK_AGENT_JOIN"));
+        assert_eq!(
+            find_similar_variable("CHRONIK_AGENT_BIN").as_deref(),
+            Some("CHRONIK_AGENT_BIND")
+        );
+        assert_eq!(
+            find_similar_variable("chronik_agent_join").as_deref(),
+            Some("CHRONIK_AGENT_JOIN")
+        );
     }
 
     #[test]
     fn ignores_service_link_and_unrelated_variables() {
-        let others =
-            ["PORT", "PORT_7946_TCP", "PORT_7946_TCP_ADDR", "SERVICE_HOST", "SERVICE_PORT_GOSSIP", "VERSION"];
+        let others = [
+            "PORT",
+            "PORT_7946_TCP",
+            "PORT_7946_TCP_ADDR",
+            "SERVICE_HOST",
+            "SERVICE_PORT_GOSSIP",
+            "VERSION",
+        ];
         let others = others.map(|rest| format!("{PREFIX}{rest}"));
         assert_eq!(check_error(&others.each_ref().map(String::as_str)), None);
-        assert_eq!(unknown_variables(&others).collect::<Vec<_>>(), ["CHRONIK_AGENT_VERSION"]);
-        assert_eq!(check_error(&known_variables().iter().map(String::as_str).collect::<Vec<_>>()), None);
+        assert_eq!(
+            unknown_variables(&others).collect::<Vec<_>>(),
+            ["CHRONIK_AGENT_VERSION"]
+        );
+        assert_eq!(
+            check_error(
+                &known_variables()
+                    .iter()
+                    .map(String::as_str)
+                    .collect::<Vec<_>>()
+            ),
+            None
+        );
     }
 }

@@ -36,9 +36,14 @@ fn conflict_error(message: impl Into<String>) -> Result<(), ConfigError> {
 /// Without `--founders`, `--bootstrap-expect` may be combined with those two flags. It describes the whole cluster, and
 /// servers that only join may share a config file with the others.
 fn check_founders(draft: &ConfigBuilder) -> Result<(), ConfigError> {
-    let Some(founders) = &draft.founders else { return Ok(()) };
+    let Some(founders) = &draft.founders else {
+        return Ok(());
+    };
     let named = founders.ids().len();
-    if let Some(expect) = draft.bootstrap_expect.filter(|expect| usize::from(expect.get()) != named) {
+    if let Some(expect) = draft
+        .bootstrap_expect
+        .filter(|expect| usize::from(expect.get()) != named)
+    {
         return conflict_error(format!(
             "--founders names {named} servers, but --bootstrap-expect is {expect}: leave out --bootstrap-expect"
         ));
@@ -87,9 +92,10 @@ fn check_single_server(draft: &ConfigBuilder) -> Result<(), ConfigError> {
 }
 
 fn check_endpoints(draft: &ConfigBuilder) -> Result<(), ConfigError> {
-    for (flag, given, max) in
-        [("--endpoint", draft.endpoints.len(), MAX_ENDPOINTS), ("--tag", draft.tags.len(), MAX_TAGS)]
-    {
+    for (flag, given, max) in [
+        ("--endpoint", draft.endpoints.len(), MAX_ENDPOINTS),
+        ("--tag", draft.tags.len(), MAX_TAGS),
+    ] {
         if given > max {
             return conflict_error(format!(
                 "{flag} is given {given} times, but the maximum is {max}: give fewer"
@@ -97,7 +103,12 @@ fn check_endpoints(draft: &ConfigBuilder) -> Result<(), ConfigError> {
         }
     }
     for (at, endpoint) in draft.endpoints.iter().enumerate() {
-        if draft.endpoints.iter().take(at).any(|earlier| earlier.name == endpoint.name) {
+        if draft
+            .endpoints
+            .iter()
+            .take(at)
+            .any(|earlier| earlier.name == endpoint.name)
+        {
             return conflict_error(format!(
                 "--endpoint {endpoint}: `{}` is given twice; give each endpoint one address",
                 endpoint.name
@@ -111,12 +122,19 @@ fn check_endpoints(draft: &ConfigBuilder) -> Result<(), ConfigError> {
 pub(super) fn check_endpoint_checks(draft: &ParsedFlags) -> Result<(), ConfigError> {
     for (at, check) in draft.endpoint_checks.iter().enumerate() {
         let name = &check.endpoint;
-        if draft.endpoints.iter().all(|endpoint| endpoint.name != *name) {
+        if draft
+            .endpoints
+            .iter()
+            .all(|endpoint| endpoint.name != *name)
+        {
             return conflict_error(format!(
                 "--endpoint-check {check}: there is no endpoint `{name}`; add one with --endpoint {name}=:PORT"
             ));
         }
-        if draft.endpoint_checks[..at].iter().any(|earlier| earlier.endpoint == *name) {
+        if draft.endpoint_checks[..at]
+            .iter()
+            .any(|earlier| earlier.endpoint == *name)
+        {
             return conflict_error(format!(
                 "--endpoint-check {check}: `{name}` is given twice; give each endpoint one check"
             ));
@@ -151,22 +169,29 @@ fn check_replace_voters(draft: &ParsedFlags) -> Result<(), ConfigError> {
 
 /// Checks `--server` and its TLS settings. An observer has no local server, so it cannot use `--server`.
 fn check_server(draft: &ConfigBuilder) -> Result<(), ConfigError> {
-    let TlsFiles { ca, cert, key, secret: _ } = &draft.server_tls;
+    let TlsFiles {
+        ca,
+        cert,
+        key,
+        secret: _,
+    } = &draft.server_tls;
     let is_secure = draft.server.as_ref().is_some_and(ServerFlag::is_secure);
     match (&draft.server, draft.role) {
         (Some(server), Role::Observer) => conflict_error(format!(
             "--server {server} sets a local server, but an observer has none: leave it out, or leave out --role \
              observer"
         )),
-        (Some(server), Role::Server) if is_secure && !cfg!(feature = "tls") => conflict_error(format!(
-            "--server {server} needs TLS, which this build does not have: build it with --features tls"
-        )),
+        (Some(server), Role::Server) if is_secure && !cfg!(feature = "tls") => {
+            conflict_error(format!(
+                "--server {server} needs TLS, which this build does not have: build it with --features tls"
+            ))
+        }
         (Some(server), Role::Server) if is_secure && ca.is_none() => conflict_error(format!(
             "--server {server} needs --server-ca-file FILE with the CA certificates that verify the server"
         )),
-        _ if cert.is_some() != key.is_some() => {
-            conflict_error("--server-cert-file and --server-key-file go together: give both, or none")
-        }
+        _ if cert.is_some() != key.is_some() => conflict_error(
+            "--server-cert-file and --server-key-file go together: give both, or none",
+        ),
         _ => Ok(()),
     }
 }
@@ -203,13 +228,18 @@ fn check_ports(draft: &ConfigBuilder) -> Result<(), ConfigError> {
 
 /// Rejects `--metrics` or `--dns` on the port of another listener. Across address families, that depends on the host.
 fn check_optional_ports(draft: &ParsedFlags) -> Result<(), ConfigError> {
-    let api = draft
-        .http
-        .iter()
-        .filter_map(|it| if let HttpAddr::Tcp(addr) = it { Some(("http", *addr)) } else { None });
+    let api = draft.http.iter().filter_map(|it| {
+        if let HttpAddr::Tcp(addr) = it {
+            Some(("http", *addr))
+        } else {
+            None
+        }
+    });
     let mut taken = Vec::from_iter(api.chain([("bind", draft.bind)]));
     for (flag, addr) in [("metrics", draft.metrics), ("dns", draft.dns)] {
-        let Some(addr) = addr.filter(|addr| addr.port() != 0) else { continue };
+        let Some(addr) = addr.filter(|addr| addr.port() != 0) else {
+            continue;
+        };
         let collides = |other: SocketAddr| {
             (other.port(), other.is_ipv4()) == (addr.port(), addr.is_ipv4())
                 && (other == addr || other.ip().is_unspecified() || addr.ip().is_unspecified())

@@ -101,13 +101,18 @@ use std::{
 
 pub use candidate::{Repair, RepairCause};
 pub use facts::{LayoutInputs, RepairInputs};
-pub use member_list::{ClusterMemberEntry, ClusterMemberList, ObservedHealth, ReconfigCapabilities};
+pub use member_list::{
+    ClusterMemberEntry, ClusterMemberList, ObservedHealth, ReconfigCapabilities,
+};
 pub use membership_change::{Change, JoiningServer, NamedMember, Removal, Step};
 pub use operator_request::{
-    HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
+    HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep,
+    RequestEvaluation,
 };
 pub use placement::{Placement, Redundancy, ReplicaGroup};
-pub use policy_input::{AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings};
+pub use policy_input::{
+    AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterObservation, Settings,
+};
 pub use policy_output::PolicyOutcome;
 pub use safeguards::{Hold, Safeguards};
 pub use server_numbering::PersistedOrdinals;
@@ -143,7 +148,10 @@ impl Admission {
 
     /// Returns true if there are more voters than `--voters`, or if a spare would spread them more evenly across zones.
     pub fn is_layout_uneven(&self, observation: &ClusterObservation, now: Instant) -> bool {
-        LayoutRules { policy: self.decider.policy(observation, now) }.is_uneven()
+        LayoutRules {
+            policy: self.decider.policy(observation, now),
+        }
+        .is_uneven()
     }
 
     /// Returns the server that must be added ([`OperatorRequest::Add`]) before the voter `leaver` leaves permanently.
@@ -176,9 +184,15 @@ impl Admission {
         now: Instant,
     ) -> (PolicyOutcome, BTreeMap<NodeId, Hold>) {
         self.decider.facts.safeguards.clone_from(safeguards);
-        let due =
-            self.decider.schedule(observation, now).into_iter().find(|it| it.candidate.wait == Timeout::None);
-        let step = due.map(|it| Step { change: it.candidate.change, on_version: observation.list.version });
+        let due = self
+            .decider
+            .schedule(observation, now)
+            .into_iter()
+            .find(|it| it.candidate.wait == Timeout::None);
+        let step = due.map(|it| Step {
+            change: it.candidate.change,
+            on_version: observation.list.version,
+        });
         self.decider.waits(step, observation, now)
     }
 
@@ -194,17 +208,39 @@ impl Admission {
     ) -> Option<Repair> {
         self.decider.facts.safeguards.clone_from(safeguards);
         self.decider.facts.repair.clone_from(inputs);
-        let is_repair =
-            |it: &Scheduled| it.candidate.cause().is_some_and(|cause| cause != RepairCause::NotReady);
-        let Scheduled { candidate, since, due } =
-            self.decider.schedule(observation, now).into_iter().find(is_repair)?;
+        let is_repair = |it: &Scheduled| {
+            it.candidate
+                .cause()
+                .is_some_and(|cause| cause != RepairCause::NotReady)
+        };
+        let Scheduled {
+            candidate,
+            since,
+            due,
+        } = self
+            .decider
+            .schedule(observation, now)
+            .into_iter()
+            .find(is_repair)?;
         let (voter, cause) = candidate.removes?;
         if let Change::Promote(learner) = &candidate.change {
-            self.decider.facts.handover =
-                (due <= now).then(|| Handover { voter: voter.id.clone(), learner: learner.id.clone() });
+            self.decider.facts.handover = (due <= now).then(|| Handover {
+                voter: voter.id.clone(),
+                learner: learner.id.clone(),
+            });
         }
-        let step = Step { change: candidate.change, on_version: observation.list.version };
-        Some(Repair { voter, cause, replacement: candidate.replacement, since, due, step })
+        let step = Step {
+            change: candidate.change,
+            on_version: observation.list.version,
+        };
+        Some(Repair {
+            voter,
+            cause,
+            replacement: candidate.replacement,
+            since,
+            due,
+            step,
+        })
     }
 
     /// Counts a repair that has been applied towards the rate limit.

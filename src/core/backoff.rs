@@ -15,15 +15,24 @@ impl Backoff {
     /// Creates a backoff whose ceiling grows from `shortest` to `longest`. If `longest` is less than `shortest`, it is
     /// raised to match.
     pub const fn new(shortest: Duration, longest: Duration) -> Self {
-        let longest = if longest.as_nanos() < shortest.as_nanos() { shortest } else { longest };
+        let longest = if longest.as_nanos() < shortest.as_nanos() {
+            shortest
+        } else {
+            longest
+        };
         Self { shortest, longest }
     }
 
     /// Returns the delay after `failures` consecutive failures. It is random, up to a ceiling that doubles with each
     /// failure, and at least a quarter of `shortest` to prevent busy loops.
     pub fn wait(&self, failures: u32, rng: &mut StdRng) -> Duration {
-        let ceiling = self.shortest.saturating_mul(1 << failures.min(16)).min(self.longest);
-        ceiling.mul_f64(rng.random_range(0.0..1.0)).max(self.shortest / 4)
+        let ceiling = self
+            .shortest
+            .saturating_mul(1 << failures.min(16))
+            .min(self.longest);
+        ceiling
+            .mul_f64(rng.random_range(0.0..1.0))
+            .max(self.shortest / 4)
     }
 }
 

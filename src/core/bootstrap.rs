@@ -70,11 +70,13 @@ pub use decision::reason::{
 };
 pub use decision::recovery::{CancelRefused, RecoveryRequest};
 pub use message::{
-    Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise, Refusal,
-    ReplicatedStateResponse,
+    Accept, AcceptedBefore, Body, EmptyDataProbe, Message, Nack, Outgoing, Prepare, Promise,
+    Refusal, ReplicatedStateResponse,
 };
 pub use operator::author::{Author, AuthorName};
-pub use operator::directive::{Directive, DirectiveAction, DirectiveId, DirectiveSummary, GoneTarget};
+pub use operator::directive::{
+    Directive, DirectiveAction, DirectiveId, DirectiveSummary, GoneTarget,
+};
 pub use operator::forget_directive::{ForgetRefused, LastNodeGeneration, NodeTombstone};
 pub use operator::override_proposal::OverrideProposal;
 pub use operator::override_reply::OverrideReply;
@@ -175,14 +177,17 @@ impl Bootstrap {
             Body::Blank(probe) => self.handle_empty_data_response(from, *probe, true, now),
             Body::NotBlank(probe) => self.handle_empty_data_response(from, *probe, false, now),
             // Otherwise an agent with a wrong or missing --backup would bootstrap with this one's vote.
-            Body::Prepare(_) | Body::Accept(_) if self.hold.is_some() && self.cluster().is_none() => {}
+            Body::Prepare(_) | Body::Accept(_)
+                if self.hold.is_some() && self.cluster().is_none() => {}
             Body::Prepare(_)
             | Body::Promise(_)
             | Body::Accept(_)
             | Body::Accepted(_)
             | Body::Nack(_)
             | Body::Ask(_) => {
-                let answer = self.paxos.receive(from, &message.body, &self.inputs.participation());
+                let answer = self
+                    .paxos
+                    .receive(from, &message.body, &self.inputs.participation());
                 if let Some(answer) = answer {
                     self.outbox.push(from, answer);
                 }
@@ -223,7 +228,12 @@ impl Bootstrap {
     /// Returns the cluster in which the local server was last started.
     #[doc(hidden)]
     pub fn started_cluster(&self) -> Option<ClusterId> {
-        self.paxos.record().notes.as_ref().filter(|it| it.may_have_started()).map(|it| it.cluster_id)
+        self.paxos
+            .record()
+            .notes
+            .as_ref()
+            .filter(|it| it.may_have_started())
+            .map(|it| it.cluster_id)
     }
 
     /// Returns the branch of the cluster's history that the local data is on, if it is or was a voter's. A recovery
@@ -262,7 +272,8 @@ impl Bootstrap {
     /// retry the write, and finally pass it to [`Self::saved`]. Meanwhile, a server that has started before may resume,
     /// and the decision and the cluster follow the unsaved state.
     pub fn save_failed(&mut self, why: String, now: Instant) {
-        self.inputs.set_save_failed(why, self.outbox.record().has_started_server());
+        self.inputs
+            .set_save_failed(why, self.outbox.record().has_started_server());
         self.finish_input(now);
     }
 
@@ -274,12 +285,15 @@ impl Bootstrap {
     /// members have no data, so a later request needs a new confirmation.
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
         let server = self.inputs.server();
-        let server_id = server_id.or(server.map(|server| &server.server_id)).cloned();
+        let server_id = server_id
+            .or(server.map(|server| &server.server_id))
+            .cloned();
         let holds_data = self.inputs.server_holds_data();
         let decision = self.outcome.decision.clone();
         if let (Decision::Bootstrap(group), false) = (&decision, holds_data) {
             let id = group.cluster_id;
-            self.paxos.update_start_history(id, |history| history.record_recipient(server_id.as_ref()));
+            self.paxos
+                .update_start_history(id, |history| history.record_recipient(server_id.as_ref()));
             self.inputs.end_wait();
         } else if matches!(decision, Decision::Wait { .. }) {
             self.inputs.record_waiting(now);
@@ -311,10 +325,15 @@ impl Bootstrap {
     /// # Errors
     /// Fails if the list belongs to another cluster, names an unknown voter or names a voter twice. Nothing is then
     /// stored.
-    pub fn established(&mut self, report: &EstablishedReport, now: Instant) -> Result<(), ReportRefused> {
+    pub fn established(
+        &mut self,
+        report: &EstablishedReport,
+        now: Instant,
+    ) -> Result<(), ReportRefused> {
         let result = self.apply_established_report(report);
         let refused = matches!(result, Err(ReportRefused::OtherCluster { .. }));
-        self.inputs.set_misreported(refused.then_some(report.cluster_id));
+        self.inputs
+            .set_misreported(refused.then_some(report.cluster_id));
         self.finish_input(now);
         result
     }
@@ -330,13 +349,27 @@ impl Bootstrap {
     ///
     /// # Errors
     /// Fails if `kept` is not an active cluster.
-    pub fn resolve(&mut self, kept: ClusterId, by: Author, now: Instant) -> Result<(), ResolveRefused> {
+    pub fn resolve(
+        &mut self,
+        kept: ClusterId,
+        by: Author,
+        now: Instant,
+    ) -> Result<(), ResolveRefused> {
         let active = self.paxos.record().active_clusters();
         if !active.clusters.contains_key(&kept) {
             return Err(ResolveRefused::Unknown(kept));
         }
-        let offers = self.offers().into_iter().map(|proposal| proposal.founding.id());
-        let given_up = active.clusters.keys().copied().chain(offers).filter(|id| *id != kept).collect();
+        let offers = self
+            .offers()
+            .into_iter()
+            .map(|proposal| proposal.founding.id());
+        let given_up = active
+            .clusters
+            .keys()
+            .copied()
+            .chain(offers)
+            .filter(|id| *id != kept)
+            .collect();
         self.issue_directive(DirectiveAction::Keep { kept, given_up }, by, now);
         Ok(())
     }
@@ -345,9 +378,24 @@ impl Bootstrap {
     ///
     /// # Errors
     /// Fails if `id` is neither an active cluster nor a proposed override.
-    pub fn give_up(&mut self, id: ClusterId, by: Author, now: Instant) -> Result<(), ResolveRefused> {
-        let is_offered = self.offers().iter().any(|proposal| proposal.founding.id() == id);
-        if !is_offered && !self.paxos.record().active_clusters().clusters.contains_key(&id) {
+    pub fn give_up(
+        &mut self,
+        id: ClusterId,
+        by: Author,
+        now: Instant,
+    ) -> Result<(), ResolveRefused> {
+        let is_offered = self
+            .offers()
+            .iter()
+            .any(|proposal| proposal.founding.id() == id);
+        if !is_offered
+            && !self
+                .paxos
+                .record()
+                .active_clusters()
+                .clusters
+                .contains_key(&id)
+        {
             return Err(ResolveRefused::Unknown(id));
         }
         self.issue_directive(DirectiveAction::Over(id), by, now);
@@ -360,7 +408,12 @@ impl Bootstrap {
     ///
     /// # Errors
     /// Fails if the node is alive, or if the node or address is not counted as a possible participant.
-    pub fn vouch(&mut self, gone: GoneTarget, by: Author, now: Instant) -> Result<(), VouchRefused> {
+    pub fn vouch(
+        &mut self,
+        gone: GoneTarget,
+        by: Author,
+        now: Instant,
+    ) -> Result<(), VouchRefused> {
         let action = operator::departed_node_checks::build_gone_directive(gone, &self.inputs)?;
         self.issue_directive(action, by, now);
         Ok(())
@@ -380,8 +433,12 @@ impl Bootstrap {
         by: Author,
         now: Instant,
     ) -> Result<bool, ForgetRefused> {
-        let forgotten =
-            operator::departed_node_checks::build_tombstone(id, last, self.paxos.record(), &self.inputs)?;
+        let forgotten = operator::departed_node_checks::build_tombstone(
+            id,
+            last,
+            self.paxos.record(),
+            &self.inputs,
+        )?;
         self.issue_directive(DirectiveAction::Forgotten(forgotten), by, now);
         Ok(self.inputs.electorate().ids.contains_key(&id))
     }
@@ -391,8 +448,17 @@ impl Bootstrap {
     ///
     /// # Errors
     /// Fails if the cluster has been reported as running and `loss` does not allow data loss.
-    pub fn reset(&self, key: NodeKey, loss: DataLoss, by: Author) -> Result<BootstrapRecord, ResetRefused> {
-        let established = self.outcome.cluster.as_ref().filter(|cluster| cluster.established);
+    pub fn reset(
+        &self,
+        key: NodeKey,
+        loss: DataLoss,
+        by: Author,
+    ) -> Result<BootstrapRecord, ResetRefused> {
+        let established = self
+            .outcome
+            .cluster
+            .as_ref()
+            .filter(|cluster| cluster.established);
         let by = Some(by).filter(|_| self.inputs.peer_view().duplicate.is_none());
         match established {
             Some(cluster) if loss == DataLoss::Refused => Err(ResetRefused(cluster.id)),
@@ -403,8 +469,15 @@ impl Bootstrap {
     /// Returns the nodes that operators have removed with `forget`, according to the saved state, each with the last
     /// known run of its agent. Nodes without a known run are omitted.
     pub fn forgotten(&self) -> BTreeMap<NodeId, LastNodeGeneration> {
-        let forgotten = self.outbox.record().knowledge.tombstones_by_node().into_values();
-        forgotten.filter_map(|forgotten| Some((forgotten.id, forgotten.last?))).collect()
+        let forgotten = self
+            .outbox
+            .record()
+            .knowledge
+            .tombstones_by_node()
+            .into_values();
+        forgotten
+            .filter_map(|forgotten| Some((forgotten.id, forgotten.last?)))
+            .collect()
     }
 
     /// Records evidence that this node's persistent state was copied or rolled back. The node stops voting, unless it
@@ -417,7 +490,10 @@ impl Bootstrap {
     /// Returns this node's persistent state under a new identity, or `None` if giving up the current id would lose
     /// something, such as a vote or the link to the server's data.
     pub fn afresh(&self, new_key: NodeKey) -> Option<BootstrapRecord> {
-        self.paxos.record().afresh(new_key).filter(|_| !self.inputs.server_holds_data())
+        self.paxos
+            .record()
+            .afresh(new_key)
+            .filter(|_| !self.inputs.server_holds_data())
     }
 
     /// Returns the reason why the persistent state cannot be read, trusted or written, if there is one.
@@ -433,7 +509,11 @@ impl Bootstrap {
 
     /// Returns the persistent bootstrap state to write to disk, if it has changed.
     pub fn poll_save(&mut self) -> Option<UnsavedRecord> {
-        if self.inputs.fault().is_some() { None } else { self.outbox.poll_save(self.paxos.record()) }
+        if self.inputs.fault().is_some() {
+            None
+        } else {
+            self.outbox.poll_save(self.paxos.record())
+        }
     }
 
     /// Returns the record that [`Self::poll_save`] last returned, or the initial record. For callers that must rewrite
@@ -495,8 +575,11 @@ impl Bootstrap {
     /// brain, and those that declare a node or address permanently gone. A declaration is omitted if its node or
     /// address is responding again.
     pub fn words(&self) -> Vec<DirectiveSummary> {
-        let is_answered =
-            |action: &DirectiveAction| action.gone().is_some_and(|gone| self.inputs.is_responding(gone));
+        let is_answered = |action: &DirectiveAction| {
+            action
+                .gone()
+                .is_some_and(|gone| self.inputs.is_responding(gone))
+        };
         operator::directive::summarize_directives(&self.paxos.replicated_state().words)
             .filter(|directive| !is_answered(&directive.said))
             .collect()
@@ -515,12 +598,19 @@ impl Bootstrap {
 
     /// Returns the version and the voters of a list that a server has reported for this node's cluster. Failing that
     /// of an initial member's server, it may be that of one of the `successors`, who are not trusted otherwise.
-    pub(crate) fn voters_listed_by(&self, successors: &BTreeSet<NodeId>) -> Option<(u64, Vec<Voter>)> {
+    pub(crate) fn voters_listed_by(
+        &self,
+        successors: &BTreeSet<NodeId>,
+    ) -> Option<(u64, Vec<Voter>)> {
         let cluster = self.cluster()?;
         let authority = self.paxos.record().authority();
 
         let is_alive = |id| self.inputs.is_alive(id);
-        if authority.select_voter_list(cluster.id, cluster.founding.as_ref(), &is_alive).list.is_some() {
+        if authority
+            .select_voter_list(cluster.id, cluster.founding.as_ref(), &is_alive)
+            .list
+            .is_some()
+        {
             return Some((cluster.config_index, cluster.voters.clone()));
         }
 
@@ -531,7 +621,10 @@ impl Bootstrap {
     /// Returns the signed votes that prove how this node's cluster was bootstrapped. Returns `None` if there are none,
     /// for example because the cluster existed before its agents.
     pub fn certificate(&self) -> Option<&Certificate> {
-        self.paxos.replicated_state().foundings.get(&self.outcome.cluster.as_ref()?.id)
+        self.paxos
+            .replicated_state()
+            .foundings
+            .get(&self.outcome.cluster.as_ref()?.id)
     }
 
     /// Returns a hash of the saved bootstrap state that agents replicate to each other, so that peers can detect
@@ -554,7 +647,12 @@ impl Bootstrap {
     /// Returns true if the local server is joining: it has no data and is waiting to be started, or it has been started
     /// and is not in a voter list yet.
     pub fn server_comes(&self, now: Instant) -> bool {
-        let is_newcomer = self.paxos.record().notes.as_ref().is_some_and(|history| history.newcomer);
+        let is_newcomer = self
+            .paxos
+            .record()
+            .notes
+            .as_ref()
+            .is_some_and(|history| history.newcomer);
         self.inputs.is_empty_and_waiting(now) || is_newcomer && self.inputs.server_holds_data()
     }
 
@@ -563,7 +661,10 @@ impl Bootstrap {
         let config = self.inputs.config();
         let takes_part = config.role == Role::Server
             && config.admission == BootstrapPolicy::Found
-            && config.terms.as_ref().is_some_and(|expectation| expectation.counts(self.paxos.me()));
+            && config
+                .terms
+                .as_ref()
+                .is_some_and(|expectation| expectation.counts(self.paxos.me()));
         takes_part || self.has_voted()
     }
 
@@ -575,7 +676,12 @@ impl Bootstrap {
     /// Returns the highest ordinal (integer member id) ever assigned according to the saved state, or `None` if no
     /// cluster is known.
     pub fn number_on_disk(&self) -> Option<u16> {
-        Some(self.outbox.record().authority().highest_ordinal(self.cluster()?.id))
+        Some(
+            self.outbox
+                .record()
+                .authority()
+                .highest_ordinal(self.cluster()?.id),
+        )
     }
 
     /// Returns whether the local server has data, has none, or has not said yet, for publication in gossip.

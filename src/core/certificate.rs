@@ -26,7 +26,10 @@ impl Validity {
     /// the issuer's accepts it. There is none if the clock is clearly wrong or the CA has expired.
     pub fn for_issue(self, now: u64, lifetime: Option<u64>) -> Option<Self> {
         let end = lifetime.map_or(u64::MAX, |it| now.saturating_add(it));
-        self.contains(now).then_some(Self { not_after: end.min(self.not_after), ..self })
+        self.contains(now).then_some(Self {
+            not_after: end.min(self.not_after),
+            ..self
+        })
     }
 
     /// Returns true once a new certificate from `ca` would last a third of `lifetime` longer, or to the CA's end. The
@@ -39,8 +42,14 @@ impl Validity {
     /// of the time left, and a long-lived CA takes months to replace.
     pub fn expiry(self, lifetime: Option<u64>) -> Expiry {
         let total = self.not_after.saturating_sub(self.not_before);
-        let notice = lifetime.map_or((total / 20).clamp(30 * DAY, 180 * DAY).min(total / 4), |it| it / 2);
-        Expiry { warn_at: self.not_after.saturating_sub(notice), at: self.not_after }
+        let notice = lifetime.map_or(
+            (total / 20).clamp(30 * DAY, 180 * DAY).min(total / 4),
+            |it| it / 2,
+        );
+        Expiry {
+            warn_at: self.not_after.saturating_sub(notice),
+            at: self.not_after,
+        }
     }
 }
 
@@ -58,7 +67,10 @@ pub enum PlainPeerCause {
 }
 
 /// Checks that a member's peer URL may switch to TLS. `others` has each other member's name and whether it serves TLS.
-pub fn check_peer_switch(is_learner: bool, others: &[(String, bool)]) -> Result<(), PlainPeerCause> {
+pub fn check_peer_switch(
+    is_learner: bool,
+    others: &[(String, bool)],
+) -> Result<(), PlainPeerCause> {
     match others.iter().find(|(_, serves_tls)| !serves_tls) {
         Some((name, _)) => Err(PlainPeerCause::Unprepared(name.clone())),
         None if is_learner => Err(PlainPeerCause::Learner),
@@ -70,7 +82,10 @@ pub fn check_peer_switch(is_learner: bool, others: &[(String, bool)]) -> Result<
 mod tests {
     use super::*;
 
-    const CA: Validity = Validity { not_before: DAY, not_after: 100 * DAY };
+    const CA: Validity = Validity {
+        not_before: DAY,
+        not_after: 100 * DAY,
+    };
 
     #[test]
     fn renewed_certificate_suits_clocks_four_days_apart_and_never_warns() {
@@ -86,7 +101,10 @@ mod tests {
 
     #[test]
     fn nothing_is_issued_beyond_the_ca() {
-        assert_eq!([0, 100 * DAY].map(|now| CA.for_issue(now, None)), [None, None]);
+        assert_eq!(
+            [0, 100 * DAY].map(|now| CA.for_issue(now, None)),
+            [None, None]
+        );
         assert_eq!(CA.for_issue(99 * DAY, Some(7 * DAY)), Some(CA));
         assert!(!CA.is_renewal_due(CA, 99 * DAY, 7 * DAY));
     }
@@ -94,7 +112,11 @@ mod tests {
     #[test]
     fn notice_grows_with_the_lifetime() {
         for (days, notice) in [(4, 1), (88, 22), (365, 30), (3_650, 180)] {
-            let expiry = Validity { not_before: 0, not_after: days * DAY }.expiry(None);
+            let expiry = Validity {
+                not_before: 0,
+                not_after: days * DAY,
+            }
+            .expiry(None);
             assert_eq!(expiry.at - expiry.warn_at, notice * DAY);
         }
     }

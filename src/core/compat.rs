@@ -9,8 +9,8 @@ use std::{
 
 use crate::{
     bootstrap::{
-        Author, Bootstrap, ClusterId, Conflict, DataLoss, EstablishedReport, OverrideRefused, PeerView,
-        ReportRefused, UnsavedRecord,
+        Author, Bootstrap, ClusterId, Conflict, DataLoss, EstablishedReport, OverrideRefused,
+        PeerView, ReportRefused, UnsavedRecord,
     },
     gossip::{Gossip, MetadataError, MetadataTooLarge, Timing, decode, encode},
     machine::Machine,
@@ -42,21 +42,23 @@ pub(crate) mod bootstrap {
         AcceptedProposal as Accepted, AdmissionDelay as Held, AdmissionStatus as Admittance,
         Author as Speaker, AuthorName as SpeakerName, BootstrapPolicy as Admission,
         BootstrapRecipient as Told, BootstrapRecord as FoundingRecord, Directive as Word,
-        DirectiveAction as Said, DirectiveId as WordId, DirectiveScope as Words, DirectiveSummary as Uttered,
-        DisplayList as Listing, Electorate as Counted, ElectorateSummary as Counting,
-        EmptyDataProbe as Looked, FounderExpectation as Terms, GoneTarget as Gone, InitialConfig as Founding,
-        InvalidConfigCertificate as Unproven, InvalidFounderCount as NoFounders,
-        LastNodeGeneration as LastLife, LocalServerRole as Me, NodeTombstone as Forgotten,
-        OverrideProposal as Offer, OverrideReply as Consent, PeerView as Sightings,
-        PeerViewEntry as Sighting, PerClusterNameState as Shelf, ReplicatedState as Knowledge,
-        ReplicatedStateResponse as Answer, ReportRef as Heard, SeedListing as Listed,
-        ServerDataClaim as Holding, ServerJoinMethod as Entry, StartHistory as Notes,
-        UnmatchedVoters as OneSided, UnsavedRecord as Unsaved, UntrustedRecord as Doubt,
-        VoterListGeneration as Generation,
+        DirectiveAction as Said, DirectiveId as WordId, DirectiveScope as Words,
+        DirectiveSummary as Uttered, DisplayList as Listing, Electorate as Counted,
+        ElectorateSummary as Counting, EmptyDataProbe as Looked, FounderExpectation as Terms,
+        GoneTarget as Gone, InitialConfig as Founding, InvalidConfigCertificate as Unproven,
+        InvalidFounderCount as NoFounders, LastNodeGeneration as LastLife, LocalServerRole as Me,
+        NodeTombstone as Forgotten, OverrideProposal as Offer, OverrideReply as Consent,
+        PeerView as Sightings, PeerViewEntry as Sighting, PerClusterNameState as Shelf,
+        ReplicatedState as Knowledge, ReplicatedStateResponse as Answer, ReportRef as Heard,
+        SeedListing as Listed, ServerDataClaim as Holding, ServerJoinMethod as Entry,
+        StartHistory as Notes, UnmatchedVoters as OneSided, UnsavedRecord as Unsaved,
+        UntrustedRecord as Doubt, VoterListGeneration as Generation,
     };
     use serde::{Deserialize, Serialize};
 
-    pub use crate::bootstrap::{BallotTiming as Timing, BootstrapRecord as Record, PeerView as View};
+    pub use crate::bootstrap::{
+        BallotTiming as Timing, BootstrapRecord as Record, PeerView as View,
+    };
     use crate::bootstrap::{ClusterId, ServerId};
 
     /// A record that a server was told to initialise a new cluster. Superseded by
@@ -99,8 +101,8 @@ pub(crate) mod membership_rpc {
     pub use crate::membership_rpc::{
         AgentStatusReport as Account, ChangeOperation as Verb, ChangeRequest as Wish,
         ChangeResponse as Outcome, ChangeResult as Granted, ChangeResultKind as Verdict,
-        MembershipRpc as Council, ProbedPath as Way, ReportedServerState as State, RpcContext as View,
-        RpcDispatch as Taken,
+        MembershipRpc as Council, ProbedPath as Way, ReportedServerState as State,
+        RpcContext as View, RpcDispatch as Taken,
     };
 }
 
@@ -145,7 +147,10 @@ impl Conflict {
     /// Returns the machine-readable code and the human-readable text of each entry in the `reasons` field.
     #[deprecated(note = "use the field `reasons`")]
     pub fn reasons(&self) -> Vec<(&'static str, String)> {
-        self.reasons.iter().map(|reason| (reason.code(), reason.to_string())).collect()
+        self.reasons
+            .iter()
+            .map(|reason| (reason.code(), reason.to_string()))
+            .collect()
     }
 }
 
@@ -153,7 +158,12 @@ impl Gossip {
     /// Returns the members that this node has heard from directly.
     #[deprecated(note = "use `last_heard`")]
     pub fn heard_from(&self) -> impl Iterator<Item = NodeId> {
-        let ids: Vec<_> = self.membership().members.values().map(|member| member.id).collect();
+        let ids: Vec<_> = self
+            .membership()
+            .members
+            .values()
+            .map(|member| member.id)
+            .collect();
         ids.into_iter().filter(|id| self.last_heard(*id).is_some())
     }
 }
@@ -172,7 +182,11 @@ impl Machine {
     /// # Errors
     /// The report contradicts what this node knows.
     #[deprecated(note = "use `bootstrap().established`")]
-    pub fn established(&mut self, report: &EstablishedReport, now: Instant) -> Result<(), ReportRefused> {
+    pub fn established(
+        &mut self,
+        report: &EstablishedReport,
+        now: Instant,
+    ) -> Result<(), ReportRefused> {
         self.bootstrap().established(report, now)
     }
 
@@ -186,7 +200,8 @@ impl Machine {
         founders: &BTreeSet<NodeId>,
         now: Instant,
     ) -> Result<ClusterId, OverrideRefused> {
-        self.bootstrap().override_founders(founders, DataLoss::Refused, Author::default(), now)
+        self.bootstrap()
+            .override_founders(founders, DataLoss::Refused, Author::default(), now)
     }
 
     /// The former name of [`Self::save_failed`].
@@ -237,7 +252,11 @@ impl EncryptionStatus {
     #[deprecated(note = "use `Machine::secrecy`")]
     pub fn of(gossip: &Gossip) -> Self {
         let KeyState { keys, trouble } = gossip.key_state().unwrap_or_default();
-        Self { keys, trouble, stranger: gossip.stranger().cloned() }
+        Self {
+            keys,
+            trouble,
+            stranger: gossip.stranger().cloned(),
+        }
     }
 }
 
@@ -253,8 +272,13 @@ impl Timing {
 impl crate::bootstrap::WaitCause {
     /// Returns the cause from which `reason` was made, if any.
     pub fn of(reason: &crate::bootstrap::Reason) -> Option<Self> {
-        let crate::bootstrap::Reason::NotAdmitted { why, .. } = reason else { return None };
+        let crate::bootstrap::Reason::NotAdmitted { why, .. } = reason else {
+            return None;
+        };
         let opening = |cause: &Self| cause.sentence.split("{}").next().unwrap_or(cause.sentence);
-        Self::ALL.iter().copied().find(|cause| why.starts_with(opening(cause)))
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|cause| why.starts_with(opening(cause)))
     }
 }

@@ -126,7 +126,9 @@ pub struct Defragmenter {
 impl Database {
     /// Returns the size of the file in percent of the quota.
     pub fn percent(&self) -> Option<u64> {
-        self.file_bytes.saturating_mul(100).checked_div(self.quota_bytes?)
+        self.file_bytes
+            .saturating_mul(100)
+            .checked_div(self.quota_bytes?)
     }
 
     fn has_room(&self) -> bool {
@@ -137,7 +139,10 @@ impl Database {
 impl Defragmenter {
     /// Returns one that lacks a rule, for mutation tests.
     pub fn without(safeguard: Safeguard) -> Self {
-        Self { disabled: Some(safeguard), ..Self::default() }
+        Self {
+            disabled: Some(safeguard),
+            ..Self::default()
+        }
     }
 
     /// Returns the method by which to defragment now, if any.
@@ -153,8 +158,9 @@ impl Defragmenter {
         }
         // New writes may fill the free pages during the wait, but the leadership may already have moved for this turn.
         let has_asked = self.phase == Phase::AwaitsTurn;
-        let is_due =
-            |it: &Database| self.is_enabled && !is_busy && (has_asked || self.is_worthwhile(it, inputs.now));
+        let is_due = |it: &Database| {
+            self.is_enabled && !is_busy && (has_asked || self.is_worthwhile(it, inputs.now))
+        };
         let Some(database) = inputs.database.filter(is_due) else {
             (self.phase, self.obstacle) = (Phase::Idle, None);
             return None;
@@ -162,16 +168,25 @@ impl Defragmenter {
         // A change of leader can leave a gap between verdicts.
         let member = inputs.verdict?.member(inputs.me);
         self.phase = Phase::Idle;
-        let method = if member?.is_voter { Method::Online } else { Method::Offline };
+        let method = if member?.is_voter {
+            Method::Online
+        } else {
+            Method::Offline
+        };
         self.obstacle = self.find_obstacle(&database, method, inputs);
         if self.obstacle.is_some()
             || database.has_snapshot && self.disabled != Some(Safeguard::DefragConditions)
         {
             return None;
         }
-        if (!inputs.has_turn || database.is_leader) && self.disabled != Some(Safeguard::DefragTurn) {
+        if (!inputs.has_turn || database.is_leader) && self.disabled != Some(Safeguard::DefragTurn)
+        {
             // A server that is elected during its turn gives that back, because only a new one moves the leadership.
-            self.phase = if inputs.has_turn { Phase::Idle } else { Phase::AwaitsTurn };
+            self.phase = if inputs.has_turn {
+                Phase::Idle
+            } else {
+                Phase::AwaitsTurn
+            };
             return None;
         }
         (self.phase, self.busy_since, self.compacted) =
@@ -182,7 +197,10 @@ impl Defragmenter {
     /// Ends the attempt that [`Self::advance`] has started.
     pub fn finish(&mut self, result: Result<(), String>, now: Instant) {
         self.phase = Phase::Idle;
-        let failures = self.failure.take().map_or(0, |(count, ..)| count.min(MAX_DOUBLINGS));
+        let failures = self
+            .failure
+            .take()
+            .map_or(0, |(count, ..)| count.min(MAX_DOUBLINGS));
         match result {
             Ok(()) => self.succeeded_at = Some(now),
             Err(error) => {
@@ -197,7 +215,12 @@ impl Defragmenter {
         if self.wants_turn() {
             let (owner, purpose) = (OWNER.to_owned(), Purpose::Defragment);
             turn.request(
-                Ask { owner, purpose, timeout: TIMEOUT, until: Until::Released },
+                Ask {
+                    owner,
+                    purpose,
+                    timeout: TIMEOUT,
+                    until: Until::Released,
+                },
                 is_server_needed,
                 now,
             );
@@ -216,7 +239,9 @@ impl Defragmenter {
 
     /// Returns whether the database has room, while writes fail. An earlier reading would say nothing about the alarm.
     pub fn has_room(&self) -> Option<bool> {
-        self.database.filter(|it| self.do_writes_fail && !it.is_version_unsafe).map(|it| it.has_room())
+        self.database
+            .filter(|it| self.do_writes_fail && !it.is_version_unsafe)
+            .map(|it| it.has_room())
     }
 
     /// Returns the notes for the status of the host `name`.
@@ -230,21 +255,34 @@ impl Defragmenter {
         }
         let blocked = self.obstacle.as_ref().map(|obstacle| {
             let (why, fix) = obstacle.explain();
-            note(Code::DefragBlocked, format!("{name} is not defragmented, because {why}")).with_fix(fix)
+            note(
+                Code::DefragBlocked,
+                format!("{name} is not defragmented, because {why}"),
+            )
+            .with_fix(fix)
         });
-        let percent = self.database.and_then(|it| it.percent()).filter(|it| *it >= NEARLY_FULL_PERCENT);
+        let percent = self
+            .database
+            .and_then(|it| it.percent())
+            .filter(|it| *it >= NEARLY_FULL_PERCENT);
         let full = percent.map(|percent| {
-            let message =
-                format!("the database of {name} is at {percent}% of its quota; at 100%, writes stop");
+            let message = format!(
+                "the database of {name} is at {percent}% of its quota; at 100%, writes stop"
+            );
             note(Code::QuotaNearlyFull, message).with_fix(match self.phase {
                 _ if !self.is_enabled => format!("compact and defragment it, {GUIDE}"),
-                Phase::Idle => format!("compact its history, delete keys or raise the quota, {GUIDE}"),
+                Phase::Idle => {
+                    format!("compact its history, delete keys or raise the quota, {GUIDE}")
+                }
                 Phase::AwaitsTurn | Phase::Running => {
-                    "wait: it is defragmented as soon as the cluster can spare this member".to_owned()
+                    "wait: it is defragmented as soon as the cluster can spare this member"
+                        .to_owned()
                 }
             })
         });
-        let is_risky = self.database.is_some_and(|it| it.has_snapshot_race && !it.is_version_unsafe);
+        let is_risky = self
+            .database
+            .is_some_and(|it| it.has_snapshot_race && !it.is_version_unsafe);
         let risky = (self.is_enabled && is_risky).then(|| {
             let message = format!(
                 "in the etcd version of {name}, a Raft snapshot that arrives during a defragmentation can corrupt that \
@@ -257,29 +295,56 @@ impl Defragmenter {
 
     fn is_worthwhile(&self, database: &Database, now: Instant) -> bool {
         let quota = database.quota_bytes.unwrap_or(u64::MAX);
-        let gains =
-            |bytes: u64| database.file_bytes.saturating_sub(database.used_bytes) >= bytes.max(MIN_GAIN_BYTES);
+        let gains = |bytes: u64| {
+            database.file_bytes.saturating_sub(database.used_bytes) >= bytes.max(MIN_GAIN_BYTES)
+        };
         if self.do_writes_fail && !database.has_room() {
             // The pages that a compaction has freed last count as used until the next write.
             return gains(quota / 100) || database.compacted != self.compacted;
         }
-        let has_rested = self.succeeded_at.is_none_or(|at| now >= at + ROUTINE_INTERVAL);
+        let has_rested = self
+            .succeeded_at
+            .is_none_or(|at| now >= at + ROUTINE_INTERVAL);
         database.percent() >= Some(NEARLY_FULL_PERCENT) && gains(quota / 10)
-            || has_rested && gains(database.file_bytes / 2) && gains(ROUTINE_GAIN_BYTES.min(quota / 4))
+            || has_rested
+                && gains(database.file_bytes / 2)
+                && gains(ROUTINE_GAIN_BYTES.min(quota / 4))
     }
 
-    fn find_obstacle(&self, database: &Database, method: Method, inputs: &Inputs<'_>) -> Option<Obstacle> {
-        let needed = database.used_bytes.saturating_add(database.used_bytes / 4 + DISK_MARGIN_BYTES);
+    fn find_obstacle(
+        &self,
+        database: &Database,
+        method: Method,
+        inputs: &Inputs<'_>,
+    ) -> Option<Obstacle> {
+        let needed = database
+            .used_bytes
+            .saturating_add(database.used_bytes / 4 + DISK_MARGIN_BYTES);
         Some(match (inputs.launcher, method) {
             _ if self.disabled == Some(Safeguard::DefragConditions) => return None,
             _ if database.is_version_unsafe => Obstacle::UnsafeVersion,
-            (_, Method::Online) if inputs.verdict.is_some_and(|it| it.voters().count() < MIN_VOTERS) => {
+            (_, Method::Online)
+                if inputs
+                    .verdict
+                    .is_some_and(|it| it.voters().count() < MIN_VOTERS) =>
+            {
                 Obstacle::TooFewVoters
             }
             (None, _) => Obstacle::Unsupervised,
-            (Some(Launcher { tool_error: Some(why), .. }), Method::Offline) => Obstacle::NoTool(why.clone()),
+            (
+                Some(Launcher {
+                    tool_error: Some(why),
+                    ..
+                }),
+                Method::Offline,
+            ) => Obstacle::NoTool(why.clone()),
             (Some(it), _) if it.free_bytes < needed => Obstacle::NoDiskSpace,
-            _ => Obstacle::Failed(self.failure.clone().filter(|(_, until, _)| inputs.now < *until)?.2),
+            _ => Obstacle::Failed(
+                self.failure
+                    .clone()
+                    .filter(|(_, until, _)| inputs.now < *until)?
+                    .2,
+            ),
         })
     }
 }
@@ -288,7 +353,10 @@ impl Obstacle {
     /// Returns the cause and its fix.
     fn explain(&self) -> (String, String) {
         let (why, fix): (&str, &str) = match self {
-            Self::UnsafeVersion => ("that can corrupt the data in its etcd version", "upgrade etcd"),
+            Self::UnsafeVersion => (
+                "that can corrupt the data in its etcd version",
+                "upgrade etcd",
+            ),
             Self::TooFewVoters => (
                 "writes would pause with fewer than three voters",
                 &format!("defragment it by hand, {GUIDE}"),

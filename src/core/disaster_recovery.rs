@@ -24,17 +24,19 @@ pub use self::{
     controller::{
         Controller,
         messages::{
-            Action, BackupKind, ControllerState, Event, Export, HostUpdate, Instruction, LastBackup,
-            Launcher, Shutdown,
+            Action, BackupKind, ControllerState, Event, Export, HostUpdate, Instruction,
+            LastBackup, Launcher, Shutdown,
         },
         view::{RECOVERY_AUTHOR, ServerFacts, Settings, View, instance_of, peers},
     },
-    evidence::{Census, DataCopy, HostReport, Job, LogEnd, Peer, Question, ServerState, StoredBackup},
+    evidence::{
+        Census, DataCopy, HostReport, Job, LogEnd, Peer, Question, ServerState, StoredBackup,
+    },
     local::{Hold, Staged, Task},
     ownership::StoreHead,
     record::{
-        ClusterRecord, Deployment, Encoding, Order, OrderDetails, RecordedMember, Recovered, Restoration,
-        imported_cluster,
+        ClusterRecord, Deployment, Encoding, Order, OrderDetails, RecordedMember, Recovered,
+        Restoration, imported_cluster,
     },
     request::{Plan, Request, Wanted},
     without_store::direct_launcher,

@@ -33,8 +33,13 @@ pub fn shown(text: &str) -> Cow<'_, str> {
     if text.chars().all(is_plain) {
         return text.into();
     }
-    let escape =
-        |char: char| if is_plain(char) { char.to_string() } else { char.escape_unicode().to_string() };
+    let escape = |char: char| {
+        if is_plain(char) {
+            char.to_string()
+        } else {
+            char.escape_unicode().to_string()
+        }
+    };
     text.chars().map(escape).collect::<String>().into()
 }
 

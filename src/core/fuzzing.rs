@@ -32,7 +32,10 @@ pub const TARGETS: [(&str, Target); 8] = [
 ];
 
 /// Returns an arbitrary instant to use as the start of simulated time.
-#[expect(clippy::disallowed_methods, reason = "fuzzing needs an arbitrary start time")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "fuzzing needs an arbitrary start time"
+)]
 fn start() -> Instant {
     Instant::now()
 }
@@ -40,7 +43,8 @@ fn start() -> Instant {
 /// Fuzzes the unencrypted envelope: a packet that decodes must re-encode to the same bytes, and an encoded packet must
 /// decode only in its own cluster.
 pub fn envelope(data: &[u8]) {
-    let names = ["chronik", "c", "a-name-of-thirty-two-bytes-in-all"].map(str::parse::<ClusterName>);
+    let names =
+        ["chronik", "c", "a-name-of-thirty-two-bytes-in-all"].map(str::parse::<ClusterName>);
     for name in names.iter().flatten() {
         match wire::open(name, data) {
             Ok((kind, payload)) => assert_eq!(wire::seal(name, kind, payload), data),
@@ -53,12 +57,17 @@ pub fn envelope(data: &[u8]) {
             Err(_) => {}
         }
     }
-    let [Ok(ours), Ok(theirs), _] = &names else { return };
+    let [Ok(ours), Ok(theirs), _] = &names else {
+        return;
+    };
     let (choice, payload) = data.split_first().unwrap_or((&0, &[]));
     let kind = Kind::ALL[usize::from(*choice) % Kind::ALL.len()];
     let packet = wire::seal(ours, kind, payload);
     assert_eq!(wire::open(ours, &packet), Ok((kind, payload)));
-    assert_eq!(wire::open(theirs, &packet), Err(WireError::OtherCluster("chronik".to_owned())));
+    assert_eq!(
+        wire::open(theirs, &packet),
+        Err(WireError::OtherCluster("chronik".to_owned()))
+    );
 }
 
 /// Fuzzes the encrypted envelope; see [`wire::fuzzing::sealed`].
@@ -90,12 +99,17 @@ pub fn frame(data: &[u8]) {
 /// `Message::decode_and_verify`, which skips some verification.
 pub fn founding(data: &[u8]) {
     let record = BootstrapRecord::blank(key(1));
-    let open = |bytes: &[u8]| bootstrap::Message::decode_and_verify(bytes, &record, true, |_| true).is_ok();
+    let open = |bytes: &[u8]| {
+        bootstrap::Message::decode_and_verify(bytes, &record, true, |_| true).is_ok()
+    };
     open(data);
     if let Ok(message) = minicbor::decode::<bootstrap::Message>(data) {
         let bytes = minicbor::to_vec(&message).expect("writing to a vector cannot fail");
         assert!(open(&bytes), "{message:?}");
-        assert_eq!(minicbor::decode::<bootstrap::Message>(&bytes).ok(), Some(message));
+        assert_eq!(
+            minicbor::decode::<bootstrap::Message>(&bytes).ok(),
+            Some(message)
+        );
     }
 }
 

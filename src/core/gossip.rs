@@ -40,7 +40,9 @@ use self::{
     read_only_context::gossip_context,
 };
 pub use self::{
-    encoding::metadata::{MAX_METADATA, MAX_RUMOUR, MetadataError, MetadataTooLarge, decode, encode},
+    encoding::metadata::{
+        MAX_METADATA, MAX_RUMOUR, MetadataError, MetadataTooLarge, decode, encode,
+    },
     identity::{
         peer::{Peer, PeerError},
         signed_record::{GenerationProof, ReadRecord, Record, Stamp, UnverifiedProof},
@@ -88,7 +90,11 @@ pub struct Gossip {
 impl std::fmt::Debug for Gossip {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (cluster, phase) = (self.parts.link.wire().cluster(), self.parts.phase);
-        write!(f, "Gossip of {} in cluster {cluster}, {phase:?}", self.me().id)
+        write!(
+            f,
+            "Gossip of {} in cluster {cluster}, {phase:?}",
+            self.me().id
+        )
     }
 }
 
@@ -140,8 +146,16 @@ impl Gossip {
 
     /// Names the nodes that had the addresses in [`Settings::cached`]. Other nodes at those addresses are then ignored.
     #[doc(hidden)]
-    pub fn remember(&mut self, members: &BTreeMap<SocketAddr, NodeId>, has_providers: bool, now: Instant) {
-        self.parts.joining.introductions().remember(members, has_providers, now);
+    pub fn remember(
+        &mut self,
+        members: &BTreeMap<SocketAddr, NodeId>,
+        has_providers: bool,
+        now: Instant,
+    ) {
+        self.parts
+            .joining
+            .introductions()
+            .remember(members, has_providers, now);
     }
 
     /// Dials `addrs` now, and retries each until an agent responds there. `Event::JoinEnded` reports the result of the
@@ -157,7 +171,11 @@ impl Gossip {
     ///
     /// # Errors
     /// Fails if the encoded metadata exceeds the size limit. The old metadata then stays in effect.
-    pub fn set_metadata(&mut self, metadata: Metadata, now: Instant) -> Result<(), MetadataTooLarge> {
+    pub fn set_metadata(
+        &mut self,
+        metadata: Metadata,
+        now: Instant,
+    ) -> Result<(), MetadataTooLarge> {
         self.parts.change_metadata(metadata, now)?;
         self.parts.dispatch(now);
         self.parts.finish_input(now);
@@ -169,20 +187,33 @@ impl Gossip {
     pub fn send_founding(&mut self, to: NodeId, message: Vec<u8>, now: Instant) {
         let is_active_peer =
             |peer: &Peer| peer.id != self.me().id && self.parts.members.liveness(peer).is_active();
-        let Some(peer) = self.parts.members.peer(&to).filter(is_active_peer) else { return };
+        let Some(peer) = self.parts.members.peer(&to).filter(is_active_peer) else {
+            return;
+        };
         let seal = self.parts.local_key.sign_message(to, &message);
         let request = OutboundRequest::Ready(Request::Bootstrap(seal, message.into()));
         self.run_actions(
-            [Action::Dial { to: peer.addr(), question: request, purpose: DialPurpose::Bootstrap }],
+            [Action::Dial {
+                to: peer.addr(),
+                question: request,
+                purpose: DialPurpose::Bootstrap,
+            }],
             now,
         );
     }
 
     /// Pings a member now, so that this node hears from it directly and measures the link to it.
     pub(crate) fn make_contact(&mut self, id: NodeId, now: Instant) {
-        let Some(peer) = self.peer(id).filter(|_| self.parts.phase == GossipPhase::Running) else { return };
+        let Some(peer) = self
+            .peer(id)
+            .filter(|_| self.parts.phase == GossipPhase::Running)
+        else {
+            return;
+        };
         let mut out = Vec::new();
-        self.parts.detector.make_contact(peer, &gossip_context!(self.parts, now), &mut out);
+        self.parts
+            .detector
+            .make_contact(peer, &gossip_context!(self.parts, now), &mut out);
         self.run_actions(out, now);
     }
 
@@ -234,7 +265,10 @@ impl Gossip {
 
     /// Returns the voters that have stopped answering, and are not declared failed yet.
     pub(crate) fn silent_voters(&self, now: Instant) -> Vec<NodeId> {
-        self.parts.detector.sweeps().silent_voters(&gossip_context!(self.parts, now))
+        self.parts
+            .detector
+            .sweeps()
+            .silent_voters(&gossip_context!(self.parts, now))
     }
 
     /// Replaces the gossip encryption keys. Has no effect if this node was started without encryption.
@@ -253,7 +287,12 @@ impl Gossip {
     pub fn ask_keys(&mut self, change: Option<KeyChange>, now: Instant) -> Option<KeysId> {
         let mut out = Vec::new();
         let own = self.parts.link.keyring()?;
-        let id = self.parts.keyring_rpc.request_all(change, own, &gossip_context!(self.parts, now), &mut out);
+        let id = self.parts.keyring_rpc.request_all(
+            change,
+            own,
+            &gossip_context!(self.parts, now),
+            &mut out,
+        );
         self.run_actions(out, now);
         Some(id)
     }
@@ -341,7 +380,8 @@ impl Gossip {
     /// isolation timeout, the period of silence after which this node considers itself cut off.
     pub fn hears(&self, id: NodeId, now: Instant) -> bool {
         let timeout = self.parts.timing.isolation_timeout();
-        self.last_heard(id).is_some_and(|at| now.saturating_duration_since(at) <= timeout)
+        self.last_heard(id)
+            .is_some_and(|at| now.saturating_duration_since(at) <= timeout)
     }
 
     /// Returns true if an agent is known to have responded at `addr`.
@@ -357,7 +397,10 @@ impl Gossip {
         now: Instant,
     ) -> ProtocolCheckResults {
         let mut out = Vec::new();
-        let protocols = self.parts.joining.check_protocols(due, self.parts.swim.is_alone(), &mut out);
+        let protocols =
+            self.parts
+                .joining
+                .check_protocols(due, self.parts.swim.is_alone(), &mut out);
         self.run_actions(out, now);
         protocols
     }
@@ -377,10 +420,21 @@ impl Gossip {
     /// members but has not heard from any of them for some time, or the quorum depends on voters that have fallen silent.
     pub fn is_stale(&self, now: Instant) -> bool {
         let timeout = self.parts.timing.isolation_timeout();
-        let is_isolated = self.parts.members.silence(now).is_none_or(|silence| silence > timeout);
+        let is_isolated = self
+            .parts
+            .members
+            .silence(now)
+            .is_none_or(|silence| silence > timeout);
         (!self.parts.swim.is_alone() && is_isolated)
-            || self.parts.timers.has_stalled(self.parts.timing.stall() * 2, now)
-            || self.parts.detector.sweeps().is_majority_in_doubt(&gossip_context!(self.parts, now))
+            || self
+                .parts
+                .timers
+                .has_stalled(self.parts.timing.stall() * 2, now)
+            || self
+                .parts
+                .detector
+                .sweeps()
+                .is_majority_in_doubt(&gossip_context!(self.parts, now))
     }
 
     /// Returns true if this node has ever heard from another node.
@@ -430,7 +484,11 @@ impl Gossip {
     #[doc(hidden)]
     pub fn unreachable_members(&self) -> Vec<NodeId> {
         let is_active = |id: &NodeId| self.status(*id).is_some_and(MemberStatus::is_active);
-        self.parts.detector.unreachable_members().filter(is_active).collect()
+        self.parts
+            .detector
+            .unreachable_members()
+            .filter(is_active)
+            .collect()
     }
 
     /// Returns a member's status, or `None` if the node is unknown.
@@ -445,7 +503,10 @@ impl Gossip {
 
     /// Returns a node's metadata, if it has been received.
     pub fn metadata(&self, id: NodeId) -> Option<&Arc<Metadata>> {
-        self.parts.members.record(&id).map(|record| record.metadata())
+        self.parts
+            .members
+            .record(&id)
+            .map(|record| record.metadata())
     }
 
     /// The version of a node's agent; `None` if it reports none, as 0.1.0 does.
@@ -464,17 +525,27 @@ impl Gossip {
     pub fn membership(&self) -> Membership {
         let ids = self.parts.members.statuses().map(|(id, _)| id);
         let members = ids.filter_map(|id| Some((id, self.member(id)?)));
-        Membership { index: self.index(), members: members.collect() }
+        Membership {
+            index: self.index(),
+            members: members.collect(),
+        }
     }
 
     /// Updates the last contact time, round-trip time, reachability and network coordinate of `member`, leaving its
     /// other fields unchanged.
     pub fn refresh_contact(&self, member: &mut Member) {
-        let (path, coordinates) = (self.parts.detector.path_stats(&member.id), &self.parts.coordinates);
+        let (path, coordinates) = (
+            self.parts.detector.path_stats(&member.id),
+            &self.parts.coordinates,
+        );
         let is_me = member.id == self.me().id;
         member.last_heard = self.last_heard(member.id);
         (member.rtt, member.reach) = (path.rtt, path.reach);
-        member.coordinate = if is_me { coordinates.own() } else { coordinates.of(&member.id) };
+        member.coordinate = if is_me {
+            coordinates.own()
+        } else {
+            coordinates.of(&member.id)
+        };
     }
 }
 
@@ -485,7 +556,9 @@ mod tests {
     use super::{
         encoding::tcp_messages::{MAX_MEMBERS, MAX_VERIFIED, Reply, SharedState},
         fixture::cluster,
-        identity::{duplicate_challenge::Challenge, future_epoch_check::EpochLimit, local_key::LocalKey},
+        identity::{
+            duplicate_challenge::Challenge, future_epoch_check::EpochLimit, local_key::LocalKey,
+        },
         inter_component_action::SwimMessage,
         swim::{
             codec::{self, get_header, put_header, put_member},
@@ -502,7 +575,10 @@ mod tests {
         wire::{self, Kind},
     };
 
-    #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "tests need an arbitrary start time"
+    )]
     pub(super) fn start() -> Instant {
         Instant::now()
     }
@@ -523,7 +599,16 @@ mod tests {
         let mut secret = Zeroizing::new([0xEE; KEY_LEN]);
         secret[..8].copy_from_slice(&number.to_be_bytes());
         let own = LocalKey::new(NodeKey::new(&secret), cluster(), 0, None);
-        let record = own.record(at, Stamp { epoch: Epoch(1), version: 1 }, metadata("invented")).unwrap();
+        let record = own
+            .record(
+                at,
+                Stamp {
+                    epoch: Epoch(1),
+                    version: 1,
+                },
+                metadata("invented"),
+            )
+            .unwrap();
         (own, record)
     }
 
@@ -569,10 +654,19 @@ mod tests {
             to.handle_datagram(from.me().addr(), &payload, now);
             any = true;
         }
-        while let Some(Dial { exchange, frame, .. }) = from.poll_dial() {
+        while let Some(Dial {
+            exchange, frame, ..
+        }) = from.poll_dial()
+        {
             let answer = to.handle_request(from.me().addr(), &mut frame.to_vec(), now);
-            let mut answer = answer.map(Vec::from).ok_or(DialError::Failed("none".to_owned()));
-            from.handle_reply(exchange, answer.as_deref_mut().map_err(|error| error.clone()), now);
+            let mut answer = answer
+                .map(Vec::from)
+                .ok_or(DialError::Failed("none".to_owned()));
+            from.handle_reply(
+                exchange,
+                answer.as_deref_mut().map_err(|error| error.clone()),
+                now,
+            );
             any = true;
         }
         any
@@ -585,8 +679,20 @@ mod tests {
     }
 
     /// Encodes a gossip message from `from` to `to` in the SWIM engine's format.
-    fn message(from: &Gossip, to: &Gossip, updates: Vec<MemberState>, items: Vec<Vec<u8>>) -> Vec<u8> {
-        from.parts.swim.encode(to.me(), &SwimMessage { message: MessageType::Gossip, updates, items })
+    fn message(
+        from: &Gossip,
+        to: &Gossip,
+        updates: Vec<MemberState>,
+        items: Vec<Vec<u8>>,
+    ) -> Vec<u8> {
+        from.parts.swim.encode(
+            to.me(),
+            &SwimMessage {
+                message: MessageType::Gossip,
+                updates,
+                items,
+            },
+        )
     }
 
     #[test]
@@ -611,18 +717,29 @@ mod tests {
     fn left_node_does_not_rejoin_when_declared_failed() {
         let now = start();
         let (mut a, b) = joined_pair(now);
-        assert_eq!((a.membership().members.len(), b.membership().members.len()), (2, 2));
+        assert_eq!(
+            (a.membership().members.len(), b.membership().members.len()),
+            (2, 2)
+        );
         a.leave(now);
         while a.poll_transmit().is_some() {}
-        let header =
-            SwimHeader { src: *b.me(), src_incarnation: 0, dst: *a.me(), message: MessageType::Gossip };
+        let header = SwimHeader {
+            src: *b.me(),
+            src_incarnation: 0,
+            dst: *a.me(),
+            message: MessageType::Gossip,
+        };
         let mut packet = Vec::new();
         put_header(&header, &mut packet);
         packet.extend(1_u16.to_be_bytes());
         put_member(&MemberState::down(*a.me()), &mut packet);
         send(&mut a, &packet, b.me().addr(), now);
         assert_eq!(a.me().bump(), 0, "a node that left must not rejoin");
-        assert_eq!(a.poll_transmit(), None, "a node that left must send nothing");
+        assert_eq!(
+            a.poll_transmit(),
+            None,
+            "a node that left must send nothing"
+        );
     }
 
     /// An attacker with a stolen key can tell a node that it has failed, which makes it start a new generation. Peers
@@ -636,10 +753,19 @@ mod tests {
         assert_eq!(a.me().bump(), 1);
         // Drop the messages in which the node announces its new generation.
         while a.poll_transmit().is_some() || a.poll_dial().is_some() {}
-        let ping = SwimMessage { message: MessageType::Ping(3), updates: vec![], items: vec![] };
-        let ping = b.parts.swim.encode(&a.me().with_generation(Epoch(1), 0), &ping);
+        let ping = SwimMessage {
+            message: MessageType::Ping(3),
+            updates: vec![],
+            items: vec![],
+        };
+        let ping = b
+            .parts
+            .swim
+            .encode(&a.me().with_generation(Epoch(1), 0), &ping);
         send(&mut a, &ping, b.me().addr(), now);
-        let Some(Transmit { payload, .. }) = a.poll_transmit() else { panic!("the ping got no response") };
+        let Some(Transmit { payload, .. }) = a.poll_transmit() else {
+            panic!("the ping got no response")
+        };
         b.handle_datagram(a.me().addr(), &payload, now);
         assert_eq!(b.parts.members.peer(&a.me().id), Some(*a.me()));
     }
@@ -654,9 +780,22 @@ mod tests {
         exchange_all(&mut prober, &mut seed, now);
         assert_eq!(target.status(prober.me().id), None);
         let (peer, message) = (*target.me(), MessageType::Ping(3));
-        let question = OutboundRequest::Swim(peer, SwimMessage { message, updates: vec![], items: vec![] });
-        prober
-            .run_actions([Action::Dial { to: peer.addr(), question, purpose: DialPurpose::Ping(peer) }], now);
+        let question = OutboundRequest::Swim(
+            peer,
+            SwimMessage {
+                message,
+                updates: vec![],
+                items: vec![],
+            },
+        );
+        prober.run_actions(
+            [Action::Dial {
+                to: peer.addr(),
+                question,
+                purpose: DialPurpose::Ping(peer),
+            }],
+            now,
+        );
         exchange_all(&mut prober, &mut target, now);
         assert_eq!(target.status(prober.me().id), Some(MemberStatus::Alive));
     }
@@ -674,19 +813,31 @@ mod tests {
                 a.handle_timeout(now);
                 let sent: Vec<_> = std::iter::from_fn(|| a.poll_transmit()).collect();
                 let open = |sent: &Transmit| {
-                    codec::restore(wire::open(a.parts.link.wire().cluster(), &sent.payload).ok()?.1, b.me())
+                    codec::restore(
+                        wire::open(a.parts.link.wire().cluster(), &sent.payload)
+                            .ok()?
+                            .1,
+                        b.me(),
+                    )
                 };
                 let headers = sent.iter().filter_map(open);
                 let headers = headers.filter_map(|message| get_header(&mut &message[..]).ok());
                 let number = |header: SwimHeader| {
-                    if let MessageType::Ping(number) = header.message { Some(number) } else { None }
+                    if let MessageType::Ping(number) = header.message {
+                        Some(number)
+                    } else {
+                        None
+                    }
                 };
                 if let Some(number) = headers.into_iter().find_map(number) {
                     break number;
                 }
             };
-            let swim_message =
-                SwimMessage { message: MessageType::Ack(ping), updates: vec![], items: vec![item] };
+            let swim_message = SwimMessage {
+                message: MessageType::Ack(ping),
+                updates: vec![],
+                items: vec![item],
+            };
             let answer = b.parts.swim.encode(a.me(), &swim_message);
             let before = a.counters().refused;
             now += Duration::from_millis(1);
@@ -709,7 +860,12 @@ mod tests {
         let (mut a, mut b) = joined_pair(now);
         for from in 5..8 {
             let (from, accused) = (key(from).id(), *b.me());
-            let accusation = Accusation { from, accused, incarnation: 0, evidence: Evidence::Silent };
+            let accusation = Accusation {
+                from,
+                accused,
+                incarnation: 0,
+                evidence: Evidence::Silent,
+            };
             a.parts.handle_rumour(Rumour::Accused(accusation), now);
         }
         assert!(a.parts.detector.is_redundant(&Accusation {
@@ -724,7 +880,12 @@ mod tests {
             b.handle_timeout(now);
             exchange_all(&mut a, &mut b, now);
         }
-        let incarnation = a.parts.members.member_state(&b.me().id).unwrap().incarnation;
+        let incarnation = a
+            .parts
+            .members
+            .member_state(&b.me().id)
+            .unwrap()
+            .incarnation;
         assert!(incarnation > 0, "the member must refute");
     }
 
@@ -735,8 +896,12 @@ mod tests {
         let now = start();
         let mut a = machine(1, now);
         a.join([a.me().addr()], now);
-        let Dial { exchange, frame, .. } = a.poll_dial().unwrap();
-        let answer = a.handle_request(a.me().addr(), &mut frame.to_vec(), now).unwrap();
+        let Dial {
+            exchange, frame, ..
+        } = a.poll_dial().unwrap();
+        let answer = a
+            .handle_request(a.me().addr(), &mut frame.to_vec(), now)
+            .unwrap();
         let renewed = a.me().with_generation(a.me().epoch(), 1);
         a.parts.swim.change_identity(renewed);
         a.parts.dispatch(now);
@@ -756,14 +921,20 @@ mod tests {
         let claim = |a: &mut Gossip, own: Option<LocalKey>| {
             let mut state = b.parts.shared_state();
             state.members = vec![MemberState::alive(later)];
-            let stamp = Stamp { epoch: later.epoch(), version: 1 };
-            state.records.extend(own.map(|own| own.record(later.addr(), stamp, metadata("n1")).unwrap()));
+            let stamp = Stamp {
+                epoch: later.epoch(),
+                version: 1,
+            };
+            state
+                .records
+                .extend(own.map(|own| own.record(later.addr(), stamp, metadata("n1")).unwrap()));
             let request = wire::seal(
                 &cluster(),
                 Kind::Request,
                 &encoding::cbor::write(&Request::Exchange(state.encode())),
             );
-            a.handle_request(b.me().addr(), &mut request.to_vec(), now).unwrap();
+            a.handle_request(b.me().addr(), &mut request.to_vec(), now)
+                .unwrap();
             a.me().epoch()
         };
         assert_eq!(claim(&mut a, None), Epoch(1));
@@ -791,19 +962,38 @@ mod tests {
         let (mut a, b) = joined_pair(now);
         events(&mut a);
         let at = SocketAddr::from(([127, 0, 0, 9], 7946));
-        let (claimed, older) = (Peer::new(a.me().id, at, Epoch(9), 0), Peer::new(a.me().id, at, Epoch(0), 0));
-        let state = || SharedState { sender: claimed, ..b.parts.shared_state() }.encode();
+        let (claimed, older) = (
+            Peer::new(a.me().id, at, Epoch(9), 0),
+            Peer::new(a.me().id, at, Epoch(0), 0),
+        );
+        let state = || {
+            SharedState {
+                sender: claimed,
+                ..b.parts.shared_state()
+            }
+            .encode()
+        };
         let mut answered = |answer: &dyn Fn(&Challenge) -> Reply| {
-            let request =
-                wire::seal(&cluster(), Kind::Request, &encoding::cbor::write(&Request::Exchange(state())));
+            let request = wire::seal(
+                &cluster(),
+                Kind::Request,
+                &encoding::cbor::write(&Request::Exchange(state())),
+            );
             a.handle_request(at, &mut request.to_vec(), now);
-            let Dial { exchange, frame, .. } =
-                std::iter::from_fn(|| a.poll_dial()).last().expect("the node dials the claimed duplicate");
+            let Dial {
+                exchange, frame, ..
+            } = std::iter::from_fn(|| a.poll_dial())
+                .last()
+                .expect("the node dials the claimed duplicate");
             let (_, payload) = wire::open(&cluster(), &frame).unwrap();
             let Ok(Request::Challenge(challenge)) = encoding::cbor::read(payload) else {
                 panic!("no challenge")
             };
-            let reply = wire::seal(&cluster(), Kind::Reply, &encoding::cbor::write(&answer(&challenge)));
+            let reply = wire::seal(
+                &cluster(),
+                Kind::Reply,
+                &encoding::cbor::write(&answer(&challenge)),
+            );
             a.handle_reply(exchange, Ok(&mut reply.to_vec()), now);
             (a.is_duplicate(), events(&mut a))
         };
@@ -815,8 +1005,15 @@ mod tests {
         };
         assert_eq!(answered(&|_| Reply::State(state())), (false, vec![]));
         assert_eq!(answered(&by(3)), (false, vec![]));
-        let stopped = Event::DuplicateId { addr: at, stopped: true };
-        assert_eq!(answered(&by(1)), (true, vec![stopped]), "an older process holds the key");
+        let stopped = Event::DuplicateId {
+            addr: at,
+            stopped: true,
+        };
+        assert_eq!(
+            answered(&by(1)),
+            (true, vec![stopped]),
+            "an older process holds the key"
+        );
     }
 
     /// An epoch is persisted before it is announced, so an unknown signed epoch means that the state directory was
@@ -830,12 +1027,19 @@ mod tests {
         events(&mut a);
         let mut sees = |epoch| {
             let other = LocalKey::new(key(1), cluster(), 7, None);
-            let stamp = Stamp { epoch: Epoch(epoch), version: 1 };
+            let stamp = Stamp {
+                epoch: Epoch(epoch),
+                version: 1,
+            };
             let record = other.record(a.me().addr(), stamp, metadata("n1")).unwrap();
             a.run_actions([Action::HandleForeignGeneration(*record.life())], now);
             (events(&mut a), a.me().epoch())
         };
-        assert_eq!(sees(4), (vec![], Epoch(10)), "the epoch of the previous run");
+        assert_eq!(
+            sees(4),
+            (vec![], Epoch(10)),
+            "the epoch of the previous run"
+        );
         assert_eq!(sees(5), (vec![Event::ForeignLife(false)], Epoch(10)));
         assert_eq!(sees(6), (vec![], Epoch(10)), "already reported");
         assert_eq!(sees(12), (vec![Event::SaveEpoch(Epoch(13))], Epoch(13)));
@@ -844,7 +1048,11 @@ mod tests {
             (vec![Event::ForeignLife(true)], Epoch(13)),
             "the other process raised its epoch, so it is running"
         );
-        assert_eq!(sees(16), (vec![], Epoch(13)), "partitioned duplicates must not raise epochs forever");
+        assert_eq!(
+            sees(16),
+            (vec![], Epoch(13)),
+            "partitioned duplicates must not raise epochs forever"
+        );
     }
 
     /// An epoch beyond the maximum would wrap to zero on the wire, and peers would consider this node failed
@@ -857,11 +1065,17 @@ mod tests {
             let claim = a.me().with_generation(epoch, u16::MAX);
             let mut state = b.parts.shared_state();
             state.members = vec![MemberState::alive(claim)];
-            let (copy, stamp) = (LocalKey::new(key(1), cluster(), 99, None), Stamp { epoch, version: 1 });
-            state.records.push(copy.record(claim.addr(), stamp, metadata("n1")).unwrap());
+            let (copy, stamp) = (
+                LocalKey::new(key(1), cluster(), 99, None),
+                Stamp { epoch, version: 1 },
+            );
+            state
+                .records
+                .push(copy.record(claim.addr(), stamp, metadata("n1")).unwrap());
             let request = encoding::cbor::write(&Request::Exchange(state.encode()));
             let request = wire::seal(b.parts.link.wire().cluster(), Kind::Request, &request);
-            a.handle_request(b.me().addr(), &mut request.to_vec(), now).unwrap();
+            a.handle_request(b.me().addr(), &mut request.to_vec(), now)
+                .unwrap();
             assert!(a.me().epoch() <= Epoch::LAST, "after {epoch}");
         }
     }
@@ -875,23 +1089,33 @@ mod tests {
         let alive = |record: &Arc<Record>| MemberState::alive(record.life().peer());
         let send_state = |a: &mut Gossip, records: Vec<Arc<Record>>| {
             let members = records.iter().map(alive).collect();
-            let state = SharedState { records, members, ..b.parts.shared_state() };
+            let state = SharedState {
+                records,
+                members,
+                ..b.parts.shared_state()
+            };
             let request = encoding::cbor::write(&Request::Exchange(state.encode()));
             let request = wire::seal(a.parts.link.wire().cluster(), Kind::Request, &request);
             a.handle_request(b.me().addr(), &mut request.to_vec(), now)
         };
         let all: Vec<_> = (0..MAX_MEMBERS + 1_000).map(record).collect();
-        assert!(send_state(&mut a, all.clone()).is_none(), "the state exceeds the member limit");
+        assert!(
+            send_state(&mut a, all.clone()).is_none(),
+            "the state exceeds the member limit"
+        );
         for some in all.chunks(MAX_VERIFIED) {
             send_state(&mut a, some.to_vec()).unwrap();
         }
         assert_eq!(a.membership().members.len(), MAX_MEMBERS);
         let more = [record(100_000), record(100_001)];
-        let items =
-            more.iter().map(|record| Rumour::Metadata(record.life().peer(), Arc::clone(record)).encode());
+        let items = more
+            .iter()
+            .map(|record| Rumour::Metadata(record.life().peer(), Arc::clone(record)).encode());
         let gossip_message = message(&b, &a, more.iter().map(alive).collect(), items.collect());
         send(&mut a, &gossip_message, b.me().addr(), now);
-        a.parts.actions.push_front(a.parts.add_if_new(&more[0].life().peer()));
+        a.parts
+            .actions
+            .push_front(a.parts.add_if_new(&more[0].life().peer()));
         a.parts.dispatch(now);
         assert_eq!(a.membership().members.len(), MAX_MEMBERS);
         // Updates about known members are still processed.
@@ -911,17 +1135,28 @@ mod tests {
             let (own, record) = fake_node(number, b.me().addr());
             let peer = record.life().peer();
             let evidence = Evidence::Silent;
-            let accusation = Accusation { from: peer.id, accused: peer, incarnation: 0, evidence };
+            let accusation = Accusation {
+                from: peer.id,
+                accused: peer,
+                incarnation: 0,
+                evidence,
+            };
             let leave = own.sign_leave(peer.with_generation(peer.epoch(), 1));
-            let items = [Rumour::Left(own.sign_leave(peer).into()), Rumour::Accused(accusation)]
-                .map(|item| item.encode());
+            let items = [
+                Rumour::Left(own.sign_leave(peer).into()),
+                Rumour::Accused(accusation),
+            ]
+            .map(|item| item.encode());
             let gossip_message = message(&b, &a, vec![], items.into());
             send(&mut a, &gossip_message, b.me().addr(), now);
             let leave = wire::seal(&cluster(), Kind::Goodbye, &leave::payload(&leave));
             a.handle_datagram(b.me().addr(), &leave, now);
         }
         let Backlog { updates, items } = a.backlog();
-        assert!(updates <= 1 && items <= MAX_MEMBERS, "{updates} and {items} rumours wait");
+        assert!(
+            updates <= 1 && items <= MAX_MEMBERS,
+            "{updates} and {items} rumours wait"
+        );
     }
 
     /// The metadata is too large for a rumour, and every TCP connection between the two nodes fails.
@@ -930,11 +1165,14 @@ mod tests {
         let begin = start();
         let (mut a, mut b) = (machine(1, begin), machine(2, begin));
         let mut metadata = b.own_metadata().clone();
-        metadata.tags.insert("long".parse().unwrap(), "v".repeat(5_000));
+        metadata
+            .tags
+            .insert("long".parse().unwrap(), "v".repeat(5_000));
         b.set_metadata(metadata, begin).unwrap();
         let me = *a.me();
         let proof = *b.parts.members.record(&b.me().id).unwrap().life();
-        a.parts.handle_rumour(Rumour::Announced(proof.peer(), proof.into()), begin);
+        a.parts
+            .handle_rumour(Rumour::Announced(proof.peer(), proof.into()), begin);
         a.parts.dispatch(begin);
         let record = Arc::clone(a.parts.members.record(&me.id).unwrap());
         b.parts.handle_rumour(Rumour::Metadata(me, record), begin);
@@ -953,7 +1191,12 @@ mod tests {
                 }
                 std::mem::swap(&mut a, &mut b);
             }
-            now = [&a, &b].iter().filter_map(|node| node.poll_timeout()).min().unwrap().max(now);
+            now = [&a, &b]
+                .iter()
+                .filter_map(|node| node.poll_timeout())
+                .min()
+                .unwrap()
+                .max(now);
         }
         assert_eq!(a.metadata(b.me().id), None);
         assert_eq!(a.status(b.me().id), Some(MemberStatus::Alive));
@@ -973,7 +1216,12 @@ mod tests {
         let claim = MemberState::new(me.with_generation(far, 0), 0, SwimStatus::Alive);
         node.run_actions([Action::HandleOwnEntry(claim)], now);
         assert_eq!(node.me().epoch(), me.epoch());
-        let other = Peer::new(machine(2, now).me().id, "10.0.0.2:7946".parse().unwrap(), far, 0);
+        let other = Peer::new(
+            machine(2, now).me().id,
+            "10.0.0.2:7946".parse().unwrap(),
+            far,
+            0,
+        );
         let leave = LocalKey::new(key(2), cluster(), 0, None).sign_leave(other);
         node.parts.handle_rumour(Rumour::Left(leave.into()), now);
         assert!(
@@ -996,19 +1244,27 @@ mod tests {
             peer_state.members.push(MemberState::new(peer, 0, state));
             let request = encoding::cbor::write(&Request::Exchange(peer_state.encode()));
             let request = wire::seal(a.parts.link.wire().cluster(), Kind::Request, &request);
-            a.handle_request("10.0.0.3:7946".parse().unwrap(), &mut request.to_vec(), now).unwrap();
-            let stamp = Stamp { epoch: peer.epoch(), version: 9 };
+            a.handle_request("10.0.0.3:7946".parse().unwrap(), &mut request.to_vec(), now)
+                .unwrap();
+            let stamp = Stamp {
+                epoch: peer.epoch(),
+                version: 9,
+            };
             let proof = *LocalKey::new(key(2), cluster(), 0, None)
                 .record(peer.addr(), stamp, metadata("n2"))
                 .unwrap()
                 .life();
-            a.parts.handle_rumour(Rumour::Announced(peer, proof.into()), now);
+            a.parts
+                .handle_rumour(Rumour::Announced(peer, proof.into()), now);
             a.parts.dispatch(now);
             assert_eq!(a.status(peer.id), None, "{state:?}");
         }
         b.join([a.me().addr()], now);
         exchange_all(&mut a, &mut b, now);
-        assert!(b.me().bump() > peer.bump(), "the node rejoins in a new generation");
+        assert!(
+            b.me().bump() > peer.bump(),
+            "the node rejoins in a new generation"
+        );
         assert_eq!(a.status(peer.id), Some(MemberStatus::Alive));
         assert_eq!(a.peer(peer.id), Some(*b.me()));
     }

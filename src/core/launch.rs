@@ -104,41 +104,126 @@ pub fn decide(facts: &Facts) -> Instruction {
     use Instruction::{AwaitDecision, Fail, MoveAside, Start};
     use Permission::{DataIsOld, Resume, Withheld};
 
-    let (check, wait) = (Instruction::Check, |it: &Obstacle| Instruction::Wait(it.clone()));
+    let (check, wait) = (Instruction::Check, |it: &Obstacle| {
+        Instruction::Wait(it.clone())
+    });
     let is_unusable = matches!(
         facts,
-        Facts { data: Some(Unreadable(_)), .. }
-            | Facts { data: Some(Present), permission: Some(DataIsOld), .. }
+        Facts {
+            data: Some(Unreadable(_)),
+            ..
+        } | Facts {
+            data: Some(Present),
+            permission: Some(DataIsOld),
+            ..
+        }
     );
     match facts {
-        Facts { is_agent_unusable: true, disk: Some(Disk { refusal: Some(it), .. }), .. } => wait(it),
-        Facts { is_agent_unusable: true, record: None, .. } => check(Check::Record),
-        Facts { is_agent_unusable: true, record: Some(it), .. } => {
-            it.obstacle().map_or(Instruction::StartFromRecord, Instruction::Wait)
-        }
+        Facts {
+            is_agent_unusable: true,
+            disk: Some(Disk {
+                refusal: Some(it), ..
+            }),
+            ..
+        } => wait(it),
+        Facts {
+            is_agent_unusable: true,
+            record: None,
+            ..
+        } => check(Check::Record),
+        Facts {
+            is_agent_unusable: true,
+            record: Some(it),
+            ..
+        } => it
+            .obstacle()
+            .map_or(Instruction::StartFromRecord, Instruction::Wait),
         Facts { disk: None, .. } => check(Check::Disk),
-        Facts { disk: Some(Disk { volume: Some(it), .. }), .. } => wait(it),
+        Facts {
+            disk: Some(Disk {
+                volume: Some(it), ..
+            }),
+            ..
+        } => wait(it),
         Facts { data: None, .. } => check(Check::Data),
-        Facts { data: Some(Inaccessible), .. } => Fail,
-        Facts { data: Some(Unreadable(_)), disk: Some(Disk { is_replaceable: false, .. }), .. } => Fail,
+        Facts {
+            data: Some(Inaccessible),
+            ..
+        } => Fail,
+        Facts {
+            data: Some(Unreadable(_)),
+            disk:
+                Some(Disk {
+                    is_replaceable: false,
+                    ..
+                }),
+            ..
+        } => Fail,
         Facts { tasks: None, .. } => check(Check::Tasks),
-        Facts { tasks: Some(Err(it)), .. } => wait(it),
+        Facts {
+            tasks: Some(Err(it)),
+            ..
+        } => wait(it),
         Facts { old_data: None, .. } if is_unusable => check(Check::OldData),
-        Facts { old_data: Some(Ok(evidence)), .. } if is_unusable => MoveAside(evidence.clone()),
-        Facts { data: Some(Unreadable(it)), .. } => wait(it),
-        Facts { old_data: Some(Err(it)), .. } if is_unusable => wait(it),
-        Facts { permission: None, .. } => check(Check::Permission),
-        Facts { permission: Some(DataIsOld | Withheld), .. } => AwaitDecision,
-        Facts { permission: Some(Resume), sync: None, .. } => check(Check::Sync),
-        Facts { sync: Some(Err(it)), .. } => wait(it),
-        Facts { data: Some(Empty), founders: None, .. } => check(Check::Founders),
-        Facts { founders: Some(Err(it)), .. } => wait(it),
-        Facts { package_data: None, .. } => check(Check::PackageData),
-        Facts { package_data: Some(Err(it)), .. } => wait(it),
-        Facts { disk: Some(Disk { refusal: Some(it), .. }), .. } => wait(it),
+        Facts {
+            old_data: Some(Ok(evidence)),
+            ..
+        } if is_unusable => MoveAside(evidence.clone()),
+        Facts {
+            data: Some(Unreadable(it)),
+            ..
+        } => wait(it),
+        Facts {
+            old_data: Some(Err(it)),
+            ..
+        } if is_unusable => wait(it),
+        Facts {
+            permission: None, ..
+        } => check(Check::Permission),
+        Facts {
+            permission: Some(DataIsOld | Withheld),
+            ..
+        } => AwaitDecision,
+        Facts {
+            permission: Some(Resume),
+            sync: None,
+            ..
+        } => check(Check::Sync),
+        Facts {
+            sync: Some(Err(it)),
+            ..
+        } => wait(it),
+        Facts {
+            data: Some(Empty),
+            founders: None,
+            ..
+        } => check(Check::Founders),
+        Facts {
+            founders: Some(Err(it)),
+            ..
+        } => wait(it),
+        Facts {
+            package_data: None, ..
+        } => check(Check::PackageData),
+        Facts {
+            package_data: Some(Err(it)),
+            ..
+        } => wait(it),
+        Facts {
+            disk: Some(Disk {
+                refusal: Some(it), ..
+            }),
+            ..
+        } => wait(it),
         Facts { peers: None, .. } => check(Check::Peers),
-        Facts { peers: Some(Err(it)), .. } => wait(it),
-        Facts { peers: Some(Ok(())), .. } => Start,
+        Facts {
+            peers: Some(Err(it)),
+            ..
+        } => wait(it),
+        Facts {
+            peers: Some(Ok(())),
+            ..
+        } => Start,
     }
 }
 

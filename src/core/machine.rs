@@ -43,12 +43,16 @@ use crate::{
         NodeRecord, Outgoing, Reason, Server, ServerId, ServerReport, Status, UntrustedRecord,
     },
     counters::Counters,
-    gossip::{Dial, DialError, Event, ExchangeId, Gossip, JoinId, KeysId, Peer, SeedListings, Transmit},
+    gossip::{
+        Dial, DialError, Event, ExchangeId, Gossip, JoinId, KeysId, Peer, SeedListings, Transmit,
+    },
     membership::{Member, Membership},
     membership_rpc::{MembershipRpc, RpcDispatch},
     node::NodeId,
     quorum::Quorum,
-    succession::{Participation, Succession, SuccessionMessage, SuccessionRecord, SuccessionRequest},
+    succession::{
+        Participation, Succession, SuccessionMessage, SuccessionRecord, SuccessionRequest,
+    },
     wire::{EncryptionStatus, KeyChange, KeyState, Keyring},
 };
 
@@ -103,23 +107,40 @@ impl Machine {
         now: Instant,
     ) -> Self {
         let expect = expected_servers(&founding);
-        let seed_wait =
-            SeedWaitPolicy { seed_timeout: founding.timing.patience, ..SeedWaitPolicy::default() };
-        let tags = OwnTags::new(gossip.own_metadata().tags.clone(), record.founding.former_id());
-        let NodeRecord { epoch, founding: record } = record;
+        let seed_wait = SeedWaitPolicy {
+            seed_timeout: founding.timing.patience,
+            ..SeedWaitPolicy::default()
+        };
+        let tags = OwnTags::new(
+            gossip.own_metadata().tags.clone(),
+            record.founding.former_id(),
+        );
+        let NodeRecord {
+            epoch,
+            founding: record,
+        } = record;
         let rpc = MembershipRpc::new(StdRng::from_rng(&mut rng));
         let bootstrap = Bootstrap::new(founding, record, now, rng);
         let membership = gossip.membership();
-        let quorum = Quorum { index: 1, ..Quorum::forming(&membership, expect) };
+        let quorum = Quorum {
+            index: 1,
+            ..Quorum::forming(&membership, expect)
+        };
         let certificate = bootstrap.certificate().cloned().map(Arc::new);
-        let founding = Status { index: 1, ..Self::status(&bootstrap, None, certificate) };
+        let founding = Status {
+            index: 1,
+            ..Self::status(&bootstrap, None, certificate)
+        };
         let succession = Succession::new(gossip.me().id, now);
         let mut machine = Self {
             gossip,
             bootstrap,
             epoch_state: EpochSaveState::saved(epoch),
             server: LocalServerTracker::default(),
-            seeds: SeedState { listed: Seeds::new(), wait: seed_wait },
+            seeds: SeedState {
+                listed: Seeds::new(),
+                wait: seed_wait,
+            },
             tags,
             duplicate: None,
             refresh_tracker: RefreshTracker::new(now),
@@ -164,12 +185,22 @@ impl Machine {
     }
 
     /// Handles a request frame from an incoming TCP stream, and returns the response to send, if any.
-    pub fn handle_request(&mut self, from: SocketAddr, frame: &mut [u8], now: Instant) -> Option<Bytes> {
+    pub fn handle_request(
+        &mut self,
+        from: SocketAddr,
+        frame: &mut [u8],
+        now: Instant,
+    ) -> Option<Bytes> {
         self.gossip.handle_request(from, frame, now)
     }
 
     /// Handles the outcome of an outgoing TCP request: the response, or the reason that none arrived.
-    pub fn handle_reply(&mut self, exchange: ExchangeId, reply: Result<&mut [u8], DialError>, now: Instant) {
+    pub fn handle_reply(
+        &mut self,
+        exchange: ExchangeId,
+        reply: Result<&mut [u8], DialError>,
+        now: Instant,
+    ) {
         self.gossip.handle_reply(exchange, reply, now);
     }
 
@@ -195,7 +226,8 @@ impl Machine {
     pub fn set_seeds(&mut self, seeds: impl IntoIterator<Item = impl Into<Seed>>, now: Instant) {
         self.seeds.listed =
             peer_view::build_seed_list(&self.seeds.listed, seeds.into_iter().map(Into::into), now);
-        self.gossip.set_seeds(self.seeds.listed.keys().copied(), now);
+        self.gossip
+            .set_seeds(self.seeds.listed.keys().copied(), now);
         self.refresh_tracker.force_refresh();
     }
 
@@ -287,7 +319,9 @@ impl Machine {
     }
 
     fn is_other_server(&self, server_id: &ServerId, now: Instant) -> bool {
-        self.server.status(now).is_some_and(|running| running.excludes(server_id))
+        self.server
+            .status(now)
+            .is_some_and(|running| running.excludes(server_id))
     }
 
     /// Handles the local server's request for a bootstrap decision, optionally under its server id. The caller must not
@@ -317,8 +351,11 @@ impl Machine {
     /// Fails if the member is alive or unknown.
     pub fn forget(&mut self, id: NodeId, by: Author, now: Instant) -> Result<bool, ForgetRefused> {
         let last = self.gossip.peer(id);
-        let last =
-            last.map(|peer| LastNodeGeneration { epoch: peer.epoch(), bump: peer.bump(), addr: peer.addr() });
+        let last = last.map(|peer| LastNodeGeneration {
+            epoch: peer.epoch(),
+            bump: peer.bump(),
+            addr: peer.addr(),
+        });
         self.bootstrap().forget(id, last, by, now)
     }
 
@@ -361,8 +398,16 @@ impl Machine {
 
     /// Returns the time at which `handle_timeout` should next be called.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let others = [self.bootstrap.poll_timeout(), self.rpc.poll_timeout(), self.succession.poll_timeout()];
-        others.into_iter().chain([self.gossip.poll_timeout()]).flatten().min()
+        let others = [
+            self.bootstrap.poll_timeout(),
+            self.rpc.poll_timeout(),
+            self.succession.poll_timeout(),
+        ];
+        others
+            .into_iter()
+            .chain([self.gossip.poll_timeout()])
+            .flatten()
+            .min()
     }
 
     /// Completes a batch of input: passes events between gossip and bootstrap, queues outgoing messages, and refreshes
@@ -376,11 +421,15 @@ impl Machine {
             self.gossip.send_founding(to, message, now);
         }
         if self.gossip.take_protocol_news()
-            || self.peer_view_builder().has_new_direct_contact(&self.bootstrap, now)
+            || self
+                .peer_view_builder()
+                .has_new_direct_contact(&self.bootstrap, now)
         {
             self.refresh_tracker.force_refresh();
         }
-        let reason = self.refresh_tracker.poll_refresh(self.membership.index, now);
+        let reason = self
+            .refresh_tracker
+            .poll_refresh(self.membership.index, now);
         if reason == RefreshReason::Changed || reason == RefreshReason::Aged && self.has_aged(now) {
             self.update_peer_view(now);
         }
@@ -388,7 +437,8 @@ impl Machine {
         if self.gossip.is_stale(now) != self.quorum.stale || self.observer_summary.is_due(now) {
             self.refresh_tracker.mark_outdated();
         }
-        self.refresh_tracker.record_silent_voters(self.gossip.silent_voters(now));
+        self.refresh_tracker
+            .record_silent_voters(self.gossip.silent_voters(now));
         // Most datagrams change nothing that the steps below depend on.
         if !self.refresh_tracker.take_outdated() {
             return;
@@ -410,8 +460,12 @@ impl Machine {
         if forgotten == self.forgotten {
             return;
         }
-        for (id, last) in forgotten.iter().filter(|(id, last)| self.forgotten.get(id) != Some(last)) {
-            self.gossip.forget(Peer::new(*id, last.addr, last.epoch, last.bump), now);
+        for (id, last) in forgotten
+            .iter()
+            .filter(|(id, last)| self.forgotten.get(id) != Some(last))
+        {
+            self.gossip
+                .forget(Peer::new(*id, last.addr, last.epoch, last.bump), now);
         }
         self.forgotten = forgotten;
         self.sync_membership();
@@ -419,7 +473,14 @@ impl Machine {
     }
 
     fn peer_view_builder(&self) -> PeerViewBuilder<'_> {
-        let Self { gossip, membership, seeds, forgotten, duplicate, .. } = self;
+        let Self {
+            gossip,
+            membership,
+            seeds,
+            forgotten,
+            duplicate,
+            ..
+        } = self;
         PeerViewBuilder {
             gossip,
             membership,
@@ -445,7 +506,11 @@ impl Machine {
             Event::SaveEpoch(epoch) => self.epoch_state.begin(epoch),
             Event::Founding(from, bytes) => self.handle_peer_message(from, &bytes, now),
             Event::ForeignLife(is_running) => {
-                let distrust = if is_running { UntrustedRecord::Copied } else { UntrustedRecord::RolledBack };
+                let distrust = if is_running {
+                    UntrustedRecord::Copied
+                } else {
+                    UntrustedRecord::RolledBack
+                };
                 self.bootstrap().doubt(distrust, now);
                 self.events.push_back(event);
             }
@@ -471,7 +536,12 @@ impl Machine {
             return self.handle_succession_message(from, message, now);
         }
 
-        let known = (&self.gossip, &self.membership, &self.bootstrap, &self.server);
+        let known = (
+            &self.gossip,
+            &self.membership,
+            &self.bootstrap,
+            &self.server,
+        );
         match rpc_dispatch::handle_rpc_message(&mut self.rpc, known, (from, bytes), now) {
             RpcDispatch::Here => {}
             RpcDispatch::Word(status) => self.bootstrap().hear_admittance(from, *status, now),
@@ -611,7 +681,11 @@ impl Machine {
     /// # Errors
     /// Fails if there is none, or if the local server has begun the new cluster.
     #[doc(hidden)]
-    pub fn cancel_recovery(&mut self, cause: &str, now: Instant) -> Result<(), bootstrap::CancelRefused> {
+    pub fn cancel_recovery(
+        &mut self,
+        cause: &str,
+        now: Instant,
+    ) -> Result<(), bootstrap::CancelRefused> {
         self.bootstrap().cancel_recovery(cause, now)?;
         self.finish_input(now);
         Ok(())
@@ -623,7 +697,10 @@ impl Machine {
         if self.pending_recovery().is_some() {
             return self.bootstrap.voters_before_recovery();
         }
-        self.bootstrap.cluster().map(|cluster| cluster.voters.clone()).unwrap_or_default()
+        self.bootstrap
+            .cluster()
+            .map(|cluster| cluster.voters.clone())
+            .unwrap_or_default()
     }
 
     pub(crate) fn is_forgotten(&self, id: NodeId) -> bool {
@@ -642,7 +719,8 @@ impl Machine {
     /// sent. Other output that depends on the record is held back until [`Self::saved`] is called.
     pub fn poll_save(&mut self) -> Option<Save> {
         let changed = self.bootstrap.poll_save();
-        let founding = changed.or_else(|| self.awaits_save().then(|| self.bootstrap.repeat_save()))?;
+        let founding =
+            changed.or_else(|| self.awaits_save().then(|| self.bootstrap.repeat_save()))?;
         Some(self.epoch_state.save(founding))
     }
 
@@ -664,8 +742,15 @@ impl Machine {
 
     /// Returns the status of gossip encryption, without any key material.
     pub fn secrecy(&self) -> EncryptionStatus {
-        let KeyState { keys, trouble: problem } = self.gossip.key_state().unwrap_or_default();
-        EncryptionStatus { keys, trouble: problem, stranger: self.gossip.stranger().cloned() }
+        let KeyState {
+            keys,
+            trouble: problem,
+        } = self.gossip.key_state().unwrap_or_default();
+        EncryptionStatus {
+            keys,
+            trouble: problem,
+            stranger: self.gossip.stranger().cloned(),
+        }
     }
 
     /// Asks every member for its keyring status, optionally applying `change` first. Returns `None` if gossip is not

@@ -37,7 +37,9 @@ use crate::{
 pub use crate::compat::membership::*;
 
 /// A member's liveness status since its latest known start or rejoin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberStatus {
     /// Responds to probes, from this node or from other members.
@@ -73,7 +75,9 @@ impl StringEnum for MemberStatus {
         match self {
             Self::Alive => "Responds to probes, directly or through another member",
             Self::Suspect => "Missed a probe and has not yet confirmed that it is alive",
-            Self::Failed => "Did not respond before the suspicion timeout: crashed, paused or unreachable",
+            Self::Failed => {
+                "Did not respond before the suspicion timeout: crashed, paused or unreachable"
+            }
             Self::Left => "Left gracefully",
         }
     }
@@ -168,13 +172,18 @@ impl Membership {
         if let Some(id) = voter.id {
             return self.members.get(&id);
         }
-        let agents = self.members.values().filter(|member| voter.is(member.id, &member.endpoints));
+        let agents = self
+            .members
+            .values()
+            .filter(|member| voter.is(member.id, &member.endpoints));
         agents.min_by_key(|member| !member.status.is_active())
     }
 
     /// Returns the members that are alive or suspect.
     pub fn active(&self) -> impl Iterator<Item = &Member> {
-        self.members.values().filter(|member| member.status.is_active())
+        self.members
+            .values()
+            .filter(|member| member.status.is_active())
     }
 
     /// Returns the alive or suspect members that have the server role.

@@ -22,8 +22,8 @@ use rand::{RngExt as _, rngs::StdRng};
 #[doc(hidden)]
 pub use self::compat::ChangeTarget;
 pub use self::message::{
-    AgentStatusReport, ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult, ChangeResultKind,
-    ProbedPath, ReportedServerState,
+    AgentStatusReport, ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult,
+    ChangeResultKind, ProbedPath, ReportedServerState,
 };
 use self::message::{MembershipRpcMessage, SurveyRequest, SurveyResponse};
 use crate::{bootstrap::AdmissionStatus, node::NodeId, shared_state::Replica};
@@ -106,7 +106,14 @@ impl Survey {
             self.missing.iter().partition(|to| self.about.contains(to));
         members.into_iter().chain(others).map(move |to| {
             let (about, attachment) = (self.about.clone(), Some(replica.attachment_for(*to, now)));
-            (*to, MembershipRpcMessage::SurveyRequest(SurveyRequest { request_id, about, attachment }))
+            (
+                *to,
+                MembershipRpcMessage::SurveyRequest(SurveyRequest {
+                    request_id,
+                    about,
+                    attachment,
+                }),
+            )
         })
     }
 }
@@ -166,9 +173,17 @@ impl MembershipRpc {
 
     /// Asks up to [`MOST`] agents in `asked` for their status and for their view of the nodes in `about`. Returns an id
     /// that identifies the results. If [`MOST`] surveys are in progress, the oldest ends now.
-    pub fn survey(&mut self, asked: BTreeSet<NodeId>, about: &BTreeSet<NodeId>, now: Instant) -> u64 {
+    pub fn survey(
+        &mut self,
+        asked: BTreeSet<NodeId>,
+        about: &BTreeSet<NodeId>,
+        now: Instant,
+    ) -> u64 {
         if self.surveys.len() >= MOST
-            && let Some((oldest, _)) = self.surveys.iter().min_by_key(|(_, survey)| survey.deadline)
+            && let Some((oldest, _)) = self
+                .surveys
+                .iter()
+                .min_by_key(|(_, survey)| survey.deadline)
         {
             self.end_survey(*oldest);
         }
@@ -180,7 +195,8 @@ impl MembershipRpc {
             resend_at: Some(now + RESEND_DELAY),
             deadline: now + SURVEY_TIMEOUT,
         };
-        self.outbox.extend(survey.requests(number, &self.replica, now));
+        self.outbox
+            .extend(survey.requests(number, &self.replica, now));
         self.surveys.insert(number, survey);
         if is_over {
             self.end_survey(number);
@@ -190,12 +206,19 @@ impl MembershipRpc {
 
     /// Sends an agent the membership status of its server.
     pub fn tell(&mut self, to: NodeId, status: AdmissionStatus) {
-        self.outbox.push_back((to, MembershipRpcMessage::AdmissionStatus(Box::new(status))));
+        self.outbox
+            .push_back((to, MembershipRpcMessage::AdmissionStatus(Box::new(status))));
     }
 
     /// Forwards an operator's membership change request to the leader's agent. Returns the request id that the response
     /// will carry.
-    pub fn wish(&mut self, to: NodeId, operation: ChangeOperation, node: String, ticket: Option<u64>) -> u64 {
+    pub fn wish(
+        &mut self,
+        to: NodeId,
+        operation: ChangeOperation,
+        node: String,
+        ticket: Option<u64>,
+    ) -> u64 {
         let number = self.rng.random();
         if self.forwarded_requests.len() >= MOST {
             self.forwarded_requests.pop_first();
@@ -215,35 +238,75 @@ impl MembershipRpc {
 
     /// Responds to a membership change request that another agent forwarded. If the response is a plan, issues a
     /// single-use token (ticket) for applying it.
-    pub fn answer_wish(&mut self, to: NodeId, request: &ChangeRequest, result: ChangeResult, now: Instant) {
-        let ChangeResult { verdict, text, newcomer: joiner } = result;
+    pub fn answer_wish(
+        &mut self,
+        to: NodeId,
+        request: &ChangeRequest,
+        result: ChangeResult,
+        now: Instant,
+    ) {
+        let ChangeResult {
+            verdict,
+            text,
+            newcomer: joiner,
+        } = result;
         let ticket = (verdict == ChangeResultKind::Plan).then(|| self.rng.random());
         if let Some(ticket) = ticket {
             self.tickets.retain(|_, ticket| ticket.expires_at > now);
             if self.tickets.len() >= MOST {
                 self.tickets.pop_first();
             }
-            self.tickets.insert(ticket, Ticket { holder: to, expires_at: now + TICKET_LIFETIME });
+            self.tickets.insert(
+                ticket,
+                Ticket {
+                    holder: to,
+                    expires_at: now + TICKET_LIFETIME,
+                },
+            );
         }
-        let outcome =
-            ChangeResponse { request_id: request.request_id, verdict, text, ticket, newcomer: joiner };
-        self.outbox.push_back((to, MembershipRpcMessage::ChangeResponse(outcome)));
+        let outcome = ChangeResponse {
+            request_id: request.request_id,
+            verdict,
+            text,
+            ticket,
+            newcomer: joiner,
+        };
+        self.outbox
+            .push_back((to, MembershipRpcMessage::ChangeResponse(outcome)));
     }
 
     /// Decodes and handles an incoming message.
-    pub fn handle(&mut self, from: NodeId, bytes: &[u8], view: &RpcContext<'_>, now: Instant) -> RpcDispatch {
-        let Some(message) = MembershipRpcMessage::from_bytes(bytes) else { return RpcDispatch::Foreign };
+    pub fn handle(
+        &mut self,
+        from: NodeId,
+        bytes: &[u8],
+        view: &RpcContext<'_>,
+        now: Instant,
+    ) -> RpcDispatch {
+        let Some(message) = MembershipRpcMessage::from_bytes(bytes) else {
+            return RpcDispatch::Foreign;
+        };
         match message {
             MembershipRpcMessage::SurveyRequest(request) => {
-                self.replica.receive(from, request.attachment.as_deref(), (view.may_wish)(from), now);
+                self.replica.receive(
+                    from,
+                    request.attachment.as_deref(),
+                    (view.may_wish)(from),
+                    now,
+                );
                 let report = self.status_report(from, &request, view, now);
                 self.record_reported_state(from, report.server);
-                let response = SurveyResponse { request_id: request.request_id, report };
-                self.outbox.push_back((from, MembershipRpcMessage::SurveyResponse(response)));
+                let response = SurveyResponse {
+                    request_id: request.request_id,
+                    report,
+                };
+                self.outbox
+                    .push_back((from, MembershipRpcMessage::SurveyResponse(response)));
             }
-            MembershipRpcMessage::SurveyResponse(SurveyResponse { request_id: number, report }) => {
-                self.handle_status_report(from, number, report, (view.may_wish)(from), now)
-            }
+            MembershipRpcMessage::SurveyResponse(SurveyResponse {
+                request_id: number,
+                report,
+            }) => self.handle_status_report(from, number, report, (view.may_wish)(from), now),
             MembershipRpcMessage::AdmissionStatus(status) => {
                 if !(status.is_listed && self.take_outdated_report(from, view.server)) {
                     return RpcDispatch::Word(status);
@@ -255,7 +318,8 @@ impl MembershipRpc {
             MembershipRpcMessage::ChangeResponse(outcome) => {
                 if self.forwarded_requests.get(&outcome.request_id) == Some(&from) {
                     self.forwarded_requests.remove(&outcome.request_id);
-                    self.events.push_back(Event::Outcome(outcome.request_id, outcome));
+                    self.events
+                        .push_back(Event::Outcome(outcome.request_id, outcome));
                 }
             }
         }
@@ -264,23 +328,32 @@ impl MembershipRpc {
 
     /// Ends the surveys that have timed out, and resends the others' requests to agents that have not answered.
     pub fn handle_timeout(&mut self, now: Instant) {
-        let ended = self.surveys.extract_if(.., |_, survey| survey.deadline <= now);
-        self.events.extend(ended.map(|(number, survey)| Event::Surveyed(number, survey.reports)));
+        let ended = self
+            .surveys
+            .extract_if(.., |_, survey| survey.deadline <= now);
+        self.events
+            .extend(ended.map(|(number, survey)| Event::Surveyed(number, survey.reports)));
         for (number, survey) in &mut self.surveys {
             if survey.resend_at.take_if(|at| *at <= now).is_some() {
-                self.outbox.extend(survey.requests(*number, &self.replica, now));
+                self.outbox
+                    .extend(survey.requests(*number, &self.replica, now));
             }
         }
     }
 
     /// Returns the time at which `handle_timeout` must be called next.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.surveys.values().map(|survey| survey.resend_at.unwrap_or(survey.deadline)).min()
+        self.surveys
+            .values()
+            .map(|survey| survey.resend_at.unwrap_or(survey.deadline))
+            .min()
     }
 
     /// Returns the next encoded message to send, with its destination.
     pub fn poll_talk(&mut self) -> Option<(NodeId, Vec<u8>)> {
-        self.outbox.pop_front().map(|(to, message)| (to, message.to_bytes()))
+        self.outbox
+            .pop_front()
+            .map(|(to, message)| (to, message.to_bytes()))
     }
 
     /// Returns the next pending event.
@@ -299,7 +372,9 @@ impl MembershipRpc {
         let is_earlier_release = request.attachment.is_none();
         AgentStatusReport {
             server: view.server,
-            applied: self.applied.filter(|_| !(is_earlier_release && self.replica.withholds_index())),
+            applied: self
+                .applied
+                .filter(|_| !(is_earlier_release && self.replica.withholds_index())),
             number: view.number,
             inactive: about().filter(|node| !(view.is_active)(*node)).collect(),
             ways: about().filter_map(view.way).collect(),
@@ -335,9 +410,12 @@ impl MembershipRpc {
         is_trusted: bool,
         now: Instant,
     ) {
-        let Some(survey) = self.surveys.get_mut(&number) else { return };
+        let Some(survey) = self.surveys.get_mut(&number) else {
+            return;
+        };
         if survey.missing.remove(&from) {
-            self.replica.receive(from, report.attachment.as_deref(), is_trusted, now);
+            self.replica
+                .receive(from, report.attachment.as_deref(), is_trusted, now);
             survey.reports.insert(from, report);
         }
         if survey.missing.is_empty() {
@@ -346,8 +424,11 @@ impl MembershipRpc {
     }
 
     fn end_survey(&mut self, number: u64) {
-        self.events
-            .extend(self.surveys.remove(&number).map(|survey| Event::Surveyed(number, survey.reports)));
+        self.events.extend(
+            self.surveys
+                .remove(&number)
+                .map(|survey| Event::Surveyed(number, survey.reports)),
+        );
     }
 
     /// Validates a forwarded membership change request, and emits an event or a refusal. Any authorised agent may ask
@@ -382,7 +463,9 @@ impl MembershipRpc {
             is_void.then(|| refuse("the membership change plan has expired: ask for a new one"))
         };
         match refused {
-            Some(outcome) => self.outbox.push_back((from, MembershipRpcMessage::ChangeResponse(outcome))),
+            Some(outcome) => self
+                .outbox
+                .push_back((from, MembershipRpcMessage::ChangeResponse(outcome))),
             None => self.events.push_back(Event::Wished(from, request)),
         }
     }
@@ -402,7 +485,10 @@ mod tests {
     }
 
     fn now() -> Instant {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         Instant::now()
     }
 
@@ -411,7 +497,13 @@ mod tests {
             server: ReportedServerState::Waiting,
             number: Some(3),
             is_active: &|node| node != id(9),
-            way: &|to| (to == id(5)).then_some(ProbedPath { to, by: Some(Reach::Stream), rtt_us: None }),
+            way: &|to| {
+                (to == id(5)).then_some(ProbedPath {
+                    to,
+                    by: Some(Reach::Stream),
+                    rtt_us: None,
+                })
+            },
             may_wish: &|node| node != id(8),
         }
     }
@@ -427,13 +519,19 @@ mod tests {
         let number = requester.survey([id(2), id(3)].into(), &[id(2), id(9)].into(), now);
         let (to, request) = requester.poll_talk().unwrap();
         assert_eq!(to, id(2));
-        assert_eq!(responder.handle(id(1), &request, &view(), now), RpcDispatch::Here);
+        assert_eq!(
+            responder.handle(id(1), &request, &view(), now),
+            RpcDispatch::Here
+        );
         let (to, answer) = responder.poll_talk().unwrap();
         assert_eq!(to, id(1));
         requester.handle(id(4), &answer, &view(), now);
         requester.handle(id(2), &answer, &view(), now);
         assert_eq!(requester.poll_talk().map(|(to, _)| to), Some(id(3)));
-        assert_eq!((requester.poll_event(), requester.poll_talk()), (None, None));
+        assert_eq!(
+            (requester.poll_event(), requester.poll_talk()),
+            (None, None)
+        );
         requester.handle_timeout(now + RESEND_DELAY);
         assert_eq!(
             requester.poll_talk().map(|(to, _)| to),
@@ -444,7 +542,10 @@ mod tests {
         let Some(Event::Surveyed(of, reports)) = requester.poll_event() else {
             panic!("the survey did not finish")
         };
-        assert_eq!((of, reports.keys().copied().collect::<Vec<_>>()), (number, vec![id(2)]));
+        assert_eq!(
+            (of, reports.keys().copied().collect::<Vec<_>>()),
+            (number, vec![id(2)])
+        );
     }
 
     #[test]
@@ -466,9 +567,16 @@ mod tests {
         let number = requester.survey([id(3)].into(), &BTreeSet::new(), now);
         assert!(requester.poll_talk().is_some());
         requester.handle_timeout(now + RESEND_DELAY);
-        assert_eq!(requester.poll_talk().map(|(to, _)| to), Some(id(3)), "the request is resent");
+        assert_eq!(
+            requester.poll_talk().map(|(to, _)| to),
+            Some(id(3)),
+            "the request is resent"
+        );
         requester.handle_timeout(now + SURVEY_TIMEOUT);
-        assert_eq!(requester.poll_event(), Some(Event::Surveyed(number, BTreeMap::new())));
+        assert_eq!(
+            requester.poll_event(),
+            Some(Event::Surveyed(number, BTreeMap::new()))
+        );
         assert_eq!(requester.poll_timeout(), None);
         assert_eq!(
             requester.handle(id(3), &[0xa0], &view(), now),
@@ -490,10 +598,20 @@ mod tests {
             panic!("the survey did not finish")
         };
         let report = &reports[&id(2)];
-        assert_eq!((of, report.server, report.applied), (number, ReportedServerState::Waiting, Some(7)));
+        assert_eq!(
+            (of, report.server, report.applied),
+            (number, ReportedServerState::Waiting, Some(7))
+        );
         assert_eq!(report.number, Some(3));
         assert!(report.has_away(id(9)) && !report.has_away(id(5)));
-        assert_eq!(report.ways, [ProbedPath { to: id(5), by: Some(Reach::Stream), rtt_us: None }]);
+        assert_eq!(
+            report.ways,
+            [ProbedPath {
+                to: id(5),
+                by: Some(Reach::Stream),
+                rtt_us: None
+            }]
+        );
     }
 
     #[test]
@@ -503,26 +621,47 @@ mod tests {
             requests.wish(id(2), ChangeOperation::Remove, "c".to_owned(), ticket);
             let (_, request) = requests.poll_talk().unwrap();
             leader.handle(id(1), &request, &view(), at);
-            let verdict = if ticket.is_some() { ChangeResultKind::Made } else { ChangeResultKind::Plan };
+            let verdict = if ticket.is_some() {
+                ChangeResultKind::Made
+            } else {
+                ChangeResultKind::Plan
+            };
             if let Some(Event::Wished(from, request)) = leader.poll_event() {
                 assert_eq!(
                     (from, request.verb, request.node.as_str()),
                     (id(1), ChangeOperation::Remove, "c")
                 );
-                let result = ChangeResult { verdict, text: "first".to_owned(), newcomer: None };
+                let result = ChangeResult {
+                    verdict,
+                    text: "first".to_owned(),
+                    newcomer: None,
+                };
                 leader.answer_wish(from, &request, result, at);
             }
             let (_, outcome) = leader.poll_talk().unwrap();
             requests.handle(id(3), &outcome, &view(), at);
-            assert_eq!(requests.poll_event(), None, "a response from the wrong node is ignored");
+            assert_eq!(
+                requests.poll_event(),
+                None,
+                "a response from the wrong node is ignored"
+            );
             requests.handle(id(2), &outcome, &view(), at);
-            let Some(Event::Outcome(_, outcome)) = requests.poll_event() else { panic!("no response") };
+            let Some(Event::Outcome(_, outcome)) = requests.poll_event() else {
+                panic!("no response")
+            };
             outcome
         };
         let plan = round_trip(None, now);
-        assert_eq!((plan.verdict, plan.text.as_str()), (ChangeResultKind::Plan, "first"));
+        assert_eq!(
+            (plan.verdict, plan.text.as_str()),
+            (ChangeResultKind::Plan, "first")
+        );
         assert_eq!(round_trip(plan.ticket, now).verdict, ChangeResultKind::Made);
-        assert_eq!(round_trip(plan.ticket, now).verdict, ChangeResultKind::Refused, "a ticket is single-use");
+        assert_eq!(
+            round_trip(plan.ticket, now).verdict,
+            ChangeResultKind::Refused,
+            "a ticket is single-use"
+        );
         let late = round_trip(None, now);
         assert_eq!(
             round_trip(late.ticket, now + TICKET_LIFETIME).verdict,

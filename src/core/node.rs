@@ -59,7 +59,11 @@ pub struct NilId;
 impl TryFrom<Uuid> for NodeId {
     type Error = NilId;
     fn try_from(uuid: Uuid) -> Result<Self, NilId> {
-        if uuid.is_nil() { Err(NilId) } else { Ok(Self(uuid)) }
+        if uuid.is_nil() {
+            Err(NilId)
+        } else {
+            Ok(Self(uuid))
+        }
     }
 }
 
@@ -84,7 +88,10 @@ impl FromStr for NodeId {
             value: text.to_owned(),
             rule: "a UUID as `chronik-agent members` prints it",
         };
-        Uuid::parse_str(text).ok().and_then(|uuid| uuid.try_into().ok()).ok_or_else(invalid)
+        Uuid::parse_str(text)
+            .ok()
+            .and_then(|uuid| uuid.try_into().ok())
+            .ok_or_else(invalid)
     }
 }
 
@@ -102,7 +109,9 @@ impl fmt::Debug for NodeId {
 
 /// A number that identifies one start of a node: `max(saved + 1, wall clock in milliseconds)`. A later start has a
 /// higher epoch even if the clock went backwards.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 pub struct Epoch(pub u64);
 
 impl Epoch {
@@ -114,7 +123,9 @@ impl Epoch {
     /// start's epoch. It is capped at [`Self::LAST`], because a higher value would be truncated on the wire and look
     /// like an old start.
     pub fn next(previous: Option<Self>, unix_ms: u64) -> Self {
-        let next = previous.map_or(unix_ms, |previous| unix_ms.max(previous.0.saturating_add(1)));
+        let next = previous.map_or(unix_ms, |previous| {
+            unix_ms.max(previous.0.saturating_add(1))
+        });
         Self(next.min(Self::LAST.0))
     }
 }
@@ -192,7 +203,9 @@ macro_rules! name {
 fn is_shell_safe_name(text: &str, longest: usize) -> bool {
     !text.is_empty()
         && text.len() <= longest
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 name!(
@@ -252,15 +265,21 @@ pub fn check_endpoint(addr: &str) -> Result<(), InvalidName> {
             && bytes.all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
     };
     let is_ipv6 = |ip: &str| ip.parse::<std::net::Ipv6Addr>().is_ok();
-    let is_host = |host: &str| match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+    let is_host = |host: &str| match host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+    {
         Some(ip) => {
             is_ipv6(ip)
-                || ip.split_once('%').is_some_and(|(ip, zone)| is_ipv6(ip) && is_shell_safe_name(zone, 15))
+                || ip
+                    .split_once('%')
+                    .is_some_and(|(ip, zone)| is_ipv6(ip) && is_shell_safe_name(zone, 15))
         }
         None => is_name(host),
     };
     let is_port = |port: &str| {
-        port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|port| port > 0)
+        port.bytes().all(|byte| byte.is_ascii_digit())
+            && port.parse::<u16>().is_ok_and(|port| port > 0)
     };
     match addr.rsplit_once(':') {
         Some((host, port)) if is_host(host) && is_port(port) => Ok(()),
@@ -294,7 +313,9 @@ pub type Endpoints = BTreeMap<EndpointName, String>;
 pub type Tags = BTreeMap<TagKey, String>;
 
 /// A node's role in its cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Runs as a server's sidecar: may bootstrap the cluster and vote in it.
@@ -315,7 +336,9 @@ impl StringEnum for Role {
 
     fn meaning(self) -> &'static str {
         match self {
-            Self::Server => "Runs as the sidecar of a server: may bootstrap the cluster and vote in it",
+            Self::Server => {
+                "Runs as the sidecar of a server: may bootstrap the cluster and vote in it"
+            }
             Self::Observer => {
                 "Gossips and answers queries, but takes no part in bootstrap and is never a voter"
             }
@@ -333,7 +356,10 @@ impl fmt::Display for Role {
 #[doc(hidden)]
 pub fn pod_ordinal(pod: &str, statefulset: &str) -> Option<u32> {
     let digits = pod.strip_prefix(statefulset)?.strip_prefix('-')?;
-    digits.parse().ok().filter(|ordinal: &u32| ordinal.to_string() == digits)
+    digits
+        .parse()
+        .ok()
+        .filter(|ordinal: &u32| ordinal.to_string() == digits)
 }
 
 #[cfg(test)]
@@ -350,7 +376,11 @@ mod tests {
     #[test]
     fn epoch_never_decreases() {
         assert_eq!(Epoch::next(None, 50), Epoch(50));
-        assert_eq!(Epoch::next(Some(Epoch(70)), 50), Epoch(71), "the clock went back");
+        assert_eq!(
+            Epoch::next(Some(Epoch(70)), 50),
+            Epoch(71),
+            "the clock went back"
+        );
         assert_eq!(Epoch::next(Some(Epoch(70)), 90), Epoch(90));
         assert_eq!(Epoch::next(Some(Epoch(u64::MAX)), 90), Epoch::LAST);
     }
@@ -364,7 +394,8 @@ mod tests {
         );
         assert!("".parse::<NodeName>().is_err() && "".parse::<ClusterName>().is_err());
         assert!(
-            "a".repeat(32).parse::<ClusterName>().is_ok() && "a".repeat(33).parse::<ClusterName>().is_err()
+            "a".repeat(32).parse::<ClusterName>().is_ok()
+                && "a".repeat(33).parse::<ClusterName>().is_err()
         );
         for text in ["line\nbreak", "\u{1b}[2J", "n\u{202e}2", "n\u{200b}"] {
             assert!(text.parse::<NodeName>().is_err(), "{text:?}");
@@ -374,8 +405,13 @@ mod tests {
 
     #[test]
     fn endpoint_cannot_inject_arguments_lines_or_config_keys() {
-        for fine in ["db1:5001", "10.0.0.1:1", "[fd00::1]:65535", "[fe80::1%eth0]:1", "a_b-c.example.com:80"]
-        {
+        for fine in [
+            "db1:5001",
+            "10.0.0.1:1",
+            "[fd00::1]:65535",
+            "[fe80::1%eth0]:1",
+            "a_b-c.example.com:80",
+        ] {
             assert_eq!(check_endpoint(fine), Ok(()));
         }
         for wrong in [

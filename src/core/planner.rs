@@ -61,8 +61,8 @@ use self::{
 pub use self::{
     comparison::{HashRequest, Hashes, MemberHash},
     inputs::{
-        Abilities, Checks, Desired, Evidence, Inputs, ListedMember, Request, Safeguard, ServerView, Takeover,
-        WriteCheck,
+        Abilities, Checks, Desired, Evidence, Inputs, ListedMember, Request, Safeguard, ServerView,
+        Takeover, WriteCheck,
     },
     space::is_defragmenting,
     waiting::{WaitingServer, delay_from_error},
@@ -75,8 +75,8 @@ pub use crate::shared_state::{
 };
 use crate::{
     admission::{
-        AgentServerState, Change, ClusterObservation, Decider, Facts, JoiningServer, ObservedHealth, Removal,
-        RepairCause, Scheduled, Step, takeover,
+        AgentServerState, Change, ClusterObservation, Decider, Facts, JoiningServer,
+        ObservedHealth, Removal, RepairCause, Scheduled, Step, takeover,
     },
     bootstrap::{AdmissionStatus, ServerId},
     membership_rpc::{ChangeResult, ChangeResultKind},
@@ -181,7 +181,10 @@ pub struct PlannedChange {
 impl Planner {
     /// Returns a planner that lacks one rule, for mutation tests.
     pub fn without(safeguard: Safeguard) -> Self {
-        Self { disabled: Some(safeguard), ..Self::default() }
+        Self {
+            disabled: Some(safeguard),
+            ..Self::default()
+        }
     }
 
     /// Returns the checks that this round needs, and an update that publishes the result of the poll. While all is
@@ -193,7 +196,10 @@ impl Planner {
             it.is_writable
                 && it.next.is_none()
                 && it.member(inputs.me).is_some()
-                && it.members.iter().all(|it| it.state_now(inputs.agents) == MemberState::Current)
+                && it
+                    .members
+                    .iter()
+                    .all(|it| it.state_now(inputs.agents) == MemberState::Current)
         });
         let has_trouble = !is_calm || inputs.is_voter() && !inputs.has_leader();
         let surveys = inputs.is_leader() || has_trouble || inputs.request.is_some();
@@ -204,7 +210,10 @@ impl Planner {
             survey: surveys.then(|| self.coordination.survey(inputs, &about)),
             writes: surveys && inputs.is_voter() && inputs.has_leader(),
             acknowledgements: inputs.is_leader()
-                && (self.in_doubt.iter().any(|id| server.members.contains_key(id))
+                && (self
+                    .in_doubt
+                    .iter()
+                    .any(|id| server.members.contains_key(id))
                     || about.iter().any(|it| !inputs.is_active(*it))),
             about,
         };
@@ -223,30 +232,70 @@ impl Planner {
         } else {
             self.coordination.is_reporter = false;
         }
-        let observation = Observer { inputs, evidence, progress: &self.progress }.observation();
+        let observation = Observer {
+            inputs,
+            evidence,
+            progress: &self.progress,
+        }
+        .observation();
         let evidence = &*self.complete_evidence(inputs, evidence, &observation);
         let mut shared = inputs.shared.clone();
         let confirmed = self.record_outcomes(inputs, &observation, &mut shared.history);
-        let (before, inputs) = (inputs.shared, &Inputs { shared: &shared, ..*inputs });
+        let (before, inputs) = (
+            inputs.shared,
+            &Inputs {
+                shared: &shared,
+                ..*inputs
+            },
+        );
         self.decider.facts = self.facts(inputs, evidence, &observation);
         let (hashes, divergence) = self.compare(inputs, evidence, &observation);
         let mut schedule = self.decider.schedule(&observation, inputs.now);
         schedule.retain(|it| is_supported(&it.candidate.change, &server.abilities));
         let next = schedule.iter().find(|it| it.candidate.removes.is_some());
         let due = schedule.first().filter(|it| it.due <= inputs.now);
-        let is_acting = is_fresh && self.coordination.leads(inputs) && server.abilities.changes.is_some();
+        let is_acting =
+            is_fresh && self.coordination.leads(inputs) && server.abilities.changes.is_some();
         let (intended, response, awaits_proof) = self.decide(inputs, &observation, due, is_acting);
         let mut update = self.update(inputs, shared.history.clone());
-        let waited = due.map_or(Duration::ZERO, |it| inputs.now.saturating_duration_since(it.since));
-        let recorder = Recorder { inputs, observation: &observation, history: &mut update.history };
+        let waited = due.map_or(Duration::ZERO, |it| {
+            inputs.now.saturating_duration_since(it.since)
+        });
+        let recorder = Recorder {
+            inputs,
+            observation: &observation,
+            history: &mut update.history,
+        };
         let step = intended.map(|it| self.begin(it, waited, recorder));
-        let observer = Observer { inputs, evidence, progress: &self.progress };
+        let observer = Observer {
+            inputs,
+            evidence,
+            progress: &self.progress,
+        };
         let (is_change_due, divergence) = (step.is_some() || awaits_proof, divergence.as_ref());
-        let guard = TurnGuard { observer, observation: &observation, is_change_due, next, divergence };
-        let (decides, disabled) = (self.coordination.is_reporter && self.own.reaches_quorum, self.disabled);
-        let round = turns::Round { guard, decides, is_placement_fresh: self.checks_placement, disabled };
+        let guard = TurnGuard {
+            observer,
+            observation: &observation,
+            is_change_due,
+            next,
+            divergence,
+        };
+        let (decides, disabled) = (
+            self.coordination.is_reporter && self.own.reaches_quorum,
+            self.disabled,
+        );
+        let round = turns::Round {
+            guard,
+            decides,
+            is_placement_fresh: self.checks_placement,
+            disabled,
+        };
         let (ledger, hands_over_to) = self.turns.advance(round);
-        update.host.turn.iter_mut().for_each(|report| report.ledger.merge(&ledger));
+        update
+            .host
+            .turn
+            .iter_mut()
+            .for_each(|report| report.ledger.merge(&ledger));
         self.checks_placement =
             awaits_proof || self.turns.is_busy() || is_acting && is_imminent(&schedule, inputs.now);
         let findings = Findings {
@@ -259,17 +308,28 @@ impl Planner {
             next,
             is_stuck: self.coordination.is_stuck(inputs),
         };
-        update.verdict = self.coordination.is_reporter.then(|| self.versions.describe(findings.verdict()));
+        update.verdict = self
+            .coordination
+            .is_reporter
+            .then(|| self.versions.describe(findings.verdict()));
         self.coordination.note_news(before, &update, inputs.now);
-        let waits = is_acting
-            .then(|| self.decider.waits(step.as_ref().map(|it| it.step.clone()), &observation, inputs.now));
+        let waits = is_acting.then(|| {
+            self.decider.waits(
+                step.as_ref().map(|it| it.step.clone()),
+                &observation,
+                inputs.now,
+            )
+        });
         Plan {
             unknown: observer.unknown_members(),
             moves_leadership: has_work(inputs, &observation, &schedule)
                 && self.coordination.take_move(inputs),
             clears_space_alarm: self.coordination.is_reporter
                 && space::may_clear_alarm(observer, self.disabled),
-            waiting: waits.as_ref().map(|it| waiting::servers(&observation, it)).unwrap_or_default(),
+            waiting: waits
+                .as_ref()
+                .map(|it| waiting::servers(&observation, it))
+                .unwrap_or_default(),
             statuses: waits
                 .map(|it| waiting::statuses(observer, &observation, &it, self.successor))
                 .unwrap_or_default(),
@@ -290,14 +350,24 @@ impl Planner {
     /// Notes that the server has made the plan's change, and returns the update that says so.
     pub fn applied(&mut self, plan: &Plan, now: Instant) -> Update {
         let records = plan.step.iter().flat_map(|step| &step.records);
-        let changes: Vec<_> =
-            records.map(|record| ChangeRecord { is_done: true, ..record.clone() }).collect();
-        if changes.iter().filter_map(ChangeRecord::repair_cause).any(|cause| cause != RepairCause::NotReady) {
+        let changes: Vec<_> = records
+            .map(|record| ChangeRecord {
+                is_done: true,
+                ..record.clone()
+            })
+            .collect();
+        if changes
+            .iter()
+            .filter_map(ChangeRecord::repair_cause)
+            .any(|cause| cause != RepairCause::NotReady)
+        {
             self.decider.record_repair(now);
         }
         self.coordination.news_at = Some(now);
-        if let Some((.., joiner)) =
-            plan.step.as_ref().and_then(|it| takeover(&it.step.change, &plan.observation))
+        if let Some((.., joiner)) = plan
+            .step
+            .as_ref()
+            .and_then(|it| takeover(&it.step.change, &plan.observation))
         {
             self.successor = Some(joiner.node);
         }
@@ -305,7 +375,10 @@ impl Planner {
             host: plan.update.host.clone(),
             verdict: None,
             comparison: None,
-            history: History { changes, ..plan.update.history },
+            history: History {
+                changes,
+                ..plan.update.history
+            },
         }
     }
 
@@ -317,15 +390,22 @@ impl Planner {
         schedule: &[Scheduled],
         is_acting: bool,
     ) -> Duration {
-        let is_settling =
-            |id| self.progress.state(id) == MemberState::Current && self.progress.index(id).is_some();
+        let is_settling = |id| {
+            self.progress.state(id) == MemberState::Current && self.progress.index(id).is_some()
+        };
         let is_busy = self.coordination.has_news(inputs)
             || self.turns.is_busy()
             || self.coordination.is_reporter && self.comparator.is_busy()
             || is_acting && is_imminent(schedule, inputs.now)
             || is_acting
-                && observation.learners().any(|(id, it)| it.seen == ObservedHealth::Up && is_settling(id));
-        if is_busy { FAST_POLL_INTERVAL } else { POLL_INTERVAL }
+                && observation
+                    .learners()
+                    .any(|(id, it)| it.seen == ObservedHealth::Up && is_settling(id));
+        if is_busy {
+            FAST_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        }
     }
 
     /// Returns the server's view with the agents that were identified in earlier rounds.
@@ -334,7 +414,11 @@ impl Planner {
         for (id, member) in &mut server.members {
             member.node = member.node.or(self.agents.get(id).copied());
         }
-        self.agents = server.members.iter().filter_map(|(id, it)| Some((id.clone(), it.node?))).collect();
+        self.agents = server
+            .members
+            .iter()
+            .filter_map(|(id, it)| Some((id.clone(), it.node?)))
+            .collect();
         server.abilities.has_comparable_index &= self.disabled != Some(Safeguard::Progress);
         if self.disabled == Some(Safeguard::Takeover) {
             server.abilities.takeover = Takeover::Unsupported;
@@ -353,11 +437,24 @@ impl Planner {
             return Cow::Borrowed(evidence);
         }
         self.successor.take_if(|node| {
-            observation.member_of(*node).is_some_and(|(_, it)| it.is_up())
-                || observation.agents.get(node).is_none_or(|it| it.server == AgentServerState::Begun)
+            observation
+                .member_of(*node)
+                .is_some_and(|(_, it)| it.is_up())
+                || observation
+                    .agents
+                    .get(node)
+                    .is_none_or(|it| it.server == AgentServerState::Begun)
         });
-        let placement = Observer { inputs, evidence, progress: &self.progress }.pinned_placement(observation);
-        Cow::Owned(Evidence { placement, ..evidence.clone() })
+        let placement = Observer {
+            inputs,
+            evidence,
+            progress: &self.progress,
+        }
+        .pinned_placement(observation);
+        Cow::Owned(Evidence {
+            placement,
+            ..evidence.clone()
+        })
     }
 
     /// Updates the members' states and this agent's part from the evidence.
@@ -379,7 +476,8 @@ impl Planner {
         self.own.reaches_quorum = inputs.has_leader() && evidence.writes != WriteCheck::TimedOut;
         let placement = &evidence.placement;
         self.own.data_groups = placement.known_groups();
-        self.own.has_unlisted_data = (placement.is_pinned && !placement.unlisted.is_empty()).then_some(true);
+        self.own.has_unlisted_data =
+            (placement.is_pinned && !placement.unlisted.is_empty()).then_some(true);
         self.coordination.observe(inputs, evidence, self.own);
     }
 
@@ -391,12 +489,26 @@ impl Planner {
         observation: &'a ClusterObservation,
     ) -> (Option<HashRequest>, Option<Divergence<'a>>) {
         let is_own = inputs.shared.history.cluster_id == Some(inputs.cluster.id);
-        self.comparator.adopt(inputs.shared.comparison.as_ref().filter(|_| is_own));
-        let round = divergence::round(Observer { inputs, evidence, progress: &self.progress });
-        let commits = round.commits && self.coordination.is_reporter && inputs.server.abilities.has_hashes;
-        let request = self.comparator.advance(&comparison::Round { commits, ..round });
-        let divergence = self.comparator.result.as_ref().and_then(|it| Divergence::of(it, observation));
-        divergence.iter().for_each(|it| it.restrict(&mut self.decider.facts, inputs.server.leader.as_ref()));
+        self.comparator
+            .adopt(inputs.shared.comparison.as_ref().filter(|_| is_own));
+        let round = divergence::round(Observer {
+            inputs,
+            evidence,
+            progress: &self.progress,
+        });
+        let commits =
+            round.commits && self.coordination.is_reporter && inputs.server.abilities.has_hashes;
+        let request = self
+            .comparator
+            .advance(&comparison::Round { commits, ..round });
+        let divergence = self
+            .comparator
+            .result
+            .as_ref()
+            .and_then(|it| Divergence::of(it, observation));
+        divergence
+            .iter()
+            .for_each(|it| it.restrict(&mut self.decider.facts, inputs.server.leader.as_ref()));
         (request, divergence)
     }
 
@@ -415,7 +527,11 @@ impl Planner {
         if !self.coordination.is_reporter {
             return Vec::new();
         }
-        let mut recorder = Recorder { inputs, observation, history };
+        let mut recorder = Recorder {
+            inputs,
+            observation,
+            history,
+        };
         let confirmed = recorder.confirm();
         before.inspect(|before| recorder.record_external(before));
         recorder.record_size();
@@ -433,7 +549,8 @@ impl Planner {
         match self.choose(inputs, observation, due, is_acting) {
             (Some(it), response) if self.awaits_proof(&it.change, inputs, observation) => (
                 None,
-                response.map(|_| ChangeResult::of(ChangeResultKind::Waits)(AWAITS_PROOF.to_owned())),
+                response
+                    .map(|_| ChangeResult::of(ChangeResultKind::Waits)(AWAITS_PROOF.to_owned())),
                 true,
             ),
             (intended, response) => (intended, response, false),
@@ -454,15 +571,28 @@ impl Planner {
         }
         if !self.own.reaches_quorum {
             let why = "the leader cannot reach a majority of the voters";
-            return (None, inputs.request.map(|_| ChangeResult::of(ChangeResultKind::Waits)(why.to_owned())));
+            return (
+                None,
+                inputs
+                    .request
+                    .map(|_| ChangeResult::of(ChangeResultKind::Waits)(why.to_owned())),
+            );
         }
         if let Some(request) = inputs.request {
-            *requested_at = if request.execute { inputs.now } else { *requested_at };
-            let (intended, response) = requests::answer(&mut self.decider, request, inputs, observation);
+            *requested_at = if request.execute {
+                inputs.now
+            } else {
+                *requested_at
+            };
+            let (intended, response) =
+                requests::answer(&mut self.decider, request, inputs, observation);
             return (intended, Some(response));
         }
-        let may_resume = inputs.now >= *requested_at + intent::RESUME_DELAY && inputs.desired.has_gossip_key;
-        let resumed = may_resume.then(|| requests::resume(&mut self.decider, inputs, observation)).flatten();
+        let may_resume =
+            inputs.now >= *requested_at + intent::RESUME_DELAY && inputs.desired.has_gossip_key;
+        let resumed = may_resume
+            .then(|| requests::resume(&mut self.decider, inputs, observation))
+            .flatten();
         (resumed.or_else(|| due.map(automatic)), None)
     }
 
@@ -474,30 +604,57 @@ impl Planner {
         inputs: &Inputs<'_>,
         observation: &ClusterObservation,
     ) -> bool {
-        if let Change::AdmitVoter(JoiningServer { node, number: None, .. }) = change {
+        if let Change::AdmitVoter(JoiningServer {
+            node, number: None, ..
+        }) = change
+        {
             return inputs.server.abilities.is_status_optional
-                && observation.agents.get(node).is_some_and(|it| it.server == AgentServerState::Lost);
+                && observation
+                    .agents
+                    .get(node)
+                    .is_some_and(|it| it.server == AgentServerState::Lost);
         }
-        let Change::Remove(removed, _) = change else { return false };
+        let Change::Remove(removed, _) = change else {
+            return false;
+        };
         !self.checks_placement
-            || observation.voters().any(|(id, voter)| *id == removed.id && voter.is_up())
+            || observation
+                .voters()
+                .any(|(id, voter)| *id == removed.id && voter.is_up())
                 && self.disabled != Some(Safeguard::CurrentCopies)
                 && !self.progress.confirm_removal(&removed.id, inputs)
     }
 
     /// Records the intent to make a change.
-    fn begin(&self, intended: Intended, waited: Duration, mut recorder: Recorder<'_>) -> PlannedChange {
-        let Recorder { inputs, observation, .. } = recorder;
+    fn begin(
+        &self,
+        intended: Intended,
+        waited: Duration,
+        mut recorder: Recorder<'_>,
+    ) -> PlannedChange {
+        let Recorder {
+            inputs,
+            observation,
+            ..
+        } = recorder;
         let records = recorder.begin(&intended);
         let is_new = *recorder.history != inputs.shared.history;
-        let others =
-            self.agents.values().copied().filter(|it| is_new && *it != inputs.me && inputs.is_active(*it));
+        let others = self
+            .agents
+            .values()
+            .copied()
+            .filter(|it| is_new && *it != inputs.me && inputs.is_active(*it));
         let optimistic = self.decider.facts.safeguards.assume_up(observation);
         PlannedChange {
-            also_gone: self.decider.gone_beside(&intended.change, &optimistic, inputs.now),
+            also_gone: self
+                .decider
+                .gone_beside(&intended.change, &optimistic, inputs.now),
             data_given_up: self.decider.data_given_up(&intended.change, observation),
             is_takeover: takeover(&intended.change, observation).is_some(),
-            step: Step { change: intended.change, on_version: observation.list.version },
+            step: Step {
+                change: intended.change,
+                on_version: observation.list.version,
+            },
             announce_to: others.collect(),
             records,
             waited,
@@ -506,20 +663,40 @@ impl Planner {
     }
 
     fn update(&self, inputs: &Inputs<'_>, history: History) -> Update {
-        let running_version = inputs.server.software_version.as_deref().and_then(versions::sanitize);
-        let host = HostReport { server: Some(self.own), running_version, ..inputs.host.clone() };
+        let running_version = inputs
+            .server
+            .software_version
+            .as_deref()
+            .and_then(versions::sanitize);
+        let host = HostReport {
+            server: Some(self.own),
+            running_version,
+            ..inputs.host.clone()
+        };
         Update {
             host,
             verdict: None,
             comparison: self.comparator.result.clone(),
-            history: History { cluster_id: Some(inputs.cluster.id), ..history },
+            history: History {
+                cluster_id: Some(inputs.cluster.id),
+                ..history
+            },
         }
     }
 
-    fn facts(&self, inputs: &Inputs<'_>, evidence: &Evidence, observation: &ClusterObservation) -> Facts {
+    fn facts(
+        &self,
+        inputs: &Inputs<'_>,
+        evidence: &Evidence,
+        observation: &ClusterObservation,
+    ) -> Facts {
         let mut facts = self.mutate(
-            Observer { inputs, evidence, progress: &self.progress }
-                .facts(observation, self.defragmenting.agents()),
+            Observer {
+                inputs,
+                evidence,
+                progress: &self.progress,
+            }
+            .facts(observation, self.defragmenting.agents()),
         );
         facts.unfit.extend(self.versions.holds(observation));
         facts
@@ -543,15 +720,35 @@ impl Planner {
                 | Safeguard::RemovalIntent
                 | Safeguard::ResumeGuard,
             ) => facts,
-            Some(Safeguard::CurrentCopies) => Facts { lagging: none.lagging, ..facts },
-            Some(Safeguard::DefragHold) => Facts { defragmenting: none.defragmenting, ..facts },
-            Some(Safeguard::Spread) => Facts { failure_domains: none.failure_domains, ..facts },
-            Some(Safeguard::WorkingSuccessor) => {
-                Facts { failed_joins: none.failed_joins, unfit: none.unfit, ..facts }
-            }
-            Some(Safeguard::ProvenSpare) => Facts { learners: none.learners, ..facts },
-            Some(Safeguard::TurnHold) => Facts { turn: None, ..facts },
-            Some(Safeguard::Deadline) => Facts { deadlines: none.deadlines, ..facts },
+            Some(Safeguard::CurrentCopies) => Facts {
+                lagging: none.lagging,
+                ..facts
+            },
+            Some(Safeguard::DefragHold) => Facts {
+                defragmenting: none.defragmenting,
+                ..facts
+            },
+            Some(Safeguard::Spread) => Facts {
+                failure_domains: none.failure_domains,
+                ..facts
+            },
+            Some(Safeguard::WorkingSuccessor) => Facts {
+                failed_joins: none.failed_joins,
+                unfit: none.unfit,
+                ..facts
+            },
+            Some(Safeguard::ProvenSpare) => Facts {
+                learners: none.learners,
+                ..facts
+            },
+            Some(Safeguard::TurnHold) => Facts {
+                turn: None,
+                ..facts
+            },
+            Some(Safeguard::Deadline) => Facts {
+                deadlines: none.deadlines,
+                ..facts
+            },
         }
     }
 }
@@ -562,7 +759,9 @@ fn is_supported(change: &Change, abilities: &Abilities) -> bool {
 }
 
 fn is_imminent(schedule: &[Scheduled], now: Instant) -> bool {
-    schedule.first().is_some_and(|it| it.due <= now + 2 * POLL_INTERVAL)
+    schedule
+        .first()
+        .is_some_and(|it| it.due <= now + 2 * POLL_INTERVAL)
 }
 
 /// Returns true if something needs an agent on the leader's host.
@@ -588,6 +787,9 @@ fn automatic(Scheduled { candidate, .. }: &Scheduled) -> Intended {
         cause: candidate.cause().map_or(routine, RepairCause::code),
         requester: None,
         replacement: candidate.replacement.clone(),
-        replaces: candidate.removes.as_ref().map(|(member, _)| member.id.clone()),
+        replaces: candidate
+            .removes
+            .as_ref()
+            .map(|(member, _)| member.id.clone()),
     }
 }

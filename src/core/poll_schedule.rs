@@ -108,7 +108,8 @@ impl PollSchedule {
 
     /// Records a finished poll.
     pub fn handle_poll(&mut self, poll: Poll) {
-        let has_recovered = poll.has_succeeded() && self.last.is_some_and(|last| !last.has_succeeded());
+        let has_recovered =
+            poll.has_succeeded() && self.last.is_some_and(|last| !last.has_succeeded());
         let is_settled = poll.has_succeeded() && self.duty != Duty::Searching;
         if has_recovered || is_settled {
             self.attempts = 0;
@@ -187,21 +188,36 @@ impl PollSchedule {
             PollOutcome::Throttled => false,
         };
         let doublings = self.attempts.saturating_sub(1).min(16);
-        let ceiling = last.intervals.floor.max(Duration::from_millis(250)).saturating_mul(1 << doublings);
+        let ceiling = last
+            .intervals
+            .floor
+            .max(Duration::from_millis(250))
+            .saturating_mul(1 << doublings);
 
-        let interval =
-            if is_backing_off && ceiling < longest { self.random((ceiling / 2, ceiling)) } else { longest };
+        let interval = if is_backing_off && ceiling < longest {
+            self.random((ceiling / 2, ceiling))
+        } else {
+            longest
+        };
         last.next_allowed().max(last.began + interval)
     }
 
     /// Returns the interval at which any backoff ends.
     fn longest_interval(&mut self, last: &Poll) -> Duration {
-        let PollIntervals { floor, settled, is_rationed } = last.intervals;
+        let PollIntervals {
+            floor,
+            settled,
+            is_rationed,
+        } = last.intervals;
 
         if !is_rationed {
-            let interval = self.random((settled / 2, settled * 3 / 2)).min(MAX_UNRATIONED_INTERVAL);
+            let interval = self
+                .random((settled / 2, settled * 3 / 2))
+                .min(MAX_UNRATIONED_INTERVAL);
             return match last.outcome {
-                PollOutcome::Listed { valid_for: Some(ttl) } => interval.min(ttl.max(MIN_TTL)),
+                PollOutcome::Listed {
+                    valid_for: Some(ttl),
+                } => interval.min(ttl.max(MIN_TTL)),
                 PollOutcome::Listed { valid_for: None } => interval,
                 PollOutcome::Failed | PollOutcome::Throttled => self.random(DUTY_INTERVAL),
             };

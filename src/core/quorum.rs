@@ -81,17 +81,27 @@ pub struct Quorum {
 fn missing_reason(voter: &Voter, membership: &Membership, is_silent: bool) -> String {
     let agent = membership.agent_of(voter);
     let name = agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string());
-    match (agent.map(|agent| agent.status), HeldBack::of_voter(voter, membership)) {
-        (Some(status), _) if is_silent => format!("voter {name} has not been heard from recently ({status})"),
+    match (
+        agent.map(|agent| agent.status),
+        HeldBack::of_voter(voter, membership),
+    ) {
+        (Some(status), _) if is_silent => {
+            format!("voter {name} has not been heard from recently ({status})")
+        }
         (_, Some(held)) => {
-            format!("voter {name} must be restored or replaced: its server {}", held.predicate)
+            format!(
+                "voter {name} must be restored or replaced: its server {}",
+                held.predicate
+            )
         }
         (Some(status), None) if status.is_active() => {
             format!("voter {name} has an unresponsive server ({status})")
         }
         (Some(status), None) => format!("voter {name} is gone ({status})"),
         (None, None) => {
-            format!("voter {name} is not a known member: not seen since this agent started, or forgotten")
+            format!(
+                "voter {name} is not a known member: not seen since this agent started, or forgotten"
+            )
         }
     }
 }
@@ -111,7 +121,10 @@ impl Quorum {
     /// Returns the ids of the voters that appear in the membership view, whether alive or not.
     pub fn known_voters(membership: &Membership, bootstrap: &Status) -> Vec<NodeId> {
         let voters = bootstrap.cluster.iter().flat_map(|cluster| &cluster.voters);
-        voters.filter_map(|voter| membership.agent_of(voter)).map(|member| member.id).collect()
+        voters
+            .filter_map(|voter| membership.agent_of(voter))
+            .map(|member| member.id)
+            .collect()
     }
 
     /// Computes the current quorum status.
@@ -194,15 +207,18 @@ impl Quorum {
     ) -> Self {
         let is_silent = |member: &Member| member.status.is_active() && silent.contains(&member.id);
         let is_available = |member: &Member| {
-            member.status.is_active() && member.founding.server_up != Some(false) && !is_silent(member)
+            member.status.is_active()
+                && member.founding.server_up != Some(false)
+                && !is_silent(member)
         };
         let (mut alive, mut starting, mut missing, mut reasons) = (0, 0, Vec::new(), Vec::new());
         for voter in &cluster.voters {
             match membership.agent_of(voter) {
                 Some(member) if is_available(member) => alive += 1,
                 Some(member) => {
-                    starting +=
-                        usize::from(!cluster.established && member.status.is_active() && !is_silent(member));
+                    starting += usize::from(
+                        !cluster.established && member.status.is_active() && !is_silent(member),
+                    );
                     reasons.push(missing_reason(voter, membership, is_silent(member)));
                     missing.push(Missing {
                         id: Some(member.id),
@@ -214,7 +230,12 @@ impl Quorum {
                 None => {
                     let name = voter.to_string();
                     reasons.push(missing_reason(voter, membership, false));
-                    missing.push(Missing { id: voter.id, name, status: None, since: None });
+                    missing.push(Missing {
+                        id: voter.id,
+                        name,
+                        status: None,
+                        since: None,
+                    });
                 }
             }
         }
@@ -233,7 +254,10 @@ impl Quorum {
                     .to_owned(),
             );
         }
-        let servers = membership.active_servers().filter(|member| !is_silent(member)).count();
+        let servers = membership
+            .active_servers()
+            .filter(|member| !is_silent(member))
+            .count();
         Self {
             index: 0,
             status,
@@ -260,8 +284,12 @@ impl Quorum {
         expect: Option<NonZeroU16>,
         silent: &BTreeSet<NodeId>,
     ) -> Self {
-        let is_available = |member: &Member| member.status.is_active() && !silent.contains(&member.id);
-        let alive = membership.active_servers().filter(|member| is_available(member)).count();
+        let is_available =
+            |member: &Member| member.status.is_active() && !silent.contains(&member.id);
+        let alive = membership
+            .active_servers()
+            .filter(|member| is_available(member))
+            .count();
         let voters = expect.map_or(0, |expect| usize::from(expect.get()));
         let gone = |member: &&Member| !is_available(member) && member.role == Role::Server;
         let missing: Vec<Missing> = membership
@@ -313,13 +341,23 @@ impl Quorum {
 
     /// Replaces this status with `next`. If they differ, increments the index and returns true.
     pub fn update(&mut self, mut next: Self, now: Instant) -> bool {
-        for missing in next.missing.iter_mut().filter(|missing| missing.status.is_some()) {
+        for missing in next
+            .missing
+            .iter_mut()
+            .filter(|missing| missing.status.is_some())
+        {
             let known = self.missing.iter().find(|known| known.id == missing.id);
             missing.since = missing.since.or_else(|| known?.since).or(Some(now));
         }
-        let next = Self { index: self.index, ..next };
+        let next = Self {
+            index: self.index,
+            ..next
+        };
         let changed = *self != next;
-        *self = Self { index: self.index + u64::from(changed), ..next };
+        *self = Self {
+            index: self.index + u64::from(changed),
+            ..next
+        };
         changed
     }
 }
@@ -351,16 +389,28 @@ mod tests {
         /// The agent has not been seen since this node started.
         Unknown,
     }
-    use SimulatedVoterState::{Failed, Healthy, Left, NoRecentContact, ServerDown, Suspect, Unknown};
+    use SimulatedVoterState::{
+        Failed, Healthy, Left, NoRecentContact, ServerDown, Suspect, Unknown,
+    };
 
-    const ALL: [SimulatedVoterState; 7] =
-        [Healthy, Suspect, ServerDown, NoRecentContact, Failed, Left, Unknown];
+    const ALL: [SimulatedVoterState; 7] = [
+        Healthy,
+        Suspect,
+        ServerDown,
+        NoRecentContact,
+        Failed,
+        Left,
+        Unknown,
+    ];
 
     fn id(number: usize) -> NodeId {
         key(u8::try_from(number).unwrap()).id()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "tests need an arbitrary start time"
+    )]
     fn now() -> Instant {
         Instant::now()
     }
@@ -377,12 +427,20 @@ mod tests {
             ServerDown => Some(false),
             Healthy | NoRecentContact | Failed | Left | Unknown => None,
         };
-        let summary = BootstrapSummary { server_up, ..BootstrapSummary::default() };
+        let summary = BootstrapSummary {
+            server_up,
+            ..BootstrapSummary::default()
+        };
         Member {
             id: id(number),
             addr: ([127, 0, 0, 1], 7946).into(),
             status,
-            metadata: Metadata { role, founding: summary, ..Metadata::placeholder(id(number)) }.into(),
+            metadata: Metadata {
+                role,
+                founding: summary,
+                ..Metadata::placeholder(id(number))
+            }
+            .into(),
             epoch: Epoch(1),
             since: now(),
             last_heard: None,
@@ -397,16 +455,28 @@ mod tests {
     fn view(servers: &[SimulatedVoterState]) -> (Membership, BTreeSet<NodeId>) {
         let seen = servers.iter().enumerate().filter(|(_, is)| **is != Unknown);
         let members = seen.map(|(number, is)| member(number, *is, Role::Server));
-        let members =
-            members.chain([member(100, Failed, Role::Observer), member(101, Healthy, Role::Observer)]);
+        let members = members.chain([
+            member(100, Failed, Role::Observer),
+            member(101, Healthy, Role::Observer),
+        ]);
         let members: BTreeMap<_, _> = members.map(|member| (member.id, member)).collect();
-        let silent = servers.iter().enumerate().filter(|(_, is)| **is == NoRecentContact);
-        (Membership { index: 1, members }, silent.map(|(number, _)| id(number)).collect())
+        let silent = servers
+            .iter()
+            .enumerate()
+            .filter(|(_, is)| **is == NoRecentContact);
+        (
+            Membership { index: 1, members },
+            silent.map(|(number, _)| id(number)).collect(),
+        )
     }
 
     fn founding(voters: Option<usize>, established: bool) -> Status {
-        let voter =
-            |number| Voter { id: Some(id(number)), ordinal: None, name: None, endpoints: Endpoints::new() };
+        let voter = |number| Voter {
+            id: Some(id(number)),
+            ordinal: None,
+            name: None,
+            endpoints: Endpoints::new(),
+        };
         Status {
             index: 1,
             decision: Decision::Wait { reasons: vec![] },
@@ -431,7 +501,9 @@ mod tests {
     /// Returns every combination of conditions for `count` servers.
     fn all_combinations(count: u32) -> impl Iterator<Item = Vec<SimulatedVoterState>> {
         (0..ALL.len().pow(count)).map(move |number| {
-            (0..count).map(|place| ALL[number / ALL.len().pow(place) % ALL.len()]).collect()
+            (0..count)
+                .map(|place| ALL[number / ALL.len().pow(place) % ALL.len()])
+                .collect()
         })
     }
 
@@ -439,7 +511,9 @@ mod tests {
     fn majority_is_correct_for_every_combination_of_voter_states() {
         for count in 1..=4_u32 {
             for servers in all_combinations(count) {
-                for (is_stale, established) in [(false, false), (false, true), (true, false), (true, true)] {
+                for (is_stale, established) in
+                    [(false, false), (false, true), (true, false), (true, true)]
+                {
                     let (membership, unheard) = view(&servers);
                     let (voters, unheard) = (servers.len(), is_stale.then_some(&unheard));
                     let quorum = Quorum::assess(
@@ -453,28 +527,53 @@ mod tests {
                         servers.iter().filter(|is| wanted.contains(is)).count()
                     };
                     // Recent contact matters only when the view is stale.
-                    let alive =
-                        number(&[Healthy, Suspect]) + if is_stale { 0 } else { number(&[NoRecentContact]) };
-                    let starting = if established { 0 } else { number(&[ServerDown]) };
+                    let alive = number(&[Healthy, Suspect])
+                        + if is_stale {
+                            0
+                        } else {
+                            number(&[NoRecentContact])
+                        };
+                    let starting = if established {
+                        0
+                    } else {
+                        number(&[ServerDown])
+                    };
                     let status = match (alive * 2 > voters, (alive + starting) * 2 > voters) {
                         (true, _) if is_stale && voters > 1 => QuorumStatus::Lost,
                         (true, _) => QuorumStatus::Quorate,
                         (false, true) => QuorumStatus::Forming,
                         (false, false) => QuorumStatus::Lost,
                     };
-                    let case =
-                        format!("{servers:?}, stale: {is_stale}, established: {established}: {quorum:?}");
+                    let case = format!(
+                        "{servers:?}, stale: {is_stale}, established: {established}: {quorum:?}"
+                    );
                     assert_eq!(quorum.status, status, "{case}");
-                    assert_eq!(quorum.has_quorum(), status == QuorumStatus::Quorate, "{case}");
+                    assert_eq!(
+                        quorum.has_quorum(),
+                        status == QuorumStatus::Quorate,
+                        "{case}"
+                    );
                     assert_eq!(
                         (quorum.voters, quorum.voters_alive, quorum.required),
                         (voters, alive, voters / 2 + 1),
                         "{case}"
                     );
-                    assert_eq!((quorum.missing.len(), quorum.stale), (voters - alive, is_stale), "{case}");
-                    assert_eq!(quorum.reasons.len(), voters - alive + usize::from(is_stale), "{case}");
+                    assert_eq!(
+                        (quorum.missing.len(), quorum.stale),
+                        (voters - alive, is_stale),
+                        "{case}"
+                    );
+                    assert_eq!(
+                        quorum.reasons.len(),
+                        voters - alive + usize::from(is_stale),
+                        "{case}"
+                    );
                     let there = number(&[Healthy, Suspect, ServerDown])
-                        + if is_stale { 0 } else { number(&[NoRecentContact]) };
+                        + if is_stale {
+                            0
+                        } else {
+                            number(&[NoRecentContact])
+                        };
                     assert_eq!(quorum.expect_met, there >= 2, "{case}");
                 }
             }
@@ -484,7 +583,13 @@ mod tests {
     #[test]
     fn servers_are_counted_against_expect_before_bootstrap() {
         for servers in all_combinations(3) {
-            for (expect, required) in [(None, 0), (Some(1), 1), (Some(2), 2), (Some(3), 2), (Some(4), 3)] {
+            for (expect, required) in [
+                (None, 0),
+                (Some(1), 1),
+                (Some(2), 2),
+                (Some(3), 2),
+                (Some(4), 3),
+            ] {
                 for is_stale in [false, true] {
                     let (membership, unheard) = view(&servers);
                     let quorum = Quorum::assess(
@@ -499,18 +604,33 @@ mod tests {
                         NoRecentContact => !is_stale,
                         Failed | Left | Unknown => false,
                     };
-                    let (alive, expected) =
-                        (servers.iter().filter(is_available).count(), usize::from(expect.unwrap_or(0)));
+                    let (alive, expected) = (
+                        servers.iter().filter(is_available).count(),
+                        usize::from(expect.unwrap_or(0)),
+                    );
                     let seen = servers.iter().filter(|is| **is != Unknown).count();
-                    let case = format!("{servers:?}, stale: {is_stale}, expected: {expect:?}: {quorum:?}");
-                    assert_eq!((quorum.status, quorum.required), (QuorumStatus::Forming, required), "{case}");
+                    let case =
+                        format!("{servers:?}, stale: {is_stale}, expected: {expect:?}: {quorum:?}");
+                    assert_eq!(
+                        (quorum.status, quorum.required),
+                        (QuorumStatus::Forming, required),
+                        "{case}"
+                    );
                     assert_eq!(
                         (quorum.voters, quorum.voters_alive),
                         (expected, alive.min(expected)),
                         "{case}"
                     );
-                    assert_eq!(quorum.expect_met, expect.is_some() && alive >= expected, "{case}");
-                    assert_eq!(quorum.missing.len(), seen - alive, "observers are not counted: {case}");
+                    assert_eq!(
+                        quorum.expect_met,
+                        expect.is_some() && alive >= expected,
+                        "{case}"
+                    );
+                    assert_eq!(
+                        quorum.missing.len(),
+                        seen - alive,
+                        "observers are not counted: {case}"
+                    );
                     let waits = quorum.reasons[0].starts_with("waiting for servers");
                     assert_eq!(waits, expect.is_some() && alive < expected, "{case}");
                 }
@@ -521,15 +641,24 @@ mod tests {
     #[test]
     fn duplicate_id_or_differing_voter_lists_mean_no_quorum() {
         let (membership, _) = view(&[Healthy; 3]);
-        let assess =
-            |bootstrap: &Status, duplicate| Quorum::assess(&membership, bootstrap, None, None, duplicate);
+        let assess = |bootstrap: &Status, duplicate| {
+            Quorum::assess(&membership, bootstrap, None, None, duplicate)
+        };
         let mut bootstrap = founding(Some(3), true);
         assert!(assess(&bootstrap, None).has_quorum());
-        assert_eq!(Quorum::known_voters(&membership, &bootstrap), [0, 1, 2].map(id));
+        assert_eq!(
+            Quorum::known_voters(&membership, &bootstrap),
+            [0, 1, 2].map(id)
+        );
         let twice = assess(&bootstrap, Some(([10, 0, 0, 1], 7946).into()));
-        assert_eq!((twice.status, twice.reasons.len()), (QuorumStatus::Conflict, 1));
-        bootstrap.remarks =
-            vec![Reason::VotersDiffer { one: DisplayList(vec![]), other: DisplayList(vec![]) }];
+        assert_eq!(
+            (twice.status, twice.reasons.len()),
+            (QuorumStatus::Conflict, 1)
+        );
+        bootstrap.remarks = vec![Reason::VotersDiffer {
+            one: DisplayList(vec![]),
+            other: DisplayList(vec![]),
+        }];
         assert_eq!(assess(&bootstrap, None).status, QuorumStatus::Lost);
         bootstrap.cluster.as_mut().unwrap().voters.clear();
         bootstrap.remarks.clear();
@@ -544,7 +673,8 @@ mod tests {
     #[test]
     fn index_increases_only_on_change() {
         let (membership, _) = view(&[Healthy; 3]);
-        let assess = |voters| Quorum::assess(&membership, &founding(Some(voters), true), None, None, None);
+        let assess =
+            |voters| Quorum::assess(&membership, &founding(Some(voters), true), None, None, None);
         let mut quorum = assess(3);
         let now = now();
         assert!(!quorum.update(assess(3), now));
@@ -558,8 +688,9 @@ mod tests {
     fn voter_is_missing_since_its_server_became_unresponsive() {
         let bootstrap = founding(Some(3), true);
         let begin = now();
-        let assess =
-            |servers: &[SimulatedVoterState]| Quorum::assess(&view(servers).0, &bootstrap, None, None, None);
+        let assess = |servers: &[SimulatedVoterState]| {
+            Quorum::assess(&view(servers).0, &bootstrap, None, None, None)
+        };
         let mut quorum = assess(&[Healthy; 3]);
         for (servers, seconds, since) in [
             ([Healthy, Healthy, ServerDown], 5, Some(5)),

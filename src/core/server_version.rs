@@ -12,7 +12,18 @@ use serde::{Deserialize, Serialize};
 
 /// A version without its patch number, which does not affect compatibility.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize, Deserialize, JsonSchema,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Encode,
+    Decode,
+    Serialize,
+    Deserialize,
+    JsonSchema,
 )]
 pub struct MinorVersion {
     /// The 3 of 3.5.30.
@@ -34,11 +45,17 @@ impl MinorVersion {
     /// Parses the start of a text such as `3.5.30`.
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('.');
-        Some(Self { major: parts.next()?.parse().ok()?, minor: parts.next()?.parse().ok()? })
+        Some(Self {
+            major: parts.next()?.parse().ok()?,
+            minor: parts.next()?.parse().ok()?,
+        })
     }
 
     fn next(self) -> Self {
-        Self { minor: self.minor.saturating_add(1), ..self }
+        Self {
+            minor: self.minor.saturating_add(1),
+            ..self
+        }
     }
 }
 
@@ -77,10 +94,30 @@ mod tests {
 
     #[test]
     fn cluster_accepts_its_own_version_and_the_next() {
-        let is_too_new =
-            ["2.5.0", "3.8.45", "3.9.1", "3.10.0-rc.1", "3.11.0", "4.9.0", "unknown"].map(|it| {
-                Mismatch::of(MinorVersion::parse(it), MinorVersion::parse("3.9.0")).map(Mismatch::is_too_new)
-            });
-        assert_eq!(is_too_new, [Some(false), Some(false), None, None, Some(true), Some(true), None]);
+        let is_too_new = [
+            "2.5.0",
+            "3.8.45",
+            "3.9.1",
+            "3.10.0-rc.1",
+            "3.11.0",
+            "4.9.0",
+            "unknown",
+        ]
+        .map(|it| {
+            Mismatch::of(MinorVersion::parse(it), MinorVersion::parse("3.9.0"))
+                .map(Mismatch::is_too_new)
+        });
+        assert_eq!(
+            is_too_new,
+            [
+                Some(false),
+                Some(false),
+                None,
+                None,
+                Some(true),
+                Some(true),
+                None
+            ]
+        );
     }
 }

@@ -58,7 +58,11 @@ impl SharedState {
     /// Returns when writes were last known to commit, unless the server has refused one since.
     pub fn committed_at(&self) -> Option<Instant> {
         let (verdict, at) = self.latest.as_ref()?;
-        at.checked_sub(Duration::from_millis(if verdict.is_writable { 0 } else { verdict.commit_age_ms? }))
+        at.checked_sub(Duration::from_millis(if verdict.is_writable {
+            0
+        } else {
+            verdict.commit_age_ms?
+        }))
     }
 
     /// Returns true if the other voters may have no quorum without `node`. Gossip shows a crash before a verdict does.
@@ -79,16 +83,27 @@ impl SharedState {
                 .filter(|it| it.node != me && it.request.purpose == turn::Purpose::Restart)
         };
         self.latest.as_ref()?.0.findings.iter().find(|finding| {
-            matches!(Code::named(&finding.code), Code::TurnFailed | Code::TurnOverdue)
-                && others().any(|it| finding.node.as_ref() == Some(&it.name))
+            matches!(
+                Code::named(&finding.code),
+                Code::TurnFailed | Code::TurnOverdue
+            ) && others().any(|it| finding.node.as_ref() == Some(&it.name))
         })
     }
 
     /// Returns the verdict that the agent `me` may show, with the time of its observation. There is none if it is too
     /// old or its author is gone.
-    pub fn verdict(&self, me: NodeId, agents: &Membership, now: Instant) -> Option<(&Verdict, Instant)> {
+    pub fn verdict(
+        &self,
+        me: NodeId,
+        agents: &Membership,
+        now: Instant,
+    ) -> Option<(&Verdict, Instant)> {
         let (verdict, at) = self.latest.as_ref()?;
-        let ttl = if verdict.member(me).is_some() { MEMBER_TTL } else { NON_MEMBER_TTL };
+        let ttl = if verdict.member(me).is_some() {
+            MEMBER_TTL
+        } else {
+            NON_MEMBER_TTL
+        };
         let author = agents.members.get(&verdict.author)?;
         let can_observe = author.status.is_active() && author.founding.server_up != Some(false);
         (can_observe && now.saturating_duration_since(*at) <= ttl).then_some((verdict, *at))
@@ -158,7 +173,8 @@ pub struct LocalServer {
 impl LocalServer {
     /// Returns the number of groups that the server knows, if it lists them all.
     pub fn all_groups(self) -> Option<usize> {
-        self.data_groups.filter(|_| self.has_unlisted_data.is_none())
+        self.data_groups
+            .filter(|_| self.has_unlisted_data.is_none())
     }
 }
 
@@ -210,11 +226,22 @@ impl Replica {
     }
 
     /// Takes the local planner's results. Also restores a stored history.
-    pub fn update(&mut self, Update { host, verdict, history, comparison }: Update, now: Instant) {
+    pub fn update(
+        &mut self,
+        Update {
+            host,
+            verdict,
+            history,
+            comparison,
+        }: Update,
+        now: Instant,
+    ) {
         self.set_cluster(history.cluster_id);
         self.state.history.merge(history);
         self.state.merge_comparison(comparison.as_ref());
-        host.turn.iter().for_each(|it| self.state.turns.merge(&it.ledger));
+        host.turn
+            .iter()
+            .for_each(|it| self.state.turns.merge(&it.ledger));
         self.host = host;
         if let Some(verdict) = verdict {
             self.state.latest = Some((verdict, now));
@@ -229,7 +256,13 @@ impl Replica {
     /// Discards the state of any other cluster.
     pub(crate) fn set_cluster(&mut self, cluster_id: Option<ClusterId>) {
         if cluster_id.is_some() && cluster_id != self.state.history.cluster_id {
-            (self.state.latest, self.state.history) = (None, History { cluster_id, ..History::default() });
+            (self.state.latest, self.state.history) = (
+                None,
+                History {
+                    cluster_id,
+                    ..History::default()
+                },
+            );
             self.state.comparison = None;
         }
     }
@@ -237,11 +270,18 @@ impl Replica {
     /// Returns true if agents of earlier releases must not be told the applied index. They would promote a learner that
     /// has stalled within 10% of the log.
     pub(crate) fn withholds_index(&self) -> bool {
-        self.host.server.is_some_and(|server| server.is_lagging_learner)
+        self.host
+            .server
+            .is_some_and(|server| server.is_lagging_learner)
     }
 
     pub(crate) fn attachment_for(&self, peer: NodeId, now: Instant) -> Box<Attachment> {
-        let SharedState { latest, history, comparison, .. } = &self.state;
+        let SharedState {
+            latest,
+            history,
+            comparison,
+            ..
+        } = &self.state;
         let age = |at: &Instant| millis(now.saturating_duration_since(*at));
         let history_digest = history.digest();
         Box::new(Attachment {
@@ -253,7 +293,8 @@ impl Replica {
                 .map(|(it, at)| (it.clone(), age(at))),
             history_digest,
             comparison: comparison.clone(),
-            history: (self.peer_digests.get(&peer) != Some(&history_digest)).then(|| history.clone()),
+            history: (self.peer_digests.get(&peer) != Some(&history_digest))
+                .then(|| history.clone()),
         })
     }
 
@@ -271,17 +312,31 @@ impl Replica {
         // An agent of an earlier release has no use for the history.
         let digest = sent.map_or_else(|| self.state.history.digest(), |it| it.history_digest);
         self.peer_digests.insert(from, digest);
-        let Some(sent) = sent.filter(|it| is_trusted && it.cluster_id == self.state.history.cluster_id)
+        let Some(sent) =
+            sent.filter(|it| is_trusted && it.cluster_id == self.state.history.cluster_id)
         else {
             return;
         };
-        self.state.history.merge(sent.history.clone().unwrap_or_default());
+        self.state
+            .history
+            .merge(sent.history.clone().unwrap_or_default());
         self.state.merge_comparison(sent.comparison.as_ref());
-        sent.host.turn.iter().for_each(|it| self.state.turns.merge(&it.ledger));
+        sent.host
+            .turn
+            .iter()
+            .for_each(|it| self.state.turns.merge(&it.ledger));
         if let Some((verdict, age)) = &sent.verdict
-            && let margin = if verdict.author == from { Duration::ZERO } else { RELAY_MARGIN }
+            && let margin = if verdict.author == from {
+                Duration::ZERO
+            } else {
+                RELAY_MARGIN
+            }
             && let Some(at) = now.checked_sub(Duration::from_millis(*age))
-            && self.state.latest.as_ref().is_none_or(|(_, before)| *before + margin <= at)
+            && self
+                .state
+                .latest
+                .as_ref()
+                .is_none_or(|(_, before)| *before + margin <= at)
         {
             self.state.latest = Some((verdict.clone(), at));
         }

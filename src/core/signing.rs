@@ -66,7 +66,14 @@ impl Domain {
     fn bytes(self, cluster: &ClusterName, content: &[u8]) -> Vec<u8> {
         let (kind, name) = (self.text(), cluster.as_str());
         let length = |text: &str| u8::try_from(text.len()).unwrap_or(u8::MAX);
-        [&[length(kind)], kind.as_bytes(), &[length(name)], name.as_bytes(), content].concat()
+        [
+            &[length(kind)],
+            kind.as_bytes(),
+            &[length(name)],
+            name.as_bytes(),
+            content,
+        ]
+        .concat()
     }
 }
 
@@ -104,9 +111,17 @@ impl NodeKey {
     }
 
     /// Signs a statement.
-    pub(crate) fn sign(&self, domain: Domain, cluster: &ClusterName, content: &[u8]) -> SignatureWithKey {
+    pub(crate) fn sign(
+        &self,
+        domain: Domain,
+        cluster: &ClusterName,
+        content: &[u8],
+    ) -> SignatureWithKey {
         let signature = self.0.secret.sign(&domain.bytes(cluster, content));
-        SignatureWithKey { key: self.0.secret.verifying_key().to_bytes(), signature: signature.to_bytes() }
+        SignatureWithKey {
+            key: self.0.secret.verifying_key().to_bytes(),
+            signature: signature.to_bytes(),
+        }
     }
 }
 
@@ -153,15 +168,24 @@ impl Serialize for NodeKey {
 impl<'de> Deserialize<'de> for NodeKey {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = Zeroizing::new(String::deserialize(deserializer)?);
-        let bytes = Zeroizing::new(STANDARD.decode(text.as_bytes()).map_err(serde::de::Error::custom)?);
-        let secret = bytes.as_slice().try_into().map_err(serde::de::Error::custom)?;
+        let bytes = Zeroizing::new(
+            STANDARD
+                .decode(text.as_bytes())
+                .map_err(serde::de::Error::custom)?,
+        );
+        let secret = bytes
+            .as_slice()
+            .try_into()
+            .map_err(serde::de::Error::custom)?;
         Ok(Self::new(&Zeroizing::new(secret)))
     }
 }
 
 /// Derives a node id from a public key: its SHA-256 digest, truncated to a version 8 UUID.
 fn id_of(key: &[u8; KEY_LEN]) -> NodeId {
-    let digest = Sha256::new_with_prefix("chronik-agent node 1").chain_update(key).finalize();
+    let digest = Sha256::new_with_prefix("chronik-agent node 1")
+        .chain_update(key)
+        .finalize();
     let first = digest.first_chunk().copied().unwrap_or_default();
     NodeId::try_from(*uuid::Builder::from_custom_bytes(first).as_uuid())
         .expect("a UUID with a version is not nil")
@@ -195,7 +219,8 @@ impl SignatureWithKey {
     ) -> Result<NodeId, Forged> {
         let key = VerifyingKey::from_bytes(&self.key).map_err(|_| Forged)?;
         let signature = Signature::from_bytes(&self.signature);
-        key.verify_strict(&domain.bytes(cluster, content), &signature).map_err(|_| Forged)?;
+        key.verify_strict(&domain.bytes(cluster, content), &signature)
+            .map_err(|_| Forged)?;
         Ok(id_of(&self.key))
     }
 
@@ -228,7 +253,10 @@ impl<C> Encode<C> for SignatureWithKey {
 }
 
 impl<'b, C> Decode<'b, C> for SignatureWithKey {
-    fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
+    fn decode(
+        d: &mut minicbor::Decoder<'b>,
+        context: &mut C,
+    ) -> Result<Self, minicbor::decode::Error> {
         let bytes: ByteArray<{ Self::LEN }> = d.decode_with(context)?;
         Ok(Self::from_bytes(&bytes))
     }
@@ -277,16 +305,37 @@ impl<T: Statement> Signed<T> {
     }
 
     /// Signs `bytes`, which must decode to `content` and may have additional fields.
-    pub(crate) fn with_bytes(key: &NodeKey, cluster: &ClusterName, content: T, bytes: Vec<u8>) -> Self {
+    pub(crate) fn with_bytes(
+        key: &NodeKey,
+        cluster: &ClusterName,
+        content: T,
+        bytes: Vec<u8>,
+    ) -> Self {
         let seal = key.sign(T::DOMAIN, cluster, &bytes);
-        Self { content, signer: key.id(), cluster: cluster.clone(), bytes, seal }
+        Self {
+            content,
+            signer: key.id(),
+            cluster: cluster.clone(),
+            bytes,
+            seal,
+        }
     }
 
     fn verify(sealed: SignedEncoding) -> Result<Self, SignedDecodeError> {
-        let (cluster, bytes, seal) = (sealed.cluster.parse()?, Vec::from(sealed.bytes), sealed.seal);
+        let (cluster, bytes, seal) = (
+            sealed.cluster.parse()?,
+            Vec::from(sealed.bytes),
+            sealed.seal,
+        );
         let signer = seal.signer(T::DOMAIN, &cluster, &bytes)?;
         let content = minicbor::decode(&bytes)?;
-        Ok(Self { content, signer, cluster, bytes, seal })
+        Ok(Self {
+            content,
+            signer,
+            cluster,
+            bytes,
+            seal,
+        })
     }
 
     fn to_encoding(&self) -> SignedEncoding {
@@ -322,7 +371,9 @@ enum SignedDecodeError {
 ///
 /// # Errors
 /// Fails if the bytes do not decode as a statement of this type.
-pub(crate) fn decode_unverified<T: Statement>(bytes: &[u8]) -> Result<(NodeId, T), minicbor::decode::Error> {
+pub(crate) fn decode_unverified<T: Statement>(
+    bytes: &[u8],
+) -> Result<(NodeId, T), minicbor::decode::Error> {
     let sealed: SignedEncoding = minicbor::decode(bytes)?;
     Ok((id_of(&sealed.seal.key), minicbor::decode(&sealed.bytes)?))
 }
@@ -349,7 +400,10 @@ impl<C, T: Statement> Encode<C> for Signed<T> {
 }
 
 impl<'b, C, T: Statement> Decode<'b, C> for Signed<T> {
-    fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
+    fn decode(
+        d: &mut minicbor::Decoder<'b>,
+        context: &mut C,
+    ) -> Result<Self, minicbor::decode::Error> {
         Self::verify(d.decode_with(context)?).map_err(minicbor::decode::Error::custom)
     }
 }

@@ -1,5 +1,8 @@
 //! Breadth-first search over the states of a model check.
-#![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "hash order is irrelevant: states are visited in queue order"
+)]
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -18,7 +21,11 @@ pub(crate) struct StateSearch<State, Step = ()> {
 
 impl<State: Clone + Eq + Hash, Step: Clone> StateSearch<State, Step> {
     pub(crate) fn new(start: State) -> Self {
-        Self { numbers: HashMap::from_iter([(start.clone(), 0)]), edges: Vec::new(), queue: [start].into() }
+        Self {
+            numbers: HashMap::from_iter([(start.clone(), 0)]),
+            edges: Vec::new(),
+            queue: [start].into(),
+        }
     }
 
     pub(crate) fn pop(&mut self) -> Option<State> {
@@ -46,7 +53,11 @@ impl<State: Clone + Eq + Hash, Step: Clone> StateSearch<State, Step> {
 
     /// Finds a state by its number, in linear time.
     pub(crate) fn state(&self, number: usize) -> &State {
-        self.numbers.iter().find(|(_, other)| **other == number).unwrap().0
+        self.numbers
+            .iter()
+            .find(|(_, other)| **other == number)
+            .unwrap()
+            .0
     }
 
     /// Returns a shortest path to a state: each step, with the number of the state that it leads to.
@@ -76,7 +87,9 @@ impl Hasher for FastHasher {
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
+        bytes
+            .iter()
+            .for_each(|byte| self.write_u64(u64::from(*byte)));
     }
 
     fn write_u64(&mut self, word: u64) {

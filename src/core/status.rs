@@ -71,7 +71,9 @@ pub fn assess(facts: &Facts<'_>) -> Status {
     let health = match phase {
         Phase::Forming => Health::Forming,
         Phase::Unconfirmed => Health::Degraded,
-        Phase::DiscoveryOnly | Phase::Quorate if problems.iter().any(|it| it.degrades) => Health::Degraded,
+        Phase::DiscoveryOnly | Phase::Quorate if problems.iter().any(|it| it.degrades) => {
+            Health::Degraded
+        }
         Phase::DiscoveryOnly | Phase::Quorate => Health::Healthy,
         Phase::NoQuorum
         | Phase::NotWritable
@@ -87,7 +89,10 @@ pub fn assess(facts: &Facts<'_>) -> Status {
             .then(|| situation.failures_tolerated()),
         is_writable: situation.is_writable(),
         partial_reason: situation.partial_reason(),
-        local_progress: facts.verdict.and_then(|it| it.member(facts.me)).map(|it| facts.progress(it)),
+        local_progress: facts
+            .verdict
+            .and_then(|it| it.member(facts.me))
+            .map(|it| facts.progress(it)),
         voters: situation.voters,
         problems,
         condition: own_condition(facts),
@@ -97,7 +102,13 @@ pub fn assess(facts: &Facts<'_>) -> Status {
 impl Status {
     /// Returns the first steps for these voters, or none unless each has one.
     pub fn first_steps(&self, voters: &[&str]) -> Vec<Advice> {
-        let about = |name| self.problems.iter().find(|it| it.node.as_deref() == Some(name))?.advice.first();
+        let about = |name| {
+            self.problems
+                .iter()
+                .find(|it| it.node.as_deref() == Some(name))?
+                .advice
+                .first()
+        };
         let steps: Option<Vec<_>> = voters.iter().copied().map(about).collect();
         Advice::merge(steps.into_iter().flatten())
     }
@@ -106,7 +117,12 @@ impl Status {
 impl Situation<'_> {
     fn problems(&self) -> Vec<Problem> {
         let of_voters = voter_problems(self);
-        let mut problems = [cluster_problems(self, &of_voters), of_voters, other_findings(self)].concat();
+        let mut problems = [
+            cluster_problems(self, &of_voters),
+            of_voters,
+            other_findings(self),
+        ]
+        .concat();
         problems.extend(planned_removal(self, &problems));
         problems.extend(unconfirmed(self, &problems));
         problems.extend(local_problems(self, &problems));
@@ -116,8 +132,15 @@ impl Situation<'_> {
     }
 
     fn summary(&self) -> String {
-        let (alive, required, voters) = (self.available, self.facts.quorum.required, self.voters.len());
-        let count = format!("{alive} of {voters} voters {} alive", if alive == 1 { "is" } else { "are" });
+        let (alive, required, voters) = (
+            self.available,
+            self.facts.quorum.required,
+            self.voters.len(),
+        );
+        let count = format!(
+            "{alive} of {voters} voters {} alive",
+            if alive == 1 { "is" } else { "are" }
+        );
         let tolerated = self.failures_tolerated();
         let has_single_copy = self.has_single_copy();
         match self.phase {
@@ -174,7 +197,10 @@ impl Situation<'_> {
         let surplus = self.available.saturating_sub(self.facts.quorum.required);
         match self.facts.verdict {
             _ if self.phase == Phase::Unconfirmed => 0,
-            Some(verdict) => verdict.assess(self.facts.membership).failures_tolerated.min(surplus),
+            Some(verdict) => verdict
+                .assess(self.facts.membership)
+                .failures_tolerated
+                .min(surplus),
             None if self.facts.lacks_verdict() => 0,
             None => surplus,
         }
@@ -184,7 +210,8 @@ impl Situation<'_> {
         match self.phase {
             Phase::Quorate | Phase::NotWritable => self.facts.is_writable(),
             Phase::NoQuorum | Phase::Recovering => {
-                let is_lost = !self.facts.quorum.stale && self.needed() > 0 && !self.voters.is_empty();
+                let is_lost =
+                    !self.facts.quorum.stale && self.needed() > 0 && !self.voters.is_empty();
                 (is_lost || self.facts.is_writable() == Some(false)).then_some(false)
             }
             Phase::DiscoveryOnly
@@ -205,7 +232,9 @@ impl Situation<'_> {
             {
                 None
             }
-            _ if self.facts.quorum.stale => Some("this agent has no recent contact with the others"),
+            _ if self.facts.quorum.stale => {
+                Some("this agent has no recent contact with the others")
+            }
             _ if self.phase == Phase::Unconfirmed => Some("the latest checks were inconclusive"),
             Some(verdict) => {
                 let is_partial = verdict.assess(self.facts.membership).is_partial

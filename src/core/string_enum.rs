@@ -36,9 +36,13 @@ mod tests {
             "names and descriptions are unique"
         );
         for value in T::ALL {
-            assert_eq!((T::named(value.word()), value.to_string()), (Some(*value), value.word().to_owned()));
+            assert_eq!(
+                (T::named(value.word()), value.to_string()),
+                (Some(*value), value.word().to_owned())
+            );
             assert!(
-                value.word().bytes().all(|byte| byte.is_ascii_lowercase()) && value.meaning().contains(' ')
+                value.word().bytes().all(|byte| byte.is_ascii_lowercase())
+                    && value.meaning().contains(' ')
             );
         }
     }

@@ -179,7 +179,9 @@ impl Succession {
         self.select_cluster(view.cluster);
 
         for member in view.membership.members.values() {
-            let Some(index) = self.consensus().map(|consensus| consensus.list().index) else { break };
+            let Some(index) = self.consensus().map(|consensus| consensus.list().index) else {
+                break;
+            };
             if let Some(list) = announcement::later_list(member, view.cluster.id, index) {
                 self.learn(member.id, &list, view);
             }
@@ -216,7 +218,11 @@ impl Succession {
         if is_initial || is_stored {
             return None;
         }
-        Some(SuccessionRecord { node: self.me, cluster_id: *cluster_id, state: state.clone() })
+        Some(SuccessionRecord {
+            node: self.me,
+            cluster_id: *cluster_id,
+            state: state.clone(),
+        })
     }
 
     pub(crate) fn saved(&mut self, record: SuccessionRecord) {
@@ -247,16 +253,23 @@ impl Succession {
 
     /// Starts over if the cluster is another than before, as after `bootstrap override`.
     fn select_cluster(&mut self, cluster: &Cluster) {
-        if self.current.as_ref().is_some_and(|(id, _)| *id == cluster.id) {
+        if self
+            .current
+            .as_ref()
+            .is_some_and(|(id, _)| *id == cluster.id)
+        {
             return;
         }
 
         self.held.clear();
         self.current = None;
-        let Some(founding) = &cluster.founding else { return };
+        let Some(founding) = &cluster.founding else {
+            return;
+        };
 
         let stored = self.stored_state(cluster.id).cloned();
-        let state = stored.unwrap_or_else(|| DurableState::initial(self.me, founding.ids().collect()));
+        let state =
+            stored.unwrap_or_else(|| DurableState::initial(self.me, founding.ids().collect()));
         self.current = Some((cluster.id, Consensus::new(self.me, state)));
     }
 
@@ -278,13 +291,18 @@ impl Succession {
     /// Adopts a list that `from` calls chosen. Without a gossip key, any host can join and say so. It is then believed
     /// only if it is a voter, if this node has voted for that list, or if too few voters are left to ask.
     fn learn(&mut self, from: NodeId, list: &VoterList, view: &SuccessionView<'_>) {
-        let Some(state) = self.consensus().map(Consensus::state) else { return };
+        let Some(state) = self.consensus().map(Consensus::state) else {
+            return;
+        };
         if list.index <= state.list.index {
             return;
         }
 
         let is_own_vote = list.index - 1 == state.list.index
-            && state.accepted.as_ref().is_some_and(|vote| vote.voters == list.voters);
+            && state
+                .accepted
+                .as_ref()
+                .is_some_and(|vote| vote.voters == list.voters);
         let is_trusted = view.has_key
             || state.list.voters.contains(&from)
             || is_own_vote
@@ -301,7 +319,11 @@ impl Succession {
         self.ballot_at = None;
 
         if let Some(VoterList { index, voters }) = self.consensus().map(Consensus::list) {
-            tracing::info!(index, ?voters, "the agents have agreed on a new list of voters");
+            tracing::info!(
+                index,
+                ?voters,
+                "the agents have agreed on a new list of voters"
+            );
         }
     }
 
@@ -311,9 +333,13 @@ impl Succession {
             return;
         }
 
-        let Some(list) = self.consensus().map(|consensus| consensus.list().clone()) else { return };
+        let Some(list) = self.consensus().map(|consensus| consensus.list().clone()) else {
+            return;
+        };
         let policy = self.policy(&list, view);
-        let Some((_, consensus)) = &mut self.current else { return };
+        let Some((_, consensus)) = &mut self.current else {
+            return;
+        };
         let replies = consensus.handle(from, message, |next| policy.agrees(from, next, now));
 
         if consensus.list().index != list.index {
@@ -345,19 +371,26 @@ impl Succession {
         };
 
         let Some(ballot_at) = self.ballot_at else {
-            let servers = u32::try_from(view.membership.active_servers().count()).unwrap_or(u32::MAX);
-            let stagger = STAGGER_PER_SERVER.saturating_mul(servers.max(1)).min(MAX_STAGGER);
-            self.ballot_at = Some(earliest.max(now) + self.rng.random_range(stagger / 20..=stagger));
+            let servers =
+                u32::try_from(view.membership.active_servers().count()).unwrap_or(u32::MAX);
+            let stagger = STAGGER_PER_SERVER
+                .saturating_mul(servers.max(1))
+                .min(MAX_STAGGER);
+            self.ballot_at =
+                Some(earliest.max(now) + self.rng.random_range(stagger / 20..=stagger));
             return;
         };
         if now < ballot_at {
             return;
         }
 
-        self.ballot_at = Some(now + BALLOT_TIMEOUT + RETRY_BACKOFF.wait(self.attempts, &mut self.rng));
+        self.ballot_at =
+            Some(now + BALLOT_TIMEOUT + RETRY_BACKOFF.wait(self.attempts, &mut self.rng));
         self.attempts = self.attempts.saturating_add(1);
 
-        let Some((_, consensus)) = &mut self.current else { return };
+        let Some((_, consensus)) = &mut self.current else {
+            return;
+        };
         let requests = consensus.propose(voters, self.rng.next_u64());
         self.hold(requests);
         self.deliver_own_messages(view, now);
@@ -369,13 +402,18 @@ impl Succession {
         let policy = self.policy(&state.list, view);
 
         let step = match self.request {
-            Some(request) if now < request.until => policy.next_step(request.successor, request.predecessor),
+            Some(request) if now < request.until => {
+                policy.next_step(request.successor, request.predecessor)
+            }
             Some(_) | None if self.participation == Participation::Successor => {
                 policy.next_step(self.me, None)
             }
             Some(_) | None => None,
         };
-        let settlement = state.accepted.as_ref().map(|_| (state.list.voters.clone(), now + SETTLE_DELAY));
+        let settlement = state
+            .accepted
+            .as_ref()
+            .map(|_| (state.list.voters.clone(), now + SETTLE_DELAY));
         let proposal = step.or(settlement)?;
 
         (self.may_vote(view) && policy.has_live_majority()).then_some(proposal)

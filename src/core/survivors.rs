@@ -77,21 +77,37 @@ pub fn choose<'a>(
         Support::Unranked => false,
         Support::Ranked => true,
     };
-    let cluster = bootstrap.cluster.as_ref().filter(|it| it.established).ok_or(Refusal::NoCluster)?;
+    let cluster = bootstrap
+        .cluster
+        .as_ref()
+        .filter(|it| it.established)
+        .ok_or(Refusal::NoCluster)?;
     if let Some(majority) = unmanaged.majority(&cluster.voters, membership) {
         return Err(Refusal::Unmanaged(majority));
     }
-    let agents = cluster.voters.iter().filter_map(|voter| membership.agent_of(voter));
+    let agents = cluster
+        .voters
+        .iter()
+        .filter_map(|voter| membership.agent_of(voter));
     let voters: Vec<_> = agents.filter(|agent| agent.status.is_active()).collect();
-    if quorum.has_quorum() && voters.iter().filter(|voter| has_leader(voter)).count() >= quorum.required {
+    if quorum.has_quorum()
+        && voters.iter().filter(|voter| has_leader(voter)).count() >= quorum.required
+    {
         return Err(Refusal::HasLeader);
     }
-    compare(&voters, named.and_then(|id| membership.members.get(&id)), is_ranked)
+    compare(
+        &voters,
+        named.and_then(|id| membership.members.get(&id)),
+        is_ranked,
+    )
 }
 
 /// Returns the servers that still run, with a leader, in a configuration that a recovery has replaced.
 pub fn second_cluster(membership: &Membership) -> Vec<&Member> {
-    membership.active_servers().filter(|it| Position::of(it) == Some(Position::SecondCluster)).collect()
+    membership
+        .active_servers()
+        .filter(|it| Position::of(it) == Some(Position::SecondCluster))
+        .collect()
 }
 
 /// Returns the cluster that a recovery has made, if none of its voters' agents is alive.
@@ -99,8 +115,14 @@ pub fn second_cluster(membership: &Membership) -> Vec<&Member> {
 /// Only their reports show that this cluster exists. If they were forgotten, the hosts that have moved their data aside
 /// for it would bootstrap an empty one.
 pub fn lost_successor<'a>(membership: &Membership, bootstrap: &'a Status) -> Option<&'a Cluster> {
-    let cluster = bootstrap.cluster.as_ref().filter(|it| it.founding.is_none())?;
-    let is_recovered = bootstrap.words.iter().any(|it| it.replaced_cluster().is_some());
+    let cluster = bootstrap
+        .cluster
+        .as_ref()
+        .filter(|it| it.founding.is_none())?;
+    let is_recovered = bootstrap
+        .words
+        .iter()
+        .any(|it| it.replaced_cluster().is_some());
     (is_recovered && !membership.active().any(|it| cluster.has_voter(it.id))).then_some(cluster)
 }
 
@@ -108,9 +130,14 @@ pub fn lost_successor<'a>(membership: &Membership, bootstrap: &'a Status) -> Opt
 pub(crate) fn is_superseded(machine: &Machine) -> bool {
     let (membership, status) = (machine.membership(), machine.founding());
     // A recovery that keeps the cluster id can be cancelled until the kept server leads.
-    let is_led = |it: &Member| has_leader(it) && status.cluster.as_ref().is_some_and(|c| c.has_voter(it.id));
+    let is_led =
+        |it: &Member| has_leader(it) && status.cluster.as_ref().is_some_and(|c| c.has_voter(it.id));
     status.replaced_data().is_some()
-        || membership.members.get(&machine.me().id).and_then(Position::of) == Some(Position::SecondCluster)
+        || membership
+            .members
+            .get(&machine.me().id)
+            .and_then(Position::of)
+            == Some(Position::SecondCluster)
             && membership.active().any(is_led)
 }
 
@@ -121,9 +148,17 @@ fn compare<'a>(
 ) -> Result<&'a Member, Refusal<'a>> {
     let index = |member: &Member| Position::of(member)?.index();
     let may_run = |member: &Member| member.founding.server_up != Some(false);
-    let copies = voters.iter().copied().filter(|it| Position::of(it) != Some(Position::NoData));
+    let copies = voters
+        .iter()
+        .copied()
+        .filter(|it| Position::of(it) != Some(Position::NoData));
     let best = copies.clone().max_by_key(|it| {
-        (index(it), Position::of(it) == Some(Position::Unread), may_run(it), Reverse((&it.name, it.id)))
+        (
+            index(it),
+            Position::of(it) == Some(Position::Unread),
+            may_run(it),
+            Reverse((&it.name, it.id)),
+        )
     });
     let keep = named.or(best).ok_or(Refusal::NoData)?;
     let is_comparable = match Position::of(keep) {
@@ -140,12 +175,18 @@ fn compare<'a>(
     let mut rivals = copies.filter(|it| is_comparable && it.id != keep.id);
     if let Some(best) = best.filter(|best| is_comparable && index(best) > index(keep)) {
         let is_unread = Position::of(keep) == Some(Position::Unread);
-        return Err(if is_unread { Refusal::Uncompared(keep) } else { Refusal::Behind(best) });
+        return Err(if is_unread {
+            Refusal::Uncompared(keep)
+        } else {
+            Refusal::Behind(best)
+        });
     }
     if let Some(other) = voters.iter().find(|it| it.id != keep.id && may_run(it)) {
         return Err(Refusal::Running { keep, other });
     }
-    rivals.find(|it| index(it).is_none()).map_or(Ok(keep), |it| Err(Refusal::Uncompared(it)))
+    rivals
+        .find(|it| index(it).is_none())
+        .map_or(Ok(keep), |it| Err(Refusal::Uncompared(it)))
 }
 
 /// An agent of release 0.3.0 announces no position, so its running server counts as having a leader.

@@ -76,20 +76,27 @@ impl Wire {
     /// Returns a filter that checks from the first bytes of a long frame whether its sender holds one of the gossip
     /// keys.
     pub(crate) fn gate(&self) -> Gate {
-        Gate { cluster: self.cluster.clone(), keyring: self.keyring().cloned() }
+        Gate {
+            cluster: self.cluster.clone(),
+            keyring: self.keyring().cloned(),
+        }
     }
 
     /// Replaces the keyring. Has no effect if encryption is off.
     pub(crate) fn set_keyring(&mut self, keyring: Keyring) {
         if let Some(sealer) = &mut self.sealer {
-            self.other_keys.retain(|_, key| keyring.get(*key).is_some() && *key != keyring.sending().id());
+            self.other_keys
+                .retain(|_, key| keyring.get(*key).is_some() && *key != keyring.sending().id());
             sealer.set_keyring(keyring);
         }
     }
 
     /// Returns the keys to try for an address, with the most likely one last. Empty if encryption is off.
     pub(crate) fn keys_for(&self, to: SocketAddr) -> Vec<KeyId> {
-        let mut keys: Vec<_> = self.keyring().map(|keyring| keyring.ids().collect()).unwrap_or_default();
+        let mut keys: Vec<_> = self
+            .keyring()
+            .map(|keyring| keyring.ids().collect())
+            .unwrap_or_default();
         keys.reverse();
         if let Some(other) = self.other_keys.get(&to) {
             keys.retain(|key| key != other);
@@ -100,7 +107,9 @@ impl Wire {
 
     /// Records which key the agent at `addr` has just used, so that packets to it use a key that it can decrypt.
     pub(crate) fn record_key(&mut self, addr: SocketAddr, origin: Option<PacketOrigin>) {
-        let (Some(sealer), Some(PacketOrigin { key, .. })) = (&self.sealer, origin) else { return };
+        let (Some(sealer), Some(PacketOrigin { key, .. })) = (&self.sealer, origin) else {
+            return;
+        };
         if key == sealer.keyring().sending().id() {
             self.other_keys.remove(&addr);
         } else if self.other_keys.len() < replay_window::MAX_SENDERS {
@@ -114,15 +123,33 @@ impl Wire {
     }
 
     /// Wraps the response to a request, encrypting it with the same key as the request.
-    pub(crate) fn seal_reply(&mut self, kind: Kind, payload: &[u8], request: Option<PacketOrigin>) -> Bytes {
-        let (key, packet) = (request.map(|origin| origin.key), request.map(|origin| origin.packet));
+    pub(crate) fn seal_reply(
+        &mut self,
+        kind: Kind,
+        payload: &[u8],
+        request: Option<PacketOrigin>,
+    ) -> Bytes {
+        let (key, packet) = (
+            request.map(|origin| origin.key),
+            request.map(|origin| origin.packet),
+        );
         self.wrap(key, kind, payload, packet)
     }
 
-    fn wrap(&mut self, key: Option<KeyId>, kind: Kind, payload: &[u8], request: Option<PacketId>) -> Bytes {
+    fn wrap(
+        &mut self,
+        key: Option<KeyId>,
+        kind: Kind,
+        payload: &[u8],
+        request: Option<PacketId>,
+    ) -> Bytes {
         match &mut self.sealer {
             None => seal(&self.cluster, kind, payload),
-            Some(sealer) => sealer.seal(&self.cluster, key, kind, &[payload], request).packet,
+            Some(sealer) => {
+                sealer
+                    .seal(&self.cluster, key, kind, &[payload], request)
+                    .packet
+            }
         }
     }
 
@@ -146,8 +173,11 @@ impl Wire {
     /// Builds a packet that asks a peer for its cluster name, and returns it with its packet id. Unlike other packets,
     /// it can be decrypted by any agent that has `key`, even one in another cluster.
     pub(crate) fn seal_name_query(&mut self, key: KeyId) -> (Bytes, Option<PacketId>) {
-        let Some(sealer) = &mut self.sealer else { return (seal(&self.cluster, Kind::Refusal, &[]), None) };
-        let SealedPacket { packet, id } = sealer.seal(&self.cluster, Some(key), Kind::Refusal, &[], None);
+        let Some(sealer) = &mut self.sealer else {
+            return (seal(&self.cluster, Kind::Refusal, &[]), None);
+        };
+        let SealedPacket { packet, id } =
+            sealer.seal(&self.cluster, Some(key), Kind::Refusal, &[], None);
         (packet, Some(id))
     }
 
@@ -167,9 +197,13 @@ impl Wire {
         if opened.kind != Kind::Refusal {
             return Ok(opened);
         }
-        let name = str::from_utf8(&opened.payload).ok().and_then(|name| name.parse::<ClusterName>().ok());
+        let name = str::from_utf8(&opened.payload)
+            .ok()
+            .and_then(|name| name.parse::<ClusterName>().ok());
         let other = name.filter(|name| *name != self.cluster);
-        Err(other.map_or(WireError::Foreign, |name| WireError::OtherCluster(name.into())))
+        Err(other.map_or(WireError::Foreign, |name| {
+            WireError::OtherCluster(name.into())
+        }))
     }
 
     /// Unwraps a datagram.
@@ -178,8 +212,16 @@ impl Wire {
             return self.open_plain(packet);
         }
         let mut copy = packet.to_vec();
-        let OpenedPacket { kind, payload, origin } = self.open_in_place(&mut copy, None)?;
-        Ok(OpenedPacket { kind, payload: payload.into_owned().into(), origin })
+        let OpenedPacket {
+            kind,
+            payload,
+            origin,
+        } = self.open_in_place(&mut copy, None)?;
+        Ok(OpenedPacket {
+            kind,
+            payload: payload.into_owned().into(),
+            origin,
+        })
     }
 
     /// Unwraps a frame in place. If `request` is given, an encrypted frame is accepted only as the response to that
@@ -200,7 +242,11 @@ impl Wire {
             return Err(WireError::Encrypted);
         }
         let (kind, payload) = open(&self.cluster, packet)?;
-        Ok(OpenedPacket { kind, payload: payload.into(), origin: None })
+        Ok(OpenedPacket {
+            kind,
+            payload: payload.into(),
+            origin: None,
+        })
     }
 
     /// Checks a datagram against its sender's replay window and marks it as seen. Records nothing if the sender is
@@ -216,7 +262,9 @@ impl Wire {
     /// response's packet id is saved and included in the next request to that address, to show that the request is not
     /// a replay.
     pub(crate) fn record_response(&mut self, from: SocketAddr, origin: Option<PacketOrigin>) {
-        let Some(PacketOrigin { packet, .. }) = origin else { return };
+        let Some(PacketOrigin { packet, .. }) = origin else {
+            return;
+        };
         self.admit(origin);
         self.record_key(from, origin);
         if self.proofs.len() >= replay_window::MAX_SENDERS && !self.proofs.contains_key(&from) {

@@ -17,15 +17,23 @@ impl MemberName {
     pub(super) fn parse(name: &Name, origin: &Name) -> Option<Self> {
         let below_origin = name.iter().len().checked_sub(origin.iter().len())?;
         let labels = name.iter().take(below_origin);
-        let labels: Vec<_> =
-            labels.map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
+        let labels: Vec<_> = labels
+            .map(|label| String::from_utf8_lossy(label).to_ascii_lowercase())
+            .collect();
         if !matches!(labels.last()?.as_str(), "members" | "node" | "tag") {
             return None;
         }
 
-        let service_labels = labels.iter().take(2).position(|label| label == "_tcp").map_or(0, |at| at + 1);
+        let service_labels = labels
+            .iter()
+            .take(2)
+            .position(|label| label == "_tcp")
+            .map_or(0, |at| at + 1);
         let parent = name.trim_to(name.iter().len() - service_labels);
-        Some(Self { parent, selector: labels[service_labels..].join(".") })
+        Some(Self {
+            parent,
+            selector: labels[service_labels..].join("."),
+        })
     }
 
     /// Returns true if the name stands for a host, whatever the state of its services.
@@ -49,7 +57,11 @@ impl MemberName {
 /// Returns the names under which a member is listed.
 fn selectors(member: &Member) -> Vec<String> {
     let mut selectors = vec!["members".to_owned(), format!("{}.node", member.name)];
-    for (key, value) in member.tags.iter().filter(|(key, _)| !ReservedTag::has_prefix(key)) {
+    for (key, value) in member
+        .tags
+        .iter()
+        .filter(|(key, _)| !ReservedTag::has_prefix(key))
+    {
         selectors.push(format!("{key}.tag"));
         selectors.push(format!("{value}.{key}.tag"));
     }

@@ -49,13 +49,21 @@ impl Zone {
             below(&format!("{prefix}.{cluster}.internal"), &Name::root())
                 .expect("a cluster name fits into a label")
         });
-        Self { origin, leader, targets, name_server, own_ip, handle }
+        Self {
+            origin,
+            leader,
+            targets,
+            name_server,
+            own_ip,
+            handle,
+        }
     }
 
     /// Returns the encoded response, or `None` if the message is not a query.
     pub(super) fn respond(&self, bytes: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let header =
-            Header::from_bytes(bytes).ok().filter(|it| it.metadata.message_type == MessageType::Query)?;
+        let header = Header::from_bytes(bytes)
+            .ok()
+            .filter(|it| it.metadata.message_type == MessageType::Query)?;
         let mut response = Message::response(header.metadata.id, header.metadata.op_code);
         response.metadata = Metadata::response_from_request(&header.metadata);
         let Ok(request) = Message::from_vec(bytes) else {
@@ -81,7 +89,12 @@ impl Zone {
             Transport::Udp => request.max_payload().min(MAX_PAYLOAD),
             Transport::Tcp => u16::MAX,
         };
-        let encode = |message: &Message| message.to_vec().ok().filter(|bytes| bytes.len() <= limit.into());
+        let encode = |message: &Message| {
+            message
+                .to_vec()
+                .ok()
+                .filter(|bytes| bytes.len() <= limit.into())
+        };
         encode(&response).or_else(|| {
             // Missing additional records are no reason to truncate (RFC 2181, 9).
             response.additionals.clear();
@@ -103,7 +116,9 @@ impl Zone {
             Some(member_name) => self.member_records(member_name, &snapshot),
             None => self.other_records(name, serial, &snapshot),
         };
-        let Some(records) = records else { return ResponseCode::ServFail };
+        let Some(records) = records else {
+            return ResponseCode::ServFail;
+        };
 
         response.metadata.authoritative = true;
         add_answers(query, &records, response);
@@ -115,8 +130,13 @@ impl Zone {
 
         // A name exists if there is anything below it (RFC 8020).
         let exists = records.iter().any(|record| name.zone_of(&record.name))
-            || member_name.is_some_and(|it| it.parent == *name && it.parent_exists(&snapshot.membership));
-        if exists { ResponseCode::NoError } else { ResponseCode::NXDomain }
+            || member_name
+                .is_some_and(|it| it.parent == *name && it.parent_exists(&snapshot.membership));
+        if exists {
+            ResponseCode::NoError
+        } else {
+            ResponseCode::NXDomain
+        }
     }
 
     /// Returns the records of the members that `name` selects, or `None` if the members are not known yet.
@@ -131,7 +151,11 @@ impl Zone {
             if name.is_node() || !endpoint_check::has_failing_check(member) {
                 records.push(address_record(&name.parent, member.addr.ip()));
             }
-            self.add_services(&name.parent, &endpoint_check::usable_endpoints(member), &mut records);
+            self.add_services(
+                &name.parent,
+                &endpoint_check::usable_endpoints(member),
+                &mut records,
+            );
         }
         Some(records)
     }
@@ -140,10 +164,17 @@ impl Zone {
     /// that are not known.
     fn other_records(&self, name: &Name, serial: u64, snapshot: &Snapshot) -> Option<Vec<Record>> {
         let list = self.handle.usable_servers(snapshot).list.ok();
-        let mut records = list.as_ref().map(|list| self.server_records(list)).unwrap_or_default();
+        let mut records = list
+            .as_ref()
+            .map(|list| self.server_records(list))
+            .unwrap_or_default();
 
         if self.targets.zone_of(name) && !snapshot.is_searching() {
-            for endpoint in snapshot.membership.active().flat_map(|member| member.endpoints.values()) {
+            for endpoint in snapshot
+                .membership
+                .active()
+                .flat_map(|member| member.endpoints.values())
+            {
                 if let Some((target, Some(ip), _)) = self.target(endpoint) {
                     records.push(address_record(&target, ip));
                 }
@@ -156,7 +187,11 @@ impl Zone {
 
         records.extend([
             self.soa(serial),
-            Record::from_rdata(self.origin.clone(), TTL, RData::NS(NS(self.name_server.clone()))),
+            Record::from_rdata(
+                self.origin.clone(),
+                TTL,
+                RData::NS(NS(self.name_server.clone())),
+            ),
             address_record(&self.name_server, self.own_ip),
         ]);
         Some(records)
@@ -164,14 +199,23 @@ impl Zone {
 
     /// Returns the SOA record. Its serial number wraps, and its timers are unused, because the zone has no secondaries.
     fn soa(&self, serial: u64) -> Record {
-        let soa = SOA::new(self.name_server.clone(), Name::root(), serial as u32, 3_600, 600, 86_400, TTL);
+        let soa = SOA::new(
+            self.name_server.clone(),
+            Name::root(),
+            serial as u32,
+            3_600,
+            600,
+            86_400,
+            TTL,
+        );
         Record::from_rdata(self.origin.clone(), TTL, RData::SOA(soa))
     }
 
     fn server_records(&self, list: &ServerList) -> Vec<Record> {
         let mut records = Vec::new();
         for server in &list.servers {
-            for parent in std::iter::once(&self.origin).chain(server.leader.then_some(&self.leader)) {
+            for parent in std::iter::once(&self.origin).chain(server.leader.then_some(&self.leader))
+            {
                 if !server.has_failing_check {
                     records.push(address_record(parent, server.ip));
                 }
@@ -184,19 +228,32 @@ impl Zone {
     /// Adds an SRV record below `parent` for each endpoint, and the address of its target.
     fn add_services(&self, parent: &Name, endpoints: &Endpoints, records: &mut Vec<Record>) {
         for (service, endpoint) in services(endpoints) {
-            let Some((target, ip, port)) = self.target(endpoint) else { continue };
-            let Some(name) = below(&format!("_{service}._tcp"), parent) else { continue };
+            let Some((target, ip, port)) = self.target(endpoint) else {
+                continue;
+            };
+            let Some(name) = below(&format!("_{service}._tcp"), parent) else {
+                continue;
+            };
 
             records.extend(ip.map(|ip| address_record(&target, ip)));
             // HAProxy sends no traffic to a target with the weight 0.
-            records.push(Record::from_rdata(name, TTL, RData::SRV(SRV::new(0, 1, port, target))));
+            records.push(Record::from_rdata(
+                name,
+                TTL,
+                RData::SRV(SRV::new(0, 1, port, target)),
+            ));
         }
     }
 
     /// Splits `HOST:PORT`. An SRV target must be a name, so an IP address gets one in this zone.
     fn target(&self, endpoint: &str) -> Option<(Name, Option<IpAddr>, u16)> {
         let (host, port) = endpoint.rsplit_once(':')?;
-        let ip = host.trim_matches(['[', ']']).split('%').next()?.parse().ok();
+        let ip = host
+            .trim_matches(['[', ']'])
+            .split('%')
+            .next()?
+            .parse()
+            .ok();
         let name = match ip {
             Some(IpAddr::V4(ip)) => below(&ip.to_string().replace('.', "-"), &self.targets),
             Some(IpAddr::V6(ip)) => below(&format!("{:032x}", ip.to_bits()), &self.targets),
@@ -212,8 +269,11 @@ fn address_record(name: &Name, ip: IpAddr) -> Record {
 
 /// Adds each of the `records` that `query` asks for once, and the addresses of their targets.
 fn add_answers(query: &Query, records: &[Record], response: &mut Message) {
-    let addresses = records.iter().filter(|record| record.record_type().is_ip_addr());
-    let mut unused_addresses: BTreeMap<_, _> = addresses.map(|record| (&record.name, record)).collect();
+    let addresses = records
+        .iter()
+        .filter(|record| record.record_type().is_ip_addr());
+    let mut unused_addresses: BTreeMap<_, _> =
+        addresses.map(|record| (&record.name, record)).collect();
     let mut answered = BTreeSet::new();
 
     for record in records {
@@ -222,9 +282,15 @@ fn add_answers(query: &Query, records: &[Record], response: &mut Message) {
             continue;
         }
 
-        response.answers.push(Record::from_rdata(query.name().clone(), TTL, record.data.clone()));
+        response.answers.push(Record::from_rdata(
+            query.name().clone(),
+            TTL,
+            record.data.clone(),
+        ));
         if let RData::SRV(SRV { target, .. }) | RData::NS(NS(target)) = &record.data {
-            response.additionals.extend(unused_addresses.remove(target).cloned());
+            response
+                .additionals
+                .extend(unused_addresses.remove(target).cloned());
         }
     }
 }
@@ -232,7 +298,11 @@ fn add_answers(query: &Query, records: &[Record], response: &mut Message) {
 /// Returns the endpoints by service name. etcd's clients use both of their names if both exist, so `client`
 /// stands in for one only if the server has neither.
 fn services(endpoints: &Endpoints) -> impl Iterator<Item = (&str, &str)> {
-    let all = || endpoints.iter().map(|(name, endpoint)| (name.as_str(), endpoint.as_str()));
+    let all = || {
+        endpoints
+            .iter()
+            .map(|(name, endpoint)| (name.as_str(), endpoint.as_str()))
+    };
     let has_etcd_name = all().any(|(name, _)| matches!(name, "etcd-client" | "etcd-client-ssl"));
     let client = all().find(|(name, _)| *name == "client" && !has_etcd_name);
     all().chain(client.map(|(_, endpoint)| ("etcd-client", endpoint)))
@@ -240,6 +310,9 @@ fn services(endpoints: &Endpoints) -> impl Iterator<Item = (&str, &str)> {
 
 /// Returns the name `labels.parent`, unless it is too long.
 fn below(labels: &str, parent: &Name) -> Option<Name> {
-    let labels = labels.split('.').filter(|label| !label.is_empty()).map(str::as_bytes);
+    let labels = labels
+        .split('.')
+        .filter(|label| !label.is_empty())
+        .map(str::as_bytes);
     Name::from_labels(labels.chain(parent.iter())).ok()
 }

@@ -69,12 +69,29 @@ impl LiveConfig {
     pub(crate) fn new(
         config: Arc<Config>,
         token: Option<Token>,
-    ) -> (Self, watch::Sender<Arc<ActiveConfig>>, mpsc::Receiver<ConfigUpdateRequest>) {
-        let (changes, active) =
-            watch::channel(Arc::new(ActiveConfig { config, token, waiting: Vec::new(), readings: 1 }));
+    ) -> (
+        Self,
+        watch::Sender<Arc<ActiveConfig>>,
+        mpsc::Receiver<ConfigUpdateRequest>,
+    ) {
+        let (changes, active) = watch::channel(Arc::new(ActiveConfig {
+            config,
+            token,
+            waiting: Vec::new(),
+            readings: 1,
+        }));
         let (requests, requested) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let (is_rejected, start_error) = Default::default();
-        (Self { active, requests, is_rejected, start_error }, changes, requested)
+        (
+            Self {
+                active,
+                requests,
+                is_rejected,
+                start_error,
+            },
+            changes,
+            requested,
+        )
     }
 
     /// Returns the current configuration.
@@ -84,7 +101,12 @@ impl LiveConfig {
 
     /// Waits until the configuration has been loaded more than `readings` times.
     pub(crate) async fn wait_for_reload(&mut self, readings: u64) {
-        if self.active.wait_for(|now| now.readings > readings).await.is_err() {
+        if self
+            .active
+            .wait_for(|now| now.readings > readings)
+            .await
+            .is_err()
+        {
             std::future::pending().await
         }
     }
@@ -97,7 +119,12 @@ impl LiveConfig {
         let embedded =
             |_| "this agent runs inside another program: change its configuration there".to_owned();
         let (reply, answer) = oneshot::channel();
-        self.requests.send((update, reply)).await.map_err(embedded)?;
-        answer.await.map_err(|_| "the agent is stopping".to_owned())?
+        self.requests
+            .send((update, reply))
+            .await
+            .map_err(embedded)?;
+        answer
+            .await
+            .map_err(|_| "the agent is stopping".to_owned())?
     }
 }

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::{
     bootstrap::{AdmissionStatus, ClusterId, ReportRefused},
-    membership_rpc::{AgentStatusReport, ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult},
+    membership_rpc::{
+        AgentStatusReport, ChangeOperation, ChangeRequest, ChangeResponse, ChangeResult,
+    },
     node::NodeId,
 };
 use tokio::sync::oneshot;

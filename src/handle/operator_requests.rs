@@ -40,7 +40,11 @@ impl ChangeRequester {
     }
 
     /// Sends the response to the requester.
-    pub(crate) async fn respond(self, granted: ChangeResult, handle: &Handle) -> Result<(), Stopped> {
+    pub(crate) async fn respond(
+        self,
+        granted: ChangeResult,
+        handle: &Handle,
+    ) -> Result<(), Stopped> {
         match self {
             Self::Local(reply) => {
                 // The client may have gone.
@@ -48,7 +52,13 @@ impl ChangeRequester {
                 Ok(())
             }
             Self::Remote(to, request) => {
-                handle.council(MembershipRpcCommand::Grant { to, wish: request, granted }).await
+                handle
+                    .council(MembershipRpcCommand::Grant {
+                        to,
+                        wish: request,
+                        granted,
+                    })
+                    .await
             }
         }
     }

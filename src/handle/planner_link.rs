@@ -23,7 +23,9 @@ pub(crate) struct PlannerLink(pub(crate) mpsc::Sender<PlannerMessage>);
 
 impl PlannerLink {
     pub(crate) async fn share(&self, update: Update) -> Result<(), Stopped> {
-        self.survey(update, BTreeSet::new(), BTreeSet::new()).await.map(drop)
+        self.survey(update, BTreeSet::new(), BTreeSet::new())
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn survey(
@@ -33,7 +35,15 @@ impl PlannerLink {
         about: BTreeSet<NodeId>,
     ) -> Result<BTreeMap<NodeId, AgentStatusReport>, Stopped> {
         let (reply, reports) = oneshot::channel();
-        self.0.send(PlannerMessage { update, asked, about, reply }).await.map_err(|_| Stopped)?;
+        self.0
+            .send(PlannerMessage {
+                update,
+                asked,
+                about,
+                reply,
+            })
+            .await
+            .map_err(|_| Stopped)?;
         reports.await.map_err(|_| Stopped)
     }
 }

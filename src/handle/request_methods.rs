@@ -25,8 +25,14 @@ impl Handle {
         &self,
         status: ServerStatus,
     ) -> Result<Option<ServerStep>, HandleError<StatusRefused>> {
-        let link = self.status_link.as_ref().ok_or(HandleError::Refused(StatusRefused::NotEnabled))?;
-        let is_removed = matches!(self.snapshot().founding.decision.reasons(), [Reason::RemovedVoter { .. }]);
+        let link = self
+            .status_link
+            .as_ref()
+            .ok_or(HandleError::Refused(StatusRefused::NotEnabled))?;
+        let is_removed = matches!(
+            self.snapshot().founding.decision.reasons(),
+            [Reason::RemovedVoter { .. }]
+        );
         if is_removed && status.joins_itself && self.is_removal_recorded() {
             // The removal is on record, and the server would add itself again during the usual delay.
             return Ok(Some(link.stop(&status)));
@@ -46,8 +52,14 @@ impl Handle {
         endpoints: Endpoints,
         tags: Tags,
     ) -> Result<Result<(), MetadataTooLarge>, Stopped> {
-        self.send_command(|reply| Command::Configure(ConfigureCommand::Announce { endpoints, tags, reply }))
-            .await
+        self.send_command(|reply| {
+            Command::Configure(ConfigureCommand::Announce {
+                endpoints,
+                tags,
+                reply,
+            })
+        })
+        .await
     }
 
     /// Replaces the latest poll results of all discovery providers, keeping the given order.
@@ -55,7 +67,10 @@ impl Handle {
     /// # Errors
     /// `Stopped` if the agent has stopped.
     pub(crate) async fn set_providers(&self, reports: Vec<ProviderReport>) -> Result<(), Stopped> {
-        self.send_command(|reply| Command::Configure(ConfigureCommand::Providers { reports, reply })).await
+        self.send_command(|reply| {
+            Command::Configure(ConfigureCommand::Providers { reports, reply })
+        })
+        .await
     }
 
     /// Asks the other servers' agents for the state of their servers, and which of the nodes in `about` they consider
@@ -68,7 +83,11 @@ impl Handle {
         about: BTreeSet<NodeId>,
     ) -> Result<BTreeMap<NodeId, AgentStatusReport>, Stopped> {
         self.send_command(|reply| {
-            Command::Council(MembershipRpcCommand::Survey { about, among: false, reply })
+            Command::Council(MembershipRpcCommand::Survey {
+                about,
+                among: false,
+                reply,
+            })
         })
         .await
     }
@@ -82,7 +101,11 @@ impl Handle {
         about: BTreeSet<NodeId>,
     ) -> Result<BTreeMap<NodeId, AgentStatusReport>, Stopped> {
         self.send_command(|reply| {
-            Command::Council(MembershipRpcCommand::Survey { about, among: true, reply })
+            Command::Council(MembershipRpcCommand::Survey {
+                about,
+                among: true,
+                reply,
+            })
         })
         .await
     }
@@ -93,7 +116,10 @@ impl Handle {
     /// # Errors
     /// `Stopped` if the agent has stopped.
     pub async fn council(&self, command: MembershipRpcCommand) -> Result<(), Stopped> {
-        self.commands.send(Command::Council(command)).await.map_err(|_| Stopped)
+        self.commands
+            .send(Command::Council(command))
+            .await
+            .map_err(|_| Stopped)
     }
 
     /// Forwards an operator's request to add, remove or replace a cluster member to the agent of the leader. Without
@@ -109,7 +135,13 @@ impl Handle {
         ticket: Option<u64>,
     ) -> Result<ChangeResponse, Stopped> {
         self.send_command(|reply| {
-            Command::Council(MembershipRpcCommand::Wish { leader, verb: operation, node, ticket, reply })
+            Command::Council(MembershipRpcCommand::Wish {
+                leader,
+                verb: operation,
+                node,
+                ticket,
+                reply,
+            })
         })
         .await
     }

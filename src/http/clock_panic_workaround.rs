@@ -13,7 +13,10 @@ use hyper::{
     header::{CONTENT_LENGTH, TRANSFER_ENCODING},
 };
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
+    io::{
+        AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _,
+        BufReader,
+    },
     time::timeout,
 };
 
@@ -26,7 +29,10 @@ use crate::snapshot::printable_time;
 
 /// Returns true if the system clock is outside the range of dates that hyper can format for the `Date` header. The
 /// connection must then be served by this module's fallback instead of hyper.
-#[expect(clippy::disallowed_methods, reason = "checks the clock that hyper reads")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "checks the clock that hyper reads"
+)]
 pub(super) fn is_needed() -> bool {
     let now = SystemTime::now();
     printable_time(now) != now
@@ -61,7 +67,12 @@ async fn read_request(stream: impl AsyncRead + Unpin) -> Result<Request<Body>, S
     let mut stream = BufReader::new(stream).take(MAX_HEAD_BYTES as u64);
     let mut head = Vec::new();
     while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
-        if stream.read_until(b'\n', &mut head).await.map_err(|_| INVALID)? == 0 {
+        if stream
+            .read_until(b'\n', &mut head)
+            .await
+            .map_err(|_| INVALID)?
+            == 0
+        {
             return Err(INVALID);
         }
     }
@@ -69,26 +80,54 @@ async fn read_request(stream: impl AsyncRead + Unpin) -> Result<Request<Body>, S
     if request.headers().contains_key(TRANSFER_ENCODING) {
         return Err(StatusCode::LENGTH_REQUIRED);
     }
-    let length = match request.headers().get_all(CONTENT_LENGTH).iter().collect::<Vec<_>>()[..] {
+    let length = match request
+        .headers()
+        .get_all(CONTENT_LENGTH)
+        .iter()
+        .collect::<Vec<_>>()[..]
+    {
         [] => 0,
-        [length] => length.to_str().ok().and_then(|length| length.parse().ok()).ok_or(INVALID)?,
+        [length] => length
+            .to_str()
+            .ok()
+            .and_then(|length| length.parse().ok())
+            .ok_or(INVALID)?,
         _ => return Err(INVALID),
     };
     if length > MAX_BODY_BYTES {
         return Err(StatusCode::PAYLOAD_TOO_LARGE);
     }
     let mut body = vec![0; length];
-    stream.into_inner().read_exact(&mut body).await.map_err(|_| INVALID)?;
+    stream
+        .into_inner()
+        .read_exact(&mut body)
+        .await
+        .map_err(|_| INVALID)?;
     Ok(request.map(|()| body.into()))
 }
 
 fn parse_head(head: &[u8]) -> Option<Request<()>> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut headers);
-    parsed.parse(head).ok().filter(httparse::Status::is_complete)?;
-    let version = if parsed.version? == 0 { Version::HTTP_10 } else { Version::HTTP_11 };
-    let request = Request::builder().method(parsed.method?).uri(parsed.path?).version(version);
-    parsed.headers.iter().fold(request, |request, it| request.header(it.name, it.value)).body(()).ok()
+    parsed
+        .parse(head)
+        .ok()
+        .filter(httparse::Status::is_complete)?;
+    let version = if parsed.version? == 0 {
+        Version::HTTP_10
+    } else {
+        Version::HTTP_11
+    };
+    let request = Request::builder()
+        .method(parsed.method?)
+        .uri(parsed.path?)
+        .version(version);
+    parsed
+        .headers
+        .iter()
+        .fold(request, |request, it| request.header(it.name, it.value))
+        .body(())
+        .ok()
 }
 
 #[cfg(test)]
@@ -101,8 +140,16 @@ mod tests {
             read_request(format!("PUT /a?b HTTP/1.1\r\n{headers}\r\n\r\n{{}}x").as_bytes()).await
         };
         let request = read("Content-Length: 2").await.unwrap();
-        assert_eq!(format!("{} {}", request.method(), request.uri()), "PUT /a?b");
-        assert_eq!(axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES).await.unwrap(), "{}");
+        assert_eq!(
+            format!("{} {}", request.method(), request.uri()),
+            "PUT /a?b"
+        );
+        assert_eq!(
+            axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES)
+                .await
+                .unwrap(),
+            "{}"
+        );
         for (headers, status) in [
             ("Content-Length: 4", 400),
             ("Content-Length: -1", 400),

@@ -41,7 +41,11 @@ pub(crate) fn id(number: u8) -> NodeId {
 /// Returns API state for the sample cluster at index 7, a sender that publishes new snapshots, and a sender that
 /// signals shutdown.
 pub(crate) fn api() -> (Api, watch::Sender<Arc<Snapshot>>, watch::Sender<bool>) {
-    let host = Host { name: "box".to_owned(), is_root: true, ..Host::default() };
+    let host = Host {
+        name: "box".to_owned(),
+        is_root: true,
+        ..Host::default()
+    };
     let config = Config::resolve(&Options::default(), &host).unwrap();
     let (snapshots, seen) = watch::channel(Arc::new(snapshot(7)));
     let (commands, _) = mpsc::channel(1);
@@ -51,7 +55,14 @@ pub(crate) fn api() -> (Api, watch::Sender<Arc<Snapshot>>, watch::Sender<bool>) 
         ApiConcurrencyLimits::from_fd_limit(u64::MAX),
         ApiShutdownSignal::new(stopping),
     );
-    (Api { handle: Handle::new(seen, commands).into(), shared: Arc::new(shared) }, snapshots, stop)
+    (
+        Api {
+            handle: Handle::new(seen, commands).into(),
+            shared: Arc::new(shared),
+        },
+        snapshots,
+        stop,
+    )
 }
 
 /// Returns a snapshot of the sample cluster with the given membership index.
@@ -61,12 +72,29 @@ pub(crate) fn snapshot(index: u64) -> Snapshot {
         reason = "the only way to create an Instant; its value is irrelevant"
     )]
     let now = Instant::now();
-    let started = Clock { instant: now, wall: SystemTime::UNIX_EPOCH + STARTED };
+    let started = Clock {
+        instant: now,
+        wall: SystemTime::UNIX_EPOCH + STARTED,
+    };
     let (second, ms) = (Duration::from_secs(1), Duration::from_millis(1));
     let members = [
         member(1, MemberStatus::Alive, Role::Server, Some("a"), now, None),
-        member(2, MemberStatus::Failed, Role::Observer, None, now + 1500 * ms, Some(now + 1750 * ms)),
-        member(3, MemberStatus::Suspect, Role::Server, Some("b"), now - second, None),
+        member(
+            2,
+            MemberStatus::Failed,
+            Role::Observer,
+            None,
+            now + 1500 * ms,
+            Some(now + 1750 * ms),
+        ),
+        member(
+            3,
+            MemberStatus::Suspect,
+            Role::Server,
+            Some("b"),
+            now - second,
+            None,
+        ),
     ];
     let members = BTreeMap::from(members.map(|member| (member.id, member)));
     let membership = Membership { index, members };
@@ -86,11 +114,23 @@ pub(crate) fn snapshot(index: u64) -> Snapshot {
             holders: [].into(),
             admits: None,
         }),
-        discovery: Arc::new(Discovery { index: 3, providers: vec![provider(now)] }),
+        discovery: Arc::new(Discovery {
+            index: 3,
+            providers: vec![provider(now)],
+        }),
         server: None,
         counters: counters(),
-        budgets: vec![QuotaUsage { name: "streams", used: 3, limit: 256, refused: 1 }],
-        writes: StateWriteStats { ended: 4, failed: 1, took: 50 * ms },
+        budgets: vec![QuotaUsage {
+            name: "streams",
+            used: 3,
+            limit: 256,
+            refused: 1,
+        }],
+        writes: StateWriteStats {
+            ended: 4,
+            failed: 1,
+            took: 50 * ms,
+        },
         notices: Arc::default(),
         encryption: EncryptionStatus::default(),
         joined: true,
@@ -146,7 +186,10 @@ fn member(
         role,
         expect: None,
         endpoints: (number == 1).then_some(endpoint).into_iter().collect(),
-        tags: zone.map(|zone| ("zone".parse().unwrap(), zone.to_owned())).into_iter().collect(),
+        tags: zone
+            .map(|zone| ("zone".parse().unwrap(), zone.to_owned()))
+            .into_iter()
+            .collect(),
         founding: BootstrapSummary::default(),
     };
     Member {
@@ -158,7 +201,9 @@ fn member(
         since,
         last_heard,
         degraded: false,
-        rtt: last_heard.filter(|_| number == 2).map(|_| Duration::from_millis(1)),
+        rtt: last_heard
+            .filter(|_| number == 2)
+            .map(|_| Duration::from_millis(1)),
         reach: last_heard.filter(|_| number == 2).map(|_| Reach::Datagram),
         coordinate: last_heard
             .filter(|_| number == 2)
@@ -168,7 +213,11 @@ fn member(
 
 fn provider(now: Instant) -> ProviderReport {
     let zone = Some("eu-central-1a".to_owned());
-    let instance = Instance { id: "i-0123".to_owned(), state: "running".to_owned(), zone };
+    let instance = Instance {
+        id: "i-0123".to_owned(),
+        state: "running".to_owned(),
+        zone,
+    };
     ProviderReport {
         provider: "dns",
         spec: "provider=dns name=agents.example".to_owned(),

@@ -60,7 +60,10 @@ impl ApiConcurrencyLimits {
     pub(super) fn from_fd_limit(descriptors: u64) -> Self {
         let share = usize::try_from(descriptors / FD_LIMIT_DIVISOR).unwrap_or(MAX_CONNECTIONS);
         let connections = share.min(MAX_CONNECTIONS);
-        Self { connections, long_polls: MAX_LONG_POLLS.min(connections / 2) }
+        Self {
+            connections,
+            long_polls: MAX_LONG_POLLS.min(connections / 2),
+        }
     }
 }
 
@@ -72,11 +75,17 @@ mod tests {
     fn low_fd_limit_reserves_descriptors_for_gossip() {
         assert_eq!(
             ApiConcurrencyLimits::from_fd_limit(u64::MAX),
-            ApiConcurrencyLimits { connections: 1024, long_polls: 512 }
+            ApiConcurrencyLimits {
+                connections: 1024,
+                long_polls: 512
+            }
         );
         assert_eq!(
             ApiConcurrencyLimits::from_fd_limit(256),
-            ApiConcurrencyLimits { connections: 64, long_polls: 32 }
+            ApiConcurrencyLimits {
+                connections: 64,
+                long_polls: 32
+            }
         );
     }
 }

@@ -23,8 +23,14 @@ pub struct Listener(ListenerSocket, ListenerExposure);
 
 #[derive(Debug)]
 enum ListenerSocket {
-    Tcp { listener: TcpListener, addr: SocketAddr },
-    Unix { listener: UnixListener, file: SocketFile },
+    Tcp {
+        listener: TcpListener,
+        addr: SocketAddr,
+    },
+    Unix {
+        listener: UnixListener,
+        file: SocketFile,
+    },
 }
 
 /// The clients that can reach a listener.
@@ -74,11 +80,20 @@ impl Listener {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
                 let local = Some(stream.local_addr()?.ip());
-                Ok((AcceptedApiStream::Tcp(stream), ApiConnectionInfo { local, exposure }))
+                Ok((
+                    AcceptedApiStream::Tcp(stream),
+                    ApiConnectionInfo { local, exposure },
+                ))
             }
             ListenerSocket::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
-                Ok((AcceptedApiStream::Unix(stream), ApiConnectionInfo { local: None, exposure }))
+                Ok((
+                    AcceptedApiStream::Unix(stream),
+                    ApiConnectionInfo {
+                        local: None,
+                        exposure,
+                    },
+                ))
             }
         }
     }
@@ -114,13 +129,19 @@ pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
     let mut listeners = Vec::with_capacity(addrs.len());
     for addr in addrs {
         let bound = match addr {
-            HttpAddr::Tcp(addr) => bind_tcp(*addr).await.map_err(|problem| (addr.to_string(), problem)),
-            HttpAddr::Unix(path) => {
-                bind_unix(path).await.map_err(|problem| (format!("unix:{}", path.display()), problem))
-            }
+            HttpAddr::Tcp(addr) => bind_tcp(*addr)
+                .await
+                .map_err(|problem| (addr.to_string(), problem)),
+            HttpAddr::Unix(path) => bind_unix(path)
+                .await
+                .map_err(|problem| (format!("unix:{}", path.display()), problem)),
         };
         let kind = bound.map_err(|(addr, problem)| BindError { addr, problem })?;
-        let exposure = if addr.is_exposed() { ListenerExposure::Exposed } else { ListenerExposure::Local };
+        let exposure = if addr.is_exposed() {
+            ListenerExposure::Exposed
+        } else {
+            ListenerExposure::Local
+        };
         listeners.push(Listener(kind, exposure));
     }
     Ok(listeners)
@@ -128,7 +149,9 @@ pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
 
 /// Binds the listener of `--metrics`.
 pub(crate) async fn bind_metrics(addr: SocketAddr) -> Result<Listener, BindError> {
-    let socket = bind_tcp(addr).await.map_err(|problem| metrics_error(addr, &problem))?;
+    let socket = bind_tcp(addr)
+        .await
+        .map_err(|problem| metrics_error(addr, &problem))?;
     Ok(Listener(socket, ListenerExposure::MetricsOnly))
 }
 
@@ -138,7 +161,10 @@ pub(crate) fn try_bind_metrics(addr: SocketAddr) -> Result<(), BindError> {
 }
 
 fn metrics_error(addr: SocketAddr, problem: &str) -> BindError {
-    BindError { addr: format!("--metrics {addr}"), problem: problem.replace("--http", "--metrics") }
+    BindError {
+        addr: format!("--metrics {addr}"),
+        problem: problem.replace("--http", "--metrics"),
+    }
 }
 
 /// Checks that the TCP addresses can be bound, without keeping them. Unix sockets are skipped, because their directory
@@ -150,7 +176,10 @@ pub fn try_bind(addrs: &[HttpAddr]) -> Result<(), BindError> {
     for addr in addrs {
         if let HttpAddr::Tcp(addr) = addr {
             let free = sockets::try_bind_socket(*addr, Type::STREAM);
-            free.map_err(|error| BindError { addr: addr.to_string(), problem: describe_bind_error(error) })?;
+            free.map_err(|error| BindError {
+                addr: addr.to_string(),
+                problem: describe_bind_error(error),
+            })?;
         }
     }
     Ok(())
@@ -160,9 +189,18 @@ fn describe_bind_error(error: io::Error) -> String {
     message_for_error_kind(
         &error,
         [
-            (io::ErrorKind::AddrInUse, "address in use, possibly by another agent: choose another --http"),
-            (io::ErrorKind::AddrNotAvailable, "this host has no such address: choose another --http"),
-            (io::ErrorKind::PermissionDenied, "not permitted: choose a port above 1023"),
+            (
+                io::ErrorKind::AddrInUse,
+                "address in use, possibly by another agent: choose another --http",
+            ),
+            (
+                io::ErrorKind::AddrNotAvailable,
+                "this host has no such address: choose another --http",
+            ),
+            (
+                io::ErrorKind::PermissionDenied,
+                "not permitted: choose a port above 1023",
+            ),
         ],
     )
 }
@@ -170,7 +208,10 @@ fn describe_bind_error(error: io::Error) -> String {
 async fn bind_tcp(addr: SocketAddr) -> Result<ListenerSocket, String> {
     let listener = TcpListener::bind(addr).await.map_err(describe_bind_error)?;
     let bound = listener.local_addr().map_err(describe_bind_error)?;
-    Ok(ListenerSocket::Tcp { listener, addr: bound })
+    Ok(ListenerSocket::Tcp {
+        listener,
+        addr: bound,
+    })
 }
 
 /// Binds a Unix socket at a temporary path and renames it, so that it appears with the right mode and atomically
@@ -185,7 +226,10 @@ async fn bind_unix(path: &Path) -> Result<ListenerSocket, String> {
         message_for_error_kind(
             &error,
             [
-                (io::ErrorKind::NotFound, "no such directory: create it, or choose another --http"),
+                (
+                    io::ErrorKind::NotFound,
+                    "no such directory: create it, or choose another --http",
+                ),
                 (
                     io::ErrorKind::PermissionDenied,
                     "not permitted to create a socket there: choose another --http",
@@ -196,7 +240,10 @@ async fn bind_unix(path: &Path) -> Result<ListenerSocket, String> {
 }
 
 /// Returns the message in `known` for this kind of error, or else the operating system's message.
-fn message_for_error_kind<const N: usize>(error: &io::Error, known: [(io::ErrorKind, &str); N]) -> String {
+fn message_for_error_kind<const N: usize>(
+    error: &io::Error,
+    known: [(io::ErrorKind, &str); N],
+) -> String {
     let found = known.iter().find(|(kind, _)| *kind == error.kind());
     found.map_or_else(|| error.to_string(), |(_, text)| (*text).to_owned())
 }
@@ -209,7 +256,10 @@ fn bind_and_rename(fresh: &Path, path: &Path) -> io::Result<ListenerSocket> {
     let listener = UnixListener::bind(fresh)?;
     fs::set_permissions(fresh, fs::Permissions::from_mode(SOCKET_MODE))?;
     fs::rename(fresh, path)?;
-    Ok(ListenerSocket::Unix { listener, file: SocketFile(path.to_owned()) })
+    Ok(ListenerSocket::Unix {
+        listener,
+        file: SocketFile(path.to_owned()),
+    })
 }
 
 /// Checks that `path` is safe to replace: it either does not exist or is a socket on which no process listens.
@@ -222,9 +272,11 @@ async fn require_free(path: &Path) -> Result<(), String> {
     }
     match UnixStream::connect(path).await {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
-        Err(error) => {
-            Err(format!("cannot check whether the existing socket is in use: {error}; choose another --http"))
-        }
-        Ok(_) => Err("address in use: another agent is listening there; choose another --http".to_owned()),
+        Err(error) => Err(format!(
+            "cannot check whether the existing socket is in use: {error}; choose another --http"
+        )),
+        Ok(_) => Err(
+            "address in use: another agent is listening there; choose another --http".to_owned(),
+        ),
     }
 }

@@ -34,12 +34,23 @@ pub(super) struct ApiMiddleware {
 impl ApiMiddleware {
     pub(super) fn new(api: Api) -> Self {
         let public_polls = Semaphore::new(api.shared.limits.long_polls.div_ceil(2));
-        Self { routes: TowerToHyperService::new(routes::router(api.clone())), api, public_polls }
+        Self {
+            routes: TowerToHyperService::new(routes::router(api.clone())),
+            api,
+            public_polls,
+        }
     }
 
     /// Checks and routes a request, and records the response in the metrics even if the request is rejected.
-    pub(super) async fn handle_request(&self, request: Request<Body>, info: ApiConnectionInfo) -> Response {
-        let is_long_poll = request.uri().query().is_some_and(|query| query.contains("index="));
+    pub(super) async fn handle_request(
+        &self,
+        request: Request<Body>,
+        info: ApiConnectionInfo,
+    ) -> Response {
+        let is_long_poll = request
+            .uri()
+            .query()
+            .is_some_and(|query| query.contains("index="));
         let began = (!is_long_poll).then(now);
         let response = if info.exposure == ListenerExposure::MetricsOnly {
             self.route_public(request).await.into_response()
@@ -50,7 +61,10 @@ impl ApiMiddleware {
         } else {
             self.route(request).await
         };
-        self.api.shared.requests.record(response.status(), began.map(|began| began.elapsed()));
+        self.api
+            .shared
+            .requests
+            .record(response.status(), began.map(|began| began.elapsed()));
         response
     }
 
@@ -65,8 +79,11 @@ impl ApiMiddleware {
         match request.uri().path() {
             "/metrics" | "/livez" => Ok(self.route(request).await),
             "/v1/servers" | "/v1/servers/prometheus" => {
-                let mut query = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
-                let permit = query.any(|(key, _)| key == "index").then(|| self.public_polls.try_acquire());
+                let mut query =
+                    form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
+                let permit = query
+                    .any(|(key, _)| key == "index")
+                    .then(|| self.public_polls.try_acquire());
                 let _permit = permit
                     .transpose()
                     .map_err(|_| unavailable("too many requests are waiting for a change"))?;
@@ -75,9 +92,12 @@ impl ApiMiddleware {
             // The reasons can quote the server's errors and the output of hooks.
             "/v1/health" => Some(self.route(request).await)
                 .filter(|response| response.status() != StatusCode::SERVICE_UNAVAILABLE)
-                .ok_or_else(|| unavailable("the check failed; the same path on the agent's API says why")),
+                .ok_or_else(|| {
+                    unavailable("the check failed; the same path on the agent's API says why")
+                }),
             _ => {
-                let detail = "this address serves only /metrics, /livez, /v1/health and /v1/servers";
+                let detail =
+                    "this address serves only /metrics, /livez, /v1/health and /v1/servers";
                 Err(Problem::new(StatusCode::NOT_FOUND, detail))
             }
         }
@@ -89,7 +109,9 @@ impl ApiMiddleware {
             Err(problem) => Some(problem.into_response()),
             Ok(())
                 if FLEET_LOCK_PATHS.contains(&request.uri().path())
-                    && info.local.is_some_and(|ip| !ip.to_canonical().is_loopback()) =>
+                    && info
+                        .local
+                        .is_some_and(|ip| !ip.to_canonical().is_loopback()) =>
             {
                 let detail = "the lock is for the agent's own host, so each client must call its local agent on loopback";
                 Some(
@@ -98,9 +120,11 @@ impl ApiMiddleware {
                         .into_response(),
                 )
             }
-            Ok(()) => {
-                token_check::reject_if_unauthorized(request, info.exposure, configuration.token.as_ref())
-            }
+            Ok(()) => token_check::reject_if_unauthorized(
+                request,
+                info.exposure,
+                configuration.token.as_ref(),
+            ),
         }
     }
 }

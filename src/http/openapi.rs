@@ -86,7 +86,11 @@ impl Route {
     }
 
     /// Declares a parameter of type `T`: a path parameter if the path has `{name}`, or else an optional query parameter.
-    pub(super) fn parameter<T: JsonSchema>(mut self, name: &'static str, description: &'static str) -> Self {
+    pub(super) fn parameter<T: JsonSchema>(
+        mut self,
+        name: &'static str,
+        description: &'static str,
+    ) -> Self {
         self.parameters.push(RouteParameter {
             name,
             description,
@@ -112,7 +116,9 @@ impl Route {
             RouteResponseBody::Json(schema) => {
                 json!({"application/json": {"schema": inline_schema(schema, responses)}})
             }
-            RouteResponseBody::Text(media_type) => json!({media_type: {"schema": {"type": "string"}}}),
+            RouteResponseBody::Text(media_type) => {
+                json!({media_type: {"schema": {"type": "string"}}})
+            }
         };
         let problem = responses.subschema_for::<api::Problem>();
         let parameters = self.parameters.iter().map(|parameter| {
@@ -141,8 +147,7 @@ impl Route {
             let content = json!({"application/json": {"schema": inline_schema(schema, requests)}});
             operation["requestBody"] = json!({"required": true, "content": content});
         } else if self.takes_upload {
-            let content =
-                json!({"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}});
+            let content = json!({"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}});
             operation["requestBody"] = json!({"required": true, "content": content});
         }
         operation
@@ -162,8 +167,13 @@ pub(super) fn document(routes: &[Route]) -> Value {
     }
     let mut schemas = responses.take_definitions(true);
     for (name, schema) in requests.take_definitions(true) {
-        let is_unambiguous = schemas.get(&name).is_none_or(|response| *response == schema);
-        debug_assert!(is_unambiguous, "a request and a response have different schemas named {name}");
+        let is_unambiguous = schemas
+            .get(&name)
+            .is_none_or(|response| *response == schema);
+        debug_assert!(
+            is_unambiguous,
+            "a request and a response have different schemas named {name}"
+        );
         schemas.insert(name, schema);
     }
     json!({
@@ -206,15 +216,24 @@ fn schema_settings() -> SchemaSettings {
 /// Returns a schema for use in an operation. The generator itself transforms only the named definitions.
 fn inline_schema(schema: SchemaRefFn, generator: &mut SchemaGenerator) -> Schema {
     let mut schema = schema(generator);
-    generator.transforms_mut().for_each(|transform| transform.transform(&mut schema));
+    generator
+        .transforms_mut()
+        .for_each(|transform| transform.transform(&mut schema));
     schema
 }
 
 /// Rewrites a `oneOf` of fixed strings as an `enum`, and lists their descriptions in the schema's own.
 fn merge_string_alternatives(schema: &mut Schema) {
-    let Some(alternatives) = schema.get("oneOf").and_then(Value::as_array) else { return };
-    let mut description =
-        format!("{}\n", schema.get("description").and_then(Value::as_str).unwrap_or_default());
+    let Some(alternatives) = schema.get("oneOf").and_then(Value::as_array) else {
+        return;
+    };
+    let mut description = format!(
+        "{}\n",
+        schema
+            .get("description")
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    );
     let mut values = Vec::new();
     for alternative in alternatives {
         if let Some(value) = alternative["const"].as_str() {

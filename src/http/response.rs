@@ -44,14 +44,22 @@ impl IndexedResponse {
     pub(crate) fn new(snapshot: &Snapshot, index: u64, body: Bytes) -> Self {
         // Include the epoch, because indexes begin again when the agent restarts.
         let tag = format!("{}-{index}", snapshot.about.epoch);
-        Self { index, etag: tag, body }
+        Self {
+            index,
+            etag: tag,
+            body,
+        }
     }
 
     /// Creates a response whose ETag is a hash of the body, for a resource that changes without increasing its index.
     pub(crate) fn with_content_etag(index: u64, body: Bytes) -> Self {
         let mut hasher = DefaultHasher::new();
         body.hash(&mut hasher);
-        Self { index, etag: format!("{:016x}", hasher.finish()), body }
+        Self {
+            index,
+            etag: format!("{:016x}", hasher.finish()),
+            body,
+        }
     }
 
     /// Appends `more` to the ETag, for a resource that also depends on state not covered by its index.

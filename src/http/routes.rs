@@ -17,8 +17,8 @@ use chronik_providers::nearest;
 
 use super::{
     endpoints::{
-        bootstrap, clone, config, discovery, events, info, join_leave, keys, local_server, members, metrics,
-        notices, quorum, reachability, rtt, ui,
+        bootstrap, clone, config, discovery, events, info, join_leave, keys, local_server, members,
+        metrics, notices, quorum, reachability, rtt, ui,
     },
     openapi::{self, Route},
     response::{
@@ -42,32 +42,55 @@ use crate::{
 };
 
 /// Creates a `GET` route, which also serves `HEAD`.
-fn get<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
+fn get<T: 'static>(
+    path: &'static str,
+    summary: &'static str,
+    handler: impl Handler<T, Api>,
+) -> Route {
     Route::new(Method::GET, path, summary, routing::get(handler))
 }
 
-fn put<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
+fn put<T: 'static>(
+    path: &'static str,
+    summary: &'static str,
+    handler: impl Handler<T, Api>,
+) -> Route {
     Route::new(Method::PUT, path, summary, routing::put(handler))
 }
 
-fn post<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
+fn post<T: 'static>(
+    path: &'static str,
+    summary: &'static str,
+    handler: impl Handler<T, Api>,
+) -> Route {
     Route::new(Method::POST, path, summary, routing::post(handler))
 }
 
-fn delete<T: 'static>(path: &'static str, summary: &'static str, handler: impl Handler<T, Api>) -> Route {
+fn delete<T: 'static>(
+    path: &'static str,
+    summary: &'static str,
+    handler: impl Handler<T, Api>,
+) -> Route {
     Route::new(Method::DELETE, path, summary, routing::delete(handler))
 }
 
 /// Returns the routes for gossip membership and quorum.
 fn cluster_routes() -> Vec<Route> {
     vec![
-        get("/v1/members", "the members: status, address, role, tags, endpoints, round trip", members::get)
-            .response_body::<api::VersionedMembers>()
-            .parameter::<Vec<MemberStatus>>("status", "Only members with one of these statuses.")
-            .parameter::<Vec<Role>>("role", "Only members with one of these roles.")
-            .parameter::<Vec<String>>("tag", "Only members with all of these tags, each as `KEY=VALUE`.")
-            .parameter::<Vec<String>>("datacenter", "Only members in one of these datacenters.")
-            .long_poll(),
+        get(
+            "/v1/members",
+            "the members: status, address, role, tags, endpoints, round trip",
+            members::get,
+        )
+        .response_body::<api::VersionedMembers>()
+        .parameter::<Vec<MemberStatus>>("status", "Only members with one of these statuses.")
+        .parameter::<Vec<Role>>("role", "Only members with one of these roles.")
+        .parameter::<Vec<String>>(
+            "tag",
+            "Only members with all of these tags, each as `KEY=VALUE`.",
+        )
+        .parameter::<Vec<String>>("datacenter", "Only members in one of these datacenters.")
+        .long_poll(),
         delete(
             "/v1/members/{id}",
             "forget a failed or left member until it is seen alive again",
@@ -75,22 +98,37 @@ fn cluster_routes() -> Vec<Route> {
         )
         .parameter::<String>("id", "The member's id.")
         .response_body::<api::ForgetResponse>(),
-        get("/v1/rtt", "the round-trip time between two members", rtt::get)
-            .response_body::<api::rtt::Rtt>()
-            .parameter::<String>("from", "The name or id of one member; this agent by default.")
-            .parameter::<String>("to", "The name or id of the other member."),
+        get(
+            "/v1/rtt",
+            "the round-trip time between two members",
+            rtt::get,
+        )
+        .response_body::<api::rtt::Rtt>()
+        .parameter::<String>(
+            "from",
+            "The name or id of one member; this agent by default.",
+        )
+        .parameter::<String>("to", "The name or id of the other member."),
         get(
             "/v1/reachability",
             "which members can reach each other over UDP or TCP, as reported by each agent",
             reachability::get,
         )
         .response_body::<api::reachability::Reachability>(),
-        get("/v1/self", "this agent: its id, addresses and server", info::get_self)
-            .response_body::<api::former_id::SelfResponse>()
-            .long_poll(),
-        get("/v1/quorum", "the quorum as this agent sees it", quorum::get)
-            .response_body::<api::failure_domains::QuorumResponse>()
-            .long_poll(),
+        get(
+            "/v1/self",
+            "this agent: its id, addresses and server",
+            info::get_self,
+        )
+        .response_body::<api::former_id::SelfResponse>()
+        .long_poll(),
+        get(
+            "/v1/quorum",
+            "the quorum as this agent sees it",
+            quorum::get,
+        )
+        .response_body::<api::failure_domains::QuorumResponse>()
+        .long_poll(),
     ]
 }
 
@@ -201,18 +239,32 @@ fn client_routes() -> Vec<Route> {
             clients::endpoint::prometheus,
         )
         .parameter::<String>("endpoint", "The name of the endpoint to scrape.")
-        .parameter::<u16>("port", "The port to scrape on each server's host, instead of `endpoint`.")
+        .parameter::<u16>(
+            "port",
+            "The port to scrape on each server's host, instead of `endpoint`.",
+        )
         .response_body::<Vec<api::servers::TargetGroup>>(),
-        get("/v1/health", "succeeds if the local server meets a condition of `health --for`", health::get)
-            .parameter::<String>("for", "Required: `vote`, `replicated`, `caught-up` or `leader`."),
+        get(
+            "/v1/health",
+            "succeeds if the local server meets a condition of `health --for`",
+            health::get,
+        )
+        .parameter::<String>(
+            "for",
+            "Required: `vote`, `replicated`, `caught-up` or `leader`.",
+        ),
     ]
 }
 
 /// Returns the routes of maintenance mode and maintenance turns.
 fn maintenance_routes() -> Vec<Route> {
     vec![
-        get("/v1/maintenance", "whether maintenance mode is on, and until when", window_endpoint::get)
-            .response_body::<api::maintenance::MaintenanceStatus>(),
+        get(
+            "/v1/maintenance",
+            "whether maintenance mode is on, and until when",
+            window_endpoint::get,
+        )
+        .response_body::<api::maintenance::MaintenanceStatus>(),
         put(
             "/v1/maintenance",
             "pause the automatic replacement of voters in the whole cluster for a limited time",
@@ -220,8 +272,12 @@ fn maintenance_routes() -> Vec<Route> {
         )
         .request_body::<api::maintenance::MaintenanceRequest>()
         .response_body::<api::maintenance::MaintenanceStatus>(),
-        delete("/v1/maintenance", "end maintenance mode", window_endpoint::end)
-            .response_body::<api::maintenance::MaintenanceStatus>(),
+        delete(
+            "/v1/maintenance",
+            "end maintenance mode",
+            window_endpoint::end,
+        )
+        .response_body::<api::maintenance::MaintenanceStatus>(),
         get(
             "/v1/maintenance/turn",
             "the state of this host's maintenance turn, and whose turn it is",
@@ -241,8 +297,14 @@ fn maintenance_routes() -> Vec<Route> {
             turns::endpoint::delete,
         )
         .parameter::<String>("owner", "Release the turn only if this client holds it.")
-        .parameter::<String>("failed", "Like `owner`, for a client whose work has failed.")
-        .parameter::<String>("node", "The name of a host that has not come back from its turn.")
+        .parameter::<String>(
+            "failed",
+            "Like `owner`, for a client whose work has failed.",
+        )
+        .parameter::<String>(
+            "node",
+            "The name of a host that has not come back from its turn.",
+        )
         .response_body::<api::maintenance::TurnStatus>(),
         post(
             FLEET_LOCK_PATHS[0],
@@ -264,8 +326,12 @@ fn maintenance_routes() -> Vec<Route> {
 /// Returns the routes that list and change the gossip keys.
 fn keyring_routes() -> Vec<Route> {
     vec![
-        get("/v1/keys", "the ids of every member's gossip keys", keys::list)
-            .response_body::<api::keys::KeysResponse>(),
+        get(
+            "/v1/keys",
+            "the ids of every member's gossip keys",
+            keys::list,
+        )
+        .response_body::<api::keys::KeysResponse>(),
         post(
             "/v1/keys/install",
             "install a gossip key on every member; it is accepted but not yet used for sending",
@@ -280,9 +346,13 @@ fn keyring_routes() -> Vec<Route> {
         )
         .request_body::<api::keys::KeyIdRequest>()
         .response_body::<api::keys::KeysResponse>(),
-        post("/v1/keys/remove", "remove this gossip key from every member", keys::remove)
-            .request_body::<api::keys::KeyIdRequest>()
-            .response_body::<api::keys::KeysResponse>(),
+        post(
+            "/v1/keys/remove",
+            "remove this gossip key from every member",
+            keys::remove,
+        )
+        .request_body::<api::keys::KeyIdRequest>()
+        .response_body::<api::keys::KeysResponse>(),
     ]
 }
 
@@ -342,8 +412,12 @@ fn local_server_routes() -> Vec<Route> {
 /// Returns the routes that need `--backup`.
 fn backup_routes() -> Vec<Route> {
     vec![
-        get("/v1/backups", "the backups in the store; requires --backup", backup::endpoint::list)
-            .response_body::<api::backup::BackupList>(),
+        get(
+            "/v1/backups",
+            "the backups in the store; requires --backup",
+            backup::endpoint::list,
+        )
+        .response_body::<api::backup::BackupList>(),
         post("/v1/backups", "take a backup now", backup::endpoint::take)
             .response_body::<api::backup::BackupEntry>(),
         post(
@@ -352,7 +426,10 @@ fn backup_routes() -> Vec<Route> {
             backup::endpoint::import,
         )
         .upload()
-        .parameter::<u64>("unix_ms", "The time of the snapshot, in milliseconds since the Unix epoch.")
+        .parameter::<u64>(
+            "unix_ms",
+            "The time of the snapshot, in milliseconds since the Unix epoch.",
+        )
         .parameter::<String>("replace", "As for `POST /v1/recovery`.")
         .response_body::<api::backup::BackupEntry>(),
         post(
@@ -362,8 +439,12 @@ fn backup_routes() -> Vec<Route> {
         )
         .request_body::<api::backup::RestoreRequest>()
         .response_body::<backup_state::RecoveryPlan>(),
-        delete("/v1/recovery", "cancel a recovery that has not been committed", backup::endpoint::cancel)
-            .response_body::<api::status::ClusterStatus>(),
+        delete(
+            "/v1/recovery",
+            "cancel a recovery that has not been committed",
+            backup::endpoint::cancel,
+        )
+        .response_body::<api::status::ClusterStatus>(),
         put(
             "/v1/server/recovery",
             "describe the server's data, and get the next task of a recovery; sent by `exec`",
@@ -462,7 +543,8 @@ fn routes() -> Vec<Route> {
             "metrics in Prometheus format, or OpenMetrics if the client accepts it",
             metrics::get,
         ),
-        get("/openapi.json", "this API as an OpenAPI document", openapi).response_body::<serde_json::Value>(),
+        get("/openapi.json", "this API as an OpenAPI document", openapi)
+            .response_body::<serde_json::Value>(),
         get("/ui", "a live status page for the browser", ui::get).text_response("text/html"),
     ]);
     routes
@@ -470,7 +552,9 @@ fn routes() -> Vec<Route> {
 
 /// Handles `GET /readyz`, which with `for` is `GET /v1/health`.
 async fn readyz(api: State<Api>, uri: Uri) -> Response {
-    if form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).any(|(key, _)| key == "for") {
+    if form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
+        .any(|(key, _)| key == "for")
+    {
         health::get(api, uri).await.into_response()
     } else {
         info::readiness(&api)
@@ -481,7 +565,11 @@ async fn readyz(api: State<Api>, uri: Uri) -> Response {
 async fn openapi() -> Response {
     // Cache the document: it never changes, and is slower to build than any other response.
     static DOCUMENT: OnceLock<Bytes> = OnceLock::new();
-    ok_response(DOCUMENT.get_or_init(|| json(&openapi::document(&routes()))).clone())
+    ok_response(
+        DOCUMENT
+            .get_or_init(|| json(&openapi::document(&routes())))
+            .clone(),
+    )
 }
 
 /// Builds the router. The `middleware` module runs the access checks before it.
@@ -490,7 +578,9 @@ pub(super) fn router(api: Api) -> Router {
     let paths: Vec<_> = routes.iter().map(|route| route.path).collect();
     let router = routes
         .into_iter()
-        .fold(Router::new(), |router, Route { path, handler, .. }| router.route(path, handler));
+        .fold(Router::new(), |router, Route { path, handler, .. }| {
+            router.route(path, handler)
+        });
     router
         // Redirect to a relative path, because a reverse proxy may add its own prefix.
         .route("/", routing::get(|| async { Redirect::temporary("ui") }))
@@ -504,12 +594,16 @@ fn unknown_path(path: &str, paths: &[&str]) -> Problem {
         || format!("valid paths are {}", paths.join(", ")),
         |near| format!("did you mean {near}?"),
     );
-    Problem::new(StatusCode::NOT_FOUND, format!("there is nothing at {path}: {remedy}"))
+    Problem::new(
+        StatusCode::NOT_FOUND,
+        format!("there is nothing at {path}: {remedy}"),
+    )
 }
 
 async fn wrong_method(method: Method, uri: Uri) -> Problem {
     let path = uri.path();
-    let detail = format!("{path} does not support {method}: the `Allow` header lists the supported methods");
+    let detail =
+        format!("{path} does not support {method}: the `Allow` header lists the supported methods");
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, detail)
 }
 
@@ -520,7 +614,9 @@ mod tests {
     /// Parses the route table of the API reference into (method and path, description) pairs. Ignores an example body
     /// after the path.
     fn rows(readme: &str) -> Vec<(&str, &str)> {
-        let (_, table) = readme.split_once("| path | answers |\n|---|---|\n").unwrap();
+        let (_, table) = readme
+            .split_once("| path | answers |\n|---|---|\n")
+            .unwrap();
         let rows = table.lines().take_while(|line| line.starts_with('|'));
         rows.map(|line| {
             let (first, summary) = line.trim_matches(['|', ' ']).split_once(" | ").unwrap();
@@ -532,10 +628,15 @@ mod tests {
     #[test]
     fn api_reference_lists_every_route() {
         let routes = routes();
-        let expected: Vec<_> =
-            routes.iter().map(|route| (format!("{} {}", route.method, route.path), route.summary)).collect();
+        let expected: Vec<_> = routes
+            .iter()
+            .map(|route| (format!("{} {}", route.method, route.path), route.summary))
+            .collect();
         let found = rows(include_str!("../../docs/reference/api.md"));
-        let found: Vec<_> = found.into_iter().map(|(route, summary)| (route.to_owned(), summary)).collect();
+        let found: Vec<_> = found
+            .into_iter()
+            .map(|(route, summary)| (route.to_owned(), summary))
+            .collect();
         assert_eq!(found, expected);
     }
 
@@ -543,10 +644,19 @@ mod tests {
     fn unknown_path_suggests_nearest_or_lists_all() {
         let paths = ["/v1/keys", "/v1/keys/install"];
         for (path, detail) in [
-            ("/v1/keyz", "there is nothing at /v1/keyz: did you mean /v1/keys?"),
-            ("/x", "there is nothing at /x: valid paths are /v1/keys, /v1/keys/install"),
+            (
+                "/v1/keyz",
+                "there is nothing at /v1/keyz: did you mean /v1/keys?",
+            ),
+            (
+                "/x",
+                "there is nothing at /x: valid paths are /v1/keys, /v1/keys/install",
+            ),
         ] {
-            assert_eq!(unknown_path(path, &paths), Problem::new(StatusCode::NOT_FOUND, detail));
+            assert_eq!(
+                unknown_path(path, &paths),
+                Problem::new(StatusCode::NOT_FOUND, detail)
+            );
         }
     }
 }

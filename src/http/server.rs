@@ -23,8 +23,8 @@ use tokio_io_timeout::TimeoutStream;
 use super::{
     clock_panic_workaround,
     limits::{
-        DRAIN_TIMEOUT, EVICTION_GRACE, EVICTION_THRESHOLD, HEAD_TIMEOUT, MAX_HEAD_BYTES, MAX_HEADERS,
-        WRITE_TIMEOUT,
+        DRAIN_TIMEOUT, EVICTION_GRACE, EVICTION_THRESHOLD, HEAD_TIMEOUT, MAX_HEAD_BYTES,
+        MAX_HEADERS, WRITE_TIMEOUT,
     },
     listener::{AcceptedApiStream, ApiConnectionInfo, Listener},
     middleware::ApiMiddleware,
@@ -107,10 +107,14 @@ async fn serve_client(
     let has_request = &AtomicBool::new(false);
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         has_request.store(true, Ordering::Relaxed);
-        middleware.handle_request(request.map(Body::new), info).never_error()
+        middleware
+            .handle_request(request.map(Body::new), info)
+            .never_error()
     });
     let mut stream = Box::pin(TimeoutStream::new(stream));
-    stream.as_mut().set_write_timeout_pinned(Some(WRITE_TIMEOUT));
+    stream
+        .as_mut()
+        .set_write_timeout_pinned(Some(WRITE_TIMEOUT));
     if clock_panic_workaround::is_needed() {
         let evicted = async {
             eviction.await.ok();

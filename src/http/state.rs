@@ -56,7 +56,8 @@ impl SharedApiState {
         let server = config.server.as_ref();
         Self {
             configuration,
-            driver: server.map(|server| server.driver(&Endpoints::new(), &TlsFiles::default(), None)),
+            driver: server
+                .map(|server| server.driver(&Endpoints::new(), &TlsFiles::default(), None)),
             limits: capacity,
             long_poll_permits: Arc::new(Semaphore::new(capacity.long_polls)),
             last_report: LastReport::default(),
@@ -79,7 +80,9 @@ impl Api {
     ) -> Result<Arc<Snapshot>, Problem> {
         let now = self.handle.snapshot();
         match query.poll()? {
-            Some(poll) if index(&now) == poll.index => self.wait_for_change(&now, poll, index).await,
+            Some(poll) if index(&now) == poll.index => {
+                self.wait_for_change(&now, poll, index).await
+            }
             Some(_) | None => Ok(now),
         }
     }
@@ -150,7 +153,15 @@ mod tests {
     async fn non_current_index_returns_immediately() {
         let (api, _snapshots, _stop) = fixture::api();
         for text in ["index=6&wait=10m", "index=900&wait=10m", ""] {
-            assert_eq!(api.snapshot(&query(text), index).await.unwrap().membership.index, 7, "{text}");
+            assert_eq!(
+                api.snapshot(&query(text), index)
+                    .await
+                    .unwrap()
+                    .membership
+                    .index,
+                7,
+                "{text}"
+            );
         }
     }
 
@@ -168,10 +179,19 @@ mod tests {
     async fn rejects_long_polls_above_limit() {
         let (api, _snapshots, _stop) = fixture::api();
         let limit = api.shared.limits.long_polls;
-        let taken = api.shared.long_poll_permits.try_acquire_many(u32::try_from(limit).unwrap());
-        let refused = api.snapshot(&query("index=7&wait=10m"), index).await.unwrap_err();
+        let taken = api
+            .shared
+            .long_poll_permits
+            .try_acquire_many(u32::try_from(limit).unwrap());
+        let refused = api
+            .snapshot(&query("index=7&wait=10m"), index)
+            .await
+            .unwrap_err();
         let detail = "512 requests are already waiting for a change: retry later, or omit `index`";
-        assert_eq!(refused, Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail));
+        assert_eq!(
+            refused,
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+        );
         drop(taken);
     }
 }

@@ -35,15 +35,17 @@ impl InterfaceAddr {
 /// # Errors
 /// Fails if the interfaces cannot be listed.
 pub fn interfaces() -> io::Result<Vec<InterfaceAddr>> {
-    let interfaces = if_addrs::get_if_addrs()?.into_iter().map(|interface| InterfaceAddr {
-        ip: interface.ip(),
-        is_up: interface.is_oper_up(),
-        has_network: match &interface.addr {
-            IfAddr::V4(addr) => addr.prefixlen < 32,
-            IfAddr::V6(addr) => addr.prefixlen < 128,
-        },
-        name: interface.name,
-    });
+    let interfaces = if_addrs::get_if_addrs()?
+        .into_iter()
+        .map(|interface| InterfaceAddr {
+            ip: interface.ip(),
+            is_up: interface.is_oper_up(),
+            has_network: match &interface.addr {
+                IfAddr::V4(addr) => addr.prefixlen < 32,
+                IfAddr::V6(addr) => addr.prefixlen < 128,
+            },
+            name: interface.name,
+        });
     Ok(interfaces.collect())
 }
 
@@ -121,7 +123,11 @@ pub fn choose(
                 name: name.clone(),
                 there: format_available(interfaces, |addr| addr.name.clone()),
             })?;
-            at(first.ip, *port, format!("the address of {name}, selected by --advertise"))
+            at(
+                first.ip,
+                *port,
+                format!("the address of {name}, selected by --advertise"),
+            )
         }
         Some(Advertise::Network(network, port)) => {
             let inside = candidates(interfaces, bound, |addr| network.contains(&addr.ip));
@@ -129,7 +135,10 @@ pub fn choose(
                 network: network.to_string(),
                 there: format_available(interfaces, |addr| addr.ip.to_string()),
             })?;
-            let because = format!("the address of {} in {network}, selected by --advertise", first.name);
+            let because = format!(
+                "the address of {} in {network}, selected by --advertise",
+                first.name
+            );
             at(first.ip, *port, because)
         }
         None if !bound.ip().is_unspecified() => {
@@ -151,8 +160,11 @@ pub fn bound_for(asked: SocketAddr, interfaces: &[InterfaceAddr]) -> SocketAddr 
     }
 
     let any = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), asked.port());
-    let best_rank =
-        |bound| candidates(interfaces, bound, |_| true).first().map_or(Rank::Loopback, |it| rank(it));
+    let best_rank = |bound| {
+        candidates(interfaces, bound, |_| true)
+            .first()
+            .map_or(Rank::Loopback, |it| rank(it))
+    };
     let is_ipv6_only = best_rank(asked) >= Rank::Bridge && best_rank(any) < best_rank(asked);
     if is_ipv6_only { any } else { asked }
 }
@@ -191,7 +203,8 @@ pub fn moved(
     now: SocketAddr,
     interfaces: &[InterfaceAddr],
 ) -> Option<Advertised> {
-    if matches!(asked, Some(Advertise::Addr(..))) || asked.is_none() && !bound.ip().is_unspecified() {
+    if matches!(asked, Some(Advertise::Addr(..))) || asked.is_none() && !bound.ip().is_unspecified()
+    {
         return None;
     }
     let next = choose(asked, bound_for(bound, interfaces), interfaces).ok()?;
@@ -199,7 +212,10 @@ pub fn moved(
     let should_move = next.addr.ip() != now.ip()
         && !next.addr.ip().is_loopback()
         && (!is_present || now.ip().is_loopback());
-    should_move.then(|| Advertised { addr: SocketAddr::new(next.addr.ip(), now.port()), ..next })
+    should_move.then(|| Advertised {
+        addr: SocketAddr::new(next.addr.ip(), now.port()),
+        ..next
+    })
 }
 
 /// Returns the addresses that match `wanted` and that the bound socket can use, most likely to be reachable first.
@@ -216,7 +232,13 @@ fn candidates(
     };
     let mut found: Vec<&InterfaceAddr> = interfaces.iter().filter(usable).collect();
     // The sort is stable, so ties keep the operating system's order.
-    found.sort_by_key(|addr| (rank(addr), addr.ip.is_ipv4() != bound.is_ipv4(), !addr.has_network));
+    found.sort_by_key(|addr| {
+        (
+            rank(addr),
+            addr.ip.is_ipv4() != bound.is_ipv4(),
+            !addr.has_network,
+        )
+    });
     found
 }
 
@@ -243,7 +265,11 @@ fn rank(addr: &InterfaceAddr) -> Rank {
         IpAddr::V4(ip) => ip.is_private(),
         IpAddr::V6(ip) => ip.is_unique_local(),
     };
-    match (addr.ip.is_loopback(), is_bridge(&addr.name) || !addr.is_up, private) {
+    match (
+        addr.ip.is_loopback(),
+        is_bridge(&addr.name) || !addr.is_up,
+        private,
+    ) {
         (true, _, _) => Rank::Loopback,
         (false, true, _) => Rank::Bridge,
         (false, false, true) => Rank::Private,
@@ -254,9 +280,11 @@ fn rank(addr: &InterfaceAddr) -> Rank {
 /// Returns true for the bridge names of Docker, libvirt, podman, LXC and common container networks. Inside a container
 /// the interface is `eth0`, which does not match.
 fn is_bridge(name: &str) -> bool {
-    ["docker", "br-", "virbr", "veth", "podman", "cni", "lxc", "lxdbr", "flannel", "cali"]
-        .iter()
-        .any(|prefix| name.starts_with(prefix))
+    [
+        "docker", "br-", "virbr", "veth", "podman", "cni", "lxc", "lxdbr", "flannel", "cali",
+    ]
+    .iter()
+    .any(|prefix| name.starts_with(prefix))
 }
 
 fn is_link_local(ip: IpAddr) -> bool {
@@ -287,9 +315,16 @@ fn explain_choice(chosen: &InterfaceAddr, of: usize) -> String {
 }
 
 /// Returns a comma-separated list of the distinct addresses or interface names, for error messages.
-fn format_available(interfaces: &[InterfaceAddr], what: impl Fn(&InterfaceAddr) -> String) -> String {
+fn format_available(
+    interfaces: &[InterfaceAddr],
+    what: impl Fn(&InterfaceAddr) -> String,
+) -> String {
     let mut names: Vec<String> = Vec::new();
-    for name in interfaces.iter().filter(|addr| !is_link_local(addr.ip)).map(what) {
+    for name in interfaces
+        .iter()
+        .filter(|addr| !is_link_local(addr.ip))
+        .map(what)
+    {
         if !names.contains(&name) {
             names.push(name);
         }
@@ -314,13 +349,23 @@ mod tests {
     #[test]
     fn likely_shared_addresses_rank_last() {
         let chosen = |addrs: &[(&str, &str)]| {
-            choose(None, "0.0.0.0:1".parse().unwrap(), &host(addrs)).unwrap().addr.ip().to_string()
+            choose(None, "0.0.0.0:1".parse().unwrap(), &host(addrs))
+                .unwrap()
+                .addr
+                .ip()
+                .to_string()
         };
         let services = ("kube-ipvs0-down", "10.96.0.1/32");
         assert_eq!(chosen(&[services, ("eth0", "203.0.113.9")]), "203.0.113.9");
-        assert_eq!(chosen(&[("eth0", "10.0.0.5/32"), ("eth0", "10.0.0.20")]), "10.0.0.20");
+        assert_eq!(
+            chosen(&[("eth0", "10.0.0.5/32"), ("eth0", "10.0.0.20")]),
+            "10.0.0.20"
+        );
         // In some clouds, a host has only /32 addresses.
-        assert_eq!(chosen(&[("eth0", "203.0.113.9/32"), ("ens10", "10.0.0.2/32")]), "10.0.0.2");
+        assert_eq!(
+            chosen(&[("eth0", "203.0.113.9/32"), ("ens10", "10.0.0.2/32")]),
+            "10.0.0.2"
+        );
         assert_eq!(chosen(&[services]), "10.96.0.1");
     }
 
@@ -338,9 +383,17 @@ mod tests {
     }
 
     #[track_caller]
-    fn chosen(asked: Option<Advertise>, bound: &str, interfaces: &[InterfaceAddr], expected: (&str, &str)) {
+    fn chosen(
+        asked: Option<Advertise>,
+        bound: &str,
+        interfaces: &[InterfaceAddr],
+        expected: (&str, &str),
+    ) {
         let choice = choose(asked.as_ref(), bound.parse().unwrap(), interfaces);
-        let expected = Advertised { addr: expected.0.parse().unwrap(), because: expected.1.to_owned() };
+        let expected = Advertised {
+            addr: expected.0.parse().unwrap(),
+            because: expected.1.to_owned(),
+        };
         assert_eq!(choice, Ok(expected));
     }
 
@@ -364,23 +417,39 @@ mod tests {
             Some(Advertise::Interface("eth1".to_owned(), None)),
             "0.0.0.0:7946",
             &typical_interfaces(),
-            ("203.0.113.9:7946", "the address of eth1, selected by --advertise"),
+            (
+                "203.0.113.9:7946",
+                "the address of eth1, selected by --advertise",
+            ),
         );
         chosen(
-            Some(Advertise::Network("172.16.0.0/12".parse().unwrap(), Some(1))),
+            Some(Advertise::Network(
+                "172.16.0.0/12".parse().unwrap(),
+                Some(1),
+            )),
             "0.0.0.0:7946",
             &typical_interfaces(),
-            ("172.17.0.1:1", "the address of docker0 in 172.16.0.0/12, selected by --advertise"),
+            (
+                "172.17.0.1:1",
+                "the address of docker0 in 172.16.0.0/12, selected by --advertise",
+            ),
         );
     }
 
     #[test]
     fn rejects_address_family_the_socket_does_not_support() {
         let asked = Advertise::Addr("198.51.100.7".parse().unwrap(), None);
-        let error = choose(Some(&asked), "[::1]:7946".parse().unwrap(), &typical_interfaces())
-            .unwrap_err()
-            .to_string();
-        assert!(error.starts_with("--advertise 198.51.100.7: --bind [::1]:7946 does not support"), "{error}");
+        let error = choose(
+            Some(&asked),
+            "[::1]:7946".parse().unwrap(),
+            &typical_interfaces(),
+        )
+        .unwrap_err()
+        .to_string();
+        assert!(
+            error.starts_with("--advertise 198.51.100.7: --bind [::1]:7946 does not support"),
+            "{error}"
+        );
         chosen(
             Some(asked),
             "[::]:7946",
@@ -412,13 +481,19 @@ mod tests {
             None,
             "0.0.0.0:7946",
             &typical_interfaces(),
-            ("10.1.2.3:7946", "the private address of eth0, preferred to 3 more; --advertise picks another"),
+            (
+                "10.1.2.3:7946",
+                "the private address of eth0, preferred to 3 more; --advertise picks another",
+            ),
         );
         chosen(
             None,
             "[::]:7946",
             &typical_interfaces(),
-            ("[fd00::3]:7946", "the private address of eth0, preferred to 5 more; --advertise picks another"),
+            (
+                "[fd00::3]:7946",
+                "the private address of eth0, preferred to 5 more; --advertise picks another",
+            ),
         );
         let public = host(&[("lo", "127.0.0.1"), ("eth0", "203.0.113.9")]);
         chosen(
@@ -444,15 +519,27 @@ mod tests {
     #[test]
     fn ipv6_only_host_binds_dual_stack() {
         let any = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let alone = host(&[("lo", "127.0.0.1"), ("lo", "::1"), ("eth0", "fe80::1"), ("eth0", "fd00::3")]);
+        let alone = host(&[
+            ("lo", "127.0.0.1"),
+            ("lo", "::1"),
+            ("eth0", "fe80::1"),
+            ("eth0", "fd00::3"),
+        ]);
         assert_eq!(bound_for(any("0.0.0.0:7946"), &alone), any("[::]:7946"));
         assert_eq!(
             bound_for(any("127.0.0.1:7946"), &alone),
             any("127.0.0.1:7946"),
             "a specific address is kept"
         );
-        for interfaces in [typical_interfaces(), host(&[("lo", "127.0.0.1"), ("lo", "::1")]), vec![]] {
-            assert_eq!(bound_for(any("0.0.0.0:7946"), &interfaces), any("0.0.0.0:7946"));
+        for interfaces in [
+            typical_interfaces(),
+            host(&[("lo", "127.0.0.1"), ("lo", "::1")]),
+            vec![],
+        ] {
+            assert_eq!(
+                bound_for(any("0.0.0.0:7946"), &interfaces),
+                any("0.0.0.0:7946")
+            );
         }
     }
 
@@ -460,34 +547,68 @@ mod tests {
     fn switches_address_only_from_loopback_or_a_vanished_one() {
         let (bound, lo) = ("0.0.0.0:7946".parse().unwrap(), ("lo", "127.0.0.1"));
         let next = |asked: Option<&Advertise>, now: &str, interfaces: &[(&str, &str)]| {
-            moved(asked, bound, now.parse().unwrap(), &host(interfaces)).map(|next| next.addr.to_string())
+            moved(asked, bound, now.parse().unwrap(), &host(interfaces))
+                .map(|next| next.addr.to_string())
         };
         let (first, second) = (("eth0", "10.1.2.3"), ("eth1", "10.9.9.9"));
         let at = |addr: &str| Some(addr.to_owned());
-        assert_eq!(next(None, "127.0.0.1:7946", &[lo]), None, "no other address exists yet");
-        assert_eq!(next(None, "127.0.0.1:7946", &[lo, first]), at("10.1.2.3:7946"));
-        assert_eq!(next(None, "127.0.0.1:7946", &[lo, ("eth0", "fd00::3")]), at("[fd00::3]:7946"));
+        assert_eq!(
+            next(None, "127.0.0.1:7946", &[lo]),
+            None,
+            "no other address exists yet"
+        );
+        assert_eq!(
+            next(None, "127.0.0.1:7946", &[lo, first]),
+            at("10.1.2.3:7946")
+        );
+        assert_eq!(
+            next(None, "127.0.0.1:7946", &[lo, ("eth0", "fd00::3")]),
+            at("[fd00::3]:7946")
+        );
         assert_eq!(
             next(None, "10.1.2.3:7946", &[lo, first, second]),
             None,
             "the current address still exists"
         );
-        assert_eq!(next(None, "10.1.2.3:7946", &[lo, second]), at("10.9.9.9:7946"));
-        assert_eq!(next(None, "10.1.2.3:7946", &[lo]), None, "there is no replacement yet");
-        let eth0 = Advertise::Interface("eth0".to_owned(), None);
-        assert_eq!(next(Some(&eth0), "10.1.2.3:7946", &[lo, second]), None, "other interfaces are ignored");
         assert_eq!(
-            next(Some(&eth0), "10.1.2.3:7946", &[lo, second, ("eth0", "10.1.2.4")]),
+            next(None, "10.1.2.3:7946", &[lo, second]),
+            at("10.9.9.9:7946")
+        );
+        assert_eq!(
+            next(None, "10.1.2.3:7946", &[lo]),
+            None,
+            "there is no replacement yet"
+        );
+        let eth0 = Advertise::Interface("eth0".to_owned(), None);
+        assert_eq!(
+            next(Some(&eth0), "10.1.2.3:7946", &[lo, second]),
+            None,
+            "other interfaces are ignored"
+        );
+        assert_eq!(
+            next(
+                Some(&eth0),
+                "10.1.2.3:7946",
+                &[lo, second, ("eth0", "10.1.2.4")]
+            ),
             at("10.1.2.4:7946")
         );
         let fixed = Advertise::Addr("10.1.2.3".parse().unwrap(), None);
-        assert_eq!(next(Some(&fixed), "10.1.2.3:7946", &[lo, second]), None, "selected by --advertise");
+        assert_eq!(
+            next(Some(&fixed), "10.1.2.3:7946", &[lo, second]),
+            None,
+            "selected by --advertise"
+        );
     }
 
     #[test]
     fn missing_interface_or_network_error_lists_available_ones() {
         let bound = "0.0.0.0:7946".parse().unwrap();
-        let error = |asked| choose(Some(&asked), bound, &typical_interfaces()).unwrap_err().to_string();
+        let error = |asked| {
+            choose(Some(&asked), bound, &typical_interfaces())
+                .unwrap_err()
+                .to_string()
+        };
         assert_eq!(
             error(Advertise::Interface("wlan0".to_owned(), None)),
             "--advertise wlan0: no interface of that name has a usable address here; available: lo, docker0, eth1, \

@@ -7,7 +7,10 @@ use chronik_providers::Instance;
 use super::advertise;
 
 /// Returns the instance that has the `advertised` address, or else any other address of this host.
-pub(crate) fn find(instances: &BTreeMap<SocketAddr, Instance>, advertised: SocketAddr) -> Option<&Instance> {
+pub(crate) fn find(
+    instances: &BTreeMap<SocketAddr, Instance>,
+    advertised: SocketAddr,
+) -> Option<&Instance> {
     if instances.is_empty() {
         return None;
     }
@@ -16,12 +19,20 @@ pub(crate) fn find(instances: &BTreeMap<SocketAddr, Instance>, advertised: Socke
     }
 
     // Another agent on the same host may have the listed port.
-    let at_ip = |ip| instances.iter().find(|(addr, _)| addr.ip() == ip).map(|(_, instance)| instance);
+    let at_ip = |ip| {
+        instances
+            .iter()
+            .find(|(addr, _)| addr.ip() == ip)
+            .map(|(_, instance)| instance)
+    };
     if let Some(instance) = at_ip(advertised.ip()) {
         return Some(instance);
     }
 
     // Listing the interfaces worked at startup, so treat a failure as transient.
     let interfaces = advertise::interfaces().unwrap_or_default();
-    interfaces.iter().filter(|interface| interface.is_external()).find_map(|interface| at_ip(interface.ip))
+    interfaces
+        .iter()
+        .filter(|interface| interface.is_external())
+        .find_map(|interface| at_ip(interface.ip))
 }

@@ -36,7 +36,9 @@ pub(crate) fn choose(
     };
 
     for seed in seeds {
-        let Some(listed) = interface_of(seed.addr.ip()) else { continue };
+        let Some(listed) = interface_of(seed.addr.ip()) else {
+            continue;
+        };
         if seed.is_instance {
             return Some(advertise(listed, "which a provider lists"));
         }
@@ -59,7 +61,11 @@ pub(crate) fn choose(
 
 /// Returns the local address from which the kernel would send to `to`. No packet is sent.
 pub(crate) fn route_source(to: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any: IpAddr = if to.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(to).ok()?;
     Some(socket.local_addr().ok()?.ip())
@@ -96,25 +102,45 @@ mod tests {
         };
 
         let seeds: Vec<_> = seeds.iter().map(seed).collect();
-        let chosen = choose("10.0.2.15:7946".parse().unwrap(), &seeds, &interfaces, route_source)?;
+        let chosen = choose(
+            "10.0.2.15:7946".parse().unwrap(),
+            &seeds,
+            &interfaces,
+            route_source,
+        )?;
         Some(chosen.addr.ip().to_string())
     }
 
     #[test]
     fn prefers_a_listed_address_unless_it_may_be_virtual() {
-        assert_eq!(chosen(&[("192.168.56.11", false, false)]).as_deref(), Some("192.168.56.11"));
-        assert_eq!(chosen(&[("192.168.56.101", true, false)]).as_deref(), Some("192.168.56.101"));
+        assert_eq!(
+            chosen(&[("192.168.56.11", false, false)]).as_deref(),
+            Some("192.168.56.11")
+        );
+        assert_eq!(
+            chosen(&[("192.168.56.101", true, false)]).as_deref(),
+            Some("192.168.56.101")
+        );
         for ip in ["192.168.56.100", "192.168.56.101", "127.0.0.1"] {
             assert_eq!(chosen(&[(ip, false, false)]), None, "{ip}");
         }
-        assert_eq!(chosen(&[("192.168.56.11", false, false), ("10.0.2.15", false, false)]), None);
+        assert_eq!(
+            chosen(&[("192.168.56.11", false, false), ("10.0.2.15", false, false)]),
+            None
+        );
     }
 
     #[test]
     fn follows_only_the_routes_to_members() {
         assert_eq!(chosen(&[("192.168.56.12", false, false)]), None);
-        assert_eq!(chosen(&[("192.168.56.12", false, true)]).as_deref(), Some("192.168.56.11"));
-        assert_eq!(chosen(&[("192.168.56.12", false, true), ("10.0.2.16", false, true)]), None);
+        assert_eq!(
+            chosen(&[("192.168.56.12", false, true)]).as_deref(),
+            Some("192.168.56.11")
+        );
+        assert_eq!(
+            chosen(&[("192.168.56.12", false, true), ("10.0.2.16", false, true)]),
+            None
+        );
         assert_eq!(chosen(&[("127.0.0.1", false, true)]), None);
     }
 }

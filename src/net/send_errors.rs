@@ -42,7 +42,9 @@ fn remedy(error: Errno) -> Option<&'static str> {
         Errno::NOBUFS => {
             "a queue or the neighbour (ARP) table is full: see `dmesg`, and net.ipv4.neigh.default.gc_thresh3"
         }
-        Errno::MFILE | Errno::NFILE => "too many files are open: raise the limit (ulimit -n, LimitNOFILE=)",
+        Errno::MFILE | Errno::NFILE => {
+            "too many files are open: raise the limit (ulimit -n, LimitNOFILE=)"
+        }
         _ => return None,
     })
 }
@@ -54,7 +56,20 @@ mod tests {
     #[test]
     fn only_local_errors_have_a_troubleshooting_hint() {
         let has_remedy = |error: Errno| remedy(error).is_some();
-        assert!([Errno::PERM, Errno::ADDRNOTAVAIL, Errno::INVAL, Errno::NOBUFS].into_iter().all(has_remedy));
-        assert!(![Errno::CONNREFUSED, Errno::HOSTUNREACH, Errno::TIMEDOUT].into_iter().any(has_remedy));
+        assert!(
+            [
+                Errno::PERM,
+                Errno::ADDRNOTAVAIL,
+                Errno::INVAL,
+                Errno::NOBUFS
+            ]
+            .into_iter()
+            .all(has_remedy)
+        );
+        assert!(
+            ![Errno::CONNREFUSED, Errno::HOSTUNREACH, Errno::TIMEDOUT]
+                .into_iter()
+                .any(has_remedy)
+        );
     }
 }

@@ -25,7 +25,10 @@ const RECEIVE_BUFFER: usize = 512 << 10;
 
 /// A failure to bind the gossip address.
 #[derive(Debug, thiserror::Error)]
-#[error("--bind {addr}: cannot listen on {protocol}: {error}; {}", remedy(error))]
+#[error(
+    "--bind {addr}: cannot listen on {protocol}: {error}; {}",
+    remedy(error)
+)]
 pub struct BindError {
     addr: SocketAddr,
     protocol: &'static str,
@@ -46,7 +49,11 @@ fn remedy(error: &io::Error) -> &'static str {
 /// Fails if either bind fails, and names the address and protocol.
 pub fn try_bind(addr: SocketAddr) -> Result<(), BindError> {
     for (protocol, kind) in [("TCP", Type::STREAM), ("UDP", Type::DGRAM)] {
-        try_bind_socket(addr, kind).map_err(|error| BindError { addr, protocol, error })?;
+        try_bind_socket(addr, kind).map_err(|error| BindError {
+            addr,
+            protocol,
+            error,
+        })?;
     }
     Ok(())
 }
@@ -75,12 +82,24 @@ pub struct Sockets {
 /// # Errors
 /// Fails if either bind fails, and names the address and protocol.
 pub async fn bind(addr: SocketAddr) -> Result<Sockets, BindError> {
-    let failed = |protocol| move |error| BindError { addr, protocol, error };
+    let failed = |protocol| {
+        move |error| BindError {
+            addr,
+            protocol,
+            error,
+        }
+    };
     let tcp = TcpListener::bind(addr).await.map_err(failed("TCP"))?;
-    SockRef::from(&tcp).set_tcp_mss(TCP_MSS).map_err(failed("TCP"))?;
+    SockRef::from(&tcp)
+        .set_tcp_mss(TCP_MSS)
+        .map_err(failed("TCP"))?;
     let bound = tcp.local_addr().map_err(failed("TCP"))?;
     let datagrams = Datagrams::bind(bound).map_err(failed("UDP"))?;
-    Ok(Sockets { datagrams, tcp, addr: bound })
+    Ok(Sockets {
+        datagrams,
+        tcp,
+        addr: bound,
+    })
 }
 
 /// A UDP socket registered for read readiness only. Tokio's own also watches for write readiness, which would wake the
@@ -109,7 +128,8 @@ impl Datagrams {
     /// # Errors
     /// `WouldBlock` if none is queued. Any other error is an ICMP error for an earlier send.
     pub fn try_receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        self.0.try_io(Interest::READABLE, |socket| socket.recv_from(buffer))
+        self.0
+            .try_io(Interest::READABLE, |socket| socket.recv_from(buffer))
     }
 
     /// Sends a datagram without blocking.

@@ -138,7 +138,8 @@ pub struct TransportQuotas {
 impl TransportQuotas {
     /// Creates the quotas, with nothing reserved.
     pub fn new(gate: Gate) -> Self {
-        let share = usize::try_from(fd_limit::soft_limit() / FD_LIMIT_DIVISOR).unwrap_or(MAX_ACCEPTED);
+        let share =
+            usize::try_from(fd_limit::soft_limit() / FD_LIMIT_DIVISOR).unwrap_or(MAX_ACCEPTED);
         Self {
             gate: Arc::new(watch::Sender::new(gate)),
             frames: Quota::new("frames_bytes", FRAME_QUOTA_BYTES, MAX_FRAME),
@@ -160,8 +161,15 @@ impl TransportQuotas {
 
     /// Reserves memory for a response. Returns `None` if the quota for unread responses is exhausted.
     pub(crate) fn reserve_response(&self, to: IpAddr, frame: Bytes) -> Option<TcpResponse> {
-        let reservation = self.responses.reserve(to, frame.len().saturating_sub(UNMETERED_BYTES)).ok()?;
-        Some(TcpResponse { frame, expects_follow_up: false, _reservation: reservation })
+        let reservation = self
+            .responses
+            .reserve(to, frame.len().saturating_sub(UNMETERED_BYTES))
+            .ok()?;
+        Some(TcpResponse {
+            frame,
+            expects_follow_up: false,
+            _reservation: reservation,
+        })
     }
 
     /// Returns the current usage of each quota.
@@ -171,7 +179,11 @@ impl TransportQuotas {
 }
 
 /// Accepts TCP connections and forwards their requests to the event loop. Never returns.
-pub async fn accept(listener: TcpListener, requests: mpsc::Sender<Request>, quotas: TransportQuotas) {
+pub async fn accept(
+    listener: TcpListener,
+    requests: mpsc::Sender<Request>,
+    quotas: TransportQuotas,
+) {
     let mut failures = AcceptFailures::default();
     let (mut streams, mut idle) = (JoinSet::new(), EvictionQueue::default());
     loop {
@@ -221,7 +233,16 @@ async fn answer(
     for _ in 0..MAX_REQUESTS {
         let (frame, reservation) = read_request(&mut stream, start, from, quotas).await;
         let (reply, answered) = oneshot::channel();
-        if requests.send(Request { from, frame, reply, reservation }).await.is_err() {
+        if requests
+            .send(Request {
+                from,
+                frame,
+                reply,
+                reservation,
+            })
+            .await
+            .is_err()
+        {
             return;
         }
 
@@ -233,7 +254,9 @@ async fn answer(
             return;
         }
 
-        let Ok(Some(next)) = timeout(FOLLOW_UP_TIMEOUT, read_start(&mut stream)).await else { return };
+        let Ok(Some(next)) = timeout(FOLLOW_UP_TIMEOUT, read_start(&mut stream)).await else {
+            return;
+        };
         start = next;
     }
 }
@@ -269,7 +292,10 @@ async fn read_request(
 /// Connects to a peer, sends the request frame and reads the response. Binds to `source` unless that is unspecified.
 pub async fn dial(dial: Dial, source: IpAddr, quotas: TransportQuotas) -> CompletedDial {
     let completed = send_request(dial, None, source, quotas).await;
-    CompletedDial { stream: None, ..completed }
+    CompletedDial {
+        stream: None,
+        ..completed
+    }
 }
 
 /// As [`dial`], but tries the `open` connection of the exchange's previous request first, and keeps the connection open.
@@ -302,7 +328,12 @@ pub(crate) async fn send_request(
         Ok(Err(error)) => error,
         Err(_) => failed(format!("no answer within {EXCHANGE_TIMEOUT:?}")),
     };
-    CompletedDial { exchange: dial.exchange, answer: Err(error), reservation: None, stream: None }
+    CompletedDial {
+        exchange: dial.exchange,
+        answer: Err(error),
+        reservation: None,
+        stream: None,
+    }
 }
 
 /// Writes the request to `stream`, and reads the response.
@@ -311,19 +342,32 @@ async fn exchange_frames(
     dial: &Dial,
     quotas: &TransportQuotas,
 ) -> Result<CompletedDial, DialError> {
-    write_frame(&mut stream, &dial.frame).await.map_err(classify_error)?;
+    write_frame(&mut stream, &dial.frame)
+        .await
+        .map_err(classify_error)?;
 
     let length = stream.read_u32().await.map_err(classify_error)? as usize;
-    let first = read_first(&mut stream, length).await.map_err(classify_error)?;
+    let first = read_first(&mut stream, length)
+        .await
+        .map_err(classify_error)?;
     let rest = read_rest(&mut stream, first, length, dial.to.ip(), dial.stamp, quotas).await;
     let (frame, reservation) = rest.map_err(classify_error)?;
 
-    Ok(CompletedDial { exchange: dial.exchange, answer: Ok(frame), reservation, stream: Some(stream) })
+    Ok(CompletedDial {
+        exchange: dial.exchange,
+        answer: Ok(frame),
+        reservation,
+        stream: Some(stream),
+    })
 }
 
 /// Connects from the same IP address that datagrams are sent from, so that firewalls and other members see one host.
 async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
-    let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    let socket = if to.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
     SockRef::from(&socket).set_tcp_mss(TCP_MSS)?;
     if !source.is_unspecified() && source.is_ipv4() == to.is_ipv4() {
         socket.bind(SocketAddr::new(source, 0))?;
@@ -355,7 +399,9 @@ async fn write_frame(stream: &mut TcpStream, frame: &[u8]) -> io::Result<()> {
     let length = u32::try_from(frame.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     let (first, rest) = frame.split_at(frame.len().min(UNMETERED_BYTES));
     // Use a single write, so that a short frame is one packet.
-    stream.write_all(&[&length.to_be_bytes(), first].concat()).await?;
+    stream
+        .write_all(&[&length.to_be_bytes(), first].concat())
+        .await?;
     for chunk in rest.chunks(CHUNK_SIZE) {
         timeout(CHUNK_TIMEOUT, stream.write_all(chunk)).await??;
         yield_now().await;
@@ -397,7 +443,10 @@ async fn read_rest(
     for chunk in rest.chunks_mut(CHUNK_SIZE) {
         let taken = match &mut reservation {
             Some(reservation) => reservation.grow(from, chunk.len()),
-            None => quotas.frames.reserve(from, chunk.len()).map(|taken| reservation = Some(taken)),
+            None => quotas
+                .frames
+                .reserve(from, chunk.len())
+                .map(|taken| reservation = Some(taken)),
         };
         taken.map_err(|rejection| {
             io::Error::other(format!("frame exceeds the memory quota: {rejection:?}"))

@@ -87,8 +87,13 @@ impl LoopHooks {
 
     /// Takes the next queued input of each kind.
     pub(crate) fn queued_inputs(&mut self) -> impl Iterator<Item = RecoveryInput> + use<> {
-        let update = self.updates.try_recv().map(|update| RecoveryInput::Update(Box::new(update)));
-        update.into_iter().chain(self.queries.try_recv().map(RecoveryInput::Query))
+        let update = self
+            .updates
+            .try_recv()
+            .map(|update| RecoveryInput::Update(Box::new(update)));
+        update
+            .into_iter()
+            .chain(self.queries.try_recv().map(RecoveryInput::Query))
     }
 
     pub(crate) fn handle_input(
@@ -100,10 +105,14 @@ impl LoopHooks {
     ) {
         match input {
             RecoveryInput::Query(RecoveryQuery::Launcher { launcher, reply }) => {
-                reply.send(direct_launcher(machine, &launcher, by, now)).ok();
+                reply
+                    .send(direct_launcher(machine, &launcher, by, now))
+                    .ok();
             }
             RecoveryInput::Query(RecoveryQuery::Cancel(reply)) => {
-                reply.send(machine.cancel_recovery("an operator has cancelled it", now)).ok();
+                reply
+                    .send(machine.cancel_recovery("an operator has cancelled it", now))
+                    .ok();
             }
             RecoveryInput::Update(update) => {
                 if let Some(event) = update.apply(machine, by, now) {
@@ -141,23 +150,40 @@ impl LoopHooks {
     ) {
         let state = &*self.state;
         self.maintenance.sync(machine, &state.turns, now);
-        state.repair.observe_absent(machine, &mut self.majority, now);
+        state
+            .repair
+            .observe_absent(machine, &mut self.majority, now);
         let absent = &state.repair.get().absent;
         let ejection = absent.is_ejecting.then(|| "true".to_owned());
-        let known_ejections = absent.stored.as_ref().and_then(|it| it.acknowledgement(machine.membership()));
+        let known_ejections = absent
+            .stored
+            .as_ref()
+            .and_then(|it| it.acknowledgement(machine.membership()));
 
-        let (health, terminations) = (&state.repair.get().server_health, &state.cloud.get().terminations);
-        let held =
-            HeldBack::of_reasons(machine.founding().decision.reasons()).map(|held| held.code.to_owned());
+        let (health, terminations) = (
+            &state.repair.get().server_health,
+            &state.cloud.get().terminations,
+        );
+        let held = HeldBack::of_reasons(machine.founding().decision.reasons())
+            .map(|held| held.code.to_owned());
         let claim = server.and_then(|seen| own_claim(machine, seen, state, now));
         let position = server.and_then(|seen| survivor::position(machine, seen, state, now));
         let mut secrets = state.tls.get().fingerprints.clone();
-        secrets.set(Secret::Gossip, encryption.keys.iter().map(ToString::to_string));
+        secrets.set(
+            Secret::Gossip,
+            encryption.keys.iter().map(ToString::to_string),
+        );
         let tags = [
             (ReservedTag::Secrets, &secrets.encode()),
             (ReservedTag::Position, &position.map(Position::encode)),
-            (ReservedTag::Server, &claim.map(|claim| claim.word().to_owned())),
-            (ReservedTag::Voters, &health.shrink_target.map(|voters| voters.to_string())),
+            (
+                ReservedTag::Server,
+                &claim.map(|claim| claim.word().to_owned()),
+            ),
+            (
+                ReservedTag::Voters,
+                &health.shrink_target.map(|voters| voters.to_string()),
+            ),
             (ReservedTag::Settings, &health.settings),
             (ReservedTag::Condition, &self.status.condition),
             (ReservedTag::Held, &held),
@@ -168,8 +194,13 @@ impl LoopHooks {
         ];
         machine.set_tags(tags.map(|(tag, value)| (tag, value.as_deref())), now);
 
-        state.status.set_unreachable(machine.gossip().unreachable_members());
-        let terminated: Vec<_> = terminations.current(machine.membership()).map(|member| member.id).collect();
+        state
+            .status
+            .set_unreachable(machine.gossip().unreachable_members());
+        let terminated: Vec<_> = terminations
+            .current(machine.membership())
+            .map(|member| member.id)
+            .collect();
         terminated.into_iter().for_each(|id| machine.reap(id, now));
     }
 
@@ -177,19 +208,44 @@ impl LoopHooks {
     pub(crate) fn assess(&mut self, next: &Snapshot, now: Instant) -> Assessment {
         self.state.repair.refresh_verdict(next);
         let repair = &self.state.repair.get();
-        let sources = Sources { snapshot: next, state: &self.state, repair };
+        let sources = Sources {
+            snapshot: next,
+            state: &self.state,
+            repair,
+        };
         let status = self.status.assess(sources);
         // An agent that is leaving no longer follows the others.
         let has_new_servers = !next.leaving && self.servers.update(sources);
-        let changes =
-            self.change_events.update(&repair.shared.history, &next.membership, next.about.started, now);
-        let notices = changes.into_iter().chain(self.servers.poll_event(next)).collect();
+        let changes = self.change_events.update(
+            &repair.shared.history,
+            &next.membership,
+            next.about.started,
+            now,
+        );
+        let notices = changes
+            .into_iter()
+            .chain(self.servers.poll_event(next))
+            .collect();
         self.servers.publish(&self.state.clients);
-        Assessment { status, notices, has_changed: self.status.has_changed || has_new_servers }
+        Assessment {
+            status,
+            notices,
+            has_changed: self.status.has_changed || has_new_servers,
+        }
     }
 
     pub(crate) fn log_findings(&mut self, status: &Status, now: Instant) {
-        self.findings.update(status, self.state.repair.get().verdict.current.as_ref().map(|(it, _)| it), now);
+        self.findings.update(
+            status,
+            self.state
+                .repair
+                .get()
+                .verdict
+                .current
+                .as_ref()
+                .map(|(it, _)| it),
+            now,
+        );
     }
 
     /// Announces a new status, once its snapshot has been published.

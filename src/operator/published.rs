@@ -16,7 +16,10 @@ pub(super) struct Published<T> {
 
 impl<T: Clone + Default + PartialEq> Published<T> {
     pub(super) fn new(changes: &Changes) -> Self {
-        Self { value: watch::Sender::default(), changes: changes.clone() }
+        Self {
+            value: watch::Sender::default(),
+            changes: changes.clone(),
+        }
     }
 
     pub(super) fn get(&self) -> Arc<T> {

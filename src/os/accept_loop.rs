@@ -37,7 +37,11 @@ impl EvictionQueue {
 
     /// Evicts the oldest connection that is still registered.
     pub(crate) fn evict_oldest(&mut self) {
-        while self.0.pop_front().is_some_and(|oldest| oldest.send(()).is_err()) {}
+        while self
+            .0
+            .pop_front()
+            .is_some_and(|oldest| oldest.send(()).is_err())
+        {}
     }
 }
 
@@ -64,7 +68,10 @@ impl AcceptFailures {
 
     /// Records an error. If a log message is due, returns the number of errors suppressed since the last one.
     fn record(&mut self, now: Instant) -> Option<u64> {
-        if self.last_logged.is_some_and(|logged| now.duration_since(logged) < LOG_INTERVAL) {
+        if self
+            .last_logged
+            .is_some_and(|logged| now.duration_since(logged) < LOG_INTERVAL)
+        {
             self.suppressed += 1;
             return None;
         }
@@ -92,8 +99,9 @@ mod tests {
     fn failures_are_logged_once_a_minute_with_suppressed_count() {
         let begin = now();
         let mut failures = AcceptFailures::default();
-        let logged: Vec<_> =
-            (0..1_201).filter_map(|tenth| failures.record(begin + tenth * ACCEPT_ERROR_DELAY)).collect();
+        let logged: Vec<_> = (0..1_201)
+            .filter_map(|tenth| failures.record(begin + tenth * ACCEPT_ERROR_DELAY))
+            .collect();
         assert_eq!(logged, [0, 599, 599]);
     }
 }

@@ -25,11 +25,17 @@ pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 
 /// Durably creates a file that must not exist yet. It is removed again if the write fails.
 pub(crate) fn create_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
-    written.and_then(|()| sync_dir(&path.with_file_name("."))).inspect_err(|_| {
-        fs::remove_file(path).ok();
-    })
+    written
+        .and_then(|()| sync_dir(&path.with_file_name(".")))
+        .inspect_err(|_| {
+            fs::remove_file(path).ok();
+        })
 }
 
 /// Creates or overwrites a file in place, without a sync.
@@ -77,9 +83,15 @@ impl AtomicFileOps for RealFileOps {
 
     fn create(&self, path: &Path) -> io::Result<File> {
         let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(false).mode(self.mode);
+        options
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(self.mode);
         // Do not follow a symlink: the agent did not create it, and it could point anywhere.
-        let file = options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path)?;
+        let file = options
+            .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
+            .open(path)?;
         if let Some((owner, group)) = self.owners {
             // Only root may change a file's owner. On failure the file stays owned by this user, who can still read it.
             fchown(&file, Some(owner), None).ok();
@@ -157,7 +169,8 @@ mod tests {
         /// Counts one operation, or fails if the simulated power failure happens before it.
         fn step(&self) -> io::Result<()> {
             let left = self.steps_left.get().checked_sub(1);
-            self.steps_left.set(left.ok_or_else(|| io::Error::other("power failure"))?);
+            self.steps_left
+                .set(left.ok_or_else(|| io::Error::other("power failure"))?);
             Ok(())
         }
 
@@ -173,13 +186,17 @@ mod tests {
         }
 
         fn possible_file_contents(&self, file: Option<&usize>) -> BTreeSet<Option<Vec<u8>>> {
-            let Some(file) = file else { return [None].into() };
+            let Some(file) = file else {
+                return [None].into();
+            };
             let SimulatedFile { bytes, synced } = self.contents.borrow()[*file].clone();
             if synced {
                 return [Some(bytes)].into();
             }
             let torn = (0..bytes.len()).map(|length| bytes[..length].to_vec());
-            torn.chain([vec![0; bytes.len()], bytes.clone()]).map(Some).collect()
+            torn.chain([vec![0; bytes.len()], bytes.clone()])
+                .map(Some)
+                .collect()
         }
     }
 
@@ -201,15 +218,23 @@ mod tests {
         fn create(&self, path: &Path) -> io::Result<usize> {
             self.step()?;
             let mut contents = self.contents.borrow_mut();
-            contents.push(SimulatedFile { bytes: Vec::new(), synced: false });
+            contents.push(SimulatedFile {
+                bytes: Vec::new(),
+                synced: false,
+            });
             let file = contents.len() - 1;
-            self.unsynced_entries.borrow_mut().push(DirEntryChange::Create(path.to_owned(), file));
+            self.unsynced_entries
+                .borrow_mut()
+                .push(DirEntryChange::Create(path.to_owned(), file));
             Ok(file)
         }
 
         fn write(&self, file: &mut usize, bytes: &[u8]) -> io::Result<()> {
             self.step()?;
-            self.contents.borrow_mut()[*file] = SimulatedFile { bytes: bytes.to_vec(), synced: false };
+            self.contents.borrow_mut()[*file] = SimulatedFile {
+                bytes: bytes.to_vec(),
+                synced: false,
+            };
             Ok(())
         }
 
@@ -221,14 +246,19 @@ mod tests {
 
         fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
             self.step()?;
-            self.unsynced_entries.borrow_mut().push(DirEntryChange::Rename(from.to_owned(), to.to_owned()));
+            self.unsynced_entries
+                .borrow_mut()
+                .push(DirEntryChange::Rename(from.to_owned(), to.to_owned()));
             Ok(())
         }
 
         fn sync_dir(&self, _: &Path) -> io::Result<()> {
             self.step()?;
             let mut durable = self.durable.borrow_mut();
-            self.unsynced_entries.borrow_mut().drain(..).for_each(|change| apply(&change, &mut durable));
+            self.unsynced_entries
+                .borrow_mut()
+                .drain(..)
+                .for_each(|change| apply(&change, &mut durable));
             Ok(())
         }
     }
@@ -238,7 +268,10 @@ mod tests {
     /// Simulates a power failure after `steps` operations of a second write. Returns every content that the file could
     /// have, and whether that write reported success.
     fn crash_after(steps: usize, skips_sync: bool) -> (BTreeSet<Option<Vec<u8>>>, bool) {
-        let disk = CrashableDisk { skips_sync, ..CrashableDisk::default() };
+        let disk = CrashableDisk {
+            skips_sync,
+            ..CrashableDisk::default()
+        };
         let path = Path::new("/state/node.json");
         disk.steps_left.set(STEPS);
         replace_in(&disk, path, b"the old one").unwrap();
@@ -257,14 +290,21 @@ mod tests {
                 4 => [old.clone(), new.clone()].into(),
                 _ => [new.clone()].into(),
             };
-            assert_eq!((found, done), (expected, steps == STEPS), "crash before step {steps}");
+            assert_eq!(
+                (found, done),
+                (expected, steps == STEPS),
+                "crash before step {steps}"
+            );
         }
     }
 
     #[test]
     fn skipping_sync_is_detected_as_torn_file() {
         let (found, _) = crash_after(4, true);
-        assert!(found.contains(&Some(b"the new".to_vec())), "the simulated disk must be able to tear a file");
+        assert!(
+            found.contains(&Some(b"the new".to_vec())),
+            "the simulated disk must be able to tear a file"
+        );
     }
 
     #[test]
@@ -278,10 +318,20 @@ mod tests {
         fs::set_permissions(&left, Permissions::from_mode(0o644)).unwrap();
         replace(&path, b"the new one", 0o600).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"the new one");
-        assert_eq!((fs::metadata(&path).unwrap().mode() & 0o777, left.exists()), (0o600, false));
-        assert_eq!(fs::read(dir.join("secret.new")).unwrap(), b"an operator's own");
+        assert_eq!(
+            (fs::metadata(&path).unwrap().mode() & 0o777, left.exists()),
+            (0o600, false)
+        );
+        assert_eq!(
+            fs::read(dir.join("secret.new")).unwrap(),
+            b"an operator's own"
+        );
         let new = dir.join("secret.new");
         replace(&new, b"the next one", 0o600).unwrap();
-        assert_eq!(fs::read(&new).unwrap(), b"the next one", "a file named *.new can be replaced too");
+        assert_eq!(
+            fs::read(&new).unwrap(),
+            b"the next one",
+            "a file named *.new can be replaced too"
+        );
     }
 }

@@ -2,12 +2,18 @@
 
 use std::time::{Instant, SystemTime};
 
-#[expect(clippy::disallowed_methods, reason = "the shell reads the clock, and passes the time to the core")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the shell reads the clock, and passes the time to the core"
+)]
 pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-#[expect(clippy::disallowed_methods, reason = "the shell reads the clock, and passes the time to the core")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the shell reads the clock, and passes the time to the core"
+)]
 pub(crate) fn wall_time() -> SystemTime {
     SystemTime::now()
 }

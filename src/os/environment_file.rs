@@ -1,8 +1,8 @@
 //! Reads the agent unit's `EnvironmentFile=`, so that commands can reach the store with the agent's credentials.
 
 use std::{
-    collections::BTreeMap, env, fs, iter::Peekable, os::unix::process::CommandExt as _, process::Command,
-    str::Chars,
+    collections::BTreeMap, env, fs, iter::Peekable, os::unix::process::CommandExt as _,
+    process::Command, str::Chars,
 };
 
 pub(crate) const SYSTEM_FILE: &str = "/etc/chronik-agent/env";
@@ -23,10 +23,18 @@ const IDENTITIES: [&str; 7] = [
 pub(crate) fn restart_with_system_file() -> std::io::Result<()> {
     let mut variables = parse(&fs::read_to_string(SYSTEM_FILE).unwrap_or_default());
     variables.retain(|name, _| env::var_os(name).is_none());
-    if variables.is_empty() || IDENTITIES.iter().filter_map(env::var_os).any(|value| !value.is_empty()) {
+    if variables.is_empty()
+        || IDENTITIES
+            .iter()
+            .filter_map(env::var_os)
+            .any(|value| !value.is_empty())
+    {
         return Ok(());
     }
-    Err(Command::new(env::current_exe()?).args(env::args_os().skip(1)).envs(variables).exec())
+    Err(Command::new(env::current_exe()?)
+        .args(env::args_os().skip(1))
+        .envs(variables)
+        .exec())
 }
 
 /// Follows systemd.exec(5), which ignores any line that is not an assignment to a valid name.
@@ -42,7 +50,11 @@ pub(crate) fn parse(text: &str) -> BTreeMap<String, String> {
             continue;
         }
         let (name, value) = (name.trim_end(), value(&mut chars));
-        if !first.is_ascii_digit() && name.chars().all(|char| char.is_ascii_alphanumeric() || char == '_') {
+        if !first.is_ascii_digit()
+            && name
+                .chars()
+                .all(|char| char.is_ascii_alphanumeric() || char == '_')
+        {
             variables.insert(name.to_owned(), value);
         }
     }
@@ -54,7 +66,9 @@ fn value(chars: &mut Peekable<Chars<'_>>) -> String {
     let mut value = String::new();
     loop {
         while chars.next_if(|char| matches!(char, ' ' | '\t')).is_some() {}
-        let Some(quote) = chars.next_if(|char| matches!(char, '"' | '\'')) else { break };
+        let Some(quote) = chars.next_if(|char| matches!(char, '"' | '\'')) else {
+            break;
+        };
         while let Some(char) = chars.next().filter(|char| *char != quote) {
             match chars.next_if(|next| (quote, char) == ('"', '\\') && "\"\\`$\n".contains(*next)) {
                 Some('\n') => {}
@@ -64,7 +78,11 @@ fn value(chars: &mut Peekable<Chars<'_>>) -> String {
     }
     let mut end = value.len();
     while let Some(char) = chars.next().filter(|char| !matches!(char, '\n' | '\r')) {
-        value.extend(if char == '\\' { chars.next().filter(|next| *next != '\n') } else { Some(char) });
+        value.extend(if char == '\\' {
+            chars.next().filter(|next| *next != '\n')
+        } else {
+            Some(char)
+        });
         if !char.is_ascii_whitespace() {
             end = value.len();
         }
@@ -88,7 +106,11 @@ mod tests {
             ("A=a\\\nb\\ ", "ab "),
             ("A=", ""),
         ] {
-            assert_eq!(parse(text), [("A".to_owned(), expected.to_owned())].into(), "{text}");
+            assert_eq!(
+                parse(text),
+                [("A".to_owned(), expected.to_owned())].into(),
+                "{text}"
+            );
         }
     }
 }

@@ -18,17 +18,25 @@ pub(crate) fn namespace() -> Option<String> {
 pub(crate) fn namespace_identity() -> Option<String> {
     Some(
         namespace()?
-            + &std::fs::read_to_string("/var/run/secrets/kubernetes.io/serviceaccount/ca.crt").ok()?,
+            + &std::fs::read_to_string("/var/run/secrets/kubernetes.io/serviceaccount/ca.crt")
+                .ok()?,
     )
 }
 
 /// Returns the name of this pod's node, which the chart passes through the downward API.
 pub(crate) fn node_name() -> Option<String> {
-    std::env::var_os("KUBERNETES_NODE_NAME")?.into_string().ok().filter(|name| !name.is_empty())
+    std::env::var_os("KUBERNETES_NODE_NAME")?
+        .into_string()
+        .ok()
+        .filter(|name| !name.is_empty())
 }
 
 pub(crate) fn platform() -> Platform {
-    if is_in_pod() { Platform::Pod } else { Platform::Host }
+    if is_in_pod() {
+        Platform::Pod
+    } else {
+        Platform::Host
+    }
 }
 
 #[cfg(test)]
@@ -37,7 +45,8 @@ mod tests {
 
     #[test]
     fn ordinal_needs_the_exact_name_of_the_statefulset() {
-        let ordinals = ["db-0", "db-12", "db-a-1", "db-01", "db", "xdb-1"].map(|pod| pod_ordinal(pod, "db"));
+        let ordinals =
+            ["db-0", "db-12", "db-a-1", "db-01", "db", "xdb-1"].map(|pod| pod_ordinal(pod, "db"));
         assert_eq!(ordinals, [Some(0), Some(12), None, None, None, None]);
     }
 }

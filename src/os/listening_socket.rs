@@ -25,14 +25,33 @@ const REQUEST_LEN: u32 = 72;
 /// Fails if the kernel or a sandbox does not allow the query.
 pub(crate) fn is_listening(addr: SocketAddr) -> io::Result<bool> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket =
-        rustix::net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG))?;
+    let socket = rustix::net::socket_with(
+        AddressFamily::NETLINK,
+        SocketType::DGRAM,
+        flags,
+        Some(netlink::SOCK_DIAG),
+    )?;
     rustix::net::send(&socket, &request(addr), SendFlags::empty())?;
     // The kernel answers before `send` returns. Only the start of the answer matters.
     let mut reply = [0; HEADER_LEN + 4];
     rustix::net::recv(&socket, &mut reply, RecvFlags::empty())?;
-    let [_, _, _, _, kind_0, kind_1, .., code_0, code_1, code_2, code_3] = reply;
-    match (u16::from_ne_bytes([kind_0, kind_1]), i32::from_ne_bytes([code_0, code_1, code_2, code_3])) {
+    let [
+        _,
+        _,
+        _,
+        _,
+        kind_0,
+        kind_1,
+        ..,
+        code_0,
+        code_1,
+        code_2,
+        code_3,
+    ] = reply;
+    match (
+        u16::from_ne_bytes([kind_0, kind_1]),
+        i32::from_ne_bytes([code_0, code_1, code_2, code_3]),
+    ) {
         (SOCK_DIAG_BY_FAMILY, _) => Ok(true),
         (NLMSG_ERROR, code) if code == -Errno::NOENT.raw_os_error() => Ok(false),
         (_, code) => Err(io::Error::from_raw_os_error(code.saturating_neg())),

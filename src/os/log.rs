@@ -32,8 +32,17 @@ static LINE_COUNTS: [AtomicU64; 5] = [const { AtomicU64::new(0) }; 5];
 
 /// Returns the number of lines that this process has logged at each level.
 pub(crate) fn lines() -> impl Iterator<Item = (Level, u64)> {
-    let levels = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
-    levels.into_iter().zip(&LINE_COUNTS).map(|(level, lines)| (level, lines.load(Ordering::Relaxed)))
+    let levels = [
+        Level::ERROR,
+        Level::WARN,
+        Level::INFO,
+        Level::DEBUG,
+        Level::TRACE,
+    ];
+    levels
+        .into_iter()
+        .zip(&LINE_COUNTS)
+        .map(|(level, lines)| (level, lines.load(Ordering::Relaxed)))
 }
 
 /// A non-blocking writer of log lines to standard error.
@@ -73,7 +82,13 @@ impl Log {
     ) -> io::Result<Self> {
         let (lines, entries) = channel();
         let (waiting, lost) = Default::default();
-        let queue = Queue { lines, queued_bytes: waiting, dropped: lost, has_colours, has_priorities };
+        let queue = Queue {
+            lines,
+            queued_bytes: waiting,
+            dropped: lost,
+            has_colours,
+            has_priorities,
+        };
         let (waiting, lost) = (queue.queued_bytes.clone(), queue.dropped.clone());
         thread::Builder::new()
             .name("log".to_owned())
@@ -91,8 +106,8 @@ impl Log {
 
     fn enqueue(&self, line: Vec<u8>) {
         let capacity = line.len() + LINE_OVERHEAD;
-        let has_room =
-            self.0.queued_bytes.fetch_add(capacity, Ordering::Relaxed) + capacity <= MAX_QUEUED_BYTES;
+        let has_room = self.0.queued_bytes.fetch_add(capacity, Ordering::Relaxed) + capacity
+            <= MAX_QUEUED_BYTES;
         let is_sent = has_room && self.0.lines.send(Entry::Line(line)).is_ok();
         if !is_sent {
             self.0.queued_bytes.fetch_sub(capacity, Ordering::Relaxed);
@@ -101,15 +116,28 @@ impl Log {
     }
 }
 
-fn write_lines(mut sink: impl Write, entries: &Receiver<Entry>, waiting: &AtomicUsize, lost: &AtomicU64) {
+fn write_lines(
+    mut sink: impl Write,
+    entries: &Receiver<Entry>,
+    waiting: &AtomicUsize,
+    lost: &AtomicU64,
+) {
     while let Ok(entry) = entries.recv() {
         match entry {
             Entry::Line(line) => {
                 waiting.fetch_sub(line.len() + LINE_OVERHEAD, Ordering::Relaxed);
                 let missing = lost.swap(0, Ordering::Relaxed);
-                let before = if missing > 0 { dropped_lines_warning(missing) } else { String::new() };
+                let before = if missing > 0 {
+                    dropped_lines_warning(missing)
+                } else {
+                    String::new()
+                };
                 // A failed write may leave a partial line, and there is nowhere to report the error.
-                if sink.write_all(before.as_bytes()).and_then(|()| sink.write_all(&line)).is_err() {
+                if sink
+                    .write_all(before.as_bytes())
+                    .and_then(|()| sink.write_all(&line))
+                    .is_err()
+                {
                     lost.fetch_add(missing + 1, Ordering::Relaxed);
                 }
             }
@@ -123,7 +151,9 @@ fn write_lines(mut sink: impl Write, entries: &Receiver<Entry>, waiting: &Atomic
 
 /// Returns a warning about dropped lines. It is JSON, which is readable in either log format.
 fn dropped_lines_warning(lost: u64) -> String {
-    format!("{{\"level\":\"WARN\",\"message\":\"{lost} log lines were lost: they could not be written\"}}\n")
+    format!(
+        "{{\"level\":\"WARN\",\"message\":\"{lost} log lines were lost: they could not be written\"}}\n"
+    )
 }
 
 /// A buffer for one log line, which is queued for writing on drop.
@@ -151,7 +181,11 @@ impl Drop for Line {
     fn drop(&mut self) {
         let text = String::from_utf8_lossy(&self.bytes);
         let text = text.strip_suffix('\n').unwrap_or(&text);
-        let line = if self.log.0.has_colours { text.replace(['\n', '\r'], " ").into() } else { shown(text) };
+        let line = if self.log.0.has_colours {
+            text.replace(['\n', '\r'], " ").into()
+        } else {
+            shown(text)
+        };
         let line = format!("{}{}\n", self.priority, line.trim_start());
         self.log.enqueue(line.into_bytes());
     }
@@ -161,7 +195,11 @@ impl<'a> MakeWriter<'a> for Log {
     type Writer = Line;
 
     fn make_writer(&'a self) -> Line {
-        Line { log: self.clone(), priority: "", bytes: Vec::new() }
+        Line {
+            log: self.clone(),
+            priority: "",
+            bytes: Vec::new(),
+        }
     }
 
     fn make_writer_for(&'a self, what: &Metadata<'_>) -> Line {
@@ -174,7 +212,11 @@ impl<'a> MakeWriter<'a> for Log {
         };
         LINE_COUNTS[number].fetch_add(1, Ordering::Relaxed);
         let priority = if self.0.has_priorities { priority } else { "" };
-        Line { log: self.clone(), priority, bytes: Vec::new() }
+        Line {
+            log: self.clone(),
+            priority,
+            bytes: Vec::new(),
+        }
     }
 }
 
@@ -188,7 +230,9 @@ mod tests {
     impl Write for BlockingSink {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             let text = String::from_utf8_lossy(bytes).into_owned();
-            self.0.send(text).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
+            self.0
+                .send(text)
+                .map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
             Ok(bytes.len())
         }
 
@@ -214,14 +258,19 @@ mod tests {
                 None => whole += u64::from(text == long),
             }
         }
-        assert!((8..=10).contains(&whole), "{whole} went through, {lost} were lost");
+        assert!(
+            (8..=10).contains(&whole),
+            "{whole} went through, {lost} were lost"
+        );
     }
 
     #[test]
     fn event_with_control_characters_stays_on_one_line() {
         let (sink, read) = sync_channel(8);
         let log = Log::with_sink(BlockingSink(sink), false, false).unwrap();
-        log.make_writer().write_all(b"INFO name=\x1b[2J\nINFO forged\n").unwrap();
+        log.make_writer()
+            .write_all(b"INFO name=\x1b[2J\nINFO forged\n")
+            .unwrap();
         log.flush();
         let text: String = read.try_iter().collect();
         assert_eq!(text, "INFO name=\\u{1b}[2J\\u{a}INFO forged\n");

@@ -18,7 +18,10 @@ const MAX_LINKS: u32 = 40;
 pub(crate) fn locate(dir: &Path) -> Option<DirLocation> {
     let table = fs::read("/proc/self/mountinfo").ok()?;
     let dir = resolve(&std::path::absolute(dir).ok()?, MAX_LINKS)?;
-    locate_in(&String::from_utf8_lossy(&table), Path::new(&*dir.to_string_lossy()))
+    locate_in(
+        &String::from_utf8_lossy(&table),
+        Path::new(&*dir.to_string_lossy()),
+    )
 }
 
 /// Returns the space that an unprivileged process can still use in `dir`.

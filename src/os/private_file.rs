@@ -16,7 +16,8 @@ use zeroize::Zeroizing;
 const FORBIDDEN_MODE_BITS: u32 = 0o027;
 
 /// Suggested fix for Kubernetes secret volumes, which are read-only (so `chmod` fails) and world-readable by default.
-pub(crate) const KUBERNETES_MODE_HINT: &str = "for a Kubernetes secret volume, set `defaultMode: 0400`";
+pub(crate) const KUBERNETES_MODE_HINT: &str =
+    "for a Kubernetes secret volume, set `defaultMode: 0400`";
 
 /// The policy on who may own a secret file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +52,9 @@ pub(crate) enum PrivateFileError {
 /// Returns the variable's name if `path` is `env:NAME`. An existing file of that name stays a file, as in earlier
 /// versions.
 pub(crate) fn variable(path: &Path) -> Option<&str> {
-    path.to_str()?.strip_prefix("env:").filter(|_| path.symlink_metadata().is_err())
+    path.to_str()?
+        .strip_prefix("env:")
+        .filter(|_| path.symlink_metadata().is_err())
 }
 
 /// Returns true for a character of a variable's name. Kubernetes allows `-` and `.` too.
@@ -63,11 +66,16 @@ pub(crate) fn is_name_char(char: char) -> bool {
 pub(crate) fn read_variable(path: &Path) -> Option<io::Result<Zeroizing<Vec<u8>>>> {
     let name = variable(path)?;
     let is_name = !name.is_empty() && name.chars().all(is_name_char);
-    let value = is_name.then(|| std::env::var_os(name)).flatten().map(|it| Zeroizing::new(it.into_vec()));
+    let value = is_name
+        .then(|| std::env::var_os(name))
+        .flatten()
+        .map(|it| Zeroizing::new(it.into_vec()));
     let problem = match value {
         Some(value) if !value.trim_ascii().is_empty() => return Some(Ok(value)),
         Some(_) => "the environment variable is empty: set it to the secret",
-        None if is_name => "the environment variable is not set for this process: set it, or name a file",
+        None if is_name => {
+            "the environment variable is not set for this process: set it, or name a file"
+        }
         None => "that is not the name of an environment variable: write env:NAME, without `$`",
     };
     Some(Err(io::Error::new(ErrorKind::NotFound, problem)))
@@ -75,8 +83,12 @@ pub(crate) fn read_variable(path: &Path) -> Option<io::Result<Zeroizing<Vec<u8>>
 
 /// Fails if `path` names a variable, for a command that is about to write to it.
 pub(crate) fn require_file(path: &Path) -> Result<(), String> {
-    let Some(name) = variable(path) else { return Ok(()) };
-    Err(format!("cannot write to the environment variable {name}: name a file, and set the variable from it"))
+    let Some(name) = variable(path) else {
+        return Ok(());
+    };
+    Err(format!(
+        "cannot write to the environment variable {name}: name a file, and set the variable from it"
+    ))
 }
 
 /// Reads PEM from a variable, or from a file of any mode.
@@ -85,7 +97,10 @@ pub(crate) fn read_pem(path: &Path) -> io::Result<String> {
 }
 
 /// Reads the variable, or the file if it is private. Pass the bytes to [`text::decode`].
-pub(crate) fn read(path: &Path, owner: AllowedOwner) -> Result<Zeroizing<Vec<u8>>, PrivateFileError> {
+pub(crate) fn read(
+    path: &Path,
+    owner: AllowedOwner,
+) -> Result<Zeroizing<Vec<u8>>, PrivateFileError> {
     if let Some(value) = read_variable(path) {
         return value.map_err(PrivateFileError::Io);
     }
@@ -108,7 +123,8 @@ fn open(path: &Path, owner: AllowedOwner) -> Result<File, PrivateFileError> {
             .and_then(|metadata| text::require_regular(&metadata))
             .map_err(PrivateFileError::Io)?;
     }
-    let file = text::open(path).map_err(|error| PrivateFileError::Io(explain_denial(error, owner)))?;
+    let file =
+        text::open(path).map_err(|error| PrivateFileError::Io(explain_denial(error, owner)))?;
     // Check the open file rather than the path, so that the file cannot be swapped in between.
     let metadata = file.metadata().map_err(PrivateFileError::Io)?;
     check_mode(metadata.mode())?;
@@ -130,14 +146,20 @@ fn explain_denial(error: io::Error, owner: AllowedOwner) -> io::Error {
 
 fn check_mode(mode: u32) -> Result<(), PrivateFileError> {
     if mode & FORBIDDEN_MODE_BITS != 0 {
-        Err(PrivateFileError::TooPermissive { mode: mode & 0o7777 })
+        Err(PrivateFileError::TooPermissive {
+            mode: mode & 0o7777,
+        })
     } else {
         Ok(())
     }
 }
 
 fn check_owner(owner: u32, user: u32) -> Result<(), PrivateFileError> {
-    if owner == user || owner == 0 { Ok(()) } else { Err(PrivateFileError::WrongOwner { owner, user }) }
+    if owner == user || owner == 0 {
+        Ok(())
+    } else {
+        Err(PrivateFileError::WrongOwner { owner, user })
+    }
 }
 
 #[cfg(test)]
@@ -153,11 +175,18 @@ mod tests {
         fs::write(&path, "secret").unwrap();
         for mode in [0o400, 0o600, 0o640, 0o440] {
             fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
-            assert!(open(&path, AllowedOwner::CurrentUserOrRoot).is_ok(), "{mode:o}");
+            assert!(
+                open(&path, AllowedOwner::CurrentUserOrRoot).is_ok(),
+                "{mode:o}"
+            );
         }
         for mode in [0o644, 0o660, 0o620, 0o601] {
             fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
-            for owner in [AllowedOwner::CurrentUserOrRoot, AllowedOwner::Shared, AllowedOwner::Any] {
+            for owner in [
+                AllowedOwner::CurrentUserOrRoot,
+                AllowedOwner::Shared,
+                AllowedOwner::Any,
+            ] {
                 let opened = open(&path, owner);
                 assert!(
                     matches!(opened, Err(PrivateFileError::TooPermissive { mode: reported }) if reported == mode),
@@ -171,9 +200,18 @@ mod tests {
     fn owner_must_be_current_user_or_root() {
         assert!(check_owner(7, 7).is_ok() && check_owner(0, 7).is_ok());
         let (others, read_by_root) = (check_owner(8, 7), check_owner(8, 0));
-        assert!(matches!(others, Err(PrivateFileError::WrongOwner { owner: 8, user: 7 })), "{others:?}");
         assert!(
-            matches!(read_by_root, Err(PrivateFileError::WrongOwner { owner: 8, user: 0 })),
+            matches!(
+                others,
+                Err(PrivateFileError::WrongOwner { owner: 8, user: 7 })
+            ),
+            "{others:?}"
+        );
+        assert!(
+            matches!(
+                read_by_root,
+                Err(PrivateFileError::WrongOwner { owner: 8, user: 0 })
+            ),
             "{read_by_root:?}"
         );
     }

@@ -21,19 +21,25 @@ impl ProcessStats {
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
         let descriptors = fs::read_dir("/proc/self/fd").ok()?.count();
         // Exclude the descriptor that is used to list the directory.
-        Some(Self { open_fds: u64::try_from(descriptors).ok()?.saturating_sub(1), ..Self::parse(&stat)? })
+        Some(Self {
+            open_fds: u64::try_from(descriptors).ok()?.saturating_sub(1),
+            ..Self::parse(&stat)?
+        })
     }
 
     /// Parses `/proc/PID/stat` (proc_pid_stat(5)). The command name may contain any character, so parsing starts at the
     /// third field, after the last closing parenthesis.
     fn parse(stat: &str) -> Option<Self> {
         let (_, fields) = stat.rsplit_once(") ")?;
-        let fields: Vec<u64> =
-            fields.split_whitespace().map(|field| field.parse().unwrap_or_default()).collect();
+        let fields: Vec<u64> = fields
+            .split_whitespace()
+            .map(|field| field.parse().unwrap_or_default())
+            .collect();
         let (user, kernel, pages) = (fields.get(11)?, fields.get(12)?, fields.get(21)?);
         let ticks = u32::try_from(user + kernel).unwrap_or(u32::MAX);
         Some(Self {
-            cpu_time: Duration::from_secs(1) * ticks / u32::try_from(clock_ticks_per_second()).ok()?,
+            cpu_time: Duration::from_secs(1) * ticks
+                / u32::try_from(clock_ticks_per_second()).ok()?,
             resident_bytes: pages * u64::try_from(page_size()).ok()?,
             open_fds: 0,
         })
@@ -46,7 +52,8 @@ mod tests {
 
     #[test]
     fn parses_proc_stat_fields() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 900 0 0 0 250 50 0 0 20 0 3 0 99 4096000 500 1844 0";
+        let stat =
+            "7 (a) b) S 1 7 7 0 -1 4194560 900 0 0 0 250 50 0 0 20 0 3 0 99 4096000 500 1844 0";
         let read = ProcessStats::parse(stat).unwrap();
         assert_eq!(read.resident_bytes, 500 * page_size() as u64);
         assert_eq!(

@@ -79,7 +79,11 @@ impl Quota {
         from: IpAddr,
         amount: usize,
     ) -> Result<QuotaReservation, QuotaRejection> {
-        let mut reservation = QuotaReservation { quota: self.clone(), bucket: self.bucket(from), amount: 0 };
+        let mut reservation = QuotaReservation {
+            quota: self.clone(),
+            bucket: self.bucket(from),
+            amount: 0,
+        };
         reservation.grow(from, amount).map(|()| reservation)
     }
 
@@ -106,7 +110,12 @@ impl Quota {
     /// Returns the quota's current usage.
     pub(crate) fn usage(&self) -> QuotaUsage {
         let used = self.used.load(Ordering::Relaxed);
-        QuotaUsage { name: self.name, used, limit: self.limit, refused: self.refused.load(Ordering::Relaxed) }
+        QuotaUsage {
+            name: self.name,
+            used,
+            limit: self.limit,
+            refused: self.refused.load(Ordering::Relaxed),
+        }
     }
 }
 
@@ -120,17 +129,26 @@ pub(crate) struct LogThrottle {
 
 impl Default for LogThrottle {
     fn default() -> Self {
-        Self { created: now(), last_logged_ms: AtomicU64::new(0) }
+        Self {
+            created: now(),
+            last_logged_ms: AtomicU64::new(0),
+        }
     }
 }
 
 impl LogThrottle {
     /// Returns true if the caller may log now, and if so starts the next interval.
     pub(crate) fn is_due(&self) -> bool {
-        let at = u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
+        let at = u64::try_from(self.created.elapsed().as_millis())
+            .unwrap_or(u64::MAX)
+            .saturating_add(1);
         let last = self.last_logged_ms.load(Ordering::Relaxed);
         let is_due = last == 0 || u128::from(at - last.min(at)) >= LOG_INTERVAL.as_millis();
-        is_due && self.last_logged_ms.compare_exchange(last, at, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+        is_due
+            && self
+                .last_logged_ms
+                .compare_exchange(last, at, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
     }
 }
 
@@ -154,7 +172,13 @@ pub struct QuotaReservation {
 impl QuotaReservation {
     /// Increases the reservation by `more`, unless that would exceed a limit.
     pub(crate) fn grow(&mut self, from: IpAddr, more: usize) -> Result<(), QuotaRejection> {
-        let Quota { limit, per_source_limit: share, used, buckets, .. } = &*self.quota;
+        let Quota {
+            limit,
+            per_source_limit: share,
+            used,
+            buckets,
+            ..
+        } = &*self.quota;
         let bucket = &buckets[self.bucket];
         if bucket.fetch_add(more, Ordering::Relaxed) + more > *share {
             bucket.fetch_sub(more, Ordering::Relaxed);
@@ -186,11 +210,19 @@ mod tests {
         let quota = Quota::new("test", 100, 40);
         let from = |last: u8| IpAddr::from([10, 0, 0, last]);
         let mut first = quota.reserve(from(1), 30).unwrap();
-        assert_eq!(quota.reserve(from(1), 11).unwrap_err(), QuotaRejection::Source);
+        assert_eq!(
+            quota.reserve(from(1), 11).unwrap_err(),
+            QuotaRejection::Source
+        );
         first.grow(from(1), 10).unwrap();
-        let others: Vec<_> = (2..100).filter_map(|last| quota.reserve(from(last), 20).ok()).collect();
+        let others: Vec<_> = (2..100)
+            .filter_map(|last| quota.reserve(from(last), 20).ok())
+            .collect();
         assert_eq!((others.len(), quota.usage().used), (3, 100));
-        assert_eq!(quota.reserve(from(200), 1).unwrap_err(), QuotaRejection::All);
+        assert_eq!(
+            quota.reserve(from(200), 1).unwrap_err(),
+            QuotaRejection::All
+        );
         drop(others);
         assert_eq!(quota.usage().used, 40);
         assert!(quota.usage().refused > 90);
@@ -201,7 +233,10 @@ mod tests {
     #[test]
     fn ipv6_prefix_and_mapped_ipv4_count_as_one_source() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-        assert_eq!(source_key(ip("fd00::1:2")), source_key(ip("fd00::ffff:0:0:9")));
+        assert_eq!(
+            source_key(ip("fd00::1:2")),
+            source_key(ip("fd00::ffff:0:0:9"))
+        );
         assert_ne!(source_key(ip("fd00::1")), source_key(ip("fd00:0:0:1::1")));
         assert_eq!(source_key(ip("::ffff:10.0.0.1")), ip("10.0.0.1"));
     }

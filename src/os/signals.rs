@@ -28,7 +28,10 @@ impl Signals {
     pub fn catch() -> io::Result<Self> {
         // By default SIGHUP would end the process; once caught it does not, even if nothing listens to it.
         let _hangup = signal(SignalKind::hangup())?;
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+        Ok(Self {
+            terminate: signal(SignalKind::terminate())?,
+            interrupt: signal(SignalKind::interrupt())?,
+        })
     }
 
     /// Waits for a second stop request, ignoring duplicates that arrive just after the first signal.
@@ -61,7 +64,11 @@ impl SighupListener {
     /// Starts listening for SIGHUP. On failure, logs a warning that includes `fallback`, the remaining way to reload.
     pub(crate) fn catch(fallback: &str) -> Self {
         let caught = signal(SignalKind::hangup());
-        Self(caught.inspect_err(|error| tracing::warn!(%error, "SIGHUP cannot be caught; {fallback}")).ok())
+        Self(
+            caught
+                .inspect_err(|error| tracing::warn!(%error, "SIGHUP cannot be caught; {fallback}"))
+                .ok(),
+        )
     }
 
     /// Completes at the next SIGHUP.

@@ -11,7 +11,11 @@ use chronik_providers::{Address, Host, expand_path, parse_port, text::unquoted};
 /// Removes surrounding whitespace and quotes, a trailing slash, and a scheme that promises no encryption.
 pub(crate) fn authority(text: &str) -> &str {
     let text = unquoted(text.trim());
-    let is_plain = |scheme: &str| ["http", "tcp", "udp"].iter().any(|it| scheme.eq_ignore_ascii_case(it));
+    let is_plain = |scheme: &str| {
+        ["http", "tcp", "udp"]
+            .iter()
+            .any(|it| scheme.eq_ignore_ascii_case(it))
+    };
     text.split_once("://")
         .filter(|(scheme, _)| is_plain(scheme))
         .map_or(text, |(_, rest)| rest)
@@ -21,17 +25,28 @@ pub(crate) fn authority(text: &str) -> &str {
 /// Parses `ADDR[:PORT]`. The only name is `localhost`, because another may later resolve differently. The port may be 0.
 pub(crate) fn ip_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
     let text = authority(text).to_ascii_lowercase();
-    let text = match text.strip_prefix("localhost").filter(|rest| rest.is_empty() || rest.starts_with(':')) {
+    let text = match text
+        .strip_prefix("localhost")
+        .filter(|rest| rest.is_empty() || rest.starts_with(':'))
+    {
         Some(port) => format!("127.0.0.1{port}"),
         None => text,
     };
     match text.parse() {
-        Ok(Address { host: Host::Ip(ip), port }) => Some((ip, port.map(NonZeroU16::get))),
-        Ok(Address { host: Host::Name(_), .. }) => None,
+        Ok(Address {
+            host: Host::Ip(ip),
+            port,
+        }) => Some((ip, port.map(NonZeroU16::get))),
+        Ok(Address {
+            host: Host::Name(_),
+            ..
+        }) => None,
         // `Address` rejects port 0, which cannot be dialled. For a listener, it means any free port.
-        Err(_) => {
-            text.parse().ok().filter(|addr: &SocketAddr| addr.port() == 0).map(|addr| (addr.ip(), Some(0)))
-        }
+        Err(_) => text
+            .parse()
+            .ok()
+            .filter(|addr: &SocketAddr| addr.port() == 0)
+            .map(|addr| (addr.ip(), Some(0))),
     }
 }
 
@@ -41,11 +56,16 @@ pub(crate) fn listener(text: &str, default: SocketAddr) -> Option<SocketAddr> {
     let bare = authority(text);
     let on_all = || {
         let port = bare.strip_prefix(':').or_else(|| bare.strip_prefix("*:"))?;
-        Some(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port.parse().ok()?)))
+        Some(SocketAddr::from((
+            Ipv4Addr::UNSPECIFIED,
+            port.parse().ok()?,
+        )))
     };
     // Only the standard parser keeps the zone of a link-local address.
     (bare.parse().ok())
-        .or_else(|| ip_and_port(text).map(|(ip, port)| SocketAddr::new(ip, port.unwrap_or(default.port()))))
+        .or_else(|| {
+            ip_and_port(text).map(|(ip, port)| SocketAddr::new(ip, port.unwrap_or(default.port())))
+        })
         .or_else(on_all)
         .or_else(|| Some(SocketAddr::new(default.ip(), parse_port(bare).ok()?.get())))
 }
@@ -63,5 +83,7 @@ pub(crate) fn is_path(text: &str) -> bool {
     let text = unquoted(text.trim());
     text.starts_with('/')
         || !text.contains([':', '@', '?'])
-            && (text.starts_with(['~', '$']) || text.contains('/') || path::Path::new(text).is_dir())
+            && (text.starts_with(['~', '$'])
+                || text.contains('/')
+                || path::Path::new(text).is_dir())
 }

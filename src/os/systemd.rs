@@ -14,7 +14,11 @@ const MIN_WATCHDOG_PERIOD: Duration = Duration::from_secs(2);
 pub fn ask_for_time(status: &str, time: Duration) {
     let time = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
     // Nothing can be done if the service manager is gone. Without `NOTIFY_SOCKET` this sends nothing.
-    sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(time), NotifyState::Status(status)]).ok();
+    sd_notify::notify(&[
+        NotifyState::ExtendTimeoutUsec(time),
+        NotifyState::Status(status),
+    ])
+    .ok();
 }
 
 /// Extends the timeout of a start or a stop that is making progress. Leaves a watchdog alone, which systemd would extend too.
@@ -67,7 +71,11 @@ impl ServiceManager {
         if let Some(period) = watchdog.filter(|period| *period < MIN_WATCHDOG_PERIOD) {
             tracing::warn!(?period, least = ?MIN_WATCHDOG_PERIOD, "the watchdog timeout is too short; raise WatchdogSec");
         }
-        Self { is_enabled: true, watchdog: watchdog.is_some(), last_sent: NotifiedState::Nothing }
+        Self {
+            is_enabled: true,
+            watchdog: watchdog.is_some(),
+            last_sent: NotifiedState::Nothing,
+        }
     }
 
     /// Sends the stage if it has changed, and a watchdog keep-alive if enabled. The event loop calls this about once a

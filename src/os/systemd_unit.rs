@@ -16,7 +16,10 @@ impl UnitProperties {
         if !Path::new("/run/systemd/system").is_dir() {
             return None;
         }
-        let output = Command::new("systemctl").args(["show", unit]).output().ok()?;
+        let output = Command::new("systemctl")
+            .args(["show", unit])
+            .output()
+            .ok()?;
         Some(Self(String::from_utf8_lossy(&output.stdout).into()))
             .filter(|it| it.get("LoadState") == "loaded")
     }
@@ -28,6 +31,8 @@ impl UnitProperties {
 
     /// Returns an empty string for a property that is not set.
     pub(crate) fn get(&self, name: &str) -> &str {
-        self.all().find(|(key, _)| *key == name).map_or("", |(_, value)| value)
+        self.all()
+            .find(|(key, _)| *key == name)
+            .map_or("", |(_, value)| value)
     }
 }

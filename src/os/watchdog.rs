@@ -63,9 +63,17 @@ enum WatchdogExit {
 impl StallDetector {
     /// Compares the heartbeat count with the previous check, and returns whether the task is stalled.
     fn check(&mut self, beats: u64) -> StallCheck {
-        self.missed_checks = if beats == self.beats { self.missed_checks + 1 } else { 0 };
+        self.missed_checks = if beats == self.beats {
+            self.missed_checks + 1
+        } else {
+            0
+        };
         self.beats = beats;
-        if self.missed_checks < MAX_MISSED_CHECKS { StallCheck::Alive } else { StallCheck::Stalled }
+        if self.missed_checks < MAX_MISSED_CHECKS {
+            StallCheck::Alive
+        } else {
+            StallCheck::Stalled
+        }
     }
 }
 
@@ -76,11 +84,13 @@ impl StallDetector {
 /// Fails if the thread cannot be spawned.
 pub(crate) fn watch(heartbeat: &WatchdogHeartbeat, log: Log) -> io::Result<()> {
     let heartbeat = Arc::downgrade(&heartbeat.0);
-    thread::Builder::new().name("watchdog".to_owned()).spawn(move || {
-        if monitor_heartbeat(&heartbeat) == WatchdogExit::Stalled {
-            log_and_exit(log);
-        }
-    })?;
+    thread::Builder::new()
+        .name("watchdog".to_owned())
+        .spawn(move || {
+            if monitor_heartbeat(&heartbeat) == WatchdogExit::Stalled {
+                log_and_exit(log);
+            }
+        })?;
     Ok(())
 }
 
@@ -91,7 +101,9 @@ fn monitor_heartbeat(heartbeat: &Weak<AtomicU64>) -> WatchdogExit {
     let (_never, wait) = mpsc::sync_channel::<()>(0);
     loop {
         wait.recv_timeout(CHECK_INTERVAL).ok();
-        let Some(heartbeat) = heartbeat.upgrade() else { return WatchdogExit::TaskEnded };
+        let Some(heartbeat) = heartbeat.upgrade() else {
+            return WatchdogExit::TaskEnded;
+        };
         if detector.check(heartbeat.load(Ordering::Relaxed)) == StallCheck::Stalled {
             return WatchdogExit::Stalled;
         }
@@ -124,7 +136,11 @@ mod tests {
         let mut detector = StallDetector::default();
         assert!((1..100).all(|beats| detector.check(beats) == StallCheck::Alive));
         assert!((1..MAX_MISSED_CHECKS).all(|_| detector.check(99) == StallCheck::Alive));
-        assert_eq!(detector.check(100), StallCheck::Alive, "a late heartbeat resets the count");
+        assert_eq!(
+            detector.check(100),
+            StallCheck::Alive,
+            "a late heartbeat resets the count"
+        );
         assert!((1..MAX_MISSED_CHECKS).all(|_| detector.check(100) == StallCheck::Alive));
         assert_eq!(detector.check(100), StallCheck::Stalled);
     }

@@ -14,7 +14,9 @@ use chronik_providers::text;
 use zeroize::Zeroizing;
 
 use super::{
-    certificate::{Certificate, HOST_NAME, Request, Usage, format_time, key_ids, system_time, unix_seconds},
+    certificate::{
+        Certificate, HOST_NAME, Request, Usage, format_time, key_ids, system_time, unix_seconds,
+    },
     pem, x509,
 };
 use crate::os::private_file::{self, AllowedOwner, PrivateFileError};
@@ -52,7 +54,8 @@ impl Authority {
     pub(crate) fn rotate(&self, now: SystemTime) -> Result<Self, String> {
         if !self.signer.can_delegate {
             return Err(
-                "this CA may not sign another (pathlen:0): see \"Your own CA\" in how-to/tls.md".to_owned()
+                "this CA may not sign another (pathlen:0): see \"Your own CA\" in how-to/tls.md"
+                    .to_owned(),
             );
         }
         Self::create(now, Some(self))
@@ -65,7 +68,10 @@ impl Authority {
             common_name: &format!("chronik-agent CA {:08x}", rand::random::<u32>()),
             usage: Usage::Ca,
             names: &[],
-            validity: Validity { not_before, not_after },
+            validity: Validity {
+                not_before,
+                not_after,
+            },
             key: &key,
         };
         let signer = x509::sign(&request, None)?;
@@ -74,13 +80,20 @@ impl Authority {
             certificates.push(previous.sign(&request)?);
             certificates.extend_from_slice(&previous.certificates);
         }
-        Ok(Self { certificates, signer, key, key_label: PRIVATE_KEY.to_owned() })
+        Ok(Self {
+            certificates,
+            signer,
+            key,
+            key_label: PRIVATE_KEY.to_owned(),
+        })
     }
 
     /// Returns this CA without trust in any other. Its cross-signed certificate stays, and gives the old CA no power.
     pub(crate) fn retire_others(&self) -> Self {
         let mut retired = self.clone();
-        retired.certificates.retain(|it| it.public_key == self.signer.public_key);
+        retired
+            .certificates
+            .retain(|it| it.public_key == self.signer.public_key);
         retired
     }
 
@@ -102,7 +115,9 @@ impl Authority {
         let key = Zeroizing::new(block.decode()?);
         let public_key = x509::public_key(&key)?;
         let own = certificates.iter().filter(|it| it.public_key == public_key);
-        let signer = own.max_by_key(|it| (it.validity.not_after, it.is_self_signed)).cloned();
+        let signer = own
+            .max_by_key(|it| (it.validity.not_after, it.is_self_signed))
+            .cloned();
         let signer = signer.ok_or("it has no certificate for its key: add the CA's certificate")?;
         if !signer.is_ca || signer.has_name_constraints {
             return Err(format!(
@@ -110,7 +125,12 @@ impl Authority {
                 signer.subject
             ));
         }
-        Ok(Self { certificates, signer, key, key_label: block.label.to_owned() })
+        Ok(Self {
+            certificates,
+            signer,
+            key,
+            key_label: block.label.to_owned(),
+        })
     }
 
     pub(crate) fn to_pem(&self) -> Zeroizing<String> {
@@ -120,7 +140,10 @@ impl Authority {
     /// Returns `text` with this CA in place of its PEM blocks.
     pub(crate) fn replace_in(&self, text: &str) -> Result<Zeroizing<String>, String> {
         let other = Zeroizing::new(pem::other_text(text)?);
-        Ok(format!("{}\n{}", other.trim_end(), *self.to_pem()).trim_start_matches('\n').to_owned().into())
+        Ok(format!("{}\n{}", other.trim_end(), *self.to_pem())
+            .trim_start_matches('\n')
+            .to_owned()
+            .into())
     }
 
     /// Returns the trusted certificates in PEM.
@@ -135,9 +158,16 @@ impl Authority {
             let mut all = self.certificates.iter().chain(previous);
             all.find(|it| !last.is_self_signed && x509::is_signed_by(last, it))
         };
-        let chain = Vec::from_iter(successors(Some(&self.signer), issuer).take(MAX_INTERMEDIATES + 1));
-        let added = chain.iter().copied().filter(|it| !self.certificates.contains(it));
-        (self.bundle() + &encode(added), chain.iter().any(|it| it.is_self_signed))
+        let chain =
+            Vec::from_iter(successors(Some(&self.signer), issuer).take(MAX_INTERMEDIATES + 1));
+        let added = chain
+            .iter()
+            .copied()
+            .filter(|it| !self.certificates.contains(it));
+        (
+            self.bundle() + &encode(added),
+            chain.iter().any(|it| it.is_self_signed),
+        )
     }
 
     /// Returns the ids of the trusted CAs, beginning with the one that signs.
@@ -155,8 +185,11 @@ impl Authority {
 
     /// Returns true if a server that has loaded the CAs `trusted` accepts this one's certificates.
     pub(crate) fn is_trusted_by(&self, trusted: &[Certificate]) -> bool {
-        find_anchor(trusted, &Vec::from_iter(once(&self.signer).chain(self.intermediates()).cloned()))
-            .is_some()
+        find_anchor(
+            trusted,
+            &Vec::from_iter(once(&self.signer).chain(self.intermediates()).cloned()),
+        )
+        .is_some()
     }
 
     /// Returns true if hosts with this file and hosts with the `installed` one accept each other, and if it brings
@@ -167,8 +200,14 @@ impl Authority {
     )]
     pub(crate) fn can_follow(&self, installed: &Self) -> bool {
         let is_retired = |ca: &Certificate| {
-            installed.certificates.iter().all(|it| it.public_key != ca.public_key)
-                && installed.certificates.iter().any(|it| x509::is_signed_by(it, ca))
+            installed
+                .certificates
+                .iter()
+                .all(|it| it.public_key != ca.public_key)
+                && installed
+                    .certificates
+                    .iter()
+                    .any(|it| x509::is_signed_by(it, ca))
         };
         !self.certificates.iter().any(is_retired)
             && self.is_trusted_by(&installed.certificates)
@@ -184,10 +223,20 @@ impl Authority {
     ) -> Result<Credential, String> {
         check_client_name(name).map_err(|problem| format!("{name:?} {problem}"))?;
         let (validity, key) = (self.validity(now, lifetime)?, x509::generate_key()?);
-        self.issue(&Request { common_name: name, usage: Usage::Client, names: &[], validity, key: &key })
+        self.issue(&Request {
+            common_name: name,
+            usage: Usage::Client,
+            names: &[],
+            validity,
+            key: &key,
+        })
     }
 
-    pub(super) fn validity(&self, now: SystemTime, lifetime: Option<Duration>) -> Result<Validity, String> {
+    pub(super) fn validity(
+        &self,
+        now: SystemTime,
+        lifetime: Option<Duration>,
+    ) -> Result<Validity, String> {
         let own = self.signer.validity;
         own.for_issue(unix_seconds(now), lifetime.map(|it| it.as_secs())).ok_or_else(|| {
             let [from, to] = [own.not_before, own.not_after].map(format_time);
@@ -218,18 +267,28 @@ impl Authority {
     fn intermediates(&self) -> impl Iterator<Item = &Certificate> {
         let all = || self.certificates.iter().filter(|it| !it.is_self_signed);
         let first = all().find(|it| it.public_key == self.signer.public_key);
-        successors(first, move |last| all().find(|it| x509::is_signed_by(last, it))).take(MAX_INTERMEDIATES)
+        successors(first, move |last| {
+            all().find(|it| x509::is_signed_by(last, it))
+        })
+        .take(MAX_INTERMEDIATES)
     }
 }
 
 /// Returns the longest-lived of the `trusted` certificates to which `chain` leads. It only serves diagnosis.
-pub(crate) fn find_anchor<'a>(trusted: &'a [Certificate], chain: &[Certificate]) -> Option<&'a Certificate> {
+pub(crate) fn find_anchor<'a>(
+    trusted: &'a [Certificate],
+    chain: &[Certificate],
+) -> Option<&'a Certificate> {
     let vouches = |ca: &&Certificate| {
         chain.iter().any(|it| {
-            (&it.public_key, &it.subject) == (&ca.public_key, &ca.subject) || x509::is_signed_by(it, ca)
+            (&it.public_key, &it.subject) == (&ca.public_key, &ca.subject)
+                || x509::is_signed_by(it, ca)
         })
     };
-    trusted.iter().filter(vouches).max_by_key(|it| it.validity.not_after)
+    trusted
+        .iter()
+        .filter(vouches)
+        .max_by_key(|it| it.validity.not_after)
 }
 
 /// The error is worded to follow the name.
@@ -239,17 +298,24 @@ pub(crate) fn check_client_name(name: &str) -> Result<(), String> {
     }
     let is_valid = name.starts_with(char::is_alphanumeric)
         && name.len() <= MAX_COMMON_NAME
-        && name.chars().all(|it| it.is_alphanumeric() || "-_.:@".contains(it));
+        && name
+            .chars()
+            .all(|it| it.is_alphanumeric() || "-_.:@".contains(it));
     if is_valid {
         Ok(())
     } else {
-        Err(format!("is not a name of up to {MAX_COMMON_NAME} letters, digits and -_.:@"))
+        Err(format!(
+            "is not a name of up to {MAX_COMMON_NAME} letters, digits and -_.:@"
+        ))
     }
 }
 
 /// Returns the certificates in a file, or none if it is unusable.
 pub(crate) fn read_certificates(path: &Path) -> Vec<Certificate> {
-    private_file::read_pem(path).ok().and_then(|it| parse_certificates(&it).ok()).unwrap_or_default()
+    private_file::read_pem(path)
+        .ok()
+        .and_then(|it| parse_certificates(&it).ok())
+        .unwrap_or_default()
 }
 
 pub(super) fn parse_certificates(text: &str) -> Result<Vec<Certificate>, String> {
@@ -263,7 +329,9 @@ pub(super) fn parse_certificates(text: &str) -> Result<Vec<Certificate>, String>
 /// Any user may own the file, because the agent and the server share it.
 pub(crate) fn read_private(path: &Path) -> Result<Zeroizing<String>, String> {
     match private_file::read(path, AllowedOwner::Any) {
-        Ok(bytes) => text::decode_commented(&bytes).map(Zeroizing::new).map_err(|error| error.to_string()),
+        Ok(bytes) => text::decode_commented(&bytes)
+            .map(Zeroizing::new)
+            .map_err(|error| error.to_string()),
         Err(PrivateFileError::Io(error)) => Err(error.to_string()),
         Err(PrivateFileError::TooPermissive { .. } | PrivateFileError::WrongOwner { .. }) => {
             Err("other users can read or change it: set its mode to 0600 or 0640".to_owned())
@@ -272,5 +340,8 @@ pub(crate) fn read_private(path: &Path) -> Result<Zeroizing<String>, String> {
 }
 
 pub(super) fn encode<'a>(certificates: impl IntoIterator<Item = &'a Certificate>) -> String {
-    certificates.into_iter().map(|it| pem::encode(pem::CERTIFICATE, &it.der)).collect()
+    certificates
+        .into_iter()
+        .map(|it| pem::encode(pem::CERTIFICATE, &it.der))
+        .collect()
 }

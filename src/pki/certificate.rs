@@ -36,12 +36,18 @@ impl Certificate {
 /// Returns the ids of the certificates' keys, without repetitions.
 pub(crate) fn key_ids<'a>(certificates: impl IntoIterator<Item = &'a Certificate>) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let keys = certificates.into_iter().map(|it| &it.public_key).filter(|key| seen.insert(*key));
+    let keys = certificates
+        .into_iter()
+        .map(|it| &it.public_key)
+        .filter(|key| seen.insert(*key));
     keys.map(|key| fingerprints::id(key)).collect()
 }
 
 /// The contents of a new certificate.
-#[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "this build signs nothing"))]
+#[cfg_attr(
+    not(feature = "tls"),
+    expect(dead_code, reason = "this build signs nothing")
+)]
 pub(super) struct Request<'a> {
     pub(super) common_name: &'a str,
     pub(super) usage: Usage,
@@ -60,7 +66,9 @@ pub(super) enum Usage {
 }
 
 pub(crate) fn unix_seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    time.duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs()
 }
 
 pub(super) fn system_time(seconds: u64) -> SystemTime {

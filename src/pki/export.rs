@@ -35,9 +35,14 @@ impl TlsExport {
     ) -> Result<Self, String> {
         let [ca_file, cert_file, _] = host::files(data_dir);
         let mut loaded = read_certificates(&ca_file);
-        let mut names =
-            read_certificates(&cert_file).first().map(|it| it.names.clone()).ok_or_else(|| {
-                format!("{} is not a certificate: restart etcd while its agent runs", cert_file.display())
+        let mut names = read_certificates(&cert_file)
+            .first()
+            .map(|it| it.names.clone())
+            .ok_or_else(|| {
+                format!(
+                    "{} is not a certificate: restart etcd while its agent runs",
+                    cert_file.display()
+                )
             })?;
         if !authority.is_trusted_by(&loaded) {
             let path = ca_file.display();
@@ -58,7 +63,10 @@ impl TlsExport {
             root: authority.issue_client("root", now, None)?,
             trusted: authority.bundle() + &encode(&loaded),
             has_retired_ca: !loaded.is_empty(),
-            issuer: authority.to_pem().replace(&authority.bundle(), &encode([authority.signer()])).into(),
+            issuer: authority
+                .to_pem()
+                .replace(&authority.bundle(), &encode([authority.signer()]))
+                .into(),
             chain: encode(parse_certificates(&server.cert)?.iter().skip(1)),
             server,
         })

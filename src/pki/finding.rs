@@ -90,7 +90,11 @@ impl Finding {
     pub(crate) fn explain(&self, host: &str) -> (Code, String, String) {
         let failing = |message, fix: &str| (Code::TlsFailing, message, fix.to_owned());
         let plain_peer = |why: &str, fix| {
-            (Code::TlsIncomplete, format!("the peer port of {host} has no TLS, because {why}"), fix)
+            (
+                Code::TlsIncomplete,
+                format!("the peer port of {host} has no TLS, because {why}"),
+                fix,
+            )
         };
         match self {
             Self::CaUnusable(error) => failing(
@@ -98,7 +102,9 @@ impl Finding {
                 "give the agent and the server's user access to the cluster's CA file, with mode 0600 or 0640",
             ),
             Self::CaUnrelated => failing(
-                format!("{host} does not use its --tls-ca-file, because its running server has another CA"),
+                format!(
+                    "{host} does not use its --tls-ca-file, because its running server has another CA"
+                ),
                 "put the cluster's CA file back; if this one is the cluster's, restart this host's server",
             ),
             Self::RenewalFailed(error) => failing(
@@ -180,6 +186,9 @@ impl TlsState {
                 problems.push(Problem::note(code, Some(host), message).with_fix(fix));
             }
         }
-        Self { certificates, problems }
+        Self {
+            certificates,
+            problems,
+        }
     }
 }

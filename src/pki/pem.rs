@@ -18,7 +18,9 @@ impl Block<'_> {
             return Err("the key has a passphrase: remove that with `openssl pkey`".to_owned());
         }
         let body = zeroize::Zeroizing::new(String::from_iter(self.body.split_whitespace()));
-        BASE64.decode(body.as_bytes()).map_err(|_| "a PEM block is damaged: copy the file again".to_owned())
+        BASE64
+            .decode(body.as_bytes())
+            .map_err(|_| "a PEM block is damaged: copy the file again".to_owned())
     }
 }
 
@@ -27,16 +29,25 @@ pub(super) fn blocks(text: &str) -> Result<Vec<Block<'_>>, String> {
     let block = |start: usize| {
         let (label, rest) = text[start + BEGIN.len()..].split_once("-----")?;
         let (body, rest) = rest.split_once(&format!("-----END {label}-----"))?;
-        Some(Block { label, body, range: start..text.len() - rest.trim_start().len() })
+        Some(Block {
+            label,
+            body,
+            range: start..text.len() - rest.trim_start().len(),
+        })
     };
-    let blocks: Option<_> = text.match_indices(BEGIN).map(|(start, _)| block(start)).collect();
+    let blocks: Option<_> = text
+        .match_indices(BEGIN)
+        .map(|(start, _)| block(start))
+        .collect();
     blocks.ok_or_else(|| "a PEM block has no END line: copy the file again".to_owned())
 }
 
 /// Returns the text outside the blocks.
 pub(super) fn other_text(text: &str) -> Result<String, String> {
     let blocks = blocks(text)?;
-    let kept = text.char_indices().filter(|(at, _)| !blocks.iter().any(|it| it.range.contains(at)));
+    let kept = text
+        .char_indices()
+        .filter(|(at, _)| !blocks.iter().any(|it| it.range.contains(at)));
     Ok(kept.map(|(_, char)| char).collect())
 }
 

@@ -45,8 +45,9 @@ impl TryFrom<String> for Lifetime {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let lifetime =
-            humantime::parse_duration(&text).ok().filter(|it| (30..=3_653 * 86_400).contains(&it.as_secs()));
+        let lifetime = humantime::parse_duration(&text)
+            .ok()
+            .filter(|it| (30..=3_653 * 86_400).contains(&it.as_secs()));
         lifetime
             .map(Self)
             .ok_or_else(|| "is not a duration from 30s to 10y: write 7d, for example".to_owned())

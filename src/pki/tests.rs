@@ -18,7 +18,8 @@ fn day(number: u64) -> SystemTime {
 }
 
 fn accepts(server: &Authority, client: &Authority) -> bool {
-    let chain = parse_certificates(&client.issue_client("app", day(0), None).unwrap().cert).unwrap();
+    let chain =
+        parse_certificates(&client.issue_client("app", day(0), None).unwrap().cert).unwrap();
     let is_accepted = find_anchor(server.certificates(), &chain).is_some();
     assert_eq!(client.is_trusted_by(server.certificates()), is_accepted);
     is_accepted
@@ -45,7 +46,10 @@ fn p384_ca_issues_and_rotates_to_p256_keys() {
     let (old, now) = (Authority::parse(&pem).unwrap(), day(0));
     let new = old.rotate(now).unwrap();
     let chain = parse_certificates(&old.issue_client("app", now, None).unwrap().cert).unwrap();
-    assert_eq!([old.signer(), new.signer(), &chain[0]].map(|it| it.public_key.len()), [97, 65, 65]);
+    assert_eq!(
+        [old.signer(), new.signer(), &chain[0]].map(|it| it.public_key.len()),
+        [97, 65, 65]
+    );
     assert!(new.can_follow(&old) && find_anchor(old.certificates(), &chain).is_some());
 }
 
@@ -55,7 +59,10 @@ fn rewrite_keeps_other_text_of_an_indented_windows_file() {
     let text = format!("# first\n{}last = 1", *old.to_pem()).replace('\n', "\r\n  ");
     let new = Authority::parse(&text).unwrap().rotate(day(0)).unwrap();
     let text = new.replace_in(&text).unwrap();
-    assert!(text.starts_with("# first\r\n  last = 1\n-----BEGIN") && Authority::parse(&text).unwrap() == new);
+    assert!(
+        text.starts_with("# first\r\n  last = 1\n-----BEGIN")
+            && Authority::parse(&text).unwrap() == new
+    );
 }
 
 #[test]
@@ -68,9 +75,15 @@ fn unusable_file_is_explained() {
         (ca.bundle() + &client.key, "no certificate for its key"),
         (client.cert.clone() + &client.key, "CA:TRUE"),
         (ca.to_pem()[..100].to_owned(), "no END line"),
-        (ca.to_pem().replace("PRIVATE", "ENCRYPTED PRIVATE"), "passphrase"),
+        (
+            ca.to_pem().replace("PRIVATE", "ENCRYPTED PRIVATE"),
+            "passphrase",
+        ),
     ] {
-        assert!(Authority::parse(&text).err().unwrap().contains(expected), "{expected}");
+        assert!(
+            Authority::parse(&text).err().unwrap().contains(expected),
+            "{expected}"
+        );
     }
     for name in ["chronik-agent", "", "../x", "a b"] {
         assert!(ca.issue_client(name, day(0), None).is_err(), "{name}");
@@ -80,21 +93,33 @@ fn unusable_file_is_explained() {
 #[test]
 fn renewal_outlasts_a_wrong_file_and_a_wrong_clock() {
     let dir = tempfile::tempdir().unwrap();
-    let (ca, path) = (Authority::generate(day(0)).unwrap(), dir.path().join("ca.pem"));
+    let (ca, path) = (
+        Authority::generate(day(0)).unwrap(),
+        dir.path().join("ca.pem"),
+    );
     let install = |text: &str| atomic_file::replace(&path, text.as_bytes(), 0o600).unwrap();
     let week = Some(Duration::from_hours(7 * 24));
     let mut host = HostCertificate::new(path.clone(), dir.path().into(), Vec::new(), week);
     let [_, cert, key] = host.files();
     let mut refresh = |now| host.refresh(|it| it.is_trusted_by(ca.certificates()), now);
     install(&ca.to_pem());
-    assert_eq!([0, 2, 3].map(|it| refresh(day(it))), [(true, None), (false, None), (true, None)]);
+    assert_eq!(
+        [0, 2, 3].map(|it| refresh(day(it))),
+        [(true, None), (false, None), (true, None)]
+    );
     let first_key = fs::read(&key).unwrap();
     install(&Authority::generate(day(0)).unwrap().to_pem());
     assert_eq!(refresh(day(6)), (true, Some(Finding::CaUnrelated)));
     install("");
-    assert!(matches!(refresh(day(90)), (true, Some(Finding::CaUnusable(_)))));
+    assert!(matches!(
+        refresh(day(90)),
+        (true, Some(Finding::CaUnusable(_)))
+    ));
     install(&ca.to_pem());
-    assert!(matches!(refresh(system_time(0)), (false, Some(Finding::RenewalFailed(_)))));
+    assert!(matches!(
+        refresh(system_time(0)),
+        (false, Some(Finding::RenewalFailed(_)))
+    ));
     assert!(host.is_usable(day(96)) && !host.is_usable(day(97)));
     assert!(find_anchor(ca.certificates(), &read_certificates(&cert)).is_some());
     assert_eq!(fs::read(&key).unwrap(), first_key);

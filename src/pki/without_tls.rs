@@ -24,6 +24,9 @@ pub(super) fn public_key(_: &[u8]) -> Result<Vec<u8>, String> {
     unsupported()
 }
 
-pub(super) fn sign(_: &Request<'_>, _: Option<(&Certificate, &[u8])>) -> Result<Certificate, String> {
+pub(super) fn sign(
+    _: &Request<'_>,
+    _: Option<(&Certificate, &[u8])>,
+) -> Result<Certificate, String> {
     unsupported()
 }

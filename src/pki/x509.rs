@@ -18,26 +18,48 @@ fn name_as_text(name: &GeneralName<'_>) -> Option<String> {
         return Some(name.to_owned());
     }
 
-    let GeneralName::IPAddress(bytes) = *name else { return None };
+    let GeneralName::IPAddress(bytes) = *name else {
+        return None;
+    };
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    Some(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
+    Some(
+        v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+            .ok()?
+            .to_string(),
+    )
 }
 
 pub(crate) fn parse(der: &[u8]) -> Result<Certificate, String> {
-    let (_, parsed) =
-        parse_x509_certificate(der).map_err(|error| format!("a certificate is invalid ({error})"))?;
+    let (_, parsed) = parse_x509_certificate(der)
+        .map_err(|error| format!("a certificate is invalid ({error})"))?;
     let [not_before, not_after] = [parsed.validity.not_before, parsed.validity.not_after]
         .map(|time| time.timestamp().try_into().unwrap_or(0));
     let constraints = parsed.basic_constraints().ok().flatten();
-    let names = parsed.subject_alternative_name().ok().flatten().map(|it| &it.value.general_names);
+    let names = parsed
+        .subject_alternative_name()
+        .ok()
+        .flatten()
+        .map(|it| &it.value.general_names);
     Ok(Certificate {
-        names: names.into_iter().flatten().filter_map(name_as_text).collect(),
+        names: names
+            .into_iter()
+            .flatten()
+            .filter_map(name_as_text)
+            .collect(),
         der: der.to_vec(),
         public_key: parsed.public_key().subject_public_key.data.to_vec(),
         subject: parsed.subject.to_string(),
-        validity: Validity { not_before, not_after },
+        validity: Validity {
+            not_before,
+            not_after,
+        },
         is_self_signed: parsed.subject == parsed.issuer,
-        is_ca: parsed.is_ca() && parsed.key_usage().ok().flatten().is_none_or(|it| it.value.key_cert_sign()),
+        is_ca: parsed.is_ca()
+            && parsed
+                .key_usage()
+                .ok()
+                .flatten()
+                .is_none_or(|it| it.value.key_cert_sign()),
         can_delegate: constraints.is_some_and(|it| it.value.path_len_constraint != Some(0)),
         has_name_constraints: parsed.name_constraints().ok().flatten().is_some(),
     })
@@ -50,7 +72,9 @@ pub(super) fn is_signed_by(certificate: &Certificate, issuer: &Certificate) -> b
         return false;
     };
     certificate.issuer.as_raw() == issuer.subject.as_raw()
-        && certificate.verify_signature(Some(issuer.public_key())).is_ok()
+        && certificate
+            .verify_signature(Some(issuer.public_key()))
+            .is_ok()
 }
 
 /// Generates an ECDSA P-256 key in PKCS #8.
@@ -72,7 +96,9 @@ pub(super) fn sign(
     let failed = |error: rcgen::Error| format!("cannot issue a certificate: {error}");
     let mut params = CertificateParams::new(request.names).map_err(failed)?;
     params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, request.common_name);
+    params
+        .distinguished_name
+        .push(DnType::CommonName, request.common_name);
     params.not_before = system_time(request.validity.not_before).into();
     params.not_after = system_time(request.validity.not_after).into();
     // The default is derived from the key, which a renewal keeps.
@@ -83,22 +109,27 @@ pub(super) fn sign(
     match request.usage {
         Usage::Ca => {
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-            params.key_usages.extend([KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign]);
+            params
+                .key_usages
+                .extend([KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign]);
         }
         Usage::Host => params.extended_key_usages = vec![ServerAuth, ClientAuth],
         Usage::Client => params.extended_key_usages = vec![ClientAuth],
     }
     let key = key_pair(request.key)?;
     let signed = match issuer {
-        Some((ca, ca_key)) => Issuer::from_ca_cert_der(&ca.der.as_slice().into(), &*key_pair(ca_key)?)
-            .and_then(|issuer| params.signed_by(&*key, &issuer)),
+        Some((ca, ca_key)) => {
+            Issuer::from_ca_cert_der(&ca.der.as_slice().into(), &*key_pair(ca_key)?)
+                .and_then(|issuer| params.signed_by(&*key, &issuer))
+        }
         None => params.self_signed(&*key),
     };
     parse(signed.map_err(failed)?.der())
 }
 
 fn key_pair(key: &[u8]) -> Result<Zeroizing<KeyPair>, String> {
-    let unusable =
-        |error| format!("the key is unusable ({error}): use ECDSA, Ed25519, or RSA with 2048 bits or more");
+    let unusable = |error| {
+        format!("the key is unusable ({error}): use ECDSA, Ed25519, or RSA with 2048 bits or more")
+    };
     KeyPair::try_from(key).map(Zeroizing::new).map_err(unusable)
 }

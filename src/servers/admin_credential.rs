@@ -15,14 +15,18 @@ const MAX_LENGTH: usize = 512;
 pub(super) fn read(path: &Path) -> Result<String, Fault> {
     let secret = read_lines(path)?;
     if secret.lines().count() > 1 {
-        return Err(Fault::Secret(format!("{}: it has more than one line", path.display())));
+        return Err(Fault::Secret(format!(
+            "{}: it has more than one line",
+            path.display()
+        )));
     }
     Ok(secret)
 }
 
 /// Reads a credential that may have several lines, without surrounding whitespace.
 pub(super) fn read_lines(path: &Path) -> Result<String, Fault> {
-    let fault = |problem: &dyn std::fmt::Display| Fault::Secret(format!("{}: {problem}", path.display()));
+    let fault =
+        |problem: &dyn std::fmt::Display| Fault::Secret(format!("{}: {problem}", path.display()));
     let bytes = private_file::read(path, AllowedOwner::Shared).map_err(|refused| match refused {
         PrivateFileError::Io(error) => fault(&error),
         PrivateFileError::TooPermissive { mode } => fault(&format!(
@@ -57,15 +61,24 @@ mod tests {
         };
         let longest = "a".repeat(MAX_LENGTH);
         for password in ["password", "#a 'b' \\ ü", "\"quoted\"", &longest] {
-            for content in
-                [password.to_owned(), format!("\u{feff}{password}\r\n"), format!("\n {password} \n\n")]
-            {
-                assert_eq!(read_back(content.as_bytes()).as_deref(), Ok(password), "{content:?}");
+            for content in [
+                password.to_owned(),
+                format!("\u{feff}{password}\r\n"),
+                format!("\n {password} \n\n"),
+            ] {
+                assert_eq!(
+                    read_back(content.as_bytes()).as_deref(),
+                    Ok(password),
+                    "{content:?}"
+                );
             }
         }
         assert_eq!(read_back(b"\xff\xfep\0w\0\r\0\n\0").as_deref(), Ok("pw"));
         for (content, cause) in [
-            (format!("{longest}a").as_bytes(), "longer than the limit of 512 bytes"),
+            (
+                format!("{longest}a").as_bytes(),
+                "longer than the limit of 512 bytes",
+            ),
             (b"#p\xe4ss", "not valid UTF-8"),
             (b"a\rb", "more than one line"),
             (b"\xef\xbb\xbf\n", "it is empty"),

@@ -22,7 +22,8 @@ use futures_util::future::BoxFuture;
 use super::{
     client::tls::TlsFiles,
     driver::{
-        Identity, ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollResult, ServerRequestError,
+        Identity, ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollResult,
+        ServerRequestError,
     },
     health_check_results::WriteCheck,
 };
@@ -58,7 +59,11 @@ pub(crate) trait PeerInspection: Debug + Send + Sync {
     ) -> BoxFuture<'a, Option<(String, Vec<ServerMember>)>>;
 
     /// Returns true if the server of `voter` accepts the connection, but no TLS session with `files`.
-    fn rejects_certificate<'a>(&'a self, voter: &'a Endpoints, files: &'a TlsFiles) -> BoxFuture<'a, bool>;
+    fn rejects_certificate<'a>(
+        &'a self,
+        voter: &'a Endpoints,
+        files: &'a TlsFiles,
+    ) -> BoxFuture<'a, bool>;
 
     /// Returns the name and endpoints of each member that the stopped server's data lists; none if it is unreadable.
     fn stored_members(&self, dirs: &ServerDataDirs) -> Vec<(String, Endpoints)>;

@@ -51,11 +51,13 @@ use crate::os::clock::now;
 /// Timeout for the TCP connection that checks whether a Chronik server's Raft port is open after its API has failed to
 /// respond. It is short, because the failed request may have used most of the time allowed for the poll or probe.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
-const _: () =
-    assert!(REQUEST_TIMEOUT.as_millis() * 3 + CONNECT_TIMEOUT.as_millis() < SERVER_POLL_TIMEOUT.as_millis());
+const _: () = assert!(
+    REQUEST_TIMEOUT.as_millis() * 3 + CONNECT_TIMEOUT.as_millis() < SERVER_POLL_TIMEOUT.as_millis()
+);
 /// How long a poll waits for the other servers' lists. A server that is down is known to be absent by then.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_millis(1_700);
-const HANG_HINT: &str = "if this lasts for more than a minute, Chronik is probably hung and must be killed";
+const HANG_HINT: &str =
+    "if this lasts for more than a minute, Chronik is probably hung and must be killed";
 /// A replicating version has no known hang, and can take minutes to recover its logs.
 const RECOVERY_HINT: &str =
     "Chronik opens its API after it has recovered its logs; its own log shows the progress";
@@ -67,8 +69,11 @@ const FEW_REPLICAS_RESTART_COST: &str = "this server has a partition with fewer 
                                          writes while it is down";
 /// The membership changes that Chronik supports. It has no learners, and cannot make a change conditional on the
 /// configuration's version.
-const CAPABILITIES: admission::ReconfigCapabilities =
-    admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
+const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabilities {
+    learner_room: 0,
+    can_swap: false,
+    admits_beside_the_dead: true,
+};
 
 /// The local Chronik server.
 #[derive(Debug)]
@@ -84,7 +89,12 @@ impl Chronik {
     /// Creates a driver for the server behind `api`, whose agent advertises `own`.
     fn new(api: AdminApi, own: &Endpoints) -> Self {
         let raft_addr = RAFT.of(own).map(|(_, address)| address.to_owned());
-        Self { api, raft_addr, member_views: watch::Sender::default(), lists: ServerLists::default() }
+        Self {
+            api,
+            raft_addr,
+            member_views: watch::Sender::default(),
+            lists: ServerLists::default(),
+        }
     }
 
     fn rules(&self) -> ClusterRules {
@@ -99,8 +109,11 @@ impl Chronik {
         let me = view.node_id;
         let version = self.api.version(REQUEST_TIMEOUT).await?;
         self.lists.record_version(me, &version);
-        self.lists.refresh(vec![(me, Source::Local(self.api.clone()))], REQUEST_TIMEOUT).await;
-        self.lists.review(&Vec::from_iter(view.voters.iter().copied()));
+        self.lists
+            .refresh(vec![(me, Source::Local(self.api.clone()))], REQUEST_TIMEOUT)
+            .await;
+        self.lists
+            .review(&Vec::from_iter(view.voters.iter().copied()));
 
         // Only this request verifies the API key.
         let list = self.lists.get().list(me);
@@ -122,7 +135,10 @@ impl Chronik {
         let leader = self.leader(&view, &list, began, &mut troubles);
 
         Ok(ServerPollResult {
-            identity: Identity { group: String::new(), member: me.to_string() },
+            identity: Identity {
+                group: String::new(),
+                member: me.to_string(),
+            },
             version: Some(version),
             leader: leader.map(|leader| leader.to_string()),
             index: None,
@@ -162,8 +178,13 @@ impl Chronik {
 
         // Only the list names the leader. While it is old, the servers' own claims stand in for it.
         let named = match list {
-            List::Finished { began: listed_at, status } if *listed_at >= began => status.leader_id,
-            List::Finished { .. } | List::Unknown | List::Absent | List::Failed(_) => views.claimed_leader(),
+            List::Finished {
+                began: listed_at,
+                status,
+            } if *listed_at >= began => status.leader_id,
+            List::Finished { .. } | List::Unknown | List::Absent | List::Failed(_) => {
+                views.claimed_leader()
+            }
         };
 
         let me = view.node_id;
@@ -183,17 +204,28 @@ impl Chronik {
     /// Adds a hint to the `error` of a failed API request if the local Chronik server seems hung rather than stopped.
     /// Chronik opens its Raft port first and its API last, so an open Raft port shows that the process is running.
     async fn diagnose(&self, error: ServerRequestError) -> ServerRequestError {
-        let Fault::Unreachable(symptom) = &error.fault else { return error };
+        let Fault::Unreachable(symptom) = &error.fault else {
+            return error;
+        };
 
         // The next reply comes from a new process.
-        self.member_views.send_replace(ChronikMemberViews::default());
+        self.member_views
+            .send_replace(ChronikMemberViews::default());
         self.lists.discard();
 
         match &self.raft_addr {
             Some(addr) if connect(addr).await.is_ok() => {
-                let hint = if self.rules().is_replicated { RECOVERY_HINT } else { HANG_HINT };
-                let cause = format!("{symptom}, although the server's Raft port {addr} is open; {hint}");
-                ServerRequestError { fault: Fault::Unreachable(cause), ..error }
+                let hint = if self.rules().is_replicated {
+                    RECOVERY_HINT
+                } else {
+                    HANG_HINT
+                };
+                let cause =
+                    format!("{symptom}, although the server's Raft port {addr} is open; {hint}");
+                ServerRequestError {
+                    fault: Fault::Unreachable(cause),
+                    ..error
+                }
             }
             _ => error,
         }
@@ -205,7 +237,10 @@ impl Chronik {
 
         let behaviour = poll.version.as_deref().and_then(Behaviour::of);
         if !behaviour.is_some_and(|it| it.discards_raft_log) {
-            for peer in peers.values_mut().filter(|peer| **peer == ChronikPeerProbe::Stopped) {
+            for peer in peers
+                .values_mut()
+                .filter(|peer| **peer == ChronikPeerProbe::Stopped)
+            {
                 *peer = ChronikPeerProbe::Down;
             }
         }
@@ -215,7 +250,9 @@ impl Chronik {
         for (id, peer) in &peers {
             match peer {
                 ChronikPeerProbe::Up(_) => health.up.extend([id.to_string()]),
-                ChronikPeerProbe::Unknown(error) => health.unknown.extend([(id.to_string(), error.clone())]),
+                ChronikPeerProbe::Unknown(error) => {
+                    health.unknown.extend([(id.to_string(), error.clone())])
+                }
                 ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => {}
             }
         }
@@ -226,8 +263,10 @@ impl Chronik {
             self.lists.discard();
         }
 
-        let addresses =
-            poll.members.iter().filter_map(|it| Some((it.number?, it.addresses.first()?.clone())));
+        let addresses = poll
+            .members
+            .iter()
+            .filter_map(|it| Some((it.number?, it.addresses.first()?.clone())));
         self.member_views.send_modify(|views| {
             views.handle_addresses(addresses.collect());
             views.handle_peers(peers);
@@ -238,7 +277,9 @@ impl Chronik {
     /// Asks another Chronik member for its view of the cluster, to find out whether it is up and which voters it knows.
     async fn probe_peer(&self, id: u16, member: &ServerMember) -> ChronikPeerProbe {
         // A node id without an address is not assigned to any agent, so `exec` starts no server with it.
-        let Some(raft_addr) = member.addresses.first() else { return ChronikPeerProbe::Down };
+        let Some(raft_addr) = member.addresses.first() else {
+            return ChronikPeerProbe::Down;
+        };
         let peer = match self.api.peer(raft_addr) {
             Ok(peer) => peer,
             Err(problem) => return ChronikPeerProbe::Unknown(problem),
@@ -248,13 +289,17 @@ impl Chronik {
             Ok(_) if self.lists.get().is_stalled(id) => ChronikPeerProbe::Down,
             Ok(view) if view.node_id == id && !view.voters.is_empty() => ChronikPeerProbe::Up(view),
             Ok(_) => ChronikPeerProbe::Down,
-            Err(error) if error.fault.is_inconclusive() => ChronikPeerProbe::Unknown(error.to_string()),
+            Err(error) if error.fault.is_inconclusive() => {
+                ChronikPeerProbe::Unknown(error.to_string())
+            }
             Err(_) => match connect(raft_addr).await {
                 Ok(()) => ChronikPeerProbe::Unknown(format!(
                     "its Raft port is open but {} does not respond; if this lasts, make that port reachable or restart the server",
                     peer.client.url()
                 )),
-                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => ChronikPeerProbe::Stopped,
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                    ChronikPeerProbe::Stopped
+                }
                 Err(_) => ChronikPeerProbe::Down,
             },
         }
@@ -264,7 +309,11 @@ impl Chronik {
         let mut lists = BTreeMap::new();
         let mut sources = Vec::new();
         for (id, member) in others(poll) {
-            match member.addresses.first().map(|raft_addr| self.api.peer(raft_addr)) {
+            match member
+                .addresses
+                .first()
+                .map(|raft_addr| self.api.peer(raft_addr))
+            {
                 Some(Ok(peer)) => sources.push((id, Source::Peer(peer))),
                 Some(Err(_)) | None => lists.extend([(id, List::Absent)]),
             }
@@ -274,7 +323,11 @@ impl Chronik {
         let rules = self.rules();
         let servers = self.lists.get();
         for id in poll.members.iter().filter_map(|member| member.number) {
-            let list = if servers.is_stalled(id) { List::Absent } else { servers.list(id) };
+            let list = if servers.is_stalled(id) {
+                List::Absent
+            } else {
+                servers.list(id)
+            };
             lists.entry(id).or_insert(list);
         }
 
@@ -282,7 +335,10 @@ impl Chronik {
         let placement = if rules.is_replicated {
             partitions::replicated(me, &lists)
         } else {
-            partitions::single_copy(&servers.list(me), lists.keys().map(u16::to_string).collect())
+            partitions::single_copy(
+                &servers.list(me),
+                lists.keys().map(u16::to_string).collect(),
+            )
         };
         match rules.refusal {
             Some(reason) => placement.without_changes(reason),
@@ -293,25 +349,38 @@ impl Chronik {
     /// Returns the means to change the members, once the version of each one that runs is known.
     fn member_changes(&self) -> Result<MemberChanges<'_>, ServerRequestError> {
         let servers = self.lists.get();
-        if let Some(id) = self.member_views.borrow().running_peers().find(|id| servers.version(*id).is_none())
+        if let Some(id) = self
+            .member_views
+            .borrow()
+            .running_peers()
+            .find(|id| servers.version(*id).is_none())
         {
             let problem = format!("blocked by the agent: node {id} has not reported its version");
             return Err(self.api.fault("", Fault::Refused(problem)));
         }
 
         let is_replicated = ClusterRules::of(&servers.versions()).is_replicated;
-        Ok(MemberChanges { api: &self.api, views: &self.member_views, is_replicated })
+        Ok(MemberChanges {
+            api: &self.api,
+            views: &self.member_views,
+            is_replicated,
+        })
     }
 }
 
 /// Returns the members of a poll other than the local server, each with its node id.
 fn others(poll: &ServerPollResult) -> impl Iterator<Item = (u16, &ServerMember)> {
-    let others = poll.members.iter().filter(|member| member.member != poll.identity.member);
+    let others = poll
+        .members
+        .iter()
+        .filter(|member| member.member != poll.identity.member);
     others.filter_map(|member| Some((member.number?, member)))
 }
 
 async fn connect(addr: &str) -> io::Result<()> {
-    timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await?.map(drop)
+    timeout(CONNECT_TIMEOUT, TcpStream::connect(addr))
+        .await?
+        .map(drop)
 }
 
 /// Builds a member entry from its node id, which is all that Chronik reports about a member.
@@ -338,7 +407,11 @@ impl Driver for Chronik {
         }
 
         let problem = format!("chronik at {error}");
-        if matches!(error.fault, Fault::Silent(_)) { format!("{problem}; {HANG_HINT}") } else { problem }
+        if matches!(error.fault, Fault::Silent(_)) {
+            format!("{problem}; {HANG_HINT}")
+        } else {
+            problem
+        }
     }
 
     fn place(&self) -> String {
@@ -347,7 +420,10 @@ impl Driver for Chronik {
 
     fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
         let problem = "Chronik's data contains no cluster id".to_owned();
-        Err(DataError { path: place.dir.clone(), problem })
+        Err(DataError {
+            path: place.dir.clone(),
+            problem,
+        })
     }
 
     /// Returns the cluster names that a Chronik server may report. Chronik does not name its cluster, so the only one
@@ -358,14 +434,23 @@ impl Driver for Chronik {
 
     /// Returns the API port and the API key as template values.
     fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
-        let key = self.api.client.secret().map_err(|fault| self.api.client.fault("", fault))?;
+        let key = self
+            .api
+            .client
+            .secret()
+            .map_err(|fault| self.api.client.fault("", fault))?;
         let port = ("api_port", self.api.client.url().port.to_string());
-        Ok([port].into_iter().chain(key.map(|key| ("api_key", key))).collect())
+        Ok([port]
+            .into_iter()
+            .chain(key.map(|key| ("api_key", key)))
+            .collect())
     }
 
     fn running_settings<'a>(&'a self, poll: &'a ServerPollResult) -> SettingsFuture<'a> {
         let settings = RunningSettings::default().own(NODE_ID, &poll.identity.member);
-        Box::pin(std::future::ready(Ok(settings.shared("api_port", self.api.client.url().port))))
+        Box::pin(std::future::ready(Ok(
+            settings.shared("api_port", self.api.client.url().port)
+        )))
     }
 
     fn check_adoption<'a>(
@@ -374,7 +459,9 @@ impl Driver for Chronik {
         _: &'a Endpoints,
     ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async {
-            let Some(addr) = &self.raft_addr else { return Ok(()) };
+            let Some(addr) = &self.raft_addr else {
+                return Ok(());
+            };
             connect(addr).await.map_err(|error| {
                 format!("Chronik has no Raft port at {addr} ({error}); set it with --endpoint raft=HOST:PORT")
             })
@@ -418,10 +505,18 @@ impl Driver for Chronik {
         Box::pin(async { self.member_changes()?.apply(change).await })
     }
 
-    fn prepare_takeover<'a>(&'a self, number: u16, endpoints: &'a Endpoints) -> ServerChangeFuture<'a> {
+    fn prepare_takeover<'a>(
+        &'a self,
+        number: u16,
+        endpoints: &'a Endpoints,
+    ) -> ServerChangeFuture<'a> {
         Box::pin(async move {
             let changes = self.member_changes()?;
-            if changes.is_replicated { changes.add_again(number, endpoints).await } else { Ok(()) }
+            if changes.is_replicated {
+                changes.add_again(number, endpoints).await
+            } else {
+                Ok(())
+            }
         })
     }
 

@@ -29,7 +29,9 @@ impl ClusterMatch {
         identity: &Identity,
         cluster: Option<&Cluster>,
     ) -> Self {
-        let Some(cluster) = cluster else { return Self::Open };
+        let Some(cluster) = cluster else {
+            return Self::Open;
+        };
         let adopted = adopted(driver, name, identity);
         let Some(initial_config) = &cluster.founding else {
             // A cluster that was adopted while its servers were stopped has an id that is not derived from their
@@ -38,7 +40,11 @@ impl ClusterMatch {
             let is_same = adopted == cluster.id
                 || identity.group.is_empty()
                 || identity.group == cluster.id.to_string();
-            return if is_same { Self::Same(cluster.id) } else { Self::Open };
+            return if is_same {
+                Self::Same(cluster.id)
+            } else {
+                Self::Open
+            };
         };
         match driver.founded_as(initial_config) {
             names if names.is_empty() => Self::Open,

@@ -72,7 +72,10 @@ pub(crate) struct Properties {
     /// True if polls and the stopped server's data both show its committed index.
     pub(crate) has_committed_index: bool,
     /// True if every voter holds all the data.
-    #[cfg_attr(not(feature = "aws"), expect(dead_code, reason = "only --aws-lifecycle reads it"))]
+    #[cfg_attr(
+        not(feature = "aws"),
+        expect(dead_code, reason = "only --aws-lifecycle reads it")
+    )]
     pub(crate) is_fully_replicated: bool,
     /// True if `exec` restarts the server without its agent, unless `--agent-timeout` says otherwise.
     pub(crate) restarts_without_agent: bool,
@@ -143,13 +146,24 @@ pub(super) struct AddressSyntax<A> {
 impl AddressSyntax<Url> {
     /// The syntax `SCHEME://HOST:PORT`.
     pub(super) const fn url(parse: fn(&str) -> Result<Url, String>) -> Self {
-        Self { parse, format: Url::to_string, uses_tls: |url| url.is_secure, check: |_| Ok(()) }
+        Self {
+            parse,
+            format: Url::to_string,
+            uses_tls: |url| url.is_secure,
+            check: |_| Ok(()),
+        }
     }
 
     /// The syntax `HOST:PORT`, which has a scheme only for TLS.
     pub(super) const fn host_port(parse: fn(&str) -> Result<Url, String>) -> Self {
         Self {
-            format: |url| if url.is_secure { url.to_string() } else { url.authority() },
+            format: |url| {
+                if url.is_secure {
+                    url.to_string()
+                } else {
+                    url.authority()
+                }
+            },
             ..Self::url(parse)
         }
     }

@@ -186,8 +186,13 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Returns the ids of the members in `poll` that are currently up, as seen from this host. By default this relies
     /// on what the server reported; a driver may probe the members itself. Returns within two seconds.
     fn sight<'a>(&'a self, poll: &'a ServerPollResult) -> UpMembersFuture<'a> {
-        let up = poll.members.iter().filter(|member| member.is_up == Some(true));
-        Box::pin(std::future::ready(up.map(|member| member.member.clone()).collect()))
+        let up = poll
+            .members
+            .iter()
+            .filter(|member| member.is_up == Some(true));
+        Box::pin(std::future::ready(
+            up.map(|member| member.member.clone()).collect(),
+        ))
     }
 
     /// Classifies each member of `poll` as up, down or unknown. Returns within two seconds.
@@ -195,7 +200,12 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// The default treats every member that [`Self::sight`] does not return as down. Override it if a check can be
     /// inconclusive.
     fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
-        Box::pin(async { MemberHealth { up: self.sight(poll).await, ..MemberHealth::default() } })
+        Box::pin(async {
+            MemberHealth {
+                up: self.sight(poll).await,
+                ..MemberHealth::default()
+            }
+        })
     }
 
     /// Checks whether writes commit, without changing any application data. The leader's agent calls this at every
@@ -206,7 +216,10 @@ pub trait Driver: fmt::Debug + Send + Sync {
 
     /// Returns, by member id, whether each member currently answers the replication of the local server, which must be
     /// the leader. Members about which the leader gives no account are omitted. Returns within 1.5 seconds.
-    fn acknowledgements<'a>(&'a self, _: &'a ServerPollResult) -> BoxFuture<'a, BTreeMap<String, bool>> {
+    fn acknowledgements<'a>(
+        &'a self,
+        _: &'a ServerPollResult,
+    ) -> BoxFuture<'a, BTreeMap<String, bool>> {
         Box::pin(std::future::ready(BTreeMap::new()))
     }
 
@@ -271,7 +284,11 @@ pub trait Driver: fmt::Debug + Send + Sync {
         poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
         Box::pin(async {
-            Ok(self.placement(poll).await?.pending.map_or(Replication::Complete, Replication::Pending))
+            Ok(self
+                .placement(poll)
+                .await?
+                .pending
+                .map_or(Replication::Complete, Replication::Pending))
         })
     }
 
@@ -328,11 +345,19 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Applies one membership change through the local server, which must be the leader unless
     /// [`Self::forwards_changes`] is true. If `on_version` is set, the change is applied only if the cluster
     /// configuration still has that version. Returns within six seconds.
-    fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> ServerChangeFuture<'a>;
+    fn change<'a>(
+        &'a self,
+        change: &'a MemberChange,
+        on_version: Option<u64>,
+    ) -> ServerChangeFuture<'a>;
 
     /// Prepares the cluster for an empty server at `endpoints` that takes over the member `number`.
     #[doc(hidden)]
-    fn prepare_takeover<'a>(&'a self, _number: u16, _endpoints: &'a Endpoints) -> ServerChangeFuture<'a> {
+    fn prepare_takeover<'a>(
+        &'a self,
+        _number: u16,
+        _endpoints: &'a Endpoints,
+    ) -> ServerChangeFuture<'a> {
         Box::pin(std::future::ready(Ok(())))
     }
 
@@ -456,7 +481,11 @@ impl Identity {
 /// Builds the id by which agents know a member of a server's cluster.
 fn member_id(kind: Kind, group: &str, member: &str) -> Option<ServerId> {
     let is_named = kind.facts().is_named_by_exec;
-    let id = if is_named { member.to_owned() } else { format!("{}:{group}/{member}", kind.word()) };
+    let id = if is_named {
+        member.to_owned()
+    } else {
+        format!("{}:{group}/{member}", kind.word())
+    };
     id.try_into().ok()
 }
 
@@ -529,6 +558,9 @@ pub struct DataError {
 impl DataError {
     /// Returns a function that converts an I/O error at `path` into this error type.
     pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Self {
-        move |error| Self { path: path.to_owned(), problem: error.to_string() }
+        move |error| Self {
+            path: path.to_owned(),
+            problem: error.to_string(),
+        }
     }
 }

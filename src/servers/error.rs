@@ -48,7 +48,9 @@ pub enum Fault {
     )]
     NotUnderstood(String),
     /// Two responses in the same poll came from different servers, as happens behind a load balancer.
-    #[error("answered for two servers, {0} and {1}: set --server to the local server, not a load balancer")]
+    #[error(
+        "answered for two servers, {0} and {1}: set --server to the local server, not a load balancer"
+    )]
     TwoServers(String, String),
     /// A hook reported that the server is down, or failed to make a change.
     #[error("failed ({0}): run it by hand, with the same standard input")]
@@ -72,13 +74,23 @@ impl Fault {
     pub fn is_inconclusive(&self) -> bool {
         !matches!(
             self,
-            Self::Unreachable(_) | Self::Silent(_) | Self::Broken(_) | Self::Leaderless | Self::Program(_)
+            Self::Unreachable(_)
+                | Self::Silent(_)
+                | Self::Broken(_)
+                | Self::Leaderless
+                | Self::Program(_)
         )
     }
 
     /// Creates a refusal from the server's own message, truncated and without control characters.
     pub(super) fn refused(message: &str) -> Self {
-        Self::Refused(message.chars().filter(|char| !char.is_control()).take(MAX_REFUSAL_CHARS).collect())
+        Self::Refused(
+            message
+                .chars()
+                .filter(|char| !char.is_control())
+                .take(MAX_REFUSAL_CHARS)
+                .collect(),
+        )
     }
 
     /// Creates the fault for a response that is malformed or comes from another kind of server.

@@ -54,17 +54,17 @@ use self::{
     authenticated_client::{Session, is_refusal},
     local_member::LocalEtcdMember,
     messages::{
-        ADD, AddRequest, Empty, MOVE_LEADER, MemberRequest, Method, MoveLeaderRequest, PROMOTE, REMOVE,
-        UPDATE, hex,
+        ADD, AddRequest, Empty, MOVE_LEADER, MemberRequest, Method, MoveLeaderRequest, PROMOTE,
+        REMOVE, UPDATE, hex,
     },
     peer_client::{EtcdPeerClient, other_members},
 };
 use super::{
     client::http::Client,
     driver::{
-        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, PROBE_TIMEOUT, SERVER_POLL_TIMEOUT,
-        ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
-        ServerRequestError, UpMembersFuture,
+        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, PROBE_TIMEOUT,
+        SERVER_POLL_TIMEOUT, ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture,
+        ServerPollResult, ServerRequestError, UpMembersFuture,
     },
     health_check_results::{DatabaseUsage, MemberHealth, WriteCheck},
     kind::{DefaultEndpoint, Kind},
@@ -72,14 +72,23 @@ use super::{
 };
 
 /// The peer port, under the endpoint names that templates accept.
-const PEER: DefaultEndpoint = DefaultEndpoint { names: &["peer", "etcd-peer"], port: 2380 };
-const CLIENT: DefaultEndpoint = DefaultEndpoint { names: &["client", "etcd-client"], port: 2379 };
+const PEER: DefaultEndpoint = DefaultEndpoint {
+    names: &["peer", "etcd-peer"],
+    port: 2380,
+};
+const CLIENT: DefaultEndpoint = DefaultEndpoint {
+    names: &["client", "etcd-client"],
+    port: 2379,
+};
 
 /// The membership changes that every supported etcd version allows: at most one learner, one change at a time, and no
 /// new member while a voter is disconnected. Versions 3.5.30 and 3.6.11 relax the last rule, but still refuse a new
 /// member if one of three voters is down.
-const CAPABILITIES: admission::ReconfigCapabilities =
-    admission::ReconfigCapabilities { learner_room: 1, can_swap: false, admits_beside_the_dead: false };
+const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabilities {
+    learner_room: 1,
+    can_swap: false,
+    admits_beside_the_dead: false,
+};
 
 /// The space that etcd preallocates for its write-ahead log: the current segment and the next.
 const WAL_BYTES: u64 = 2 * 64_000_000;
@@ -112,12 +121,24 @@ impl Etcd {
     async fn change_members(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let poll = self.local.read_from_api().await?;
         let urls = |address| vec![self.local.peers.url(address)];
-        let request = |member, peer_urls| self.parse_id(member).map(|id| MemberRequest { id, peer_urls });
+        let request = |member, peer_urls| {
+            self.parse_id(member)
+                .map(|id| MemberRequest { id, peer_urls })
+        };
         match change {
             MemberChange::Admit { address, votes, .. } => {
-                self.submit(ADD, &AddRequest { peer_urls: urls(address), is_learner: !votes }).await
+                self.submit(
+                    ADD,
+                    &AddRequest {
+                        peer_urls: urls(address),
+                        is_learner: !votes,
+                    },
+                )
+                .await
             }
-            MemberChange::Promote { member } => self.submit(PROMOTE, &request(member, vec![])?).await,
+            MemberChange::Promote { member } => {
+                self.submit(PROMOTE, &request(member, vec![])?).await
+            }
             // A leader that removes itself from a cluster of two can stop before the other member learns of the commit.
             MemberChange::Remove { member, .. } if *member == poll.identity.member => {
                 let leader = self.transfer_leadership(&poll).await?;
@@ -126,10 +147,15 @@ impl Etcd {
                     leader.name
                 )))
             }
-            MemberChange::Remove { member, .. } => self.submit(REMOVE, &request(member, vec![])?).await,
+            MemberChange::Remove { member, .. } => {
+                self.submit(REMOVE, &request(member, vec![])?).await
+            }
             MemberChange::Swap { .. } => Err(self.refusal("etcd cannot make two changes at once")),
             MemberChange::Move { member, address } => {
-                let is_learner = poll.members.iter().any(|listed| listed.member == *member && !listed.votes);
+                let is_learner = poll
+                    .members
+                    .iter()
+                    .any(|listed| listed.member == *member && !listed.votes);
                 if is_learner && !self.can_move_learner(&poll) {
                     return Err(self.refusal(
                         "a member's etcd version may mark a learner with a new address as a voter",
@@ -146,9 +172,15 @@ impl Etcd {
         poll: &'a ServerPollResult,
     ) -> Result<&'a ServerMember, ServerRequestError> {
         let target = successor(poll, &self.probe(poll).await);
-        let target =
-            target.ok_or_else(|| self.refusal("cannot transfer leadership: no other voter is running"))?;
-        self.submit(MOVE_LEADER, &MoveLeaderRequest { target: self.parse_id(&target.member)? }).await?;
+        let target = target
+            .ok_or_else(|| self.refusal("cannot transfer leadership: no other voter is running"))?;
+        self.submit(
+            MOVE_LEADER,
+            &MoveLeaderRequest {
+                target: self.parse_id(&target.member)?,
+            },
+        )
+        .await?;
         Ok(target)
     }
 
@@ -157,11 +189,16 @@ impl Etcd {
         method: Method,
         request: &(impl Message + Serialize),
     ) -> Result<(), ServerRequestError> {
-        self.local.session.call(method, request, CHANGE_TIMEOUT).await.map(|Empty {}| ())
+        self.local
+            .session
+            .call(method, request, CHANGE_TIMEOUT)
+            .await
+            .map(|Empty {}| ())
     }
 
     fn parse_id(&self, member: &str) -> Result<u64, ServerRequestError> {
-        u64::from_str_radix(member, 16).map_err(|_| self.refusal(&format!("invalid member id {member:?}")))
+        u64::from_str_radix(member, 16)
+            .map_err(|_| self.refusal(&format!("invalid member id {member:?}")))
     }
 
     fn refusal(&self, problem: &str) -> ServerRequestError {
@@ -188,15 +225,30 @@ impl Etcd {
 /// transfer to a member that does not catch up.
 fn successor<'a>(poll: &'a ServerPollResult, health: &MemberHealth) -> Option<&'a ServerMember> {
     let me = &poll.identity.member;
-    let voters = poll.members.iter().filter(|voter| voter.votes && voter.member != *me);
+    let voters = poll
+        .members
+        .iter()
+        .filter(|voter| voter.votes && voter.member != *me);
     voters
-        .filter(|voter| health.up.contains(&voter.member) || health.unknown.contains_key(&voter.member))
-        .min_by_key(|voter| (!health.up.contains(&voter.member), voter.member < *me, &voter.member))
+        .filter(|voter| {
+            health.up.contains(&voter.member) || health.unknown.contains_key(&voter.member)
+        })
+        .min_by_key(|voter| {
+            (
+                !health.up.contains(&voter.member),
+                voter.member < *me,
+                &voter.member,
+            )
+        })
 }
 
 /// Returns true if `MemberUpdate` preserves the learner flag in this etcd version.
 fn can_update_learner(version: &str) -> bool {
-    match version.split('.').map_while(|part| part.parse().ok()).collect::<Vec<u32>>()[..] {
+    match version
+        .split('.')
+        .map_while(|part| part.parse().ok())
+        .collect::<Vec<u32>>()[..]
+    {
         [3, 5, patch] => patch >= 31,
         [major, minor, patch] => (major, minor, patch) >= (3, 6, 12),
         _ => false,
@@ -205,7 +257,10 @@ fn can_update_learner(version: &str) -> bool {
 
 /// Returns the directory of etcd's write-ahead log.
 fn wal_dir(place: &ServerDataDirs) -> PathBuf {
-    place.log_dir.clone().unwrap_or_else(|| place.dir.join("member/wal"))
+    place
+        .log_dir
+        .clone()
+        .unwrap_or_else(|| place.dir.join("member/wal"))
 }
 
 impl Driver for Etcd {
@@ -219,7 +274,10 @@ impl Driver for Etcd {
 
     fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
         let ids = wal::identity(&wal_dir(place))?;
-        Ok(ids.map(|ids| Identity { group: hex(ids.cluster), member: hex(ids.member) }))
+        Ok(ids.map(|ids| Identity {
+            group: hex(ids.cluster),
+            member: hex(ids.member),
+        }))
     }
 
     /// Returns the write-ahead log directory. etcd writes its first log elsewhere, and then renames it into place
@@ -234,21 +292,41 @@ impl Driver for Etcd {
 
     fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String> {
         let founders = initial_config.founders().iter();
-        let peers: Option<Vec<&str>> = founders.map(|founder| Some(PEER.of(&founder.endpoints)?.1)).collect();
+        let peers: Option<Vec<&str>> = founders
+            .map(|founder| Some(PEER.of(&founder.endpoints)?.1))
+            .collect();
         let token = initial_config.id().to_string();
         let name = |scheme| {
-            let urls = peers.iter().flatten().map(|peer| format!("{scheme}://{peer}"));
+            let urls = peers
+                .iter()
+                .flatten()
+                .map(|peer| format!("{scheme}://{peer}"));
             hex(cluster_id::compute_cluster_id(urls, &token))
         };
-        if peers.is_some() { ["http", "https"].map(name).to_vec() } else { Vec::new() }
+        if peers.is_some() {
+            ["http", "https"].map(name).to_vec()
+        } else {
+            Vec::new()
+        }
     }
 
     fn running_settings<'a>(&'a self, poll: &'a ServerPollResult) -> SettingsFuture<'a> {
-        let me = poll.members.iter().find(|member| member.member == poll.identity.member);
-        let url = me.and_then(|me| me.addresses.first()).map(|address| self.local.peers.url(address));
+        let me = poll
+            .members
+            .iter()
+            .find(|member| member.member == poll.identity.member);
+        let url = me
+            .and_then(|me| me.addresses.first())
+            .map(|address| self.local.peers.url(address));
         let settings = RunningSettings::default()
             .own(SERVER_NAME, me.map_or("", |me| &me.name))
-            .shared("peer_scheme", url.unwrap_or_default().split(':').next().unwrap_or_default());
+            .shared(
+                "peer_scheme",
+                url.unwrap_or_default()
+                    .split(':')
+                    .next()
+                    .unwrap_or_default(),
+            );
         Box::pin(std::future::ready(Ok(settings)))
     }
 
@@ -257,15 +335,20 @@ impl Driver for Etcd {
         poll: &'a ServerPollResult,
         _: &'a Endpoints,
     ) -> BoxFuture<'a, Result<(), String>> {
-        let me = poll.members.iter().find(|member| member.member == poll.identity.member);
+        let me = poll
+            .members
+            .iter()
+            .find(|member| member.member == poll.identity.member);
         // A joining member must list every peer URL of every member, and the agents announce only one.
-        Box::pin(std::future::ready(match me.filter(|me| me.addresses.len() > 1) {
-            Some(me) => Err(format!(
-                "etcd has several peer URLs; keep one with `etcdctl member update {} --peer-urls=URL`",
-                me.member
-            )),
-            None => Ok(()),
-        }))
+        Box::pin(std::future::ready(
+            match me.filter(|me| me.addresses.len() > 1) {
+                Some(me) => Err(format!(
+                    "etcd has several peer URLs; keep one with `etcdctl member update {} --peer-urls=URL`",
+                    me.member
+                )),
+                None => Ok(()),
+            },
+        ))
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {
@@ -298,9 +381,13 @@ impl Driver for Etcd {
         Box::pin(progress::check_writes(&self.local, poll))
     }
 
-    fn acknowledgements<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, BTreeMap<String, bool>> {
+    fn acknowledgements<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
+    ) -> BoxFuture<'a, BTreeMap<String, bool>> {
         Box::pin(async {
-            let answers = tokio::time::timeout(PROBE_TIMEOUT, progress::acknowledgements(&self.local, poll));
+            let answers =
+                tokio::time::timeout(PROBE_TIMEOUT, progress::acknowledgements(&self.local, poll));
             answers.await.ok().flatten().unwrap_or_default()
         })
     }
@@ -318,12 +405,20 @@ impl Driver for Etcd {
     }
 
     fn data_bytes(&self) -> Option<u64> {
-        self.local.database_bytes.borrow().map(|bytes| bytes.saturating_add(WAL_BYTES))
+        self.local
+            .database_bytes
+            .borrow()
+            .map(|bytes| bytes.saturating_add(WAL_BYTES))
     }
 
     fn quota_usage(&self) -> BoxFuture<'_, Option<DatabaseUsage>> {
         Box::pin(async {
-            Some(DatabaseUsage { percent: space::read(&self.local.session.client).await.ok()?.percent()? })
+            Some(DatabaseUsage {
+                percent: space::read(&self.local.session.client)
+                    .await
+                    .ok()?
+                    .percent()?,
+            })
         })
     }
 
@@ -333,19 +428,34 @@ impl Driver for Etcd {
         successor: &'a str,
     ) -> Option<ServerChangeFuture<'a>> {
         let transfer = async {
-            self.submit(MOVE_LEADER, &MoveLeaderRequest { target: self.parse_id(successor)? }).await
+            self.submit(
+                MOVE_LEADER,
+                &MoveLeaderRequest {
+                    target: self.parse_id(successor)?,
+                },
+            )
+            .await
         };
         Some(self.with_timeout(CHANGE_TIMEOUT, Box::pin(transfer)))
     }
 
-    fn request_leadership<'a>(&'a self, poll: &'a ServerPollResult) -> Option<ServerChangeFuture<'a>> {
-        Some(self.with_timeout(CHANGE_TIMEOUT, Box::pin(takeover::request(&self.local, poll))))
+    fn request_leadership<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
+    ) -> Option<ServerChangeFuture<'a>> {
+        Some(self.with_timeout(
+            CHANGE_TIMEOUT,
+            Box::pin(takeover::request(&self.local, poll)),
+        ))
     }
 
     fn can_move_learner(&self, poll: &ServerPollResult) -> bool {
         // Every member applies the update. A learner that has moved cannot be asked.
         let has_fix = |member: &ServerMember| {
-            self.local.peers.known_version(member).map_or(!member.votes, |it| can_update_learner(&it))
+            self.local
+                .peers
+                .known_version(member)
+                .map_or(!member.votes, |it| can_update_learner(&it))
         };
         poll.version.as_deref().is_some_and(can_update_learner)
             && other_members(poll).into_iter().all(has_fix)
@@ -390,7 +500,10 @@ mod tests {
         let members = r#"[{"id":1},{"id":2},{"id":3,"isLearner":true},{"id":4}]"#;
         let members: Vec<messages::Member> = serde_json::from_str(members).unwrap();
         let poll = ServerPollResult {
-            identity: Identity { group: "a".to_owned(), member: "2".to_owned() },
+            identity: Identity {
+                group: "a".to_owned(),
+                member: "2".to_owned(),
+            },
             version: None,
             leader: None,
             index: None,
@@ -398,11 +511,17 @@ mod tests {
             members: members.into_iter().map(ServerMember::from).collect(),
             troubles: vec![],
         };
-        for (up, unknown, expected) in
-            [("1234", "", Some("4")), ("123", "4", Some("1")), ("2", "13", Some("1")), ("23", "", None)]
-        {
+        for (up, unknown, expected) in [
+            ("1234", "", Some("4")),
+            ("123", "4", Some("1")),
+            ("2", "13", Some("1")),
+            ("23", "", None),
+        ] {
             let up = up.chars().map(String::from).collect();
-            let unknown = unknown.chars().map(|id| (id.to_string(), String::new())).collect();
+            let unknown = unknown
+                .chars()
+                .map(|id| (id.to_string(), String::new()))
+                .collect();
             let found = successor(&poll, &MemberHealth { up, unknown });
             assert_eq!(found.map(|voter| voter.member.as_str()), expected);
         }

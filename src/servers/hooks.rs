@@ -66,7 +66,13 @@ pub(crate) fn hooks_driver(
         Transport::Programs(Programs::new(dir, own, timeout))
     };
     let (status, forming, running, added) = Default::default();
-    Box::new(Hooks { transport, status, forming, running, added })
+    Box::new(Hooks {
+        transport,
+        status,
+        forming,
+        running,
+        added,
+    })
 }
 
 impl Hooks {
@@ -93,8 +99,10 @@ impl Hooks {
             return Err(self.error(Fault::Leaderless));
         }
         let mut poll = status.to_poll();
-        let added =
-            self.added.send_replace(None).filter(|it| status.leads() && !self.running.borrow().contains(it));
+        let added = self
+            .added
+            .send_replace(None)
+            .filter(|it| status.leads() && !self.running.borrow().contains(it));
         let new = poll
             .members
             .iter_mut()
@@ -109,57 +117,100 @@ impl Hooks {
 
     async fn apply(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let status = self.status.borrow().clone();
-        let step = self.step(change, &status).map_err(|problem| self.error(Fault::refused(problem)))?;
+        let step = self
+            .step(change, &status)
+            .map_err(|problem| self.error(Fault::refused(problem)))?;
         // A step that times out may still take effect.
         if step.action == StepAction::Add && step.votes && step.number.is_none() {
             self.added.send_replace(Some(step.address.clone()));
         }
         self.perform(&step, &status).await?;
         if step.action == StepAction::Handover {
-            return Err(
-                self.error(Fault::refused("leadership moved, and the new leader will remove this member"))
-            );
+            return Err(self.error(Fault::refused(
+                "leadership moved, and the new leader will remove this member",
+            )));
         }
         Ok(())
     }
 
-    async fn perform(&self, step: &ServerStep, status: &ServerStatus) -> Result<(), ServerRequestError> {
+    async fn perform(
+        &self,
+        step: &ServerStep,
+        status: &ServerStatus,
+    ) -> Result<(), ServerRequestError> {
         match &self.transport {
             Transport::Programs(programs) => programs.apply(step).await,
-            Transport::Api(link, timeout) => {
-                link.apply(step, status, *timeout).await.map_err(|fault| self.error(fault))
-            }
+            Transport::Api(link, timeout) => link
+                .apply(step, status, *timeout)
+                .await
+                .map_err(|fault| self.error(fault)),
         }
     }
 
     /// Converts a change into a step. A leader that can hand over does not remove itself.
-    fn step(&self, change: &MemberChange, status: &ServerStatus) -> Result<ServerStep, &'static str> {
-        let listed = |member: &str| status.find(member).cloned().ok_or("it no longer lists that member");
+    fn step(
+        &self,
+        change: &MemberChange,
+        status: &ServerStatus,
+    ) -> Result<ServerStep, &'static str> {
+        let listed = |member: &str| {
+            status
+                .find(member)
+                .cloned()
+                .ok_or("it no longer lists that member")
+        };
         let (action, member) = match change.clone() {
-            MemberChange::Admit { name, address, number, votes, .. } => {
-                (StepAction::Add, ReportedMember { name, number, votes, ..ReportedMember::new("", address) })
-            }
+            MemberChange::Admit {
+                name,
+                address,
+                number,
+                votes,
+                ..
+            } => (
+                StepAction::Add,
+                ReportedMember {
+                    name,
+                    number,
+                    votes,
+                    ..ReportedMember::new("", address)
+                },
+            ),
             MemberChange::Remove { member, .. }
                 if member == status.member && self.supports(StepAction::Handover) =>
             {
                 let others = status.members.iter().filter(|it| it.member != member);
                 let mut voters = others.filter(|it| it.votes && it.up != Some(false));
                 let successor = voters.find(|it| self.running.borrow().contains(&it.address));
-                (StepAction::Handover, successor.cloned().ok_or("no other voter runs with an agent")?)
+                (
+                    StepAction::Handover,
+                    successor
+                        .cloned()
+                        .ok_or("no other voter runs with an agent")?,
+                )
             }
             MemberChange::Remove { member, .. } => (StepAction::Remove, listed(&member)?),
             MemberChange::Promote { member } => (StepAction::Promote, listed(&member)?),
-            MemberChange::Move { member, address } => {
-                (StepAction::Move, ReportedMember { address, ..listed(&member)? })
-            }
+            MemberChange::Move { member, address } => (
+                StepAction::Move,
+                ReportedMember {
+                    address,
+                    ..listed(&member)?
+                },
+            ),
             MemberChange::Swap { .. } => return Err("it cannot make two changes at once"),
         };
-        let step = self.supports(action).then(|| ServerStep::new(action, member, status));
+        let step = self
+            .supports(action)
+            .then(|| ServerStep::new(action, member, status));
         step.ok_or("it does not support this step")
     }
 
     fn error(&self, fault: Fault) -> ServerRequestError {
-        ServerRequestError { place: self.place(), path: String::new(), fault }
+        ServerRequestError {
+            place: self.place(),
+            path: String::new(),
+            fault,
+        }
     }
 }
 
@@ -194,8 +245,12 @@ impl Driver for Hooks {
     }
 
     fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
-        let problem = "without a built-in driver, the agent cannot tell which server the data belongs to";
-        Err(DataError { path: place.dir.clone(), problem: problem.to_owned() })
+        let problem =
+            "without a built-in driver, the agent cannot tell which server the data belongs to";
+        Err(DataError {
+            path: place.dir.clone(),
+            problem: problem.to_owned(),
+        })
     }
 
     /// Accepts the cluster's id, and the empty string from servers that do not name their cluster.
@@ -204,9 +259,19 @@ impl Driver for Hooks {
     }
 
     fn observe_agents(&self, cluster: Option<&Cluster>, agents: &Membership) {
-        self.forming.send_replace(cluster.filter(|it| !it.established).and_then(|it| it.founding.clone()));
-        let running = agents.active().filter(|it| it.founding.server_up == Some(true));
-        self.running.send_replace(running.flat_map(|it| it.endpoints.values().cloned()).collect());
+        self.forming.send_replace(
+            cluster
+                .filter(|it| !it.established)
+                .and_then(|it| it.founding.clone()),
+        );
+        let running = agents
+            .active()
+            .filter(|it| it.founding.server_up == Some(true));
+        self.running.send_replace(
+            running
+                .flat_map(|it| it.endpoints.values().cloned())
+                .collect(),
+        );
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {
@@ -230,9 +295,14 @@ impl Driver for Hooks {
             let status = self.status.borrow().clone();
             let unlisted = || self.error(Fault::refused("it no longer lists that member"));
             let member = status.find(successor).cloned().ok_or_else(unlisted)?;
-            self.perform(&ServerStep::new(StepAction::Handover, member, &status), &status).await
+            self.perform(
+                &ServerStep::new(StepAction::Handover, member, &status),
+                &status,
+            )
+            .await
         };
-        self.supports(StepAction::Handover).then_some(Box::pin(transfer))
+        self.supports(StepAction::Handover)
+            .then_some(Box::pin(transfer))
     }
 
     /// Hooks for earlier releases, which report no progress, need not name a leader.
@@ -250,11 +320,16 @@ impl Driver for Hooks {
     /// Earlier releases never ran a `promote` hook without `applied`, so such a hook may not check the learner's progress.
     /// It is used only if the report also lists it in `supports`.
     fn ability(&self) -> Option<ReconfigCapabilities> {
-        let is_checked =
-            self.has_comparable_index() || self.status.borrow().supports.contains(&StepAction::Promote);
+        let is_checked = self.has_comparable_index()
+            || self.status.borrow().supports.contains(&StepAction::Promote);
         let learner_room = usize::from(self.supports(StepAction::Promote) && is_checked);
-        ((self.supports(StepAction::Add) || self.joins_itself()) && self.supports(StepAction::Remove))
-            .then_some(ReconfigCapabilities { learner_room, can_swap: false, admits_beside_the_dead: true })
+        ((self.supports(StepAction::Add) || self.joins_itself())
+            && self.supports(StepAction::Remove))
+        .then_some(ReconfigCapabilities {
+            learner_room,
+            can_swap: false,
+            admits_beside_the_dead: true,
+        })
     }
 
     fn can_move_voter(&self) -> bool {

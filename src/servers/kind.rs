@@ -72,7 +72,14 @@ pub enum Recovery {
 impl DefaultEndpoint {
     /// Finds this endpoint among the advertised endpoints, and returns its name and address.
     pub fn of<'a>(&self, announced: &'a Endpoints) -> Option<(&'a EndpointName, &'a str)> {
-        let named = |name: &&str| announced.iter().find(|(announced, _)| announced.as_str() == *name);
-        self.names.iter().find_map(named).map(|(name, address)| (name, address.as_str()))
+        let named = |name: &&str| {
+            announced
+                .iter()
+                .find(|(announced, _)| announced.as_str() == *name)
+        };
+        self.names
+            .iter()
+            .find_map(named)
+            .map(|(name, address)| (name, address.as_str()))
     }
 }

@@ -33,7 +33,9 @@ use tokio::{sync::watch, time::timeout};
 use self::{
     connection::{Connection, JSZ, REQUEST_TIMEOUT, Reply},
     handshake::{Dialer, ServerInfo},
-    members::{ClientAddress, Group, JetStream, PEER_ID_PREFIX, member_id, members_not_down, voter},
+    members::{
+        ClientAddress, Group, JetStream, PEER_ID_PREFIX, member_id, members_not_down, voter,
+    },
     nkey_auth::User,
     placement::{PlacementReader, inventory},
 };
@@ -54,8 +56,11 @@ use super::{
 };
 
 /// The membership rules of NATS: a new server votes immediately, and can join while another member is down.
-const CAPABILITIES: admission::ReconfigCapabilities =
-    admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
+const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabilities {
+    learner_room: 0,
+    can_swap: false,
+    admits_beside_the_dead: true,
+};
 /// Time to wait for all servers to answer a broadcast, which takes one round trip.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 const VARZ: &str = "$SYS.REQ.SERVER.PING.VARZ";
@@ -67,7 +72,8 @@ const DISABLED: &str = "JetStream is disabled, or the server was removed from it
      removed server, stop it and move its data directory aside";
 const NO_LEADER: &str =
     "JetStream has no leader; start a majority of the servers, and check the server's log";
-const NOT_LISTED: &str = "the leader has not added this server yet; if this persists, check the server's log";
+const NOT_LISTED: &str =
+    "the leader has not added this server yet; if this persists, check the server's log";
 
 /// The local NATS server.
 #[derive(Debug)]
@@ -94,8 +100,14 @@ impl Nats {
         operation: impl Future<Output = Result<T, Fault>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T, ServerRequestError>> {
         Box::pin(async move {
-            let result = timeout(within, operation).await.unwrap_or(Err(Fault::Silent(within)));
-            result.map_err(|fault| ServerRequestError { place: self.place(), path: String::new(), fault })
+            let result = timeout(within, operation)
+                .await
+                .unwrap_or(Err(Fault::Silent(within)));
+            result.map_err(|fault| ServerRequestError {
+                place: self.place(),
+                path: String::new(),
+                fault,
+            })
         })
     }
 
@@ -106,18 +118,31 @@ impl Nats {
     async fn read_state(&self) -> Result<ServerPollResult, Fault> {
         let mut server = self.connect().await?;
         let subject = format!("$SYS.REQ.SERVER.{}.JSZ", server.info.server_id);
-        let own: Reply<JetStream> = server.request(&subject, &json!({}), REQUEST_TIMEOUT).await?;
+        let own: Reply<JetStream> = server
+            .request(&subject, &json!({}), REQUEST_TIMEOUT)
+            .await?;
         let Some(own) = own.data.meta_cluster else {
             return Ok(local_only_result(&server.info, Some(DISABLED)));
         };
-        let meta = if own.leader.is_empty() { None } else { meta_group(&mut server).await? };
-        let Some(meta) = meta else { return Ok(local_only_result(&server.info, Some(NO_LEADER))) };
+        let meta = if own.leader.is_empty() {
+            None
+        } else {
+            meta_group(&mut server).await?
+        };
+        let Some(meta) = meta else {
+            return Ok(local_only_result(&server.info, Some(NO_LEADER)));
+        };
         let leader = meta.leader.clone();
         let mut members = meta.members();
-        if members.iter().all(|member| member.member != server.info.server_name) {
+        if members
+            .iter()
+            .all(|member| member.member != server.info.server_name)
+        {
             return Ok(local_only_result(&server.info, Some(NOT_LISTED)));
         }
-        let replies = server.gather(VARZ, &json!({}), &members_not_down(&members), PING_TIMEOUT).await?;
+        let replies = server
+            .gather(VARZ, &json!({}), &members_not_down(&members), PING_TIMEOUT)
+            .await?;
         for member in &mut members {
             match replies.get(&member.member) {
                 Some(ClientAddress { host, port }) => member.addresses.push(address(host, port)),
@@ -126,7 +151,11 @@ impl Nats {
                 None => {}
             }
         }
-        Ok(ServerPollResult { leader: Some(leader), members, ..local_only_result(&server.info, None) })
+        Ok(ServerPollResult {
+            leader: Some(leader),
+            members,
+            ..local_only_result(&server.info, None)
+        })
     }
 
     /// Makes the leader named in `poll` step down, unless another server has taken over since.
@@ -154,33 +183,50 @@ impl Nats {
         if running.contains(member) {
             evacuate(&mut server, member, &running).await?;
         } else if self.placement.borrow().has_reported(member) {
-            return Err(Fault::refused("the server has just stopped, so its streams must be checked again"));
+            return Err(Fault::refused(
+                "the server has just stopped, so its streams must be checked again",
+            ));
         }
-        command(&mut server, REMOVE, &json!({"peer": "", "peer_id": member_id(member)})).await
+        command(
+            &mut server,
+            REMOVE,
+            &json!({"peer": "", "peer_id": member_id(member)}),
+        )
+        .await
     }
 }
 
 /// Returns the JetStream meta group as its leader sees it; `None` if no leader replies.
 async fn meta_group(server: &mut Connection) -> Result<Option<Group>, Fault> {
-    let reply = server.request(JSZ, &json!({"leader_only": true}), REQUEST_TIMEOUT).await;
+    let reply = server
+        .request(JSZ, &json!({"leader_only": true}), REQUEST_TIMEOUT)
+        .await;
     if matches!(reply, Err(Fault::Silent(_))) {
         return Ok(None);
     }
     let reply: Reply<JetStream> = reply?;
-    let meta =
-        reply.data.meta_cluster.ok_or_else(|| Fault::not_understood("the leader reports no meta group"))?;
+    let meta = reply
+        .data
+        .meta_cluster
+        .ok_or_else(|| Fault::not_understood("the leader reports no meta group"))?;
     Ok(Some(meta).filter(|meta| !meta.leader.is_empty()))
 }
 
 /// Starts moving the JetStream streams whose only replica is on `member` to other servers. Returns an error as long as
 /// any such stream remains, so the caller must retry. Removing the member earlier would lose their messages, because
 /// NATS would recreate the streams elsewhere, empty.
-async fn evacuate(server: &mut Connection, member: &str, running: &BTreeSet<&str>) -> Result<(), Fault> {
+async fn evacuate(
+    server: &mut Connection,
+    member: &str,
+    running: &BTreeSet<&str>,
+) -> Result<(), Fault> {
     let inventory = inventory(server, running).await?;
     let streams = inventory.unreplicated_on(member);
     for (name, _) in streams.iter().filter(|(_, is_moving)| !is_moving) {
         let subject = format!("{MOVE}.{}.{}", name.account, name.stream);
-        let reply = server.request::<Value>(&subject, &json!({"server": member}), REQUEST_TIMEOUT).await;
+        let reply = server
+            .request::<Value>(&subject, &json!({"server": member}), REQUEST_TIMEOUT)
+            .await;
         match reply {
             Err(Fault::Refused(error)) => {
                 return Err(Fault::refused(&format!("cannot move {name}: {error}")));
@@ -191,27 +237,38 @@ async fn evacuate(server: &mut Connection, member: &str, running: &BTreeSet<&str
         }
     }
     streams.first().map_or(Ok(()), |(name, _)| {
-        Err(Fault::refused(&format!("the only replica of {name} is being moved to another server first")))
+        Err(Fault::refused(&format!(
+            "the only replica of {name} is being moved to another server first"
+        )))
     })
 }
 
 /// Sends a JetStream API request that changes the meta group.
 async fn command(server: &mut Connection, subject: &str, body: &Value) -> Result<(), Fault> {
     let reply: Value = server.request(subject, body, CHANGE_TIMEOUT).await?;
-    let unconfirmed = || Fault::not_understood(format!("{subject} reports neither success nor an error"));
-    (reply["success"] == true).then_some(()).ok_or_else(unconfirmed)
+    let unconfirmed =
+        || Fault::not_understood(format!("{subject} reports neither success nor an error"));
+    (reply["success"] == true)
+        .then_some(())
+        .ok_or_else(unconfirmed)
 }
 
 /// Builds a poll result that lists only the local server.
 fn local_only_result(info: &ServerInfo, problem: Option<&str>) -> ServerPollResult {
     let addresses = vec![address(&info.host, info.port)];
     ServerPollResult {
-        identity: Identity { group: info.cluster.clone(), member: info.server_name.clone() },
+        identity: Identity {
+            group: info.cluster.clone(),
+            member: info.server_name.clone(),
+        },
         version: Some(info.version.clone()),
         leader: None,
         index: None,
         list_version: None,
-        members: vec![ServerMember { addresses, ..voter(info.server_name.clone(), true) }],
+        members: vec![ServerMember {
+            addresses,
+            ..voter(info.server_name.clone(), true)
+        }],
         troubles: problem.into_iter().map(str::to_owned).collect(),
     }
 }
@@ -227,7 +284,10 @@ impl Driver for Nats {
 
     fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
         let problem = "NATS data files do not identify their server".to_owned();
-        Err(DataError { path: place.dir.clone(), problem })
+        Err(DataError {
+            path: place.dir.clone(),
+            problem,
+        })
     }
 
     /// Returns the id of the initial configuration, which is used as the cluster name in the NATS configuration.
@@ -240,13 +300,21 @@ impl Driver for Nats {
     fn configured_cluster(&self, generated: &[PathBuf]) -> Option<ClusterId> {
         generated.iter().find_map(|file| {
             let text = config_file::read_previous(file);
-            let heading = text.lines().find_map(|line| line.strip_prefix("# Cluster "))?;
-            heading.split_once(", written by chronik-agent")?.0.parse().ok()
+            let heading = text
+                .lines()
+                .find_map(|line| line.strip_prefix("# Cluster "))?;
+            heading
+                .split_once(", written by chronik-agent")?
+                .0
+                .parse()
+                .ok()
         })
     }
 
     fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {
-        self.with_timeout(SERVER_POLL_TIMEOUT, async { running_settings::read(self.connect().await?).await })
+        self.with_timeout(SERVER_POLL_TIMEOUT, async {
+            running_settings::read(self.connect().await?).await
+        })
     }
 
     fn check_adoption<'a>(
@@ -265,7 +333,10 @@ impl Driver for Nats {
         Box::pin(async {
             let (_, info) = self.dialer.dial(REQUEST_TIMEOUT).await.ok()?;
             let is_configured = info.cluster.parse::<ClusterId>().is_ok();
-            is_configured.then_some(Identity { group: info.cluster, member: info.server_name })
+            is_configured.then_some(Identity {
+                group: info.cluster,
+                member: info.server_name,
+            })
         })
     }
 
@@ -296,22 +367,39 @@ impl Driver for Nats {
     fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         let problem = "it sent a recent heartbeat but did not answer a status request";
         let unknown = poll.members.iter().filter(|member| member.is_up.is_none());
-        let unknown = unknown.map(|member| (member.member.clone(), problem.to_owned())).collect();
-        Box::pin(async move { MemberHealth { up: self.sight(poll).await, unknown } })
+        let unknown = unknown
+            .map(|member| (member.member.clone(), problem.to_owned()))
+            .collect();
+        Box::pin(async move {
+            MemberHealth {
+                up: self.sight(poll).await,
+                unknown,
+            }
+        })
     }
 
     /// Reads the leader's account from `poll`, in which a member is down exactly if the leader has not heard from it.
-    fn acknowledgements<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, BTreeMap<String, bool>> {
+    fn acknowledgements<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
+    ) -> BoxFuture<'a, BTreeMap<String, bool>> {
         let members = poll.members.iter().filter(|_| poll.leader.is_some());
         let answers = members.map(|member| (member.member.clone(), member.is_up != Some(false)));
         Box::pin(std::future::ready(answers.collect()))
     }
 
-    fn hand_over<'a>(&'a self, poll: &'a ServerPollResult, _: &'a str) -> Option<ServerChangeFuture<'a>> {
+    fn hand_over<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
+        _: &'a str,
+    ) -> Option<ServerChangeFuture<'a>> {
         self.request_leadership(poll)
     }
 
-    fn request_leadership<'a>(&'a self, poll: &'a ServerPollResult) -> Option<ServerChangeFuture<'a>> {
+    fn request_leadership<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
+    ) -> Option<ServerChangeFuture<'a>> {
         Some(self.with_timeout(CHANGE_TIMEOUT, self.step_down(poll)))
     }
 
@@ -322,7 +410,10 @@ impl Driver for Nats {
         Box::pin(async {
             let mut reader = self.placement.send_replace(PlacementReader::default());
             let read = self
-                .with_timeout(SERVER_POLL_TIMEOUT, reader.read(&self.dialer, self.user.as_ref(), poll))
+                .with_timeout(
+                    SERVER_POLL_TIMEOUT,
+                    reader.read(&self.dialer, self.user.as_ref(), poll),
+                )
                 .await;
             self.placement.send_replace(reader);
             read
@@ -330,6 +421,8 @@ impl Driver for Nats {
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
-        self.with_timeout(CHANGE_TIMEOUT, async move { self.remove(change.as_removal()?.0).await })
+        self.with_timeout(CHANGE_TIMEOUT, async move {
+            self.remove(change.as_removal()?.0).await
+        })
     }
 }

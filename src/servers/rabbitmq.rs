@@ -17,7 +17,8 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
 use self::{
-    cluster_membership::Status, erlang_eval::Node, replica_placement::Inventory, replica_planner::Plan,
+    cluster_membership::Status, erlang_eval::Node, replica_placement::Inventory,
+    replica_planner::Plan,
 };
 use super::{
     admin_credential,
@@ -26,9 +27,9 @@ use super::{
         url::{Url, address},
     },
     driver::{
-        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, PROBE_TIMEOUT, SERVER_POLL_TIMEOUT,
-        ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
-        ServerRequestError, StartBlockerFuture,
+        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, PROBE_TIMEOUT,
+        SERVER_POLL_TIMEOUT, ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture,
+        ServerPollResult, ServerRequestError, StartBlockerFuture,
     },
     health_check_results::{MemberHealth, WriteCheck},
     kind::Kind,
@@ -37,8 +38,11 @@ use super::{
 
 /// The membership rules of RabbitMQ: a joining node counts towards the majority immediately, and can join while other
 /// members are down.
-const CAPABILITIES: admission::ReconfigCapabilities =
-    admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
+const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabilities {
+    learner_room: 0,
+    can_swap: false,
+    admits_beside_the_dead: true,
+};
 
 /// The local RabbitMQ node.
 #[derive(Debug)]
@@ -56,7 +60,8 @@ impl RabbitMq {
     fn cookie(&self) -> Result<String, Fault> {
         let missing = || {
             Fault::Secret(
-                "--server-secret-file is not set; that file must contain the Erlang cookie".to_owned(),
+                "--server-secret-file is not set; that file must contain the Erlang cookie"
+                    .to_owned(),
             )
         };
         admin_credential::read(self.tls.secret.as_ref().ok_or_else(missing)?)
@@ -68,7 +73,16 @@ impl RabbitMq {
 
     async fn connect_to_peer(&self, address: &str) -> Result<Node, Fault> {
         let Url { host, port, .. } = Url::of_port(address).map_err(Fault::NotUnderstood)?;
-        Node::connect(&Url { host, port, ..self.url }, &self.tls, &self.cookie()?).await
+        Node::connect(
+            &Url {
+                host,
+                port,
+                ..self.url
+            },
+            &self.tls,
+            &self.cookie()?,
+        )
+        .await
     }
 
     async fn read_state(&self) -> Result<ServerPollResult, Fault> {
@@ -77,12 +91,20 @@ impl RabbitMq {
         let me = node.name;
         let problem = status.problem(&me);
         let leader = status.leader().filter(|_| problem.is_none()).cloned();
-        let names = if status.members.contains(&me) { status.members } else { [me.clone()].into() };
-        let members =
-            names.iter().map(|name| self.member(name, status.running.contains(name) || *name == me));
+        let names = if status.members.contains(&me) {
+            status.members
+        } else {
+            [me.clone()].into()
+        };
+        let members = names
+            .iter()
+            .map(|name| self.member(name, status.running.contains(name) || *name == me));
         Ok(ServerPollResult {
             members: members.collect(),
-            identity: Identity { group: String::new(), member: me },
+            identity: Identity {
+                group: String::new(),
+                member: me,
+            },
             version: Some(status.version).filter(|version| !version.is_empty()),
             leader,
             index: None,
@@ -94,8 +116,10 @@ impl RabbitMq {
     /// Returns the refusal for a memory or disk alarm, if there is one. An alarm on any node blocks all publishers.
     async fn alarm(&self) -> Option<WriteCheck> {
         let mut local = self.connect().await.ok()?;
-        let alarms: Vec<(String, String)> =
-            local.evaluate(include_str!("rabbitmq/alarms.erl"), &()).await.ok()?;
+        let alarms: Vec<(String, String)> = local
+            .evaluate(include_str!("rabbitmq/alarms.erl"), &())
+            .await
+            .ok()?;
         let (resource, node) = alarms.into_iter().min()?;
         let fix = if resource == "memory" {
             "consume the queued messages, or raise vm_memory_high_watermark"
@@ -128,17 +152,23 @@ impl RabbitMq {
     /// RabbitMQ 4 joins the largest cluster that it finds, and breaks ties by start time. In both cases the node would
     /// therefore form a second cluster.
     async fn start_blocker(&self, others: &[Endpoints], now_ms: u64) -> Option<String> {
-        let others = others.iter().filter_map(|endpoints| Kind::RabbitMq.facts().endpoints[0].of(endpoints));
+        let others = others
+            .iter()
+            .filter_map(|endpoints| Kind::RabbitMq.facts().endpoints[0].of(endpoints));
         let others: Vec<&str> = others.map(|(_, address)| address).collect();
         if others.is_empty() {
             return None;
         }
         let results = join_all(others.iter().map(|address| {
-            let status = async move { Status::read(&mut self.connect_to_peer(address).await?).await };
+            let status =
+                async move { Status::read(&mut self.connect_to_peer(address).await?).await };
             request((*address).to_owned(), PROBE_TIMEOUT, status)
         }))
         .await;
-        let running = results.iter().flatten().filter(|status| !status.running.is_empty());
+        let running = results
+            .iter()
+            .flatten()
+            .filter(|status| !status.running.is_empty());
         let unknown = results
             .iter()
             .filter_map(|result| result.as_ref().err())
@@ -162,7 +192,11 @@ impl RabbitMq {
     async fn inventory(&self, poll: &ServerPollResult) -> Result<(Node, Inventory), Fault> {
         poll.leader.as_ref().ok_or(Fault::Leaderless)?;
         let mut node = self.connect().await?;
-        let members = poll.members.iter().map(|member| member.member.clone()).collect();
+        let members = poll
+            .members
+            .iter()
+            .map(|member| member.member.clone())
+            .collect();
         let inventory = Inventory::read(&mut node, members, &self.sight(poll).await).await?;
         Ok((node, inventory))
     }
@@ -175,20 +209,30 @@ impl RabbitMq {
         loop {
             let status = Status::read(&mut node).await?;
             status.leader().ok_or(Fault::Leaderless)?;
-            let Status { members, running, .. } = status;
+            let Status {
+                members, running, ..
+            } = status;
             if !members.contains(leaving) {
                 return Ok(());
             }
             if members.len() <= 2 {
-                return Err(Fault::Refused("the cluster needs at least two nodes; add one first".to_owned()));
+                return Err(Fault::Refused(
+                    "the cluster needs at least two nodes; add one first".to_owned(),
+                ));
             }
             let inventory = Inventory::read(&mut node, members, &running).await?;
-            let plan = replica_planner::remove(&inventory, leaving, running.contains(leaving), may_lose_data)
-                .map_err(Fault::Refused)?;
+            let plan = replica_planner::remove(
+                &inventory,
+                leaving,
+                running.contains(leaving),
+                may_lose_data,
+            )
+            .map_err(Fault::Refused)?;
             let result = execute(&mut node, &plan).await;
             if node.name == leaving && matches!(result, Ok(()) | Err(Fault::Broken(_))) {
                 return Err(Fault::Refused(
-                    "the node is transferring leadership; the next leader's agent will remove it".to_owned(),
+                    "the node is transferring leadership; the next leader's agent will remove it"
+                        .to_owned(),
                 ));
             }
             result?;
@@ -202,17 +246,29 @@ impl RabbitMq {
         change: impl Future<Output = Result<(), Fault>>,
     ) -> Result<(), ServerRequestError> {
         let unfinished = |_| Err(Fault::Refused("the change is still in progress".to_owned()));
-        timeout(CHANGE_TIMEOUT, change).await.unwrap_or_else(unfinished).map_err(|fault| self.error(fault))
+        timeout(CHANGE_TIMEOUT, change)
+            .await
+            .unwrap_or_else(unfinished)
+            .map_err(|fault| self.error(fault))
     }
 
     fn error(&self, fault: Fault) -> ServerRequestError {
-        ServerRequestError { place: self.place(), path: String::new(), fault }
+        ServerRequestError {
+            place: self.place(),
+            path: String::new(),
+            fault,
+        }
     }
 }
 
 async fn execute(node: &mut Node, plan: &Plan<'_>) -> Result<(), Fault> {
-    let errors: Vec<String> = node.evaluate(include_str!("rabbitmq/execute.erl"), plan).await?;
-    errors.into_iter().next().map_or(Ok(()), |error| Err(Fault::Refused(error)))
+    let errors: Vec<String> = node
+        .evaluate(include_str!("rabbitmq/execute.erl"), plan)
+        .await?;
+    errors
+        .into_iter()
+        .next()
+        .map_or(Ok(()), |error| Err(Fault::Refused(error)))
 }
 
 /// Applies a time limit to a request, and names `place` in its error.
@@ -221,8 +277,14 @@ async fn request<T>(
     limit: Duration,
     response: impl Future<Output = Result<T, Fault>>,
 ) -> Result<T, ServerRequestError> {
-    let result = timeout(limit, response).await.unwrap_or(Err(Fault::Silent(limit)));
-    result.map_err(|fault| ServerRequestError { place, path: String::new(), fault })
+    let result = timeout(limit, response)
+        .await
+        .unwrap_or(Err(Fault::Silent(limit)));
+    result.map_err(|fault| ServerRequestError {
+        place,
+        path: String::new(),
+        fault,
+    })
 }
 
 impl Driver for RabbitMq {
@@ -231,12 +293,19 @@ impl Driver for RabbitMq {
     }
 
     fn place(&self) -> String {
-        if self.url.is_secure { self.url.to_string() } else { self.url.authority() }
+        if self.url.is_secure {
+            self.url.to_string()
+        } else {
+            self.url.authority()
+        }
     }
 
     fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
         let problem = "RabbitMQ's data files do not identify their cluster".to_owned();
-        Err(DataError { path: place.dir.clone(), problem })
+        Err(DataError {
+            path: place.dir.clone(),
+            problem,
+        })
     }
 
     /// Returns the cluster names that a RabbitMQ node may report as part of its identity: only the empty string. A node
@@ -246,7 +315,10 @@ impl Driver for RabbitMq {
     }
 
     fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
-        Ok(vec![("cookie", self.cookie().map_err(|fault| self.error(fault))?)])
+        Ok(vec![(
+            "cookie",
+            self.cookie().map_err(|fault| self.error(fault))?,
+        )])
     }
 
     fn lacks<'a>(&'a self, others: &'a [Endpoints], now_ms: u64) -> StartBlockerFuture<'a> {
@@ -267,7 +339,11 @@ impl Driver for RabbitMq {
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {
-        Box::pin(request(self.place(), SERVER_POLL_TIMEOUT, self.read_state()))
+        Box::pin(request(
+            self.place(),
+            SERVER_POLL_TIMEOUT,
+            self.read_state(),
+        ))
     }
 
     fn ability(&self) -> Option<admission::ReconfigCapabilities> {
@@ -279,12 +355,23 @@ impl Driver for RabbitMq {
     fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         Box::pin(async {
             let up = self.sight(poll).await;
-            let absent = poll.members.iter().filter(|member| !up.contains(&member.member));
+            let absent = poll
+                .members
+                .iter()
+                .filter(|member| !up.contains(&member.member));
             let checks = absent.map(|member| async {
                 let address = member.addresses.first()?;
-                let error =
-                    request(address.clone(), PROBE_TIMEOUT, self.connect_to_peer(address)).await.err()?;
-                error.fault.is_inconclusive().then(|| (member.member.clone(), error.to_string()))
+                let error = request(
+                    address.clone(),
+                    PROBE_TIMEOUT,
+                    self.connect_to_peer(address),
+                )
+                .await
+                .err()?;
+                error
+                    .fault
+                    .is_inconclusive()
+                    .then(|| (member.member.clone(), error.to_string()))
             });
             let unknown = join_all(checks).await.into_iter().flatten().collect();
             MemberHealth { up, unknown }
@@ -292,7 +379,13 @@ impl Driver for RabbitMq {
     }
 
     fn check_writes<'a>(&'a self, _: &'a ServerPollResult) -> BoxFuture<'a, WriteCheck> {
-        Box::pin(async { timeout(PROBE_TIMEOUT, self.alarm()).await.ok().flatten().unwrap_or_default() })
+        Box::pin(async {
+            timeout(PROBE_TIMEOUT, self.alarm())
+                .await
+                .ok()
+                .flatten()
+                .unwrap_or_default()
+        })
     }
 
     fn placement<'a>(

@@ -52,8 +52,11 @@ use super::{
 };
 
 /// The membership rules of Redis. There are no learners: the Sentinel of a joining server votes as soon as it starts.
-const CAPABILITIES: admission::ReconfigCapabilities =
-    admission::ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
+const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabilities {
+    learner_room: 0,
+    can_swap: false,
+    admits_beside_the_dead: true,
+};
 const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master; start the master's agent, which assigns an idle one, or remove the other masters";
 
 /// The local server and its Sentinel.
@@ -74,7 +77,9 @@ impl Redis {
     /// Creates a driver for the server at `url`, whose agent announces `own`.
     fn new(url: Url, tls: TlsFiles, own: &Endpoints) -> Self {
         let server = RedisClient { url, tls };
-        let sentinel = SENTINEL.of(own).and_then(|(_, address)| server.for_address(address).ok());
+        let sentinel = SENTINEL
+            .of(own)
+            .and_then(|(_, address)| server.for_address(address).ok());
         let address = SERVER.of(own).map(|(_, address)| address.to_owned());
         Self {
             server,
@@ -88,7 +93,9 @@ impl Redis {
 
     fn own(&self) -> Result<&(String, RedisClient), ServerRequestError> {
         let problem = "the agent does not announce the endpoints `redis` and `redis-sentinel`";
-        self.own.as_ref().ok_or_else(|| self.server.fault(Fault::not_understood(problem)))
+        self.own
+            .as_ref()
+            .ok_or_else(|| self.server.fault(Fault::not_understood(problem)))
     }
 
     async fn sentinel_view(&self) -> Result<SentinelView, ServerRequestError> {
@@ -114,36 +121,51 @@ impl Redis {
         {
             tracing::debug!(%error, "cannot change the replica's priority");
         }
-        let answer =
-            |leader: Option<String>, members: Vec<ServerMember>, problem: Option<&str>| ServerPollResult {
-                identity: Identity { group: String::new(), member: me.clone() },
+        let answer = |leader: Option<String>, members: Vec<ServerMember>, problem: Option<&str>| {
+            ServerPollResult {
+                identity: Identity {
+                    group: String::new(),
+                    member: me.clone(),
+                },
                 version: Some(local.version.clone()),
                 leader,
                 index: None,
                 list_version: None,
                 members,
                 troubles: problem.map(str::to_owned).into_iter().collect(),
-            };
+            }
+        };
         let alone = |problem| Ok(answer(None, vec![member(me, true)], problem));
         let (own, trouble) = match monitor {
             Ok(SentinelState::Monitoring(view)) => (Some(*view), None),
-            Ok(SentinelState::Idle | SentinelState::Shared) => (None, Some(NOT_MONITORING.to_owned())),
+            Ok(SentinelState::Idle | SentinelState::Shared) => {
+                (None, Some(NOT_MONITORING.to_owned()))
+            }
             Err(error) if error.fault.is_inconclusive() => return Err(error),
             Err(error) => (None, Some(format!("the local Sentinel at {error}"))),
         };
         if self.failover.is_pending()
-            && own.as_ref().is_some_and(|it| it.master.address == *me && !it.master.is_failing_over)
+            && own
+                .as_ref()
+                .is_some_and(|it| it.master.address == *me && !it.master.is_failing_over)
         {
             // Sentinel has aborted the failover.
             self.failover.unpause(&self.server).await?;
         }
         let monitor = self.latest_view(own, &roster).await;
-        self.has_view_changed.fetch_or(self.view.send_replace(monitor.clone()) != monitor, Ordering::Relaxed);
-        let Some(monitor) = monitor else { return alone(trouble.as_deref()) };
+        self.has_view_changed.fetch_or(
+            self.view.send_replace(monitor.clone()) != monitor,
+            Ordering::Relaxed,
+        );
+        let Some(monitor) = monitor else {
+            return alone(trouble.as_deref());
+        };
         let address = &monitor.master.address;
         let master = self.agreed_master(me, &local, address).await?;
-        let up: BTreeSet<&String> =
-            master.iter().flat_map(|info| info.streaming().chain([address])).collect();
+        let up: BTreeSet<&String> = master
+            .iter()
+            .flat_map(|info| info.streaming().chain([address]))
+            .collect();
         let all = roster.members(&monitor, master.as_ref());
         if !all.contains(me) {
             return alone(Some(
@@ -157,31 +179,61 @@ impl Redis {
                 ..member(it, is_up)
             }
         });
-        let is_writable =
-            master.as_ref().is_some_and(|info| info.role == Role::Master { accepts_writes: true });
-        let problem = "no master accepts writes; start a majority of the servers, each with its Sentinel";
+        let is_writable = master.as_ref().is_some_and(|info| {
+            info.role
+                == Role::Master {
+                    accepts_writes: true,
+                }
+        });
+        let problem =
+            "no master accepts writes; start a majority of the servers, each with its Sentinel";
         // A new cluster or member is not ready before Sentinel has discovered it.
-        let is_discovered =
-            if roster.voters.is_empty() { all.iter().all(|it| monitor.knows(it)) } else { monitor.knows(me) };
-        let leader =
-            (is_writable && is_discovered && !monitor.master.is_failing_over).then(|| address.clone());
-        Ok(answer(leader, members.collect(), trouble.as_deref().or((!is_writable).then_some(problem))))
+        let is_discovered = if roster.voters.is_empty() {
+            all.iter().all(|it| monitor.knows(it))
+        } else {
+            monitor.knows(me)
+        };
+        let leader = (is_writable && is_discovered && !monitor.master.is_failing_over)
+            .then(|| address.clone());
+        Ok(answer(
+            leader,
+            members.collect(),
+            trouble.as_deref().or((!is_writable).then_some(problem)),
+        ))
     }
 
     /// Returns `own`, the local Sentinel's view. If that Sentinel is down or isolated, returns the latest of any voter's.
-    async fn latest_view(&self, own: Option<SentinelView>, roster: &Roster) -> Option<SentinelView> {
-        if own.as_ref().is_some_and(|it| !it.master.is_down || it.peers.iter().any(|peer| !peer.is_silent)) {
+    async fn latest_view(
+        &self,
+        own: Option<SentinelView>,
+        roster: &Roster,
+    ) -> Option<SentinelView> {
+        if own
+            .as_ref()
+            .is_some_and(|it| !it.master.is_down || it.peers.iter().any(|peer| !peer.is_silent))
+        {
             return own;
         }
         let views = roster.voters.iter().map(|voter| async {
-            let sentinel = self.server.for_address(&roster.hosts.get(voter.as_str())?.sentinel).ok()?;
+            let sentinel = self
+                .server
+                .for_address(&roster.hosts.get(voter.as_str())?.sentinel)
+                .ok()?;
             sentinel.sentinel_state().await.ok()?.view().cloned()
         });
-        join_all(views).await.into_iter().flatten().chain(own).max_by_key(|it| it.settings.epoch)
+        join_all(views)
+            .await
+            .into_iter()
+            .flatten()
+            .chain(own)
+            .max_by_key(|it| it.settings.epoch)
     }
 
     fn polled_view(&self) -> Result<SentinelView, ServerRequestError> {
-        self.view.borrow().clone().ok_or_else(|| self.server.fault(Fault::Leaderless))
+        self.view
+            .borrow()
+            .clone()
+            .ok_or_else(|| self.server.fault(Fault::Leaderless))
     }
 
     async fn survey(&self, poll: &ServerPollResult) -> Result<Survey, ServerRequestError> {
@@ -194,11 +246,18 @@ impl Redis {
         poll: &ServerPollResult,
     ) -> Result<admission::Placement, ServerRequestError> {
         self.has_view_changed.store(false, Ordering::Relaxed);
-        let master = self.server.for_address(&self.polled_view()?.master.address)?;
-        let (survey, setting) = tokio::join!(self.survey(poll), master.setting("min-replicas-to-write"));
+        let master = self
+            .server
+            .for_address(&self.polled_view()?.master.address)?;
+        let (survey, setting) =
+            tokio::join!(self.survey(poll), master.setting("min-replicas-to-write"));
         // Where `CONFIG` is disabled, `INFO` still shows whether the setting is in use.
         let (survey, setting) = (survey?, setting.ok().and_then(|it| it.parse().ok()));
-        Ok(survey.placement(if survey.master.needs_replicas { setting.unwrap_or(1) } else { 0 }))
+        Ok(survey.placement(if survey.master.needs_replicas {
+            setting.unwrap_or(1)
+        } else {
+            0
+        }))
     }
 
     /// Returns the `INFO` of the master at `elected`, the address that Sentinel reports, if that master is up and the
@@ -217,9 +276,15 @@ impl Redis {
             return Ok(local.is_master().then(|| local.clone()));
         }
         if self.failover.is_pending() {
-            return self.failover.finish(&self.server, split(elected)).await.map(|()| None);
+            return self
+                .failover
+                .finish(&self.server, split(elected))
+                .await
+                .map(|()| None);
         }
-        let Role::Replica { master, is_linked } = &local.role else { return Ok(None) };
+        let Role::Replica { master, is_linked } = &local.role else {
+            return Ok(None);
+        };
         if master == elected {
             return match self.info_at(elected).await {
                 Err(error) if error.fault.is_inconclusive() => Err(error),
@@ -256,18 +321,29 @@ impl Redis {
             // The reconciler calls again after the promotion.
             return planned_failover::request_failover(sentinel, &name).await;
         }
-        self.server.run_command(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await?;
+        self.server
+            .run_command(&["CONFIG", "SET", "min-replicas-to-write", "0"])
+            .await?;
         self.server.run_command(&["CONFIG", "REWRITE"]).await?;
         // The master lists the replica of a dead host until `repl-timeout`, and Sentinel would rediscover it from that
         // list.
-        self.server.run_command(&["CLIENT", "KILL", "TYPE", "replica"]).await?;
-        sentinel.run_command(&["SENTINEL", "SET", &name, "quorum", "1"]).await?;
-        sentinel.run_command(&["SENTINEL", "RESET", &name]).await.map(drop)
+        self.server
+            .run_command(&["CLIENT", "KILL", "TYPE", "replica"])
+            .await?;
+        sentinel
+            .run_command(&["SENTINEL", "SET", &name, "quorum", "1"])
+            .await?;
+        sentinel
+            .run_command(&["SENTINEL", "RESET", &name])
+            .await
+            .map(drop)
     }
 
     async fn remove(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let refused = |problem: &str| Err(self.server.fault(Fault::refused(problem)));
-        let (member, _) = change.as_removal().map_err(|fault| self.server.fault(fault))?;
+        let (member, _) = change
+            .as_removal()
+            .map_err(|fault| self.server.fault(fault))?;
         let (me, sentinel) = self.own()?;
         let roster = self.roster.borrow().clone();
         let monitor = match self.sentinel_view().await {
@@ -294,7 +370,9 @@ impl Redis {
         work: BoxFuture<'a, Result<T, ServerRequestError>>,
     ) -> BoxFuture<'a, Result<T, ServerRequestError>> {
         Box::pin(async move {
-            tokio::time::timeout(limit, work).await.map_err(|_| self.server.fault(Fault::Silent(limit)))?
+            tokio::time::timeout(limit, work)
+                .await
+                .map_err(|_| self.server.fault(Fault::Silent(limit)))?
         })
     }
 }
@@ -324,7 +402,10 @@ impl Driver for Redis {
 
     fn look(&self, place: &ServerDataDirs) -> Result<Option<Identity>, DataError> {
         let problem = "Redis data files do not identify their server".to_owned();
-        Err(DataError { path: place.dir.clone(), problem })
+        Err(DataError {
+            path: place.dir.clone(),
+            problem,
+        })
     }
 
     /// Returns the cluster names that a Redis server may report. Redis has no cluster id, so the only one is the empty
@@ -334,9 +415,18 @@ impl Driver for Redis {
     }
 
     fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
-        let login = self.server.login().map_err(|fault| self.server.fault(fault))?;
-        let Some(Login { user, password }) = login else { return Ok(Vec::new()) };
-        Ok(user.map(|user| ("acl_user", user)).into_iter().chain([("password", password)]).collect())
+        let login = self
+            .server
+            .login()
+            .map_err(|fault| self.server.fault(fault))?;
+        let Some(Login { user, password }) = login else {
+            return Ok(Vec::new());
+        };
+        Ok(user
+            .map(|user| ("acl_user", user))
+            .into_iter()
+            .chain([("password", password)])
+            .collect())
     }
 
     fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {
@@ -356,7 +446,10 @@ impl Driver for Redis {
                     "{problem}; if Redis or Sentinel uses another address than the agent announces, set --endpoint"
                 ));
             }
-            self.running_settings(poll).await.map(drop).map_err(|error| error.to_string())
+            self.running_settings(poll)
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string())
         })
     }
 
@@ -370,7 +463,8 @@ impl Driver for Redis {
     }
 
     fn observe_agents(&self, cluster: Option<&Cluster>, agents: &Membership) {
-        self.roster.send_modify(|roster| roster.update(cluster, agents));
+        self.roster
+            .send_modify(|roster| roster.update(cluster, agents));
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {
@@ -404,7 +498,9 @@ impl Driver for Redis {
                         health.up.insert(member.member.clone());
                     }
                     Err(error) if error.fault.is_inconclusive() => {
-                        health.unknown.insert(member.member.clone(), error.to_string());
+                        health
+                            .unknown
+                            .insert(member.member.clone(), error.to_string());
                     }
                     Ok(false) | Err(_) => {}
                 }
@@ -419,10 +515,15 @@ impl Driver for Redis {
 
     /// Confirms the replicas that have recently acknowledged the master's writes. The others are unknown, because a
     /// replica acknowledges nothing while it loads its data.
-    fn acknowledgements<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, BTreeMap<String, bool>> {
+    fn acknowledgements<'a>(
+        &'a self,
+        poll: &'a ServerPollResult,
+    ) -> BoxFuture<'a, BTreeMap<String, bool>> {
         Box::pin(async {
             let master = self.server.info().await.ok().filter(Info::is_master);
-            let answering = master.iter().flat_map(|info| info.streaming().chain([&poll.identity.member]));
+            let answering = master
+                .iter()
+                .flat_map(|info| info.streaming().chain([&poll.identity.member]));
             answering.map(|member| (member.clone(), true)).collect()
         })
     }
@@ -434,11 +535,17 @@ impl Driver for Redis {
         self.with_timeout(SERVER_POLL_TIMEOUT, Box::pin(self.read_placement(poll)))
     }
 
-    fn hand_over<'a>(&'a self, _: &'a ServerPollResult, _: &'a str) -> Option<ServerChangeFuture<'a>> {
+    fn hand_over<'a>(
+        &'a self,
+        _: &'a ServerPollResult,
+        _: &'a str,
+    ) -> Option<ServerChangeFuture<'a>> {
         let failover = async {
             let ((me, sentinel), monitor) = (self.own()?, self.sentinel_view().await?);
             if monitor.master.address != *me || monitor.master.is_failing_over {
-                return Err(self.server.fault(Fault::refused("a failover is in progress")));
+                return Err(self
+                    .server
+                    .fault(Fault::refused("a failover is in progress")));
             }
             self.failover.run(&self.server, sentinel, &monitor).await
         };

@@ -67,7 +67,10 @@ pub(crate) struct Announcement {
 impl Announcement {
     /// Reads a member's announcement. It is empty for an agent of an earlier release.
     pub(crate) fn of(tags: &Tags) -> Self {
-        ReservedTag::Settings.of(tags).and_then(|value| serde_json::from_str(value).ok()).unwrap_or_default()
+        ReservedTag::Settings
+            .of(tags)
+            .and_then(|value| serde_json::from_str(value).ok())
+            .unwrap_or_default()
     }
 
     pub(crate) fn to_tag(&self) -> Option<String> {
@@ -78,7 +81,11 @@ impl Announcement {
 }
 
 /// Fails if the server listens on another `port` than its agent announces, which is where joining servers are sent.
-pub(super) fn check_port(endpoint: &DefaultEndpoint, own: &Endpoints, port: u16) -> Result<(), String> {
+pub(super) fn check_port(
+    endpoint: &DefaultEndpoint,
+    own: &Endpoints,
+    port: u16,
+) -> Result<(), String> {
     match endpoint.of(own) {
         Some((name, address)) if !address.ends_with(&format!(":{port}")) => Err(format!(
             "the server's `{name}` port is {port}, but its agent announces {address}; start the agent with --endpoint {name}=:{port}"

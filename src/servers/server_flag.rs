@@ -3,7 +3,9 @@
 
 use std::{fmt, path::PathBuf, str::FromStr, sync::Arc};
 
-use chronik_core::{node::Endpoints, signing::NodeKey, string_enum::StringEnum, survivors::Support};
+use chronik_core::{
+    node::Endpoints, signing::NodeKey, string_enum::StringEnum, survivors::Support,
+};
 use chronik_providers::nearest;
 
 use super::{
@@ -178,7 +180,11 @@ impl ServerFlag {
 
     /// Returns the `HOST:PORT` that the agent connects to.
     pub(crate) fn address(&self) -> Option<String> {
-        self.place().rsplit("://").next().filter(|_| self.kind() != Kind::Hooks).map(str::to_owned)
+        self.place()
+            .rsplit("://")
+            .next()
+            .filter(|_| self.kind() != Kind::Hooks)
+            .map(str::to_owned)
     }
 
     pub(crate) fn is_api(&self) -> bool {
@@ -191,11 +197,15 @@ impl FromStr for ServerFlag {
 
     /// Parses the flag's value. The error message is worded to follow that value.
     fn from_str(text: &str) -> Result<Self, String> {
-        let (word, place) = text.split_once('=').map_or((text, None), |(word, place)| (word, Some(place)));
+        let (word, place) = text
+            .split_once('=')
+            .map_or((text, None), |(word, place)| (word, Some(place)));
         match (word, place) {
             (Self::API, None) => return Ok(Self::api()),
             (Self::API, Some(_)) => {
-                return Err("takes no address, because the server calls the agent: write api".to_owned());
+                return Err(
+                    "takes no address, because the server calls the agent: write api".to_owned(),
+                );
             }
             _ => {}
         }
@@ -211,7 +221,8 @@ impl FromStr for ServerFlag {
         })?;
         let default = kind.facts().default_url;
         let completed = || Self::new(kind, &complete_url(place?, default?)?).ok();
-        Self::new(kind, place.or(default).unwrap_or_default()).or_else(|error| completed().ok_or(error))
+        Self::new(kind, place.or(default).unwrap_or_default())
+            .or_else(|error| completed().ok_or(error))
     }
 }
 
@@ -222,9 +233,15 @@ fn complete_url(text: &str, default: &str) -> Option<String> {
     }
     let (scheme, default) = default.split_at(default.find("://").map_or(0, |at| at + "://".len()));
     // The agent connects to this address, so `:PORT` is on loopback.
-    let text = text.strip_prefix(':').filter(|port| !port.contains(':')).unwrap_or(text);
+    let text = text
+        .strip_prefix(':')
+        .filter(|port| !port.contains(':'))
+        .unwrap_or(text);
     let addr = crate::os::spelling::listener(text, default.parse().ok()?);
-    Some(format!("{scheme}{}", addr.map_or_else(|| text.to_owned(), |addr| addr.to_string())))
+    Some(format!(
+        "{scheme}{}",
+        addr.map_or_else(|| text.to_owned(), |addr| addr.to_string())
+    ))
 }
 
 impl fmt::Display for ServerFlag {
@@ -246,17 +263,26 @@ mod tests {
     fn kind_names_and_template_names_are_unique() {
         let kinds: BTreeSet<_> = KINDS.iter().map(|kind| kind.word()).collect();
         assert_eq!(kinds.len(), KINDS.len());
-        let templates: BTreeSet<_> = Kind::all_templates().map(|template| template.name).collect();
+        let templates: BTreeSet<_> = Kind::all_templates()
+            .map(|template| template.name)
+            .collect();
         assert_eq!(templates.len(), Kind::all_templates().count());
     }
 
     /// `exec` learns the kind and address by parsing the flag as the agent displays it.
     #[test]
     fn every_default_address_round_trips_and_selects_its_own_driver() {
-        for kind in KINDS.iter().filter(|kind| kind.facts().default_url.is_some()) {
+        for kind in KINDS
+            .iter()
+            .filter(|kind| kind.facts().default_url.is_some())
+        {
             let flag: ServerFlag = kind.word().parse().unwrap();
             assert_eq!(flag.to_string().parse(), Ok(flag.clone()));
-            assert_eq!(flag.driver(&Endpoints::new(), &TlsFiles::default(), None).kind(), *kind);
+            assert_eq!(
+                flag.driver(&Endpoints::new(), &TlsFiles::default(), None)
+                    .kind(),
+                *kind
+            );
         }
     }
 
@@ -265,23 +291,37 @@ mod tests {
         let flag = |text: &str| text.parse::<ServerFlag>().map(|flag| flag.to_string());
         assert_eq!(flag("etcd").unwrap(), "etcd=http://127.0.0.1:2379");
         assert_eq!(flag("chronik").unwrap(), "chronik=http://127.0.0.1:6092");
-        assert_eq!(flag("etcd=http://db1:4001").unwrap(), "etcd=http://db1:4001");
-        assert_eq!(flag("etc").unwrap_err(), "is not a known kind of server: did you mean `etcd`?");
-        let kinds = "where KIND is one of chronik, etcd, nats, rabbitmq, redis, zookeeper, hooks, api";
+        assert_eq!(
+            flag("etcd=http://db1:4001").unwrap(),
+            "etcd=http://db1:4001"
+        );
+        assert_eq!(
+            flag("etc").unwrap_err(),
+            "is not a known kind of server: did you mean `etcd`?"
+        );
+        let kinds =
+            "where KIND is one of chronik, etcd, nats, rabbitmq, redis, zookeeper, hooks, api";
         assert_eq!(flag("api").unwrap(), "api");
         assert!(flag("api=x").unwrap_err().ends_with("write api") && flag("hooks=").is_err());
         assert!(flag("sql").unwrap_err().ends_with(kinds));
         assert_eq!(flag("hooks=/etc/hooks").unwrap(), "hooks=/etc/hooks");
-        assert!(flag("hooks").unwrap_err().starts_with("needs a directory") && flag("hooks=x").is_err());
+        assert!(
+            flag("hooks").unwrap_err().starts_with("needs a directory") && flag("hooks=x").is_err()
+        );
         assert_eq!(flag("zookeeper").unwrap(), "zookeeper=127.0.0.1:2181");
-        assert_eq!(flag("zookeeper=tls://zk1:2281").unwrap(), "zookeeper=tls://zk1:2281");
+        assert_eq!(
+            flag("zookeeper=tls://zk1:2281").unwrap(),
+            "zookeeper=tls://zk1:2281"
+        );
         assert!(
             flag("zookeeper=http://zk1:2181")
                 .unwrap_err()
                 .ends_with("write HOST:PORT, such as 127.0.0.1:2181")
         );
         assert!(
-            flag("etcd=db1").unwrap_err().starts_with("has an invalid URL `db1`: write http://HOST:PORT")
+            flag("etcd=db1")
+                .unwrap_err()
+                .starts_with("has an invalid URL `db1`: write http://HOST:PORT")
         );
     }
 }

@@ -17,12 +17,16 @@ pub(super) struct Staging {
 
 impl Staging {
     pub(super) fn of(data_dir: &Path) -> io::Result<Self> {
-        Ok(Self { root: path::absolute(data_dir)?.join(ARCHIVE_DIR).join("staging") })
+        Ok(Self {
+            root: path::absolute(data_dir)?.join(ARCHIVE_DIR).join("staging"),
+        })
     }
 
     /// Returns a separate directory, so that an export leaves a staged restore alone.
     pub(super) fn for_export(data_dir: &Path) -> io::Result<Self> {
-        Ok(Self { root: Self::of(data_dir)?.root.with_file_name("export") })
+        Ok(Self {
+            root: Self::of(data_dir)?.root.with_file_name("export"),
+        })
     }
 
     /// Returns the new data directory, which exists only once it is complete.
@@ -40,7 +44,10 @@ impl Staging {
     }
 
     /// Discards any earlier attempt, and calls `run` with an empty working directory, which is then deleted.
-    pub(super) fn with_work_dir<T>(&self, run: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn with_work_dir<T>(
+        &self,
+        run: impl FnOnce(&Path) -> io::Result<T>,
+    ) -> io::Result<T> {
         self.remove()?;
         // The name is new, because a program from an interrupted attempt may still be writing.
         let work = self.root.join(unix_ms().to_string());
@@ -57,8 +64,13 @@ impl Staging {
         if fs::symlink_metadata(to).is_ok() {
             let archive = parent_dir(&self.root);
             let to = path::absolute(to)?;
-            let name = to.strip_prefix(parent_dir(archive)).map_err(io::Error::other)?;
-            rename(&to, &archive.join(format!("replaced-{}", unix_ms())).join(name))?;
+            let name = to
+                .strip_prefix(parent_dir(archive))
+                .map_err(io::Error::other)?;
+            rename(
+                &to,
+                &archive.join(format!("replaced-{}", unix_ms())).join(name),
+            )?;
         }
         rename(from, to)
     }
@@ -85,5 +97,9 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Deletes a directory of staged files, if it exists.
 pub(super) fn remove_tree(dir: &Path) -> io::Result<()> {
-    if dir.try_exists()? { fs::remove_dir_all(dir) } else { Ok(()) }
+    if dir.try_exists()? {
+        fs::remove_dir_all(dir)
+    } else {
+        Ok(())
+    }
 }

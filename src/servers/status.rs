@@ -96,8 +96,16 @@ impl PolledServerStatus {
     /// Replaces the state with `next`. If anything other than `applied` changed, increments `index` and returns true,
     /// so that waiting readers can be woken.
     pub fn update(&mut self, next: Self) -> bool {
-        let changed = *self != Self { index: self.index, applied: self.applied, ..next.clone() };
-        *self = Self { index: self.index + u64::from(changed), ..next };
+        let changed = *self
+            != Self {
+                index: self.index,
+                applied: self.applied,
+                ..next.clone()
+            };
+        *self = Self {
+            index: self.index + u64::from(changed),
+            ..next
+        };
         changed
     }
 }

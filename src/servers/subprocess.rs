@@ -148,24 +148,32 @@ pub(super) fn stream(
     let (stdin, stderr) = (group.child.stdin.take(), group.child.stderr.take());
     let mut stderr_tail = JoinSet::new();
     stderr_tail.spawn(async move { tokio::join!(write_input(stdin, &input), read_tail(stderr)).1 });
-    Ok(try_unfold((group, stderr_tail), move |(mut group, mut stderr_tail)| async move {
-        let chunk = tokio::time::timeout(stall, read_chunk(&mut group, &mut stderr_tail)).await;
-        let chunk = chunk.unwrap_or(Err(SubprocessError::Late(stall)));
-        chunk.map(|chunk| chunk.map(|chunk| (chunk, (group, stderr_tail))))
-    }))
+    Ok(try_unfold(
+        (group, stderr_tail),
+        move |(mut group, mut stderr_tail)| async move {
+            let chunk = tokio::time::timeout(stall, read_chunk(&mut group, &mut stderr_tail)).await;
+            let chunk = chunk.unwrap_or(Err(SubprocessError::Late(stall)));
+            chunk.map(|chunk| chunk.map(|chunk| (chunk, (group, stderr_tail))))
+        },
+    ))
 }
 
 /// Waits for a future from blocking code. It gets its own thread, because runtimes cannot nest.
 pub(crate) fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> io::Result<T> {
     let run = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let output = runtime.block_on(future);
         // I/O on a hung share cannot be cancelled.
         runtime.shutdown_background();
         Ok(output)
     };
     std::thread::scope(|scope| {
-        scope.spawn(run).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        scope
+            .spawn(run)
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
@@ -175,12 +183,20 @@ async fn read_chunk(
 ) -> Result<Option<Bytes>, SubprocessError> {
     let mut chunk = BytesMut::with_capacity(PIPE_BYTES);
     if let Some(stdout) = &mut group.child.stdout
-        && stdout.read_buf(&mut chunk).await.map_err(|error| SubprocessError::Failed(error.to_string()))? > 0
+        && stdout
+            .read_buf(&mut chunk)
+            .await
+            .map_err(|error| SubprocessError::Failed(error.to_string()))?
+            > 0
     {
         // The copy keeps a short read from holding a whole buffer.
         return Ok(Some(Bytes::copy_from_slice(&chunk)));
     }
-    let stderr_tail = stderr_tail.join_next().await.and_then(Result::ok).unwrap_or_default();
+    let stderr_tail = stderr_tail
+        .join_next()
+        .await
+        .and_then(Result::ok)
+        .unwrap_or_default();
     check_exit(group, &stderr_tail).await.map(|()| None)
 }
 
@@ -196,40 +212,74 @@ async fn run_to_completion(
     input: &[u8],
     max: usize,
 ) -> Result<Vec<u8>, SubprocessError> {
-    let Child { stdin, stdout, stderr, .. } = &mut group.child;
+    let Child {
+        stdin,
+        stdout,
+        stderr,
+        ..
+    } = &mut group.child;
     let write = async {
         write_input(stdin.take(), input).await;
         Ok(())
     };
     // Serve all three pipes at once, because the program may fill an output pipe before it has read its input.
-    let ((), output, stderr_tail) = tokio::try_join!(write, read_limited(stdout.take(), max), async {
-        Ok(read_tail(stderr.take()).await)
-    })?;
+    let ((), output, stderr_tail) =
+        tokio::try_join!(write, read_limited(stdout.take(), max), async {
+            Ok(read_tail(stderr.take()).await)
+        })?;
     check_exit(group, &stderr_tail).await.map(|()| output)
 }
 
 /// Waits for the program to exit, and fails with the last line of its standard error unless it succeeded.
-async fn check_exit(group: &mut SubprocessGroup, stderr_tail: &[u8]) -> Result<(), SubprocessError> {
-    let status = group.wait().await.map_err(|error| SubprocessError::Failed(error.to_string()))?;
+async fn check_exit(
+    group: &mut SubprocessGroup,
+    stderr_tail: &[u8],
+) -> Result<(), SubprocessError> {
+    let status = group
+        .wait()
+        .await
+        .map_err(|error| SubprocessError::Failed(error.to_string()))?;
     if status.success() {
         return Ok(());
     }
     let stderr_tail = String::from_utf8_lossy(stderr_tail);
-    let last = stderr_tail.lines().last().unwrap_or_default().chars().filter(|char| !char.is_control());
+    let last = stderr_tail
+        .lines()
+        .last()
+        .unwrap_or_default()
+        .chars()
+        .filter(|char| !char.is_control());
     let last: String = last.take(MAX_ERROR_CHARS).collect();
-    let why = if last.is_empty() { status.to_string() } else { format!("{status}: {last}") };
-    let is_inconclusive = status.code().is_some_and(|code| INCONCLUSIVE_CODES.contains(&code));
-    Err(if is_inconclusive { SubprocessError::Inconclusive(why) } else { SubprocessError::Failed(why) })
+    let why = if last.is_empty() {
+        status.to_string()
+    } else {
+        format!("{status}: {last}")
+    };
+    let is_inconclusive = status
+        .code()
+        .is_some_and(|code| INCONCLUSIVE_CODES.contains(&code));
+    Err(if is_inconclusive {
+        SubprocessError::Inconclusive(why)
+    } else {
+        SubprocessError::Failed(why)
+    })
 }
 
 /// Reads a pipe to its end. Fails if it yields more than `max` bytes.
-async fn read_limited(pipe: Option<impl AsyncRead + Unpin>, max: usize) -> Result<Vec<u8>, SubprocessError> {
+async fn read_limited(
+    pipe: Option<impl AsyncRead + Unpin>,
+    max: usize,
+) -> Result<Vec<u8>, SubprocessError> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
         // On a read error, keep the bytes read so far.
         pipe.take(max as u64 + 1).read_to_end(&mut bytes).await.ok();
     }
-    if bytes.len() > max { Err(SubprocessError::TooLong(max)) } else { Ok(bytes) }
+    if bytes.len() > max {
+        Err(SubprocessError::TooLong(max))
+    } else {
+        Ok(bytes)
+    }
 }
 
 /// Reads a pipe to its end, and returns its last [`STDERR_TAIL`] bytes.
@@ -237,7 +287,11 @@ async fn read_tail(pipe: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
     let mut tail = Vec::with_capacity(2 * STDERR_TAIL);
     let Some(mut pipe) = pipe else { return tail };
     // On a read error, keep the bytes read so far.
-    while pipe.read_buf(&mut tail).await.is_ok_and(|length| length > 0) {
+    while pipe
+        .read_buf(&mut tail)
+        .await
+        .is_ok_and(|length| length > 0)
+    {
         tail.drain(..tail.len().saturating_sub(STDERR_TAIL));
     }
     tail
@@ -258,32 +312,59 @@ mod tests {
     }
 
     async fn run_script(script: &str, input: &[u8]) -> Result<String, String> {
-        let output = run(shell(script), input, TIMEOUT, 100).await.map_err(|failure| failure.to_string())?;
+        let output = run(shell(script), input, TIMEOUT, 100)
+            .await
+            .map_err(|failure| failure.to_string())?;
         Ok(String::from_utf8(output).unwrap())
     }
 
     /// Returns true if the process has exited, whether or not it has been reaped.
     fn has_exited(pid: &str) -> bool {
-        std::fs::read_to_string(format!("/proc/{pid}/stat")).ok().is_none_or(|stat| stat.contains(") Z "))
+        std::fs::read_to_string(format!("/proc/{pid}/stat"))
+            .ok()
+            .is_none_or(|stat| stat.contains(") Z "))
     }
 
     #[tokio::test]
     async fn long_stderr_does_not_fail_the_program_and_its_last_line_is_reported() {
-        assert_eq!(run_script("seq 50000 >&2; echo done", b"").await.unwrap(), "done\n");
-        assert_eq!(run_script("seq 50000 >&2; exit 3", b"").await.unwrap_err(), "exit status: 3: 50000");
+        assert_eq!(
+            run_script("seq 50000 >&2; echo done", b"").await.unwrap(),
+            "done\n"
+        );
+        assert_eq!(
+            run_script("seq 50000 >&2; exit 3", b"").await.unwrap_err(),
+            "exit status: 3: 50000"
+        );
     }
 
     #[tokio::test]
     async fn streamed_output_ends_with_the_failure_of_the_program() {
-        let output = stream(shell("cat; seq 50000 >&2; exit 3"), b"half".to_vec(), TIMEOUT).unwrap();
-        let items: Vec<_> = output.map(|item| item.map_err(|failure| failure.to_string())).collect().await;
-        assert_eq!(items, [Ok(Bytes::from("half")), Err("exit status: 3: 50000".to_owned())]);
+        let output = stream(
+            shell("cat; seq 50000 >&2; exit 3"),
+            b"half".to_vec(),
+            TIMEOUT,
+        )
+        .unwrap();
+        let items: Vec<_> = output
+            .map(|item| item.map_err(|failure| failure.to_string()))
+            .collect()
+            .await;
+        assert_eq!(
+            items,
+            [
+                Ok(Bytes::from("half")),
+                Err("exit status: 3: 50000".to_owned())
+            ]
+        );
     }
 
     #[tokio::test]
     async fn endless_stderr_ends_in_a_timeout() {
         let result = run(shell("yes >&2"), b"", Duration::from_millis(200), 100).await;
-        assert!(matches!(result, Err(SubprocessError::Late(_))), "{result:?}");
+        assert!(
+            matches!(result, Err(SubprocessError::Late(_))),
+            "{result:?}"
+        );
     }
 
     #[tokio::test]
@@ -291,25 +372,46 @@ mod tests {
         let stall = Duration::from_millis(50);
         for (steps, survives) in [(u64::MAX, true), (3, false)] {
             let (mut progress, seconds) = (0..steps, if survives { "0.5" } else { "600" });
-            let result =
-                run_while(shell(&format!("sleep {seconds}")), b"", (stall, || progress.next()), 100).await;
-            assert_eq!(matches!(result, Err(SubprocessError::Late(_))), !survives, "{result:?}");
+            let result = run_while(
+                shell(&format!("sleep {seconds}")),
+                b"",
+                (stall, || progress.next()),
+                100,
+            )
+            .await;
+            assert_eq!(
+                matches!(result, Err(SubprocessError::Late(_))),
+                !survives,
+                "{result:?}"
+            );
         }
     }
 
     #[tokio::test]
     async fn output_is_read_while_input_is_written() {
-        assert_eq!(run_script("cat >&2; echo done", &vec![b'x'; 1 << 20]).await.unwrap(), "done\n");
+        assert_eq!(
+            run_script("cat >&2; echo done", &vec![b'x'; 1 << 20])
+                .await
+                .unwrap(),
+            "done\n"
+        );
     }
 
     #[tokio::test]
     async fn a_program_that_closes_its_output_runs_to_its_end() {
-        assert_eq!(run_script("exec >&- 2>&-; sleep 0.1; exit 4", b"").await.unwrap_err(), "exit status: 4");
+        assert_eq!(
+            run_script("exec >&- 2>&-; sleep 0.1; exit 4", b"")
+                .await
+                .unwrap_err(),
+            "exit status: 4"
+        );
     }
 
     #[tokio::test]
     async fn background_processes_are_killed_after_a_successful_exit() {
-        let pid = run_script("sleep 60 >/dev/null 2>&1 & echo $!", b"").await.unwrap();
+        let pid = run_script("sleep 60 >/dev/null 2>&1 & echo $!", b"")
+            .await
+            .unwrap();
         let killed = async {
             while !has_exited(pid.trim()) {
                 tokio::task::yield_now().await;
@@ -320,7 +422,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_group_id_is_used_only_while_it_is_reserved() {
-        let mut group = SubprocessGroup { child: shell("exit 7").process_group(0).spawn().unwrap() };
+        let mut group = SubprocessGroup {
+            child: shell("exit 7").process_group(0).spawn().unwrap(),
+        };
         group.exited().await.unwrap();
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", group.id().unwrap())).unwrap();
         assert!(stat.contains(") Z "), "the child is not a zombie: {stat}");

@@ -30,9 +30,9 @@ use super::{
         url::{Url, authority},
     },
     driver::{
-        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, PROBE_TIMEOUT, SERVER_POLL_TIMEOUT,
-        ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture, ServerPollResult,
-        ServerRequestError,
+        CHANGE_TIMEOUT, DataError, Driver, Fault, Identity, MemberChange, PROBE_TIMEOUT,
+        SERVER_POLL_TIMEOUT, ServerChangeFuture, ServerDataDirs, ServerMember, ServerPollFuture,
+        ServerPollResult, ServerRequestError,
     },
     health_check_results::MemberHealth,
     kind::Kind,
@@ -80,7 +80,9 @@ struct Status {
 
 impl ZooKeeper {
     fn new(url: Url, files: TlsFiles) -> Self {
-        Self { client: ZooKeeperClient { url, files } }
+        Self {
+            client: ZooKeeperClient { url, files },
+        }
     }
 
     async fn read_state(&self) -> Result<ServerPollResult, ServerRequestError> {
@@ -89,16 +91,30 @@ impl ZooKeeper {
         // Read the configuration first, so that each status is at least as recent.
         let membership = configuration(&self.client).await?;
         // A TLS handshake with a JVM that is short of CPU can take seconds, so the members get all the remaining time.
-        let within = POLL_TIMEOUT.saturating_sub(started.elapsed()).max(PROBE_TIMEOUT);
-        let others = membership.servers.iter().filter(|server| server.id != membership.local_id);
-        let others =
-            others.map(async |server| (server.id, self.peer_status(&membership, server, within).await));
+        let within = POLL_TIMEOUT
+            .saturating_sub(started.elapsed())
+            .max(PROBE_TIMEOUT);
+        let others = membership
+            .servers
+            .iter()
+            .filter(|server| server.id != membership.local_id);
+        let others = others.map(async |server| {
+            (
+                server.id,
+                self.peer_status(&membership, server, within).await,
+            )
+        });
         let (own, others) = join(status(&self.client, within), join_all(others)).await;
         let own = own?;
         let version = own.version.clone();
-        let statuses: BTreeMap<_, _> = others.into_iter().chain([(membership.local_id, Ok(own))]).collect();
+        let statuses: BTreeMap<_, _> = others
+            .into_iter()
+            .chain([(membership.local_id, Ok(own))])
+            .collect();
         // A follower does not report its leader.
-        let leader = statuses.iter().find(|(_, status)| status.as_ref().is_ok_and(|status| status.is_leader));
+        let leader = statuses
+            .iter()
+            .find(|(_, status)| status.as_ref().is_ok_and(|status| status.is_leader));
         let mut errors = statuses.values().filter_map(|status| status.as_ref().err());
         if let (None, Some(error)) = (leader, errors.find(|error| error.fault.is_inconclusive())) {
             // The local server is serving, so a leader exists. Reporting none would look like a lost quorum.
@@ -112,7 +128,10 @@ impl ZooKeeper {
             ..ServerMember::from(server)
         };
         Ok(ServerPollResult {
-            identity: Identity { group: String::new(), member: membership.local_id.to_string() },
+            identity: Identity {
+                group: String::new(),
+                member: membership.local_id.to_string(),
+            },
             version,
             leader: leader.map(|(id, _)| id.to_string()),
             index: Some(membership.version),
@@ -127,11 +146,20 @@ impl ZooKeeper {
         membership: &ZooKeeperMembership,
         server: &Server,
     ) -> Result<ZooKeeperClient, ServerRequestError> {
-        let (host, port) = membership.client_address(server, self.client.url.is_secure).ok_or_else(|| {
-            self.client.fault(CONFIGURATION, Fault::not_understood(format!("{server} has no client port")))
-        })?;
+        let (host, port) = membership
+            .client_address(server, self.client.url.is_secure)
+            .ok_or_else(|| {
+                self.client.fault(
+                    CONFIGURATION,
+                    Fault::not_understood(format!("{server} has no client port")),
+                )
+            })?;
         Ok(ZooKeeperClient {
-            url: Url { host, port, ..self.client.url.clone() },
+            url: Url {
+                host,
+                port,
+                ..self.client.url.clone()
+            },
             files: self.client.files.clone(),
         })
     }
@@ -147,9 +175,14 @@ impl ZooKeeper {
     ) -> Result<Status, ServerRequestError> {
         let port = self.peer_client(membership, server)?;
         let status = status(&port, within).await;
-        if let Err(ServerRequestError { fault: Fault::Unreachable(error), .. }) = &status
-            && let Some(election) =
-                server.addresses.first().map(|place| authority(&place.host, place.election_port))
+        if let Err(ServerRequestError {
+            fault: Fault::Unreachable(error),
+            ..
+        }) = &status
+            && let Some(election) = server
+                .addresses
+                .first()
+                .map(|place| authority(&place.host, place.election_port))
             && let Ok(Ok(_)) = timeout(ELECTION_PORT_TIMEOUT, TcpStream::connect(election)).await
         {
             let problem = format!(
@@ -165,14 +198,25 @@ impl ZooKeeper {
     /// whether the member is up, because a [`ServerPollResult`] does not record why.
     async fn probe_error(&self, member: &ServerMember) -> Option<ServerRequestError> {
         let membership = configuration(&self.client).await.ok()?;
-        self.peer_status(&membership, membership.server(member.number?)?, PROBE_TIMEOUT).await.err()
+        self.peer_status(
+            &membership,
+            membership.server(member.number?)?,
+            PROBE_TIMEOUT,
+        )
+        .await
+        .err()
     }
 
     /// Waits until the removal of the local ZooKeeper server has taken effect: some other member reports a
     /// configuration that is newer than `before` and no longer lists the local server.
     async fn await_handover(&self, before: &ZooKeeperMembership) {
-        let others = before.servers.iter().filter(|server| server.id != before.local_id);
-        let ports: Vec<_> = others.filter_map(|server| self.peer_client(before, server).ok()).collect();
+        let others = before
+            .servers
+            .iter()
+            .filter(|server| server.id != before.local_id);
+        let ports: Vec<_> = others
+            .filter_map(|server| self.peer_client(before, server).ok())
+            .collect();
         loop {
             sleep(HANDOVER_POLL).await;
             let memberships = join_all(ports.iter().map(configuration)).await;
@@ -192,38 +236,64 @@ impl ZooKeeper {
         version: Option<u64>,
     ) -> Result<(), ServerRequestError> {
         let membership = configuration(&self.client).await?;
-        let refused = |problem: &str| self.client.fault(CONFIGURATION, Fault::Refused(problem.to_owned()));
+        let refused = |problem: &str| {
+            self.client
+                .fault(CONFIGURATION, Fault::Refused(problem.to_owned()))
+        };
         let version = version.unwrap_or(membership.version);
         if membership.version != version {
             return Err(refused(CHANGED));
         }
         let listed = |member: &str| {
-            let server = member.parse().ok().and_then(|id| membership.server(id)).cloned();
+            let server = member
+                .parse()
+                .ok()
+                .and_then(|id| membership.server(id))
+                .cloned();
             server.ok_or_else(|| refused(&format!("member {member} is not in the configuration")))
         };
         let (joining, leaving) = match change {
-            MemberChange::Admit { address, endpoints, number, votes, .. } => {
-                let number =
-                    number.ok_or_else(|| refused("the joining server has not been assigned a server id"))?;
+            MemberChange::Admit {
+                address,
+                endpoints,
+                number,
+                votes,
+                ..
+            } => {
+                let number = number.ok_or_else(|| {
+                    refused("the joining server has not been assigned a server id")
+                })?;
                 let joiner = membership
                     .joining_server(number, address, endpoints, *votes)
                     .map_err(|it| refused(&it))?;
                 (Some(joiner), None)
             }
             MemberChange::Promote { member } => {
-                let learner = Server { votes: true, ..listed(member)? };
+                let learner = Server {
+                    votes: true,
+                    ..listed(member)?
+                };
                 if let Some(members) = membership.staged_promotion(&learner) {
                     return self.promote_in_stages(&learner, members, version).await;
                 }
                 (Some(learner), None)
             }
-            MemberChange::Swap { leaving, member } => {
-                (Some(Server { votes: true, ..listed(member)? }), Some(listed(leaving)?.id))
-            }
+            MemberChange::Swap { leaving, member } => (
+                Some(Server {
+                    votes: true,
+                    ..listed(member)?
+                }),
+                Some(listed(leaving)?.id),
+            ),
             MemberChange::Remove { member, .. } => (None, Some(listed(member)?.id)),
-            MemberChange::Move { member, address } => {
-                (Some(listed(member)?.with_address(address).map_err(|it| refused(&it))?), None)
-            }
+            MemberChange::Move { member, address } => (
+                Some(
+                    listed(member)?
+                        .with_address(address)
+                        .map_err(|it| refused(&it))?,
+                ),
+                None,
+            ),
         };
         let change = Reconfiguration {
             joining: joining.as_ref().map(ToString::to_string),
@@ -231,11 +301,18 @@ impl ZooKeeper {
             members: membership.full_replacement(joining.as_ref(), leaving),
             version,
         };
-        let result = reconfig::reconfigure(&self.client, self.password()?.as_deref(), &change).await;
+        let result =
+            reconfig::reconfigure(&self.client, self.password()?.as_deref(), &change).await;
         // ZooKeeper has no separate leadership transfer. A leader that commits its own removal designates a successor
         // and drops its clients, often before it has replied.
         if leaving == Some(membership.local_id)
-            && matches!(result, Err(ServerRequestError { fault: Fault::Broken(_), .. }))
+            && matches!(
+                result,
+                Err(ServerRequestError {
+                    fault: Fault::Broken(_),
+                    ..
+                })
+            )
         {
             self.await_handover(&membership).await;
             return Ok(());
@@ -253,7 +330,11 @@ impl ZooKeeper {
     ) -> Result<(), ServerRequestError> {
         let password = self.password()?;
         let replace = async |members, version| {
-            let change = Reconfiguration { members, version, ..Reconfiguration::default() };
+            let change = Reconfiguration {
+                members,
+                version,
+                ..Reconfiguration::default()
+            };
             reconfig::reconfigure(&self.client, password.as_deref(), &change).await
         };
         replace(Some(staged), version).await?;
@@ -264,7 +345,11 @@ impl ZooKeeper {
         let mut result = Ok(());
         for _ in 0..STAGED_ATTEMPTS {
             sleep(STAGED_INTERVAL).await;
-            result = replace(membership.full_replacement(Some(learner), None), membership.version).await;
+            result = replace(
+                membership.full_replacement(Some(learner), None),
+                membership.version,
+            )
+            .await;
             if result.is_ok() {
                 break;
             }
@@ -273,7 +358,13 @@ impl ZooKeeper {
     }
 
     fn password(&self) -> Result<Option<String>, ServerRequestError> {
-        let password = self.client.files.secret.as_deref().map(admin_credential::read).transpose();
+        let password = self
+            .client
+            .files
+            .secret
+            .as_deref()
+            .map(admin_credential::read)
+            .transpose();
         password.map_err(|fault| self.client.fault(CONFIGURATION, fault))
     }
 }
@@ -302,9 +393,13 @@ impl Driver for ZooKeeper {
         configuration: &[PathBuf],
         voters: &BTreeMap<u16, Endpoints>,
     ) -> Result<Vec<(PathBuf, String)>, DataError> {
-        let addresses = voters.iter().filter_map(|(id, endpoints)| Some((*id, PEER.of(endpoints)?.1)));
+        let addresses = voters
+            .iter()
+            .filter_map(|(id, endpoints)| Some((*id, PEER.of(endpoints)?.1)));
         let addresses = addresses.collect();
-        let files = configuration.iter().map(|file| data_dir::updated_member_file(file, &addresses));
+        let files = configuration
+            .iter()
+            .map(|file| data_dir::updated_member_file(file, &addresses));
         files.filter_map(Result::transpose).collect()
     }
 
@@ -318,16 +413,29 @@ impl Driver for ZooKeeper {
     /// `DigestAuthenticationProvider`, and whether the agent uses TLS.
     fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
         let digest = |password| BASE64.encode(&Sha1::digest(format!("super:{password}")));
-        let digest = self.password()?.map(|password| ("super_digest", digest(password)));
-        Ok(digest.into_iter().chain([("agent_uses_tls", self.client.url.is_secure.to_string())]).collect())
+        let digest = self
+            .password()?
+            .map(|password| ("super_digest", digest(password)));
+        Ok(digest
+            .into_iter()
+            .chain([("agent_uses_tls", self.client.url.is_secure.to_string())])
+            .collect())
     }
 
     fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {
         Box::pin(async {
-            let reply = self.client.four_letter_command(CONFIGURATION, CONF_TIMEOUT).await?;
+            let reply = self
+                .client
+                .four_letter_command(CONFIGURATION, CONF_TIMEOUT)
+                .await?;
             let pairs = reply.lines().filter_map(|line| line.split_once('='));
-            let timing = pairs.filter(|(key, _)| ["tickTime", "initLimit", "syncLimit"].contains(key));
-            Ok(timing.fold(RunningSettings::default(), |settings, (key, value)| settings.shared(key, value)))
+            let timing =
+                pairs.filter(|(key, _)| ["tickTime", "initLimit", "syncLimit"].contains(key));
+            Ok(
+                timing.fold(RunningSettings::default(), |settings, (key, value)| {
+                    settings.shared(key, value)
+                }),
+            )
         })
     }
 
@@ -359,13 +467,21 @@ impl Driver for ZooKeeper {
     fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         let unknown = poll.members.iter().filter(|member| member.is_up.is_none());
         let unknown = join_all(unknown.map(|member| async move {
-            let error = timeout(PROBE_TIMEOUT, self.probe_error(member)).await.ok().flatten();
-            let error =
-                error.map_or_else(|| "its last check was inconclusive".to_owned(), |it| it.to_string());
+            let error = timeout(PROBE_TIMEOUT, self.probe_error(member))
+                .await
+                .ok()
+                .flatten();
+            let error = error.map_or_else(
+                || "its last check was inconclusive".to_owned(),
+                |it| it.to_string(),
+            );
             (member.member.clone(), error)
         }));
         Box::pin(async {
-            MemberHealth { up: self.sight(poll).await, unknown: unknown.await.into_iter().collect() }
+            MemberHealth {
+                up: self.sight(poll).await,
+                unknown: unknown.await.into_iter().collect(),
+            }
         })
     }
 
@@ -374,18 +490,28 @@ impl Driver for ZooKeeper {
         true
     }
 
-    fn change<'a>(&'a self, change: &'a MemberChange, on_version: Option<u64>) -> ServerChangeFuture<'a> {
+    fn change<'a>(
+        &'a self,
+        change: &'a MemberChange,
+        on_version: Option<u64>,
+    ) -> ServerChangeFuture<'a> {
         Box::pin(async move {
             let result = timeout(CHANGE_TIMEOUT, self.change_members(change, on_version)).await;
             result.unwrap_or_else(|_| {
-                Err(self.client.fault(reconfig::RECONFIGURE, Fault::Silent(CHANGE_TIMEOUT)))
+                Err(self
+                    .client
+                    .fault(reconfig::RECONFIGURE, Fault::Silent(CHANGE_TIMEOUT)))
             })
         })
     }
 }
 
 async fn configuration(port: &ZooKeeperClient) -> Result<ZooKeeperMembership, ServerRequestError> {
-    match port.four_letter_command(CONFIGURATION, CONF_TIMEOUT).await?.parse() {
+    match port
+        .four_letter_command(CONFIGURATION, CONF_TIMEOUT)
+        .await?
+        .parse()
+    {
         Ok(membership) => Ok(membership),
         Err(problem) => {
             // A read-only or standalone server lists no members; its mode is the better diagnosis.
@@ -396,23 +522,34 @@ async fn configuration(port: &ZooKeeperClient) -> Result<ZooKeeperMembership, Se
 }
 
 async fn status(port: &ZooKeeperClient, within: Duration) -> Result<Status, ServerRequestError> {
-    parse_status(&port.four_letter_command(STATUS, within).await?).map_err(|fault| port.fault(STATUS, fault))
+    parse_status(&port.four_letter_command(STATUS, within).await?)
+        .map_err(|fault| port.fault(STATUS, fault))
 }
 
 fn parse_status(reply: &str) -> Result<Status, Fault> {
     let value = |key: &str| reply.lines().find_map(|line| line.strip_prefix(key));
     // "3.8.0-${mvngit.commit.id}, built on 2024-12-29 17:54 UTC"
-    let version =
-        value("Zookeeper version: ").and_then(|text| text.split(['-', ',']).next()).map(str::to_owned);
+    let version = value("Zookeeper version: ")
+        .and_then(|text| text.split(['-', ',']).next())
+        .map(str::to_owned);
     match value("Mode: ") {
-        Some("leader") => Ok(Status { is_leader: true, version }),
-        Some("follower" | "observer") => Ok(Status { is_leader: false, version }),
+        Some("leader") => Ok(Status {
+            is_leader: true,
+            version,
+        }),
+        Some("follower" | "observer") => Ok(Status {
+            is_leader: false,
+            version,
+        }),
         Some("read-only") => Err(Fault::Leaderless),
-        Some("standalone") => Err(Fault::not_understood("it runs standalone; set `standaloneEnabled=false`")),
+        Some("standalone") => Err(Fault::not_understood(
+            "it runs standalone; set `standaloneEnabled=false`",
+        )),
         Some(mode) => Err(Fault::not_understood(format!("unknown mode {mode:?}"))),
-        None => {
-            Err(Fault::not_understood(format!("no mode in {:?}", reply.chars().take(80).collect::<String>())))
-        }
+        None => Err(Fault::not_understood(format!(
+            "no mode in {:?}",
+            reply.chars().take(80).collect::<String>()
+        ))),
     }
 }
 
@@ -422,10 +559,23 @@ mod tests {
 
     #[test]
     fn unknown_mode_is_inconclusive() {
-        assert_eq!(parse_status("Mode: observer\n"), Ok(Status { is_leader: false, version: None }));
+        assert_eq!(
+            parse_status("Mode: observer\n"),
+            Ok(Status {
+                is_leader: false,
+                version: None
+            })
+        );
         assert_eq!(parse_status("Mode: read-only\n"), Err(Fault::Leaderless));
-        for reply in ["Mode: witness\n", "Mode: standalone\n", "HTTP/1.1 400 Bad Request"] {
-            assert!(parse_status(reply).unwrap_err().is_inconclusive(), "{reply}");
+        for reply in [
+            "Mode: witness\n",
+            "Mode: standalone\n",
+            "HTTP/1.1 400 Bad Request",
+        ] {
+            assert!(
+                parse_status(reply).unwrap_err().is_inconclusive(),
+                "{reply}"
+            );
         }
     }
 }

@@ -53,9 +53,14 @@ impl Token {
     }
 
     fn read_from(path: &Path, owner: AllowedOwner) -> Result<Self, TokenError> {
-        let fault = |problem: String| TokenError { path: path.to_owned(), problem };
+        let fault = |problem: String| TokenError {
+            path: path.to_owned(),
+            problem,
+        };
         let unreadable = |error: io::Error| {
-            fault(format!("cannot be read: {error}; specify a file that contains the token on one line"))
+            fault(format!(
+                "cannot be read: {error}; specify a file that contains the token on one line"
+            ))
         };
         let bytes = private_file::read(path, owner).map_err(|refused| match refused {
             PrivateFileError::Io(error) if private_file::variable(path).is_some() => fault(error.to_string()),
@@ -84,14 +89,21 @@ impl Token {
         let line = text.trim();
         let remedy = "make one with `openssl rand -hex 32`";
         if line.len() > MAX_LEN || line.contains('\n') {
-            return Err(format!("holds more than one line, or more than {MAX_LEN} characters: {remedy}"));
+            return Err(format!(
+                "holds more than one line, or more than {MAX_LEN} characters: {remedy}"
+            ));
         }
         if line.len() < MIN_LEN {
             return Err(format!("holds less than {MIN_LEN} characters: {remedy}"));
         }
         // RFC 6750 allows these characters in a bearer token.
-        if !line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte)) {
-            return Err(format!("holds characters other than letters, digits and -._~+/=: {remedy}"));
+        if !line
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte))
+        {
+            return Err(format!(
+                "holds characters other than letters, digits and -._~+/=: {remedy}"
+            ));
         }
         Ok(Self(line.to_owned()))
     }
@@ -103,7 +115,8 @@ impl Token {
 
     /// Like [`Self::matches_header`], but also accepts [`Self::turn_password`].
     pub(crate) fn allows_turns(&self, authorization: &[u8]) -> bool {
-        self.matches_header(authorization) || Self(self.turn_password()).matches_header(authorization)
+        self.matches_header(authorization)
+            || Self(self.turn_password()).matches_header(authorization)
     }
 
     /// Returns the `Authorization` header value for this token.
@@ -149,8 +162,14 @@ mod tests {
             assert!(!token.matches_header(header.as_bytes()), "{header}");
         }
         for (text, expected) in [
-            ("", "holds less than 16 characters: make one with `openssl rand -hex 32`"),
-            ("0123456789abcde\n", "holds less than 16 characters: make one with `openssl rand -hex 32`"),
+            (
+                "",
+                "holds less than 16 characters: make one with `openssl rand -hex 32`",
+            ),
+            (
+                "0123456789abcde\n",
+                "holds less than 16 characters: make one with `openssl rand -hex 32`",
+            ),
             (
                 "0123456789abcdef\nx",
                 "holds more than one line, or more than 512 characters: make one with `openssl rand -hex 32`",
@@ -163,7 +182,8 @@ mod tests {
             assert_eq!(Token::parse(text).unwrap_err(), expected, "{text:?}");
         }
         assert!(
-            Token::parse(&"a".repeat(MAX_LEN)).is_ok() && Token::parse(&"a".repeat(MAX_LEN + 1)).is_err()
+            Token::parse(&"a".repeat(MAX_LEN)).is_ok()
+                && Token::parse(&"a".repeat(MAX_LEN + 1)).is_err()
         );
     }
 }

@@ -12,7 +12,10 @@ pub(crate) fn read(state_dir: &Path) -> Option<ClusterRecord> {
 }
 
 pub(crate) fn write(state_dir: &Path, record: Option<&ClusterRecord>) -> io::Result<()> {
-    record.map_or_else(|| STORE_RECORD.remove(state_dir), |record| STORE_RECORD.write(state_dir, record))
+    record.map_or_else(
+        || STORE_RECORD.remove(state_dir),
+        |record| STORE_RECORD.write(state_dir, record),
+    )
 }
 
 #[cfg(test)]
@@ -24,13 +27,19 @@ mod tests {
     #[test]
     fn version_1_loads_and_is_written_back_unchanged() {
         assert_eq!(STORE_RECORD.version(), ClusterRecord::VERSION);
-        for (fixture, has_owner) in
-            [("recovery-1", false), ("recovery-1-owned", true), ("recovery-1-extended", true)]
-        {
-            let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(fixture);
+        for (fixture, has_owner) in [
+            ("recovery-1", false),
+            ("recovery-1-owned", true),
+            ("recovery-1-extended", true),
+        ] {
+            let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("tests/golden")
+                .join(fixture);
             let (record, temp) = (read(&golden).unwrap(), tempfile::tempdir().unwrap());
             assert!(
-                record.order.is_some() && record.last_recovery.is_some() && !record.replaced().is_empty()
+                record.order.is_some()
+                    && record.last_recovery.is_some()
+                    && !record.replaced().is_empty()
             );
             write(temp.path(), Some(&record)).unwrap();
             assert_eq!(

@@ -19,8 +19,19 @@ pub(crate) fn load(state_dir: &Path) -> Ejections {
     EJECTED.read(state_dir).ok().flatten().unwrap_or_default()
 }
 
-pub(crate) fn save(state_dir: &Path, members: Ejected, unaware_hosts: Option<Vec<String>>) -> io::Result<()> {
-    EJECTED.write(state_dir, &Ejections { version: EJECTED.version(), members, unaware_hosts })
+pub(crate) fn save(
+    state_dir: &Path,
+    members: Ejected,
+    unaware_hosts: Option<Vec<String>>,
+) -> io::Result<()> {
+    EJECTED.write(
+        state_dir,
+        &Ejections {
+            version: EJECTED.version(),
+            members,
+            unaware_hosts,
+        },
+    )
 }
 
 #[cfg(test)]
@@ -29,7 +40,8 @@ mod tests {
 
     #[test]
     fn file_of_version_1_is_read_whole() {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files/ejected-1");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/golden/state/auxiliary-files/ejected-1");
         let stored: serde_json::Value =
             serde_json::from_slice(&std::fs::read(EJECTED.path(&dir)).unwrap()).unwrap();
 

@@ -30,14 +30,24 @@ pub(super) const PEER_IDS: StateFile = file("peer-ids.json", Compact(1), Ignore,
 pub(super) const HOME: StateFile = file("home.json", Own, Ignore, Keep, Fail);
 pub(super) const RECOVERY: StateFile = file("recovery.json", Own, Ignore, MoveAside, Fail);
 pub(super) const REMOVED: StateFile = file("removed.json", Own, Refuse, MoveAside, UseReserve);
-pub(super) const MEMBERSHIP: StateFile = file("membership.json", Pretty(1), Ignore, MoveAside, Fail);
-pub(super) const SETTINGS: StateFile = file("server-settings.json", Pretty(1), Ignore, MoveAside, UseReserve);
+pub(super) const MEMBERSHIP: StateFile =
+    file("membership.json", Pretty(1), Ignore, MoveAside, Fail);
+pub(super) const SETTINGS: StateFile = file(
+    "server-settings.json",
+    Pretty(1),
+    Ignore,
+    MoveAside,
+    UseReserve,
+);
 pub(super) const LOCATION: StateFile = file("location.json", Compact(1), Ignore, Keep, Fail);
 pub(crate) const VOLUMES: StateFile = file("volumes.json", Compact(2), Refuse, Keep, UseReserve);
-pub(super) const STORE_RECORD: StateFile = file("cluster-record.json", Pretty(1), Ignore, Keep, UseReserve);
-pub(super) const OUTLIVED: StateFile = file("outlived.json", Pretty(1), Ignore, MoveAside, UseReserve);
+pub(super) const STORE_RECORD: StateFile =
+    file("cluster-record.json", Pretty(1), Ignore, Keep, UseReserve);
+pub(super) const OUTLIVED: StateFile =
+    file("outlived.json", Pretty(1), Ignore, MoveAside, UseReserve);
 pub(super) const TURN: StateFile = file("turn.json", Compact(1), Ignore, MoveAside, Fail);
-pub(super) const SUCCESSION: StateFile = file("succession.json", Pretty(1), Refuse, MoveAside, Fail);
+pub(super) const SUCCESSION: StateFile =
+    file("succession.json", Pretty(1), Refuse, MoveAside, Fail);
 pub(super) const EJECTED: StateFile = file("ejected.json", Pretty(1), Ignore, Keep, UseReserve);
 const ALL: [StateFile; 15] = [
     NODE,
@@ -100,7 +110,13 @@ const fn file(
     on_clone: OnClone,
     on_full_disk: OnFullDisk,
 ) -> StateFile {
-    StateFile { name, encoding, on_damage, on_clone, on_full_disk }
+    StateFile {
+        name,
+        encoding,
+        on_damage,
+        on_clone,
+        on_full_disk,
+    }
 }
 
 impl StateFile {
@@ -109,7 +125,11 @@ impl StateFile {
     }
 
     pub(super) fn version(self) -> u32 {
-        if let Pretty(version) | Compact(version) = self.encoding { version } else { 0 }
+        if let Pretty(version) | Compact(version) = self.encoding {
+            version
+        } else {
+            0
+        }
     }
 
     /// Returns `None` if the file is missing, or is damaged and may be ignored.
@@ -134,15 +154,24 @@ impl StateFile {
         struct Header {
             version: u32,
         }
-        self.read_with(dir, |bytes| match serde_json::from_slice::<Header>(bytes)?.version {
-            version if (1..=self.version()).contains(&version) => Ok(serde_json::from_slice(bytes)?),
-            other => Err(io::Error::other(format!("it has the unknown version {other}"))),
+        self.read_with(dir, |bytes| {
+            match serde_json::from_slice::<Header>(bytes)?.version {
+                version if (1..=self.version()).contains(&version) => {
+                    Ok(serde_json::from_slice(bytes)?)
+                }
+                other => Err(io::Error::other(format!(
+                    "it has the unknown version {other}"
+                ))),
+            }
         })
     }
 
     pub(super) fn write(self, dir: &Path, content: &impl Serialize) -> io::Result<()> {
-        let encode =
-            if let Pretty(_) = self.encoding { serde_json::to_vec_pretty } else { serde_json::to_vec };
+        let encode = if let Pretty(_) = self.encoding {
+            serde_json::to_vec_pretty
+        } else {
+            serde_json::to_vec
+        };
         self.replace(dir, &encode(content)?)
     }
 
@@ -150,23 +179,33 @@ impl StateFile {
     pub(super) fn replace(self, dir: &Path, bytes: &[u8]) -> io::Result<()> {
         let (path, reserve) = (self.path(dir), dir.join(RESERVE));
         if let Err(error) = atomic_file::replace(&path, bytes, MODE) {
-            let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+            let is_full = matches!(
+                error.kind(),
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+            );
             // Overwriting the reserve, instead of deleting it, keeps other programs from taking its space.
-            let take =
-                || lock(dir).and_then(|_lock| fs::rename(&reserve, atomic_file::temporary_path(&path)));
+            let take = || {
+                lock(dir).and_then(|_lock| fs::rename(&reserve, atomic_file::temporary_path(&path)))
+            };
             if !is_full || self.on_full_disk == Fail || take().is_err() {
                 return Err(error);
             }
             atomic_file::replace(&path, bytes, MODE)?;
         }
         if !fs::metadata(&reserve).is_ok_and(|it| it.len() >= RESERVE_BYTES as u64) {
-            lock(dir).and_then(|_lock| atomic_file::overwrite(&reserve, &[0xff; RESERVE_BYTES], MODE)).ok();
+            lock(dir)
+                .and_then(|_lock| atomic_file::overwrite(&reserve, &[0xff; RESERVE_BYTES], MODE))
+                .ok();
         }
         Ok(())
     }
 
     pub(super) fn remove(self, dir: &Path) -> io::Result<()> {
-        if self.path(dir).exists() { fs::remove_file(self.path(dir)) } else { Ok(()) }
+        if self.path(dir).exists() {
+            fs::remove_file(self.path(dir))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -177,7 +216,11 @@ fn lock(dir: &Path) -> io::Result<File> {
 
 /// Renames the files of a copied identity to `NAME.copy-UNIX_MS.json`.
 pub(crate) fn move_identity_aside(dir: &Path, unix_ms: u64) -> io::Result<()> {
-    for path in ALL.iter().filter(|file| file.on_clone == MoveAside).map(|file| file.path(dir)) {
+    for path in ALL
+        .iter()
+        .filter(|file| file.on_clone == MoveAside)
+        .map(|file| file.path(dir))
+    {
         if path.try_exists()? {
             fs::rename(&path, path.with_extension(format!("copy-{unix_ms}.json")))?;
         }

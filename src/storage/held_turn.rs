@@ -17,17 +17,48 @@ struct Stored {
 }
 
 pub(crate) fn load(state_dir: &Path) -> Option<(u64, Ask)> {
-    let Stored { id, owner, timeout_s, until, .. } = TURN.read(state_dir).ok()??;
+    let Stored {
+        id,
+        owner,
+        timeout_s,
+        until,
+        ..
+    } = TURN.read(state_dir).ok()??;
     Some((
         id,
-        Ask { owner, purpose: Purpose::Restart, timeout: Duration::from_secs(timeout_s.into()), until },
+        Ask {
+            owner,
+            purpose: Purpose::Restart,
+            timeout: Duration::from_secs(timeout_s.into()),
+            until,
+        },
     ))
 }
 
 pub(crate) fn save(state_dir: &Path, held: Option<(u64, Ask)>) -> io::Result<()> {
-    let Some((id, Ask { owner, timeout, until, .. })) = held else { return TURN.remove(state_dir) };
+    let Some((
+        id,
+        Ask {
+            owner,
+            timeout,
+            until,
+            ..
+        },
+    )) = held
+    else {
+        return TURN.remove(state_dir);
+    };
     let timeout_s = timeout.as_secs().try_into().unwrap_or(u32::MAX);
-    TURN.write(state_dir, &Stored { version: TURN.version(), id, owner, timeout_s, until })
+    TURN.write(
+        state_dir,
+        &Stored {
+            version: TURN.version(),
+            id,
+            owner,
+            timeout_s,
+            until,
+        },
+    )
 }
 
 #[cfg(test)]

@@ -82,8 +82,15 @@ struct FileId {
 /// Returns the file's current fingerprint, or `None` if its metadata cannot be read.
 pub fn version(path: &Path) -> Option<Version> {
     let metadata = fs::metadata(path).ok()?;
-    let file = FileId { device: metadata.dev(), inode: metadata.ino() };
-    Some(Version { modified: metadata.modified().ok(), file, length: metadata.len() })
+    let file = FileId {
+        device: metadata.dev(),
+        inode: metadata.ino(),
+    };
+    Some(Version {
+        modified: metadata.modified().ok(),
+        file,
+        length: metadata.len(),
+    })
 }
 
 /// Reads the keyring from the key file.
@@ -91,16 +98,28 @@ pub fn version(path: &Path) -> Option<Version> {
 /// # Errors
 /// Fails if the file is unreadable, not private or invalid. The error names the file and a fix.
 pub fn read(path: &Path) -> Result<Keyring, KeyFileError> {
-    let failed = |error| KeyFileError::Io { path: path.to_owned(), error };
-    let bytes = private_file::read(path, AllowedOwner::CurrentUserOrRoot).map_err(|fault| match fault {
-        PrivateFileError::Io(error) => failed(error),
-        PrivateFileError::TooPermissive { mode } => KeyFileError::Open { path: path.to_owned(), mode },
-        PrivateFileError::WrongOwner { owner, user } => {
-            KeyFileError::Owner { path: path.to_owned(), owner, user }
-        }
-    })?;
+    let failed = |error| KeyFileError::Io {
+        path: path.to_owned(),
+        error,
+    };
+    let bytes =
+        private_file::read(path, AllowedOwner::CurrentUserOrRoot).map_err(|fault| match fault {
+            PrivateFileError::Io(error) => failed(error),
+            PrivateFileError::TooPermissive { mode } => KeyFileError::Open {
+                path: path.to_owned(),
+                mode,
+            },
+            PrivateFileError::WrongOwner { owner, user } => KeyFileError::Owner {
+                path: path.to_owned(),
+                owner,
+                user,
+            },
+        })?;
     let text = Zeroizing::new(text::decode_commented(&bytes).map_err(failed)?);
-    Keyring::parse(&text).map_err(|error| KeyFileError::Keys { path: path.to_owned(), error })
+    Keyring::parse(&text).map_err(|error| KeyFileError::Keys {
+        path: path.to_owned(),
+        error,
+    })
 }
 
 /// Atomically and durably replaces the key file with `keyring`. If `path` is a symlink, its target is replaced. The
@@ -109,8 +128,10 @@ pub fn read(path: &Path) -> Result<Keyring, KeyFileError> {
 /// # Errors
 /// Fails on an I/O error, and names the file.
 pub fn write(path: &Path, keyring: &Keyring) -> Result<(), KeyFileError> {
-    replace(path, keyring)
-        .map_err(|error| KeyFileError::Io { path: path.to_owned(), error: explain_read_only(error) })
+    replace(path, keyring).map_err(|error| KeyFileError::Io {
+        path: path.to_owned(),
+        error: explain_read_only(error),
+    })
 }
 
 fn explain_read_only(error: io::Error) -> io::Error {
@@ -119,7 +140,11 @@ fn explain_read_only(error: io::Error) -> io::Error {
     } else {
         "the file is read-only for the agent: edit it on each host, as in encryption.md"
     };
-    if error.kind() == io::ErrorKind::ReadOnlyFilesystem { io::Error::new(error.kind(), fix) } else { error }
+    if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
+        io::Error::new(error.kind(), fix)
+    } else {
+        error
+    }
 }
 
 fn replace(path: &Path, keyring: &Keyring) -> io::Result<()> {
@@ -130,8 +155,13 @@ fn replace(path: &Path, keyring: &Keyring) -> io::Result<()> {
     let mode = fs::metadata(&target)?.mode() & 0o777;
     let old = private_file::read_from(text::open(&target)?, SECRET_LIMIT)?;
     let old = Zeroizing::new(text::decode_commented(&old)?);
-    let mut text = Zeroizing::new(String::with_capacity(old.len() + keyring.to_text().len() + 1));
-    for comment in old.lines().filter(|line| line.trim_start().starts_with('#')) {
+    let mut text = Zeroizing::new(String::with_capacity(
+        old.len() + keyring.to_text().len() + 1,
+    ));
+    for comment in old
+        .lines()
+        .filter(|line| line.trim_start().starts_with('#'))
+    {
         text.push_str(comment);
         text.push('\n');
     }
@@ -161,10 +191,14 @@ mod tests {
         let keyring = Keyring::single(Key::new(Zeroizing::new([1; 32])));
         fs::write(&path, "\u{feff}# of rack 4\r\n\r\n# until May\r\n").unwrap();
         let next = ["keys.new", "keys~", "keys.old", "keys.tmp"].map(|name| dir.join(name));
-        next.iter().for_each(|path| fs::write(path, "mine").unwrap());
+        next.iter()
+            .for_each(|path| fs::write(path, "mine").unwrap());
         write(&path, &keyring).unwrap();
         let text = fs::read_to_string(&path).unwrap();
-        assert_eq!(text, format!("# of rack 4\n# until May\n{}", *keyring.to_text()));
+        assert_eq!(
+            text,
+            format!("# of rack 4\n# until May\n{}", *keyring.to_text())
+        );
         assert!(next.iter().all(|path| fs::read(path).unwrap() == b"mine"));
         assert_eq!(fs::read_dir(dir).unwrap().count(), 1 + next.len());
     }
@@ -195,6 +229,10 @@ mod tests {
         write(&path, &keyring).unwrap();
         assert_eq!(read(&path).unwrap(), keyring);
         assert_ne!(version(&path), before);
-        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o440, "the mode is preserved");
+        assert_eq!(
+            fs::metadata(&path).unwrap().mode() & 0o777,
+            0o440,
+            "the mode is preserved"
+        );
     }
 }

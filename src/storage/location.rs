@@ -63,7 +63,12 @@ pub(crate) enum Step {
 
 impl LocationRecord {
     pub(crate) fn new(home: Location, step: Option<Step>) -> Self {
-        Self { version: LOCATION.version(), home, findings: Findings::default(), step }
+        Self {
+            version: LOCATION.version(),
+            home,
+            findings: Findings::default(),
+            step,
+        }
     }
 
     /// Returns `None` if there is no usable record.
@@ -123,23 +128,52 @@ impl Location {
     /// there is no entry, or if it shares an endpoint with `here`.
     pub(crate) fn infer(state: &BootstrapRecord, here: &Self) -> Option<Self> {
         let me = state.node_id();
-        let founder = state.knowledge.foundings.values().find_map(|it| it.founder(me));
-        let lists = state.knowledge.reports.values().filter_map(|report| report.group.as_ref());
+        let founder = state
+            .knowledge
+            .foundings
+            .values()
+            .find_map(|it| it.founder(me));
+        let lists = state
+            .knowledge
+            .reports
+            .values()
+            .filter_map(|report| report.group.as_ref());
         let newest = lists.max_by_key(|list| (list.generation.number, list.index.value))?;
         let voter = newest.voters.iter().find(|voter| voter.id == Some(me))?;
-        let (name, endpoints) =
-            (voter.name.as_ref().map_or(&here.name, |name| &name.0).clone(), voter.endpoints.clone());
-        if endpoints.is_empty() || endpoints.iter().any(|(name, it)| here.endpoints.get(name) == Some(it)) {
+        let (name, endpoints) = (
+            voter
+                .name
+                .as_ref()
+                .map_or(&here.name, |name| &name.0)
+                .clone(),
+            voter.endpoints.clone(),
+        );
+        if endpoints.is_empty()
+            || endpoints
+                .iter()
+                .any(|(name, it)| here.endpoints.get(name) == Some(it))
+        {
             return None;
         }
         let mut addr = founder.map_or(here.addr, |founder| founder.addr);
-        if let Some(endpoint) = endpoints.values().find_map(|it| it.parse::<SocketAddr>().ok()) {
+        if let Some(endpoint) = endpoints
+            .values()
+            .find_map(|it| it.parse::<SocketAddr>().ok())
+        {
             addr.set_ip(endpoint.ip());
         }
         // A pod's name is POD.SERVICE.NAMESPACE.svc.
-        let namespace =
-            endpoints.values().find_map(|it| Some(it.split_once(".svc")?.0.split('.').nth(2)?.to_owned()));
-        Some(Self { directory: None, name, addr, endpoints, namespace, ..here.clone() })
+        let namespace = endpoints
+            .values()
+            .find_map(|it| Some(it.split_once(".svc")?.0.split('.').nth(2)?.to_owned()));
+        Some(Self {
+            directory: None,
+            name,
+            addr,
+            endpoints,
+            namespace,
+            ..here.clone()
+        })
     }
 
     pub(crate) fn is_other_workload(&self, other: &Self) -> bool {
@@ -170,9 +204,13 @@ mod tests {
     use super::*;
 
     fn fixture() -> LocationRecord {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files/location-1");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/golden/state/auxiliary-files/location-1");
         let record = LocationRecord::read(&dir).unwrap();
-        assert_eq!(serde_json::to_vec(&record).unwrap(), fs::read(LOCATION.path(&dir)).unwrap());
+        assert_eq!(
+            serde_json::to_vec(&record).unwrap(),
+            fs::read(LOCATION.path(&dir)).unwrap()
+        );
         record
     }
 
@@ -185,20 +223,75 @@ mod tests {
     #[test]
     fn state_belongs_to_its_directory_or_host_within_its_workload() {
         let text = |text: &str| Some(text.to_owned());
-        let home = Location { namespace: text("a"), statefulset: text("a"), ..fixture().home };
-        let (addr, rebooted) =
-            ("10.9.9.9:7946".parse().unwrap(), Location { directory: None, ..home.clone() });
+        let home = Location {
+            namespace: text("a"),
+            statefulset: text("a"),
+            ..fixture().home
+        };
+        let (addr, rebooted) = (
+            "10.9.9.9:7946".parse().unwrap(),
+            Location {
+                directory: None,
+                ..home.clone()
+            },
+        );
         for (here, belongs) in [
             (rebooted.clone(), true),
-            (Location { addr, ..home.clone() }, true),
-            (Location { statefulset: None, ..rebooted.clone() }, true),
-            (Location { addr, ..rebooted.clone() }, false),
-            (Location { machine: text("b"), ..rebooted.clone() }, false),
-            (Location { has_addr: false, ..rebooted.clone() }, false),
-            (Location { namespace: text("b"), ..home.clone() }, false),
-            (Location { statefulset: text("b"), ..home.clone() }, false),
+            (
+                Location {
+                    addr,
+                    ..home.clone()
+                },
+                true,
+            ),
+            (
+                Location {
+                    statefulset: None,
+                    ..rebooted.clone()
+                },
+                true,
+            ),
+            (
+                Location {
+                    addr,
+                    ..rebooted.clone()
+                },
+                false,
+            ),
+            (
+                Location {
+                    machine: text("b"),
+                    ..rebooted.clone()
+                },
+                false,
+            ),
+            (
+                Location {
+                    has_addr: false,
+                    ..rebooted.clone()
+                },
+                false,
+            ),
+            (
+                Location {
+                    namespace: text("b"),
+                    ..home.clone()
+                },
+                false,
+            ),
+            (
+                Location {
+                    statefulset: text("b"),
+                    ..home.clone()
+                },
+                false,
+            ),
         ] {
-            assert_eq!(LocationRecord::new(home.clone(), None).belongs_at(&here), belongs, "{here:?}");
+            assert_eq!(
+                LocationRecord::new(home.clone(), None).belongs_at(&here),
+                belongs,
+                "{here:?}"
+            );
         }
     }
 }

@@ -16,12 +16,23 @@ struct Stored {
 
 /// Reads the stored history. An unusable file is only logged, because the other agents have copies.
 pub(crate) fn load(state_dir: &Path) -> History {
-    MEMBERSHIP.read::<Stored>(state_dir).ok().flatten().map(|it| it.history).unwrap_or_default()
+    MEMBERSHIP
+        .read::<Stored>(state_dir)
+        .ok()
+        .flatten()
+        .map(|it| it.history)
+        .unwrap_or_default()
 }
 
 /// Replaces the stored history.
 pub(crate) fn save(state_dir: &Path, history: History) -> io::Result<()> {
-    MEMBERSHIP.write(state_dir, &Stored { version: MEMBERSHIP.version(), history })
+    MEMBERSHIP.write(
+        state_dir,
+        &Stored {
+            version: MEMBERSHIP.version(),
+            history,
+        },
+    )
 }
 
 #[cfg(test)]
@@ -34,9 +45,15 @@ mod tests {
     fn version_1_opens_whole() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/membership-1");
         let history = load(&dir);
-        assert_eq!(history.size.map(|size| (size.voters, size.limit)), Some((4, Some(3))));
-        let written =
-            serde_json::to_string_pretty(&Stored { version: MEMBERSHIP.version(), history }).unwrap();
+        assert_eq!(
+            history.size.map(|size| (size.voters, size.limit)),
+            Some((4, Some(3)))
+        );
+        let written = serde_json::to_string_pretty(&Stored {
+            version: MEMBERSHIP.version(),
+            history,
+        })
+        .unwrap();
         assert_eq!(written, fs::read_to_string(MEMBERSHIP.path(&dir)).unwrap());
     }
 }

@@ -14,9 +14,20 @@ struct Stored {
 }
 
 pub(crate) fn load(state_dir: &Path) -> Outlived {
-    OUTLIVED.read::<Stored>(state_dir).ok().flatten().map(|it| it.voters).unwrap_or_default()
+    OUTLIVED
+        .read::<Stored>(state_dir)
+        .ok()
+        .flatten()
+        .map(|it| it.voters)
+        .unwrap_or_default()
 }
 
 pub(crate) fn save(state_dir: &Path, voters: &Outlived) -> io::Result<()> {
-    OUTLIVED.write(state_dir, &Stored { version: OUTLIVED.version(), voters: voters.clone() })
+    OUTLIVED.write(
+        state_dir,
+        &Stored {
+            version: OUTLIVED.version(),
+            voters: voters.clone(),
+        },
+    )
 }

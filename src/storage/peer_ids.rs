@@ -16,12 +16,26 @@ struct Stored {
 /// Returns the ids of the `cached` addresses. The file has others if the cache was cleared, or an earlier release has
 /// rewritten it.
 pub(crate) fn load(state_dir: &Path, cached: &[SocketAddr]) -> BTreeMap<SocketAddr, NodeId> {
-    let stored = PEER_IDS.read::<Stored>(state_dir).ok().flatten().map(|it| it.peers).unwrap_or_default();
-    cached.iter().filter_map(|addr| Some((*addr, *stored.get(addr)?))).collect()
+    let stored = PEER_IDS
+        .read::<Stored>(state_dir)
+        .ok()
+        .flatten()
+        .map(|it| it.peers)
+        .unwrap_or_default();
+    cached
+        .iter()
+        .filter_map(|addr| Some((*addr, *stored.get(addr)?)))
+        .collect()
 }
 
 pub(crate) fn save(state_dir: &Path, peers: BTreeMap<SocketAddr, NodeId>) -> io::Result<()> {
-    PEER_IDS.write(state_dir, &Stored { version: PEER_IDS.version(), peers })
+    PEER_IDS.write(
+        state_dir,
+        &Stored {
+            version: PEER_IDS.version(),
+            peers,
+        },
+    )
 }
 
 #[cfg(test)]
@@ -32,14 +46,17 @@ mod tests {
 
     #[test]
     fn version_1_is_read_and_written() {
-        let golden =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files/peer-ids-1");
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/golden/state/auxiliary-files/peer-ids-1");
         let [first, second, other] =
             ["10.0.0.2:7946", "[fd00::3]:7946", "10.0.0.9:7946"].map(|addr| addr.parse().unwrap());
         let id = "5b1f0c52-7e0a-8c41-9d36-2f8a4be07c19".parse().unwrap();
         assert_eq!(load(&golden, &[first, other]), [(first, id)].into());
         let dir = tempfile::tempdir().unwrap();
         save(dir.path(), load(&golden, &[first, second])).unwrap();
-        assert_eq!(fs::read(PEER_IDS.path(dir.path())).unwrap(), fs::read(PEER_IDS.path(&golden)).unwrap());
+        assert_eq!(
+            fs::read(PEER_IDS.path(dir.path())).unwrap(),
+            fs::read(PEER_IDS.path(&golden)).unwrap()
+        );
     }
 }

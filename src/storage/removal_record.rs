@@ -25,7 +25,9 @@ pub(crate) fn exists(config: &Config) -> bool {
 /// Returns true if a recorded removal keeps the server out of the cluster. Raising `--voters` afterwards asks for more
 /// servers, and so ends that.
 pub(crate) fn is_in_effect(config: &Config) -> bool {
-    match REMOVED.read_with(&config.state_dir, |bytes| Ok(serde_json::from_slice::<Option<usize>>(bytes)?)) {
+    match REMOVED.read_with(&config.state_dir, |bytes| {
+        Ok(serde_json::from_slice::<Option<usize>>(bytes)?)
+    }) {
         Ok(None) => false,
         Ok(Some(Some(before))) => config.voters.map(VoterCount::get) <= Some(before),
         Ok(Some(None)) | Err(_) => true,
@@ -46,8 +48,8 @@ mod tests {
 
     #[test]
     fn released_record_keeps_server_out_until_voters_is_raised() {
-        let fixtures =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files/d1215ab");
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/golden/state/auxiliary-files/d1215ab");
         for (case, voters, stays_out) in [
             ("removed", None, true),
             ("removed", Some(5), true),
@@ -55,12 +57,25 @@ mod tests {
             ("removed-with-voters", Some(3), true),
             ("removed-with-voters", Some(5), false),
         ] {
-            let settings = ConfigBuilder { state_dir: Some(fixtures.join(case)), ..ConfigBuilder::default() };
-            let mut config =
-                Config::new(settings, &Host { name: "box".to_owned(), ..Host::default() }).unwrap();
+            let settings = ConfigBuilder {
+                state_dir: Some(fixtures.join(case)),
+                ..ConfigBuilder::default()
+            };
+            let mut config = Config::new(
+                settings,
+                &Host {
+                    name: "box".to_owned(),
+                    ..Host::default()
+                },
+            )
+            .unwrap();
             config.draft.voters = voters.map(|count: u16| count.try_into().unwrap());
             assert!(exists(&config), "{case}");
-            assert_eq!(is_in_effect(&config), stays_out, "{case} with --voters {voters:?}");
+            assert_eq!(
+                is_in_effect(&config),
+                stays_out,
+                "{case} with --voters {voters:?}"
+            );
         }
     }
 }

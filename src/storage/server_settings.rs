@@ -16,12 +16,23 @@ struct Stored {
 
 /// Reads the stored settings. An unusable file is only logged, because the running server reports them again.
 pub(crate) fn load(state_dir: &Path) -> RunningSettings {
-    SETTINGS.read::<Stored>(state_dir).ok().flatten().map(|it| it.settings).unwrap_or_default()
+    SETTINGS
+        .read::<Stored>(state_dir)
+        .ok()
+        .flatten()
+        .map(|it| it.settings)
+        .unwrap_or_default()
 }
 
 /// Replaces the stored settings.
 pub(crate) fn save(state_dir: &Path, settings: RunningSettings) -> io::Result<()> {
-    SETTINGS.write(state_dir, &Stored { version: SETTINGS.version(), settings })
+    SETTINGS.write(
+        state_dir,
+        &Stored {
+            version: SETTINGS.version(),
+            settings,
+        },
+    )
 }
 
 #[cfg(test)]
@@ -32,13 +43,17 @@ mod tests {
 
     #[test]
     fn version_1_opens_whole() {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/server-settings-1");
-        let expected =
-            RunningSettings::default().shared("cluster_name", "production").own("server_name", "n1");
+        let dir =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/server-settings-1");
+        let expected = RunningSettings::default()
+            .shared("cluster_name", "production")
+            .own("server_name", "n1");
         assert_eq!(load(&dir), expected);
-        let written =
-            serde_json::to_string_pretty(&Stored { version: SETTINGS.version(), settings: expected })
-                .unwrap();
+        let written = serde_json::to_string_pretty(&Stored {
+            version: SETTINGS.version(),
+            settings: expected,
+        })
+        .unwrap();
         assert_eq!(written, fs::read_to_string(SETTINGS.path(&dir)).unwrap());
     }
 }

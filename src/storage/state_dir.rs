@@ -47,7 +47,13 @@ impl StateDir {
     /// # Errors
     /// Fails if the directory cannot be set up, or another agent holds the lock.
     pub fn open(path: &Path) -> Result<Self, StateError> {
-        let failed = |action| move |error| StateError::Io { path: path.to_owned(), action, error };
+        let failed = |action| {
+            move |error| StateError::Io {
+                path: path.to_owned(),
+                action,
+                error,
+            }
+        };
         DirBuilder::new()
             .recursive(true)
             .mode(DIR_MODE)
@@ -70,12 +76,20 @@ impl StateDir {
                 let mut holder = String::new();
                 // The holder's pid only improves the error message, so a read failure is ignored.
                 lock.read_to_string(&mut holder).ok();
-                return Err(StateError::Locked { path: path.to_owned(), pid: holder.trim().parse().ok() });
+                return Err(StateError::Locked {
+                    path: path.to_owned(),
+                    pid: holder.trim().parse().ok(),
+                });
             }
             Err(TryLockError::Error(error)) => return Err(failed("lock it")(error)),
         }
-        lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id())).ok();
-        Ok(Self { path: path.to_owned(), _lock: lock })
+        lock.set_len(0)
+            .and_then(|()| writeln!(lock, "{}", std::process::id()))
+            .ok();
+        Ok(Self {
+            path: path.to_owned(),
+            _lock: lock,
+        })
     }
 
     /// Checks whether an agent could use the directory, without changing it. Returns false if a running agent holds the
@@ -84,12 +98,24 @@ impl StateDir {
     /// # Errors
     /// Fails if the directory could not be created or written, or if the node's state file in it is unusable.
     pub fn look(path: &Path) -> Result<bool, StateError> {
-        let failed = |action| move |error| StateError::Io { path: path.to_owned(), action, error };
+        let failed = |action| {
+            move |error| StateError::Io {
+                path: path.to_owned(),
+                action,
+                error,
+            }
+        };
         let writable =
             |path: &Path| access(path, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from);
         if !path.exists() {
-            let above = path.ancestors().skip(1).find(|above| above.exists()).unwrap_or(Path::new("."));
-            return writable(above).map(|()| true).map_err(failed("make the directory"));
+            let above = path
+                .ancestors()
+                .skip(1)
+                .find(|above| above.exists())
+                .unwrap_or(Path::new("."));
+            return writable(above)
+                .map(|()| true)
+                .map_err(failed("make the directory"));
         }
         writable(path).map_err(failed("write to it"))?;
         let lock = match File::open(path.join("lock")) {
@@ -101,18 +127,37 @@ impl StateDir {
         if matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return Ok(false);
         }
-        let dir = Self { path: path.to_owned(), _lock: lock };
-        if dir.legacy_record().is_some() { Ok(true) } else { dir.node().map(|_| true) }
+        let dir = Self {
+            path: path.to_owned(),
+            _lock: lock,
+        };
+        if dir.legacy_record().is_some() {
+            Ok(true)
+        } else {
+            dir.node().map(|_| true)
+        }
     }
 
     /// Reads the node's state without the lock, which a running agent may hold.
     pub(crate) fn peek(path: &Path) -> Option<NodeRecord> {
-        Self { path: path.to_owned(), _lock: File::open(path).ok()? }.node().ok()?
+        Self {
+            path: path.to_owned(),
+            _lock: File::open(path).ok()?,
+        }
+        .node()
+        .ok()?
     }
 
     /// Checks without the lock that the node's state, if there is any, can be read.
     pub(crate) fn check_record(path: &Path) -> Result<(), StateError> {
-        File::open(path).map_or(Ok(()), |dir| Self { path: path.to_owned(), _lock: dir }.node().map(drop))
+        File::open(path).map_or(Ok(()), |dir| {
+            Self {
+                path: path.to_owned(),
+                _lock: dir,
+            }
+            .node()
+            .map(drop)
+        })
     }
 
     /// Reads this node's persistent state. Returns `None` on the first start.
@@ -127,7 +172,9 @@ impl StateDir {
         match self.load(NODE)? {
             Some(DecodedRecordFile::Current(record)) => Ok(Some(record)),
             Some(DecodedRecordFile::Legacy(json)) if legacy::is_empty_record(&json) => Ok(None),
-            Some(DecodedRecordFile::Legacy(_)) => Err(StateError::Former { path: NODE.path(&self.path) }),
+            Some(DecodedRecordFile::Legacy(_)) => Err(StateError::Former {
+                path: NODE.path(&self.path),
+            }),
             None => Ok(None),
         }
     }
@@ -149,7 +196,9 @@ impl StateDir {
     pub fn peers(&self) -> Vec<SocketAddr> {
         match self.load(PEERS).unwrap_or_default() {
             Some(DecodedRecordFile::Current(peers)) => peers,
-            Some(DecodedRecordFile::Legacy(json)) => serde_json::from_slice(&json).unwrap_or_default(),
+            Some(DecodedRecordFile::Legacy(json)) => {
+                serde_json::from_slice(&json).unwrap_or_default()
+            }
             None => Vec::new(),
         }
     }
@@ -169,7 +218,10 @@ impl StateDir {
             Ok(Some(DecodedRecordFile::Current(home))) => Some(home),
             Ok(Some(DecodedRecordFile::Legacy(_)) | None) | Err(_) => None,
         };
-        DirLocations { recorded, current: DirFingerprint::of(&self.path) }
+        DirLocations {
+            recorded,
+            current: DirFingerprint::of(&self.path),
+        }
     }
 
     /// Saves the state directory's current machine id and inode in it, so that a later start can detect that it was
@@ -189,19 +241,35 @@ impl StateDir {
         }
     }
 
-    fn load<T: DeserializeOwned>(&self, file: StateFile) -> Result<Option<DecodedRecordFile<T>>, StateError> {
+    fn load<T: DeserializeOwned>(
+        &self,
+        file: StateFile,
+    ) -> Result<Option<DecodedRecordFile<T>>, StateError> {
         let path = file.path(&self.path);
-        file.read_with(&self.path, |bytes| decode_record(bytes).map_err(io::Error::other)).map_err(|error| {
-            match error.raw_os_error() {
-                Some(_) => StateError::Io { path, action: "read it", error },
-                None => StateError::Damaged { path, problem: error.to_string() },
-            }
+        file.read_with(&self.path, |bytes| {
+            decode_record(bytes).map_err(io::Error::other)
+        })
+        .map_err(|error| match error.raw_os_error() {
+            Some(_) => StateError::Io {
+                path,
+                action: "read it",
+                error,
+            },
+            None => StateError::Damaged {
+                path,
+                problem: error.to_string(),
+            },
         })
     }
 
     fn store<T: Serialize>(&self, file: StateFile, record: &T) -> Result<(), StateError> {
-        let failed = |error| StateError::Io { path: file.path(&self.path), action: "write it", error };
-        file.replace(&self.path, &encode_record(record)).map_err(failed)
+        let failed = |error| StateError::Io {
+            path: file.path(&self.path),
+            action: "write it",
+            error,
+        };
+        file.replace(&self.path, &encode_record(record))
+            .map_err(failed)
     }
 }
 
@@ -256,21 +324,35 @@ mod tests {
         let whole = fs::read(path.join("node.json")).unwrap();
         for length in 0..whole.len() {
             fs::write(path.join("node.json"), &whole[..length]).unwrap();
-            assert!(matches!(dir.node(), Err(StateError::Damaged { .. })), "cut to {length} bytes");
+            assert!(
+                matches!(dir.node(), Err(StateError::Damaged { .. })),
+                "cut to {length} bytes"
+            );
         }
         for position in 0..whole.len() {
             let mut flipped = whole.clone();
             flipped[position] ^= 1;
             fs::write(path.join("node.json"), flipped).unwrap();
-            assert!(matches!(dir.node(), Err(StateError::Damaged { .. })), "flipped at {position}");
+            assert!(
+                matches!(dir.node(), Err(StateError::Damaged { .. })),
+                "flipped at {position}"
+            );
         }
     }
 
     #[test]
     fn create_error_names_path_and_fix() {
-        let error = StateDir::open(Path::new("/proc/nowhere")).unwrap_err().to_string();
-        assert!(error.starts_with("--state-dir /proc/nowhere: cannot make the directory: "), "{error}");
-        assert!(error.ends_with("give the agent's user a directory it may write to"), "{error}");
+        let error = StateDir::open(Path::new("/proc/nowhere"))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.starts_with("--state-dir /proc/nowhere: cannot make the directory: "),
+            "{error}"
+        );
+        assert!(
+            error.ends_with("give the agent's user a directory it may write to"),
+            "{error}"
+        );
     }
 
     fn mode(path: &Path) -> u32 {

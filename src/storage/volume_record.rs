@@ -30,7 +30,8 @@ mod tests {
 
     #[test]
     fn record_of_version_2_opens_and_each_version_keeps_its_format() {
-        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files");
+        let golden =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files");
         let fixture = read(&golden.join("volumes-2"), false).unwrap();
         assert!(fixture.is_superseded("host-1-old") && !fixture.is_superseded("host-1-new"));
         for dir in ["volumes-1", "volumes-2"].map(|dir| golden.join(dir)) {
@@ -43,13 +44,16 @@ mod tests {
 
     #[test]
     fn record_of_version_1_opens() {
-        let fixture =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files/volumes-1");
+        let fixture = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/golden/state/auxiliary-files/volumes-1");
         let is_missing = |table| {
             let location =
                 chronik_core::launch::volume::locate_in(table, Path::new("/var/lib/etcd")).unwrap();
             let dirs = [("/var/lib/etcd".to_owned(), location)].into();
-            read(&fixture, false).unwrap().find_missing(&dirs, &fixture).is_some()
+            read(&fixture, false)
+                .unwrap()
+                .find_missing(&dirs, &fixture)
+                .is_some()
         };
         assert!(is_missing("1 0 8:1 / /"));
         assert!(!is_missing("1 0 8:1 / /\n2 1 8:2 / /var/lib/etcd"));

@@ -12,22 +12,35 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn await_file(agent: &AgentProcess, name: &str) {
     let path = agent.dir.0.join("state").join(name);
-    poll_until(TIMEOUT, || path.exists().then_some(()).ok_or_else(|| format!("no {name}")));
+    poll_until(TIMEOUT, || {
+        path.exists()
+            .then_some(())
+            .ok_or_else(|| format!("no {name}"))
+    });
 }
 
 /// Waits until `agent` has answered a few dials, any of which would have introduced the caller.
 fn await_dials(agent: &AgentProcess) {
     poll_until(TIMEOUT, || {
-        let dials = agent.get("/v1/info").json()["counters"]["exchanges_in"].as_u64().unwrap();
-        (dials >= 3).then_some(()).ok_or_else(|| format!("{dials} dials"))
+        let dials = agent.get("/v1/info").json()["counters"]["exchanges_in"]
+            .as_u64()
+            .unwrap();
+        (dials >= 3)
+            .then_some(())
+            .ok_or_else(|| format!("{dials} dials"))
     });
 }
 
 /// Returns two members and their addresses. The second has no seeds, and has saved its peer cache.
 fn pair() -> (AgentProcess, AgentProcess, Vec<String>) {
     let (addrs, _) = addrs(2);
-    let (a, b) = (start("a", &addrs[0], &["--join", &addrs[1]]), start("b", &addrs[1], &[]));
-    poll_until(TIMEOUT, || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    let (a, b) = (
+        start("a", &addrs[0], &["--join", &addrs[1]]),
+        start("b", &addrs[1], &[]),
+    );
+    poll_until(TIMEOUT, || {
+        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+    });
     await_file(&b, "peers.json");
     (a, b, addrs)
 }
@@ -41,14 +54,26 @@ fn peer_cache_finds_the_remembered_member_and_no_other() {
     b.restart();
     await_dials(&unknown);
     assert_eq!(all_list_members([&b], &[("b", "alive")]), Ok(()));
-    assert_eq!(all_list_members([&unknown], &[("unknown", "alive")]), Ok(()));
+    assert_eq!(
+        all_list_members([&unknown], &[("unknown", "alive")]),
+        Ok(())
+    );
     drop(unknown);
 
     // Without seeds and a cache of its own, `a` can only be found through the cache of `b`.
     fs::remove_file(a.dir.0.join("state/peers.json")).ok();
-    let flags = ["--node-name", "a", "--bind", &addrs[0], "--profile", "local"];
+    let flags = [
+        "--node-name",
+        "a",
+        "--bind",
+        &addrs[0],
+        "--profile",
+        "local",
+    ];
     let a = AgentProcess::launch(a.dir.clone(), &flags);
-    poll_until(TIMEOUT, || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    poll_until(TIMEOUT, || {
+        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+    });
 }
 
 #[test]
@@ -59,7 +84,9 @@ fn peer_cache_of_an_earlier_release_still_connects_agents_without_seeds() {
     fs::remove_file(b.dir.0.join("state/peer-ids.json")).unwrap();
     let c = start("c", &addrs[0], &[]);
     b.restart();
-    poll_until(TIMEOUT, || all_list_members([&b, &c], &[("b", "alive"), ("c", "alive")]));
+    poll_until(TIMEOUT, || {
+        all_list_members([&b, &c], &[("b", "alive"), ("c", "alive")])
+    });
 }
 
 /// The provider's last result still has the address when the unknown node answers there.
@@ -68,9 +95,15 @@ fn peer_cache_of_an_earlier_release_still_connects_agents_without_seeds() {
 fn provider_is_polled_again_before_a_seed_introduces_the_next_holder_of_its_address() {
     let ((addrs, _), dir) = (addrs(2), crate::support::process::TestDir::new());
     let path = dir.file("seeds", &addrs.join("\n"));
-    let a = start("a", &addrs[0], &["--retry-join", &format!("provider=file path={path}")]);
+    let a = start(
+        "a",
+        &addrs[0],
+        &["--retry-join", &format!("provider=file path={path}")],
+    );
     let b = start("b", &addrs[1], &[]);
-    poll_until(TIMEOUT, || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    poll_until(TIMEOUT, || {
+        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+    });
     a.signal("STOP");
     drop(b);
     let c = start("c", &addrs[1], &[]);
@@ -80,5 +113,7 @@ fn provider_is_polled_again_before_a_seed_introduces_the_next_holder_of_its_addr
     assert_eq!(all_list_members([&c], &[("c", "alive")]), Ok(()));
 
     fs::rename(dir.file("next", &addrs.join("\n")), &path).unwrap();
-    poll_until(TIMEOUT, || all_list_members([&a], &[("a", "alive"), ("b", "failed"), ("c", "alive")]));
+    poll_until(TIMEOUT, || {
+        all_list_members([&a], &[("a", "alive"), ("b", "failed"), ("c", "alive")])
+    });
 }

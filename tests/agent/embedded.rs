@@ -45,15 +45,29 @@ async fn embedded_server_awaits_decision_as_rust_value() {
         bootstrap_expect: NonZeroU16::new(1),
         ..on_free_ports(&dir)
     };
-    let agent = Agent::bind(Config::new(builder, &Host::here()).unwrap()).await.unwrap();
+    let agent = Agent::bind(Config::new(builder, &Host::here()).unwrap())
+        .await
+        .unwrap();
     let handle = agent.handle();
-    assert!(matches!(handle.snapshot().founding.decision, Decision::Wait { .. }));
+    assert!(matches!(
+        handle.snapshot().founding.decision,
+        Decision::Wait { .. }
+    ));
     let mut tasks = JoinSet::new();
     tasks.spawn(agent.run(std::future::pending()));
     let decision = timeout(TIMEOUT, handle.decision()).await.unwrap();
-    let Ok(Decision::Bootstrap(group)) = decision else { panic!("{decision:?}") };
-    let founders: Vec<_> = group.founders.iter().map(|founder| founder.name.as_str()).collect();
-    assert_eq!((founders.as_slice(), group.me.ordinal), (&["only"][..], Some(1)));
+    let Ok(Decision::Bootstrap(group)) = decision else {
+        panic!("{decision:?}")
+    };
+    let founders: Vec<_> = group
+        .founders
+        .iter()
+        .map(|founder| founder.name.as_str())
+        .collect();
+    assert_eq!(
+        (founders.as_slice(), group.me.ordinal),
+        (&["only"][..], Some(1))
+    );
 }
 
 #[tokio::test]
@@ -63,7 +77,10 @@ async fn stopped_agent_returns_no_decision() {
     let agent = Agent::bind(config).await.unwrap();
     let handle = agent.handle();
     drop(agent);
-    assert_eq!(timeout(TIMEOUT, handle.decision()).await.unwrap(), Err(HandleError::Stopped(Stopped)));
+    assert_eq!(
+        timeout(TIMEOUT, handle.decision()).await.unwrap(),
+        Err(HandleError::Stopped(Stopped))
+    );
 }
 
 /// An agent's other tasks exit when its event loop ends. If one of them finishes first on another thread, the shutdown
@@ -75,8 +92,14 @@ async fn stopped_agents_shut_down_cleanly() {
     for addr in addrs {
         let dir = TestDir::new();
         let bind = format!("{addr}:7946").parse().unwrap();
-        let builder = ConfigBuilder { bind, retry_join: vec![seeds.parse().unwrap()], ..on_free_ports(&dir) };
-        let agent = Agent::bind(Config::new(builder, &Host::here()).unwrap()).await.unwrap();
+        let builder = ConfigBuilder {
+            bind,
+            retry_join: vec![seeds.parse().unwrap()],
+            ..on_free_ports(&dir)
+        };
+        let agent = Agent::bind(Config::new(builder, &Host::here()).unwrap())
+            .await
+            .unwrap();
         let (handle, (stop, stopped)) = (agent.handle(), oneshot::channel::<()>());
         let mut tasks = JoinSet::new();
         tasks.spawn(agent.run(async move { drop(stopped.await) }));
@@ -84,7 +107,10 @@ async fn stopped_agents_shut_down_cleanly() {
     }
     for (handle, ..) in &agents {
         let is_joined = |snapshot: &Snapshot| snapshot.membership.active().count() == 16;
-        timeout(TIMEOUT, handle.wait_for(is_joined)).await.unwrap().unwrap();
+        timeout(TIMEOUT, handle.wait_for(is_joined))
+            .await
+            .unwrap()
+            .unwrap();
         // Wait until the provider task is idle, waiting for the agent to become isolated or stop. An isolated agent
         // polls sooner.
         let is_content = handle.wait_for(|snapshot| {
@@ -105,8 +131,16 @@ async fn stopped_agents_shut_down_cleanly() {
             waiting.spawn(async move { drop(handle.wait_for(|_| false).await) });
         }
         drop(stop);
-        let ended = timeout(TIMEOUT, tasks.join_next()).await.unwrap().unwrap().unwrap();
-        assert!(matches!(ended, Ok(AgentExit::Left)), "{}: {ended:?}", dir.0.display());
+        let ended = timeout(TIMEOUT, tasks.join_next())
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap();
+        assert!(
+            matches!(ended, Ok(AgentExit::Left)),
+            "{}: {ended:?}",
+            dir.0.display()
+        );
     }
 }
 
@@ -120,10 +154,23 @@ async fn example_bootstraps_raft_group_and_replaces_dead_leader() {
     ended.unwrap();
     let count = |what: &str| output.lines().filter(|line| line.contains(what)).count();
     assert_eq!(
-        (count(": `bootstrap` cluster "), count("n4: `join` cluster "), count("Raft id 4")),
+        (
+            count(": `bootstrap` cluster "),
+            count("n4: `join` cluster "),
+            count("Raft id 4")
+        ),
         (3, 1, 1)
     );
     assert_eq!((count("all 3 voters are alive"), count(", n4")), (6, 3));
-    assert_eq!((count("reads colour=blue"), count("reads colour=green")), (3, 5));
-    assert_eq!((count("crashed without a leave message"), count("left the cluster")), (1, 3));
+    assert_eq!(
+        (count("reads colour=blue"), count("reads colour=green")),
+        (3, 5)
+    );
+    assert_eq!(
+        (
+            count("crashed without a leave message"),
+            count("left the cluster")
+        ),
+        (1, 3)
+    );
 }

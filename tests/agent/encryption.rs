@@ -28,10 +28,15 @@ struct GeneratedKey {
 }
 
 fn keygen() -> GeneratedKey {
-    let CliOutput { code, stdout: key, .. } = run(["keygen"]);
+    let CliOutput {
+        code, stdout: key, ..
+    } = run(["keygen"]);
     assert_eq!(code, 0);
     let text = key.trim().to_owned();
-    let id = wire::Key::parse(&text).expect("keygen prints keys").id().to_string();
+    let id = wire::Key::parse(&text)
+        .expect("keygen prints keys")
+        .id()
+        .to_string();
     GeneratedKey { text, id }
 }
 
@@ -48,7 +53,11 @@ fn start(name: &str, addr: &str, seeds: &str, keys: &[&str]) -> AgentProcess {
     write_keys(&dir, keys);
     AgentProcess::launch(
         dir,
-        &[own.as_slice(), &["--encrypt-key-file", "DIR/keys", "--require-encryption"]].concat(),
+        &[
+            own.as_slice(),
+            &["--encrypt-key-file", "DIR/keys", "--require-encryption"],
+        ]
+        .concat(),
     )
 }
 
@@ -67,9 +76,22 @@ fn keyrings(agent: &AgentProcess) -> Vec<(String, Vec<String>)> {
     let answer = agent.get("/v1/keys").json();
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let row = |member: &serde_json::Value| {
-        (text(&member["name"]), member["keys"].as_array().unwrap().iter().map(text).collect())
+        (
+            text(&member["name"]),
+            member["keys"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(text)
+                .collect(),
+        )
     };
-    let mut rows: Vec<_> = answer["members"].as_array().unwrap().iter().map(row).collect();
+    let mut rows: Vec<_> = answer["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(row)
+        .collect();
     rows.sort();
     rows
 }
@@ -78,92 +100,168 @@ fn keyrings(agent: &AgentProcess) -> Vec<(String, Vec<String>)> {
 fn all_have_keys(agent: &AgentProcess, keys: &[&str]) -> Result<(), String> {
     let found = keyrings(agent);
     let right = found.iter().all(|(_, found)| found == keys);
-    if right && found.len() == 3 { Ok(()) } else { Err(format!("{found:?}")) }
+    if right && found.len() == 3 {
+        Ok(())
+    } else {
+        Err(format!("{found:?}"))
+    }
 }
 
 #[test]
 fn key_rotation_causes_no_failures() {
-    let GeneratedKey { text: one, id: first } = keygen();
-    let GeneratedKey { text: two, id: second } = keygen();
+    let GeneratedKey {
+        text: one,
+        id: first,
+    } = keygen();
+    let GeneratedKey {
+        text: two,
+        id: second,
+    } = keygen();
     let ([a, b, mut c], ..) = start_encrypted_trio(&one);
     let keys = |args: &[&str]| run([&["keys"], args, &[&a.http_flag()]].concat());
     let fresh = TestDir::new();
     let file = fresh.file("new", &two);
-    let CliOutput { code, stdout: table, stderr: error } = keys(&["install", &file]);
+    let CliOutput {
+        code,
+        stdout: table,
+        stderr: error,
+    } = keys(&["install", &file]);
     assert_eq!((code, error.as_str()), (0, ""), "{table}");
     all_have_keys(&a, &[&first, &second]).unwrap();
     // Every member must have a key before it is used, so switching to a key that is not installed is refused.
-    let CliOutput { code, stdout: table, .. } = keys(&["use", "00000000"]);
+    let CliOutput {
+        code,
+        stdout: table,
+        ..
+    } = keys(&["use", "00000000"]);
     assert!(
-        code == 1 && table.matches("key 00000000 is not in the keyring: install it first").count() == 3,
+        code == 1
+            && table
+                .matches("key 00000000 is not in the keyring: install it first")
+                .count()
+                == 3,
         "{table}"
     );
-    let CliOutput { code, stdout: table, .. } = keys(&["use", &second]);
+    let CliOutput {
+        code,
+        stdout: table,
+        ..
+    } = keys(&["use", &second]);
     assert_eq!(code, 0, "{table}");
-    let CliOutput { code, stdout: table, .. } = keys(&["remove", &second]);
+    let CliOutput {
+        code,
+        stdout: table,
+        ..
+    } = keys(&["remove", &second]);
     assert!(
-        code == 1 && table.contains("is the primary key, used for sending: make another key primary first"),
+        code == 1
+            && table
+                .contains("is the primary key, used for sending: make another key primary first"),
         "{table}"
     );
     // A member that is down is reported, and takes part in the rotation again once it is back.
     c.kill();
-    let CliOutput { code, stdout: table, .. } = keys(&["list"]);
-    assert!(code == 1 && table.contains("connection refused: nothing listens there"), "{table}");
+    let CliOutput {
+        code,
+        stdout: table,
+        ..
+    } = keys(&["list"]);
+    assert!(
+        code == 1 && table.contains("connection refused: nothing listens there"),
+        "{table}"
+    );
     c.restart();
     poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
-    let CliOutput { code, stdout: table, .. } = keys(&["remove", &first]);
+    let CliOutput {
+        code,
+        stdout: table,
+        ..
+    } = keys(&["remove", &first]);
     assert_eq!(code, 0, "{table}");
     all_have_keys(&b, &[&second]).unwrap();
     for agent in [&a, &b, &c] {
         let on_disk = fs::read_to_string(agent.dir.0.join("keys")).unwrap();
         assert_eq!(on_disk.trim(), two);
         for secret in [&one, &two] {
-            assert!(!agent.log().contains(secret.as_str()), "a key is in the log");
+            assert!(
+                !agent.log().contains(secret.as_str()),
+                "a key is in the log"
+            );
         }
         for path in ["/v1/info", "/v1/keys", "/metrics", "/v1/self"] {
             let body = agent.get(path).body;
-            assert!(!body.contains(&one) && !body.contains(&two), "a key is in {path}");
+            assert!(
+                !body.contains(&one) && !body.contains(&two),
+                "a key is in {path}"
+            );
         }
     }
 }
 
 #[test]
 fn member_with_unwritable_key_file_reports_error_and_stays() {
-    let GeneratedKey { text: one, id: first } = keygen();
-    let GeneratedKey { text: two, id: second } = keygen();
+    let GeneratedKey {
+        text: one,
+        id: first,
+    } = keygen();
+    let GeneratedKey {
+        text: two,
+        id: second,
+    } = keygen();
     let ([a, b, c], ..) = start_encrypted_trio(&one);
     // A directory in the way of the new file stops even root from writing it.
     fs::create_dir(c.dir.0.join(".keys.chronik-agent")).unwrap();
-    let answer = a.post("/v1/keys/install", &format!("{{\"key\":\"{two}\"}}")).json();
+    let answer = a
+        .post("/v1/keys/install", &format!("{{\"key\":\"{two}\"}}"))
+        .json();
     assert_eq!(answer["done"], false);
     let rows = answer["members"].as_array().unwrap();
     let row = |name| rows.iter().find(|row| row["name"] == name).unwrap();
     let error = row("c")["error"].as_str().unwrap();
-    assert!(error.starts_with("--encrypt-key-file ") && error.contains("/keys: "), "{error}");
+    assert!(
+        error.starts_with("--encrypt-key-file ") && error.contains("/keys: "),
+        "{error}"
+    );
     assert_eq!(row("b")["keys"], serde_json::json!([first, second]));
     assert_eq!(row("c")["keys"], serde_json::json!([first]));
     fs::remove_dir(c.dir.0.join(".keys.chronik-agent")).unwrap();
-    let answer = a.post("/v1/keys/install", &format!("{{\"key\":\"{two}\"}}")).json();
+    let answer = a
+        .post("/v1/keys/install", &format!("{{\"key\":\"{two}\"}}"))
+        .json();
     assert_eq!(answer["done"], true, "{answer}");
     assert_none_declared_failed(&[&a, &b, &c]);
 }
 
 #[test]
 fn key_mismatch_is_reported_by_both_sides_and_fixed_via_file() {
-    let GeneratedKey { text: one, id: first } = keygen();
-    let GeneratedKey { text: two, id: second } = keygen();
+    let GeneratedKey {
+        text: one,
+        id: first,
+    } = keygen();
+    let GeneratedKey {
+        text: two,
+        id: second,
+    } = keygen();
     let ([a, b, c], _, seeds) = start_encrypted_trio(&one);
     let d = start("d", &loopback().to_string(), &seeds, &[&two]);
     let sees = |agent: &AgentProcess, id: &str| {
         let last = agent.get("/v1/info").json()["encryption"]["last_undecryptable"].clone();
         let error = last["error"].as_str().unwrap_or_default();
         let wanted = format!("wrong key: it is encrypted under key {id}");
-        if error.starts_with(&wanted) { Ok(()) } else { Err(format!("{last}")) }
+        if error.starts_with(&wanted) {
+            Ok(())
+        } else {
+            Err(format!("{last}"))
+        }
     };
     poll_until(TIMEOUT, || sees(&a, &second));
-    let CliOutput { code, stdout: text, .. } =
-        run(["join", &d.http_flag(), seeds.split(',').next().unwrap()]);
-    assert!(code == 1 && text.contains("wrong key, or no chronik-agent there"), "{text}");
+    let CliOutput {
+        code, stdout: text, ..
+    } = run(["join", &d.http_flag(), seeds.split(',').next().unwrap()]);
+    assert!(
+        code == 1 && text.contains("wrong key, or no chronik-agent there"),
+        "{text}"
+    );
     assert_none_declared_failed(&[&a, &b, &c]);
     all_list_members([&d], &[("d", "alive")]).unwrap();
     // A bad file changes nothing; a good one lets it join, without a restart.
@@ -182,9 +280,17 @@ fn key_mismatch_is_reported_by_both_sides_and_fixed_via_file() {
     };
     poll_until(TIMEOUT, problem);
     write_keys(&d.dir, &[&one]);
-    poll_until(TIMEOUT, || all_list_members([&a, &b, &c, &d], &[&ALL_ALIVE[..], &[("d", "alive")]].concat()));
+    poll_until(TIMEOUT, || {
+        all_list_members(
+            [&a, &b, &c, &d],
+            &[&ALL_ALIVE[..], &[("d", "alive")]].concat(),
+        )
+    });
     assert_eq!(d.get("/v1/info").json()["encryption"]["sends"], first);
-    assert_eq!(d.get("/v1/info").json()["encryption"]["trouble"], serde_json::Value::Null);
+    assert_eq!(
+        d.get("/v1/info").json()["encryption"]["trouble"],
+        serde_json::Value::Null
+    );
 }
 
 #[test]
@@ -195,7 +301,14 @@ fn peer_without_key_gets_no_response() {
     let socket = UdpSocket::bind((loopback(), 0)).unwrap();
     let cluster = "chronik".parse().unwrap();
     let mut frames = vec![b"GET / HTTP/1.1\r\n\r\n".to_vec(), vec![0xC7; 200]];
-    for kind in [Kind::Swim, Kind::Goodbye, Kind::Request, Kind::Reply, Kind::Refusal, Kind::Challenge] {
+    for kind in [
+        Kind::Swim,
+        Kind::Goodbye,
+        Kind::Request,
+        Kind::Reply,
+        Kind::Refusal,
+        Kind::Challenge,
+    ] {
         for name in ["chronik", "other"] {
             frames.push(wire::seal(&name.parse().unwrap(), kind, &[7; 60]).to_vec());
         }
@@ -204,26 +317,42 @@ fn peer_without_key_gets_no_response() {
         sealed[1] = 2;
         frames.push(sealed);
     }
-    let before = a.get("/v1/info").json()["counters"]["refused"].as_u64().unwrap();
+    let before = a.get("/v1/info").json()["counters"]["refused"]
+        .as_u64()
+        .unwrap();
     for frame in &frames {
         socket.send_to(frame, to).unwrap();
         let mut stream = TcpStream::connect(to).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stream.write_all(&u32::try_from(frame.len()).unwrap().to_be_bytes()).unwrap();
+        stream
+            .write_all(&u32::try_from(frame.len()).unwrap().to_be_bytes())
+            .unwrap();
         stream.write_all(frame).unwrap();
         let mut answer = Vec::new();
         let ended = stream.read_to_end(&mut answer);
-        assert!(ended.is_ok() || ended.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset));
+        assert!(
+            ended.is_ok() || ended.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset)
+        );
         assert!(answer.is_empty(), "{frame:?} was answered {answer:?}");
     }
     // Wait until all frames have been read, by which time any reply would have been sent.
     poll_until(TIMEOUT, || {
-        let refused = a.get("/v1/info").json()["counters"]["refused"].as_u64().unwrap() - before;
-        if refused >= 2 * frames.len() as u64 { Ok(()) } else { Err(format!("{refused} refused")) }
+        let refused = a.get("/v1/info").json()["counters"]["refused"]
+            .as_u64()
+            .unwrap()
+            - before;
+        if refused >= 2 * frames.len() as u64 {
+            Ok(())
+        } else {
+            Err(format!("{refused} refused"))
+        }
     });
     socket.set_nonblocking(true).unwrap();
     let answered = socket.recv_from(&mut [0; 2048]);
-    assert!(answered.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "a datagram was answered");
+    assert!(
+        answered.is_err_and(|error| error.kind() == ErrorKind::WouldBlock),
+        "a datagram was answered"
+    );
     assert_none_declared_failed(&[&a, &b, &c]);
 }
 
@@ -231,24 +360,42 @@ fn peer_without_key_gets_no_response() {
 fn encrypting_agent_does_not_start_without_valid_key() {
     let dir = TestDir::new();
     let check = |more: &[&str]| {
-        let CliOutput { code, stderr: error, .. } =
-            run([&["--check", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0"], more].concat());
+        let CliOutput {
+            code,
+            stderr: error,
+            ..
+        } = run([
+            &["--check", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0"],
+            more,
+        ]
+        .concat());
         (code, error)
     };
     let (code, error) = check(&["--require-encryption"]);
     assert!(
-        code == 64 && error.contains("--require-encryption") && error.contains("--encrypt-key-file"),
+        code == 64
+            && error.contains("--require-encryption")
+            && error.contains("--encrypt-key-file"),
         "{error}"
     );
     let path = dir.file("keys", "x\n");
     fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
     let (code, error) = check(&["--encrypt-key-file", &path]);
-    assert!(code == 64 && error.contains(&format!("chmod 600 {path}")), "{error}");
+    assert!(
+        code == 64 && error.contains(&format!("chmod 600 {path}")),
+        "{error}"
+    );
     fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     let (code, error) = check(&["--encrypt-key-file", &path]);
-    assert!(code == 64 && error.contains("line 1 is not a valid key"), "{error}");
+    assert!(
+        code == 64 && error.contains("line 1 is not a valid key"),
+        "{error}"
+    );
     let (code, error) = check(&["--encrypt-key-file", "/nowhere/keys"]);
-    assert!(code == 64 && error.contains("--encrypt-key-file /nowhere/keys: No such file"), "{error}");
+    assert!(
+        code == 64 && error.contains("--encrypt-key-file /nowhere/keys: No such file"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -257,15 +404,29 @@ fn keys_endpoint_explains_how_to_enable_encryption() {
     let (status, detail) = agent.get("/v1/keys").problem();
     assert_eq!(
         (status, detail.as_str()),
-        (409, "this agent was started without gossip keys: give every agent --encrypt-key-file first")
+        (
+            409,
+            "this agent was started without gossip keys: give every agent --encrypt-key-file first"
+        )
     );
     for (path, body, wanted) in [
-        ("/v1/keys/install", r#"{"key":"c2VjcmV0"}"#, "`key` is not a valid gossip key: "),
+        (
+            "/v1/keys/install",
+            r#"{"key":"c2VjcmV0"}"#,
+            "`key` is not a valid gossip key: ",
+        ),
         ("/v1/keys/use", r#"{"id":"12"}"#, "`id`: invalid key id: "),
     ] {
         let (status, detail) = agent.post(path, body).problem();
-        assert!(status == 400 && detail.starts_with(wanted) && !detail.contains("c2VjcmV0"), "{detail}");
+        assert!(
+            status == 400 && detail.starts_with(wanted) && !detail.contains("c2VjcmV0"),
+            "{detail}"
+        );
     }
     // An agent that binds to loopback alone needs no warning.
-    assert!(!agent.log().contains("gossip is not encrypted"), "{}", agent.log());
+    assert!(
+        !agent.log().contains("gossip is not encrypted"),
+        "{}",
+        agent.log()
+    );
 }

@@ -32,7 +32,8 @@ fn forgotten_member_vanishes_everywhere_and_can_rejoin() {
     let [mut a, b, mut c] = start_three(&["--encrypt-key-file", &key]);
     let refused = forget(&a, "c");
     assert_eq!(refused.code, 1);
-    let remedy = "is alive: stop its agent first, with `chronik-agent leave` on its host, and then retry";
+    let remedy =
+        "is alive: stop its agent first, with `chronik-agent leave` on its host, and then retry";
     assert!(refused.stderr.contains(remedy), "{refused:?}");
     let asked = run(["forget", "c", &a.http_flag()]);
     assert_eq!(asked.code, 1);
@@ -43,20 +44,31 @@ fn forgotten_member_vanishes_everywhere_and_can_rejoin() {
     });
     let forgotten = forget(&a, "c");
     assert!(
-        forgotten.stdout.starts_with("c (") && forgotten.stdout.ends_with(" is forgotten on every node\n"),
+        forgotten.stdout.starts_with("c (")
+            && forgotten.stdout.ends_with(" is forgotten on every node\n"),
         "{forgotten:?}"
     );
     let began = now();
-    poll_until(Duration::from_secs(10), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    poll_until(Duration::from_secs(10), || {
+        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+    });
     let took = began.elapsed();
-    limits::check(took < Duration::from_secs(1), &format!("forgotten after {took:?}"));
+    limits::check(
+        took < Duration::from_secs(1),
+        &format!("forgotten after {took:?}"),
+    );
     // The removal survives a restart, and anti-entropy does not undo it.
     a.kill();
     a.restart();
-    poll_until(Duration::from_secs(30), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    poll_until(Duration::from_secs(30), || {
+        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+    });
     c.restart();
     poll_until(Duration::from_secs(30), || {
-        all_list_members([&a, &b, &c], &[("a", "alive"), ("b", "alive"), ("c", "alive")])
+        all_list_members(
+            [&a, &b, &c],
+            &[("a", "alive"), ("b", "alive"), ("c", "alive")],
+        )
     });
 }
 
@@ -71,16 +83,21 @@ fn forgotten_member_reappears_after_pause() {
     for agent in [&a, &b] {
         let forgotten = forget(agent, "c");
         assert!(
-            forgotten
-                .stdout
-                .contains("without --encrypt-key-file run the same command on every other node too: "),
+            forgotten.stdout.contains(
+                "without --encrypt-key-file run the same command on every other node too: "
+            ),
             "{forgotten:?}"
         );
-        poll_until(Duration::from_secs(10), || all_list_members([agent], &[("a", "alive"), ("b", "alive")]));
+        poll_until(Duration::from_secs(10), || {
+            all_list_members([agent], &[("a", "alive"), ("b", "alive")])
+        });
     }
     c.signal("CONT");
     poll_until(Duration::from_secs(60), || {
-        all_list_members([&a, &b, &c], &[("a", "alive"), ("b", "alive"), ("c", "alive")])
+        all_list_members(
+            [&a, &b, &c],
+            &[("a", "alive"), ("b", "alive"), ("c", "alive")],
+        )
     });
 }
 
@@ -88,17 +105,33 @@ fn forgotten_member_reappears_after_pause() {
 fn forget_rejects_unknown_node() {
     let agent = AgentProcess::start(&[]);
     let unknown = forget(&agent, "nobody");
-    let error = "no member is called \"nobody\": `chronik-agent members` lists their names and ids\n";
+    let error =
+        "no member is called \"nobody\": `chronik-agent members` lists their names and ids\n";
     assert_eq!(unknown, CliOutput::failed(1, error));
-    let send =
-        |path: &str| agent.send(&format!("DELETE {path} HTTP/1.1\r\nHost: localhost\r\n"), "").problem();
+    let send = |path: &str| {
+        agent
+            .send(
+                &format!("DELETE {path} HTTP/1.1\r\nHost: localhost\r\n"),
+                "",
+            )
+            .problem()
+    };
     let (status, detail) = send("/v1/members/00000000-0000-0000-0000-000000000009");
     assert_eq!(status, 404);
-    assert!(detail.ends_with("is known here: `chronik-agent members` lists the known nodes"), "{detail}");
+    assert!(
+        detail.ends_with("is known here: `chronik-agent members` lists the known nodes"),
+        "{detail}"
+    );
     let (status, detail) = send("/v1/members/box");
     assert_eq!(status, 400);
-    assert!(detail.ends_with("`chronik-agent members` lists the ids"), "{detail}");
-    let me = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    assert!(
+        detail.ends_with("`chronik-agent members` lists the ids"),
+        "{detail}"
+    );
+    let me = agent.get("/v1/self").json()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let (status, detail) = send(&format!("/v1/members/{me}"));
     assert_eq!(status, 409);
     assert!(detail.contains("run `chronik-agent leave`"), "{detail}");

@@ -21,9 +21,28 @@ fn agent_with(log: Stdio, dir: &TestDir, format: &str) -> Child {
     let (addr, socket) = (loopback().to_string(), dir.0.join("api"));
     let http = format!("unix:{}", socket.display());
     let state = dir.0.join("state").display().to_string();
-    let flags = ["--bind", &addr, "--http", &http, "--state-dir", &state, "--log-format", format];
-    let child = agent_command().args(flags).args(["--log-level", "debug"]).stderr(log).spawn().unwrap();
-    poll_until(10 * SECOND, || socket.exists().then_some(()).ok_or_else(|| "no API yet".to_owned()));
+    let flags = [
+        "--bind",
+        &addr,
+        "--http",
+        &http,
+        "--state-dir",
+        &state,
+        "--log-format",
+        format,
+    ];
+    let child = agent_command()
+        .args(flags)
+        .args(["--log-level", "debug"])
+        .stderr(log)
+        .spawn()
+        .unwrap();
+    poll_until(10 * SECOND, || {
+        socket
+            .exists()
+            .then_some(())
+            .ok_or_else(|| "no API yet".to_owned())
+    });
     child
 }
 
@@ -31,13 +50,20 @@ fn agent_with(log: Stdio, dir: &TestDir, format: &str) -> Child {
 fn assert_responds_and_exits(mut agent: Child, dir: &TestDir) {
     let socket = dir.0.join("api").display().to_string();
     let answers = || {
-        crate::support::process::request_over_unix(&socket, "GET /v1/self HTTP/1.1\r\nHost: x\r\n").status()
+        crate::support::process::request_over_unix(&socket, "GET /v1/self HTTP/1.1\r\nHost: x\r\n")
+            .status()
     };
     (0..20).for_each(|_| assert_eq!(answers(), 200));
-    rustix::process::kill_process(rustix::process::Pid::from_child(&agent), rustix::process::Signal::TERM)
-        .unwrap();
+    rustix::process::kill_process(
+        rustix::process::Pid::from_child(&agent),
+        rustix::process::Signal::TERM,
+    )
+    .unwrap();
     let (status, _) = poll_until(limits::timeout(5 * SECOND), || {
-        agent.try_wait().unwrap().ok_or_else(|| "the agent is still running".to_owned())
+        agent
+            .try_wait()
+            .unwrap()
+            .ok_or_else(|| "the agent is still running".to_owned())
     });
     assert_eq!(status.code(), Some(0));
 }
@@ -45,7 +71,13 @@ fn assert_responds_and_exits(mut agent: Child, dir: &TestDir) {
 #[test]
 fn agent_survives_unwritable_log() {
     for format in ["text", "json"] {
-        let full = || -> Stdio { OpenOptions::new().write(true).open("/dev/full").unwrap().into() };
+        let full = || -> Stdio {
+            OpenOptions::new()
+                .write(true)
+                .open("/dev/full")
+                .unwrap()
+                .into()
+        };
         let gone = || -> Stdio {
             let (reader, writer): (PipeReader, PipeWriter) = pipe().unwrap();
             drop(reader);
@@ -96,9 +128,18 @@ fn duplicate_stop_signal_counts_as_one() {
 fn unreachable_member_does_not_flap_and_is_logged_once() {
     let (addrs, seeds) = addrs(3);
     let nowhere = format!("{}:7946", loopback());
-    let mute = start("mute", &addrs[0], &["--join", &seeds, "--advertise", &nowhere]);
-    let others =
-        ["b", "c"].map(|name| start(name, &addrs[usize::from(name == "c") + 1], &["--join", &seeds]));
+    let mute = start(
+        "mute",
+        &addrs[0],
+        &["--join", &seeds, "--advertise", &nowhere],
+    );
+    let others = ["b", "c"].map(|name| {
+        start(
+            name,
+            &addrs[usize::from(name == "c") + 1],
+            &["--join", &seeds],
+        )
+    });
     let warnings = |agent: &AgentProcess| {
         let lines = agent.log();
         lines
@@ -114,31 +155,51 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
     };
     let settle = || {
         poll_until(20 * SECOND, || {
-            others.iter().all(is_settled).then_some(()).ok_or_else(|| others[0].log())
+            others
+                .iter()
+                .all(is_settled)
+                .then_some(())
+                .ok_or_else(|| others[0].log())
         });
     };
-    let sent =
-        |agent: &AgentProcess| agent.get("/v1/info").json()["counters"]["datagrams_out"].as_u64().unwrap();
+    let sent = |agent: &AgentProcess| {
+        agent.get("/v1/info").json()["counters"]["datagrams_out"]
+            .as_u64()
+            .unwrap()
+    };
     settle();
 
     // Until its own warning, each agent suspected the member, and the other may still have to hear of that.
     for agent in &others {
         let enough = sent(agent) + 30;
-        poll_until(30 * SECOND, || (sent(agent) >= enough).then_some(()).ok_or_else(|| agent.log()));
+        poll_until(30 * SECOND, || {
+            (sent(agent) >= enough)
+                .then_some(())
+                .ok_or_else(|| agent.log())
+        });
     }
     settle();
 
     let suspicions = |agent: &AgentProcess| agent.log().matches("name=mute ").count();
-    let before = others.each_ref().map(|agent| (sent(agent), suspicions(agent)));
+    let before = others
+        .each_ref()
+        .map(|agent| (sent(agent), suspicions(agent)));
     // Dozens of probes later nothing has changed.
     for (agent, (sent_before, lines)) in others.iter().zip(before) {
         poll_until(30 * SECOND, || match sent(agent) - sent_before {
             100.. => Ok(()),
             few => Err(format!("{few} datagrams")),
         });
-        assert_eq!((suspicions(agent), warnings(agent)), (lines, 1), "{}", agent.log());
+        assert_eq!(
+            (suspicions(agent), warnings(agent)),
+            (lines, 1),
+            "{}",
+            agent.log()
+        );
         let wanted = [("mute", "alive"), ("b", "alive"), ("c", "alive")];
-        poll_until(limits::timeout(SECOND), || all_list_members([agent], &wanted));
+        poll_until(limits::timeout(SECOND), || {
+            all_list_members([agent], &wanted)
+        });
     }
     let status = others[0].get("/v1/status").json();
     assert_eq!(

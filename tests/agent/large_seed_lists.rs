@@ -19,10 +19,14 @@ const MAX_SEEDS_PER_LIST: usize = 250;
 
 /// Returns a configuration that lists `SEED_COUNT` loopback addresses, only one of which has a listener.
 fn large_seed_config(real: &str) -> String {
-    let mut addrs: Vec<_> = (0..SEED_COUNT - 1).map(|n| format!("{real}:{}", 20_000 + n)).collect();
+    let mut addrs: Vec<_> = (0..SEED_COUNT - 1)
+        .map(|n| format!("{real}:{}", 20_000 + n))
+        .collect();
     addrs.insert(SEED_COUNT / 2, format!("{real}:7946"));
-    let specs: Vec<_> =
-        addrs.chunks(MAX_SEEDS_PER_LIST).map(|list| format!("{:?}", list.join(","))).collect();
+    let specs: Vec<_> = addrs
+        .chunks(MAX_SEEDS_PER_LIST)
+        .map(|list| format!("{:?}", list.join(",")))
+        .collect();
     let mut text = String::new();
     writeln!(text, "retry-join = [{}]", specs.join(",")).unwrap();
     text
@@ -36,7 +40,16 @@ fn finds_live_seed_among_ten_thousand() {
     let config = dir.file("config.toml", &large_seed_config(&addrs[0]));
     let begin = now();
     let bind = loopback().to_string();
-    let flags = ["--node-name", "b", "--bind", &bind, "--bootstrap-expect", "2", "--config", &config];
+    let flags = [
+        "--node-name",
+        "b",
+        "--bind",
+        &bind,
+        "--bootstrap-expect",
+        "2",
+        "--config",
+        &config,
+    ];
     let b = AgentProcess::launch(dir, &flags);
     // Addresses are dialled 56 at a time, and each batch makes the bootstrap decision rescan all of them. That takes
     // half a minute on a busy machine.
@@ -44,13 +57,23 @@ fn finds_live_seed_among_ten_thousand() {
         all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
     });
     let joined = begin.elapsed();
-    limits::check(waited < Duration::from_secs(60), &format!("joined after {waited:?}"));
+    limits::check(
+        waited < Duration::from_secs(60),
+        &format!("joined after {waited:?}"),
+    );
     poll_until(Duration::from_secs(20), || {
         let discovery = b.get("/v1/discovery").json();
-        let listed =
-            discovery["providers"].as_array().unwrap().iter().map(|p| p["addrs"].as_array().unwrap().len());
+        let listed = discovery["providers"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|p| p["addrs"].as_array().unwrap().len());
         let listed: usize = listed.sum();
-        if listed == SEED_COUNT { Ok(()) } else { Err(format!("{listed} addresses")) }
+        if listed == SEED_COUNT {
+            Ok(())
+        } else {
+            Err(format!("{listed} addresses"))
+        }
     });
     let p99 = p99(&b, 300);
     let response = b.get("/v1/bootstrap");
@@ -63,5 +86,8 @@ fn finds_live_seed_among_ten_thousand() {
     check_peak_memory(&b);
     // A message that lists ten thousand addresses would be unusable.
     assert!(response.body.len() < 4_096, "{}", response.body);
-    assert!(b.log().lines().all(|line| line.len() < 16_384), "a line of the log is too long");
+    assert!(
+        b.log().lines().all(|line| line.len() < 16_384),
+        "a line of the log is too long"
+    );
 }

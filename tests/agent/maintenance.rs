@@ -14,7 +14,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 fn wait_for_mode(agent: &AgentProcess, active: bool) {
     poll_until(TIMEOUT, || {
         let status = agent.get("/v1/maintenance").json();
-        (status["active"] == active).then_some(()).ok_or_else(|| status.to_string())
+        (status["active"] == active)
+            .then_some(())
+            .ok_or_else(|| status.to_string())
     });
 }
 
@@ -22,28 +24,51 @@ fn wait_for_mode(agent: &AgentProcess, active: bool) {
 fn maintenance_mode_outlives_the_agent_that_started_it() {
     let (addrs, _) = addrs(3);
     let server = start("server", &addrs[0], &[]);
-    let observer = start("observer", &addrs[1], &["--join", &addrs[0], "--role", "observer"]);
+    let observer = start(
+        "observer",
+        &addrs[1],
+        &["--join", &addrs[0], "--role", "observer"],
+    );
     poll_until(TIMEOUT, || {
-        all_list_members([&server, &observer], &[("observer", "alive"), ("server", "alive")])
+        all_list_members(
+            [&server, &observer],
+            &[("observer", "alive"), ("server", "alive")],
+        )
     });
     let started = run(["maintenance", "on", "--for", "1h", &observer.http_flag()]);
-    assert!(started.stdout.starts_with("maintenance mode is on for another 59m"), "{started:?}");
+    assert!(
+        started
+            .stdout
+            .starts_with("maintenance mode is on for another 59m"),
+        "{started:?}"
+    );
     wait_for_mode(&server, true);
     drop(observer);
     assert_eq!(run(["tags", "set", "rack=1", &server.http_flag()]).code, 0);
     let late = start("late", &addrs[2], &["--join", &addrs[0]]);
     wait_for_mode(&late, true);
     let status = run(["status", &late.http_flag()]);
-    assert!(status.stdout.contains("Note:    maintenance mode is on until "), "{status:?}");
+    assert!(
+        status
+            .stdout
+            .contains("Note:    maintenance mode is on until "),
+        "{status:?}"
+    );
 
-    assert_eq!(run(["maintenance", "off", &late.http_flag()]).stdout, "maintenance mode is off\n");
+    assert_eq!(
+        run(["maintenance", "off", &late.http_flag()]).stdout,
+        "maintenance mode is off\n"
+    );
     wait_for_mode(&server, false);
-    assert_eq!(run(["maintenance", "on", "--for", "2s", &server.http_flag()]).code, 0);
+    assert_eq!(
+        run(["maintenance", "on", "--for", "2s", &server.http_flag()]).code,
+        0
+    );
     wait_for_mode(&server, false);
     poll_until(TIMEOUT, || {
         let log = server.log();
-        let counts =
-            ["started", "ended"].map(|event| log.matches(&format!("maintenance mode {event}")).count());
+        let counts = ["started", "ended"]
+            .map(|event| log.matches(&format!("maintenance mode {event}")).count());
         (counts == [2, 2]).then_some(()).ok_or(log)
     });
 }
@@ -52,9 +77,19 @@ fn maintenance_mode_outlives_the_agent_that_started_it() {
 fn maintenance_mode_works_beside_64_tags_and_is_hidden_among_them() {
     let tags: Vec<_> = (0..64).map(|number| format!("--tag=k{number}=v")).collect();
     let agent = AgentProcess::start(&tags.iter().map(String::as_str).collect::<Vec<_>>());
-    assert_eq!(run(["maintenance", "on", "--for", "1m", &agent.http_flag()]).code, 0);
+    assert_eq!(
+        run(["maintenance", "on", "--for", "1m", &agent.http_flag()]).code,
+        0
+    );
     assert_eq!(run(["tags", "set", "k0=w", &agent.http_flag()]).code, 0);
-    assert!(run(["members", "--format=json", &agent.http_flag()]).stdout.contains("chronik.maintenance"));
+    assert!(
+        run(["members", "--format=json", &agent.http_flag()])
+            .stdout
+            .contains("chronik.maintenance")
+    );
     let listed = run(["members", &agent.http_flag()]).stdout;
-    assert!(listed.contains("k9=v") && !listed.contains("chronik."), "{listed}");
+    assert!(
+        listed.contains("k9=v") && !listed.contains("chronik."),
+        "{listed}"
+    );
 }

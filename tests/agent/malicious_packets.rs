@@ -36,11 +36,17 @@ pub(crate) fn check_peak_memory(agent: &AgentProcess) {
 }
 
 fn refused(agent: &AgentProcess) -> u64 {
-    agent.get("/v1/info").json()["counters"]["refused"].as_u64().unwrap()
+    agent.get("/v1/info").json()["counters"]["refused"]
+        .as_u64()
+        .unwrap()
 }
 
 pub(crate) fn gossip_addr(agent: &AgentProcess) -> SocketAddr {
-    agent.get("/v1/self").json()["bound"].as_str().unwrap().parse().unwrap()
+    agent.get("/v1/self").json()["bound"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap()
 }
 
 /// Asserts that no agent ever declared a member failed. Refuted suspicions are allowed, since they occur on a busy
@@ -48,7 +54,11 @@ pub(crate) fn gossip_addr(agent: &AgentProcess) -> SocketAddr {
 pub(crate) fn assert_none_declared_failed(agents: &[&AgentProcess]) {
     for agent in agents {
         for name in ["a", "b", "c"] {
-            assert!(!ever_logged_status(agent, name, "failed"), "{}", agent.log());
+            assert!(
+                !ever_logged_status(agent, name, "failed"),
+                "{}",
+                agent.log()
+            );
         }
     }
     poll_until(limits::timeout(Duration::from_secs(5)), || {
@@ -82,7 +92,11 @@ pub(crate) fn tapped_trio(more: &[&str]) -> ([AgentProcess; 3], Vec<Vec<u8>>) {
     let streams = TcpListener::bind(tap.local_addr().unwrap()).unwrap();
     let tap_addr = tap.local_addr().unwrap().to_string();
     let flags = [&["--join", &seeds, "--bootstrap-expect", "3"], more].concat();
-    let a = start("a", &addrs[0], &[&flags[..], &["--advertise", &tap_addr]].concat());
+    let a = start(
+        "a",
+        &addrs[0],
+        &[&flags[..], &["--advertise", &tap_addr]].concat(),
+    );
     let (b, c) = (start("b", &addrs[1], &flags), start("c", &addrs[2], &flags));
     let to = gossip_addr(&a);
     // The forwarding threads end with the test process.
@@ -145,7 +159,9 @@ fn hundred_thousand_malicious_datagrams_have_no_effect() {
     let targets = [&a, &b, &c].map(gossip_addr);
     let begin = now();
     for n in 0..DATAGRAMS {
-        socket.send_to(&datagram(&mut rng, &packets), targets[n as usize % 3]).unwrap();
+        socket
+            .send_to(&datagram(&mut rng, &packets), targets[n as usize % 3])
+            .unwrap();
         // The kernel drops datagrams that arrive faster than the agents read them, so an occasional request paces the
         // sender.
         if n % 300 == 0 {
@@ -153,11 +169,15 @@ fn hundred_thousand_malicious_datagrams_have_no_effect() {
         }
     }
     println!("{DATAGRAMS} datagrams sent in {:?}", begin.elapsed());
-    poll_until(limits::timeout(Duration::from_secs(5)), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    poll_until(limits::timeout(Duration::from_secs(5)), || {
+        all_list_members([&a, &b, &c], &ALL_ALIVE)
+    });
     // The counters are published once a second.
     let refused = poll_until(limits::timeout(Duration::from_secs(5)), || {
         let refused = refused(&a) - before;
-        (refused > u64::from(DATAGRAMS) / 6).then_some(refused).ok_or_else(|| format!("{refused} refused"))
+        (refused > u64::from(DATAGRAMS) / 6)
+            .then_some(refused)
+            .ok_or_else(|| format!("{refused} refused"))
     });
     println!("refused by the first: {refused:?} of {}", DATAGRAMS / 3);
     for agent in [&a, &b, &c] {
@@ -185,8 +205,16 @@ fn api_responds_during_datagram_flood() {
         })
     };
     let floods: Vec<_> = (0..2).map(flood).collect();
-    let taken_in = || a.get("/v1/info").json()["counters"]["datagrams_in"].as_u64().unwrap();
-    let pouring = || Some(taken_in()).filter(|count| *count > 10_000).ok_or_else(|| "no flood".to_owned());
+    let taken_in = || {
+        a.get("/v1/info").json()["counters"]["datagrams_in"]
+            .as_u64()
+            .unwrap()
+    };
+    let pouring = || {
+        Some(taken_in())
+            .filter(|count| *count > 10_000)
+            .ok_or_else(|| "no flood".to_owned())
+    };
     let (before, _) = poll_until(limits::timeout(Duration::from_secs(10)), pouring);
     for _ in 0..5 {
         let begin = now();
@@ -194,10 +222,17 @@ fn api_responds_during_datagram_flood() {
         assert_eq!(response.status(), 200);
         let took = begin.elapsed();
         println!("a join was answered in {took:?}");
-        limits::check(took < Duration::from_secs(2), &format!("a join took {took:?}"));
+        limits::check(
+            took < Duration::from_secs(2),
+            &format!("a join took {took:?}"),
+        );
     }
     // The counters are published once a second.
-    let more = || Some(taken_in()).filter(|count| *count > before).ok_or_else(|| "no flood".to_owned());
+    let more = || {
+        Some(taken_in())
+            .filter(|count| *count > before)
+            .ok_or_else(|| "no flood".to_owned())
+    };
     let (after, _) = poll_until(limits::timeout(Duration::from_secs(5)), more);
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
     floods.into_iter().for_each(|flood| flood.join().unwrap());
@@ -207,7 +242,10 @@ fn api_responds_during_datagram_flood() {
 
 /// Opens a TCP connection from the given loopback address.
 fn connect_from(host: Ipv4Addr, to: SocketAddr) -> TcpStream {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind((host, 0).into()).unwrap();
@@ -220,7 +258,9 @@ fn connect_from(host: Ipv4Addr, to: SocketAddr) -> TcpStream {
 /// Returns true if the peer has closed the connection, and false if it has sent nothing.
 fn is_closed(stream: &mut TcpStream) -> bool {
     let mut answer = [0; 64];
-    stream.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+    stream
+        .set_read_timeout(Some(Duration::from_millis(1)))
+        .unwrap();
     match stream.read(&mut answer) {
         Ok(0) => true,
         Ok(_) => panic!("the agent responded to an untrusted peer: {answer:?}"),
@@ -251,9 +291,16 @@ fn untrusted_connections_are_closed_cheaply() {
     for payload in payloads {
         let mut stream = TcpStream::connect(to).unwrap();
         stream.write_all(payload).unwrap();
-        let end = || is_closed(&mut stream).then_some(()).ok_or_else(|| format!("open after {payload:?}"));
+        let end = || {
+            is_closed(&mut stream)
+                .then_some(())
+                .ok_or_else(|| format!("open after {payload:?}"))
+        };
         let (_, took) = poll_until(EXCHANGE_TIMEOUT / 2, end);
-        limits::check(took < Duration::from_secs(2), &format!("closed after {took:?}"));
+        limits::check(
+            took < Duration::from_secs(2),
+            &format!("closed after {took:?}"),
+        );
     }
     // The counters are published once a second.
     let counted = || match refused(&a) - before {
@@ -276,7 +323,12 @@ fn untrusted_connections_are_closed_cheaply() {
     };
     let (one, other) = (loopback(), loopback());
     let mut greedy = slow(one, 300);
-    let mut end = || greedy.iter_mut().filter_map(|stream| is_closed(stream).then_some(())).count();
+    let mut end = || {
+        greedy
+            .iter_mut()
+            .filter_map(|stream| is_closed(stream).then_some(()))
+            .count()
+    };
     poll_until(Duration::from_secs(5), || match end() {
         276 => Ok(()),
         count => Err(format!("{count} of 300 streams of one host are closed")),
@@ -286,14 +338,29 @@ fn untrusted_connections_are_closed_cheaply() {
     // Meanwhile the cluster still detects a crash, and a rejoin, which needs a TCP connection.
     b.kill();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
-    poll_until(limits::timeout(Duration::from_secs(3)), || all_list_members([&a, &c], &gone));
+    poll_until(limits::timeout(Duration::from_secs(3)), || {
+        all_list_members([&a, &c], &gone)
+    });
     b.restart();
-    poll_until(limits::timeout(Duration::from_secs(3)), || all_list_members([&a, &b, &c], &ALL_ALIVE));
-    assert!(opened.elapsed() < EXCHANGE_TIMEOUT, "the member rejoined only after the slow streams timed out");
-    println!("peak of resident memory after {} slow streams: {} MB", slow.len(), rss_mb(&a));
+    poll_until(limits::timeout(Duration::from_secs(3)), || {
+        all_list_members([&a, &b, &c], &ALL_ALIVE)
+    });
+    assert!(
+        opened.elapsed() < EXCHANGE_TIMEOUT,
+        "the member rejoined only after the slow streams timed out"
+    );
+    println!(
+        "peak of resident memory after {} slow streams: {} MB",
+        slow.len(),
+        rss_mb(&a)
+    );
     check_peak_memory(&a);
     for mut stream in slow {
-        let end = || is_closed(&mut stream).then_some(()).ok_or_else(|| "a slow stream is open".to_owned());
+        let end = || {
+            is_closed(&mut stream)
+                .then_some(())
+                .ok_or_else(|| "a slow stream is open".to_owned())
+        };
         poll_until(Duration::from_secs(15), end);
     }
 }
@@ -314,8 +381,15 @@ fn maximum_size_frames_do_not_exhaust_memory() {
             })
         })
         .collect();
-    let streams: Vec<_> = senders.into_iter().map(|sender| sender.join().unwrap()).collect();
-    println!("peak of resident memory with {} long frames: {} MB", streams.len(), rss_mb(&a));
+    let streams: Vec<_> = senders
+        .into_iter()
+        .map(|sender| sender.join().unwrap())
+        .collect();
+    println!(
+        "peak of resident memory with {} long frames: {} MB",
+        streams.len(),
+        rss_mb(&a)
+    );
     check_peak_memory(&a);
     assert_none_declared_failed(&[&a, &b, &c]);
 }

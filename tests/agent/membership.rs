@@ -25,38 +25,57 @@ fn three_agents_converge_in_any_start_order() {
             agents.push(start(names[*n], &addrs[*n], &flags));
         }
         // The first two have met before the last one starts.
-        poll_until(limits::timeout(5 * SECOND), || match statuses(&agents[0]).len() {
-            2 => Ok(()),
-            count => Err(format!("{count} members")),
+        poll_until(limits::timeout(5 * SECOND), || {
+            match statuses(&agents[0]).len() {
+                2 => Ok(()),
+                count => Err(format!("{count} members")),
+            }
         });
         let quorum = agents[0].get("/v1/quorum").json();
-        assert_eq!((&quorum["expect_met"], &quorum["voters_alive"]), (&json!(false), &json!(2)));
+        assert_eq!(
+            (&quorum["expect_met"], &quorum["voters_alive"]),
+            (&json!(false), &json!(2))
+        );
         let begin = now();
         agents.push(start(names[order[2]], &addrs[order[2]], &flags));
-        poll_until(limits::timeout(SECOND.saturating_sub(begin.elapsed())), || {
-            all_list_members(&agents, &ALL_ALIVE)
-        });
-        println!("{order:?}: all agents list three members {:?} after the last start", begin.elapsed());
+        poll_until(
+            limits::timeout(SECOND.saturating_sub(begin.elapsed())),
+            || all_list_members(&agents, &ALL_ALIVE),
+        );
+        println!(
+            "{order:?}: all agents list three members {:?} after the last start",
+            begin.elapsed()
+        );
         let quorum = agents[0].get("/v1/quorum").json();
-        assert_eq!((&quorum["expect_met"], &quorum["status"]), (&json!(true), &json!("forming")));
+        assert_eq!(
+            (&quorum["expect_met"], &quorum["status"]),
+            (&json!(true), &json!("forming"))
+        );
     }
 }
 
 #[test]
 fn crash_and_rejoin_with_same_id_are_detected() {
     let [a, mut b, c] = start_trio(&[]);
-    let id = |agent: &crate::support::process::AgentProcess| agent.get("/v1/self").json()["id"].clone();
+    let id =
+        |agent: &crate::support::process::AgentProcess| agent.get("/v1/self").json()["id"].clone();
     let before = id(&b);
     b.kill();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
-    let (_, took) = poll_until(limits::timeout(3 * SECOND), || all_list_members([&a, &c], &gone));
+    let (_, took) = poll_until(limits::timeout(3 * SECOND), || {
+        all_list_members([&a, &c], &gone)
+    });
     println!("all agents detected the crash after {took:?}");
     let begin = now();
     b.restart();
-    poll_until(limits::timeout(SECOND.saturating_sub(begin.elapsed())), || {
-        all_list_members([&a, &b, &c], &ALL_ALIVE)
-    });
-    println!("all agents list it again {:?} after its restart", begin.elapsed());
+    poll_until(
+        limits::timeout(SECOND.saturating_sub(begin.elapsed())),
+        || all_list_members([&a, &b, &c], &ALL_ALIVE),
+    );
+    println!(
+        "all agents list it again {:?} after its restart",
+        begin.elapsed()
+    );
     assert_eq!(id(&b), before);
 }
 
@@ -73,17 +92,24 @@ fn sigterm_leaves_without_failure() {
     });
     println!("exited {took:?} after the signal; listed as left by all {more:?} later");
     for agent in [&a, &c] {
-        assert!(!ever_logged_status(agent, "b", "failed") && !ever_logged_status(agent, "b", "suspect"));
+        assert!(
+            !ever_logged_status(agent, "b", "failed") && !ever_logged_status(agent, "b", "suspect")
+        );
     }
     b.restart();
-    poll_until(limits::timeout(2 * SECOND), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    poll_until(limits::timeout(2 * SECOND), || {
+        all_list_members([&a, &b, &c], &ALL_ALIVE)
+    });
 }
 
 #[test]
 fn api_leave_is_graceful() {
     let [a, mut b, c] = start_trio(&[]);
     let response = b.post("/v1/leave", "");
-    assert_eq!((response.status(), response.body.as_str()), (200, "{\"left\":true}\n"));
+    assert_eq!(
+        (response.status(), response.body.as_str()),
+        (200, "{\"left\":true}\n")
+    );
     assert_eq!(b.wait_for_exit(), 0);
     poll_until(limits::timeout(SECOND), || {
         all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")])
@@ -97,18 +123,29 @@ fn second_signal_aborts_graceful_leave() {
     b.signal("TERM");
     // The first signal must have been caught, or the second would count as the first.
     poll_until(limits::timeout(SECOND), || {
-        b.log().contains("leaving the cluster").then_some(()).ok_or_else(|| b.log())
+        b.log()
+            .contains("leaving the cluster")
+            .then_some(())
+            .ok_or_else(|| b.log())
     });
     let begin = now();
     // Signals that immediately follow the first one count as the same stop request.
     poll_until(limits::timeout(SECOND), || {
         b.signal("INT");
-        b.log().contains("stopped by a second signal").then_some(()).ok_or_else(|| b.log())
+        b.log()
+            .contains("stopped by a second signal")
+            .then_some(())
+            .ok_or_else(|| b.log())
     });
     assert_eq!(b.wait_for_exit(), 1);
     let took = begin.elapsed();
     limits::check(took < SECOND, &format!("the exit took {took:?}"));
-    assert!(b.log().contains("stopped by a second signal before the leave was announced"), "{}", b.log());
+    assert!(
+        b.log()
+            .contains("stopped by a second signal before the leave was announced"),
+        "{}",
+        b.log()
+    );
 }
 
 #[test]
@@ -117,16 +154,24 @@ fn stalled_agent_does_not_declare_peers_failed() {
     b.signal("STOP");
     let begin = now();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
-    poll_until(limits::timeout(3 * SECOND), || all_list_members([&a, &c], &gone));
+    poll_until(limits::timeout(3 * SECOND), || {
+        all_list_members([&a, &c], &gone)
+    });
     poll_until(6 * SECOND, || match begin.elapsed() {
         passed if passed >= 5 * SECOND => Ok(()),
         passed => Err(format!("only {passed:?} have passed")),
     });
     b.signal("CONT");
-    let (_, took) = poll_until(limits::timeout(3 * SECOND), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    let (_, took) = poll_until(limits::timeout(3 * SECOND), || {
+        all_list_members([&a, &b, &c], &ALL_ALIVE)
+    });
     println!("all agents list three members {took:?} after it resumed");
     for (observer, healthy) in [(&a, "c"), (&b, "a"), (&b, "c"), (&c, "a")] {
-        assert!(!ever_logged_status(observer, healthy, "failed"), "{}", observer.log());
+        assert!(
+            !ever_logged_status(observer, healthy, "failed"),
+            "{}",
+            observer.log()
+        );
     }
 }
 
@@ -137,13 +182,24 @@ fn two_of_three_expected_servers_are_not_enough() {
     let agents = [start("a", &addrs[0], &flags), start("b", &addrs[1], &flags)];
     let observer = start("o", &addrs[2], &["--join", &seeds, "--role", "observer"]);
     let there = [("a", "alive"), ("b", "alive"), ("o", "alive")];
-    poll_until(limits::timeout(3 * SECOND), || all_list_members([&agents[0], &agents[1], &observer], &there));
+    poll_until(limits::timeout(3 * SECOND), || {
+        all_list_members([&agents[0], &agents[1], &observer], &there)
+    });
     for agent in &agents {
         let quorum = agent.get("/v1/quorum").json();
-        let fields =
-            ["status", "voters", "voters_alive", "expect_met", "has_quorum"].map(|key| quorum[key].clone());
+        let fields = [
+            "status",
+            "voters",
+            "voters_alive",
+            "expect_met",
+            "has_quorum",
+        ]
+        .map(|key| quorum[key].clone());
         assert_eq!(json!(fields), json!(["forming", 3, 2, false, false]));
-        assert_eq!(quorum["reasons"][0], "waiting for servers: 2 of 3 expected are alive");
+        assert_eq!(
+            quorum["reasons"][0],
+            "waiting for servers: 2 of 3 expected are alive"
+        );
     }
     let servers = observer.get("/v1/members?role=server").json();
     assert_eq!(servers["members"].as_array().unwrap().len(), 2);
@@ -152,7 +208,14 @@ fn two_of_three_expected_servers_are_not_enough() {
 #[test]
 fn endpoints_and_tags_propagate_to_peers() {
     let (addrs, seeds) = addrs(2);
-    let flags = ["--join", &seeds, "--endpoint", "raft=:5001,kafka=db1:9092", "--tag", "zone=a"];
+    let flags = [
+        "--join",
+        &seeds,
+        "--endpoint",
+        "raft=:5001,kafka=db1:9092",
+        "--tag",
+        "zone=a",
+    ];
     let a = start("a", &addrs[0], &flags);
     let b = start("b", &addrs[1], &["--join", &seeds]);
     let raft = format!("{}:5001", addrs[0]);
@@ -160,7 +223,9 @@ fn endpoints_and_tags_propagate_to_peers() {
         let members = b.get("/v1/members?tag=zone=a").json();
         let endpoints = &members["members"][0]["endpoints"];
         let wanted = json!({"kafka": "db1:9092", "raft": raft});
-        (*endpoints == wanted).then_some(()).ok_or_else(|| members.to_string())
+        (*endpoints == wanted)
+            .then_some(())
+            .ok_or_else(|| members.to_string())
     });
     drop(a);
 }
@@ -174,16 +239,29 @@ fn long_poll_wakes_when_member_fails() {
     let killed = now();
     let wait = 10 * SECOND;
     let statuses = loop {
-        let response = a.get(&format!("/v1/members?index={index}&wait={}s", wait.as_secs()));
+        let response = a.get(&format!(
+            "/v1/members?index={index}&wait={}s",
+            wait.as_secs()
+        ));
         response.header("x-chronik-index").clone_into(&mut index);
         let members = response.json()["members"].clone();
         let status = |name: &str| {
-            let member = members.as_array().unwrap().iter().find(|member| member["name"] == name).cloned();
-            member.map_or(String::new(), |member| member["status"].as_str().unwrap().to_owned())
+            let member = members
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|member| member["name"] == name)
+                .cloned();
+            member.map_or(String::new(), |member| {
+                member["status"].as_str().unwrap().to_owned()
+            })
         };
         let woken = killed.elapsed();
         println!("woken {woken:?} after the crash: it is {}", status("b"));
-        assert!(woken < wait, "the long poll was not woken before it timed out");
+        assert!(
+            woken < wait,
+            "the long poll was not woken before it timed out"
+        );
         if status("b") == "failed" {
             break ["a", "b", "c"].map(status);
         }
@@ -198,18 +276,37 @@ fn agent_without_seeds_can_be_joined_manually() {
     let a = start("a", &loopback().to_string(), &[]);
     let addr = loopback().to_string();
     let b = start("b", &addr, &[]);
-    let answer = a.post("/v1/join", &format!("{{\"addrs\":[\"{addr}\",\"127.0.0.1:1\"]}}")).json();
+    let answer = a
+        .post(
+            "/v1/join",
+            &format!("{{\"addrs\":[\"{addr}\",\"127.0.0.1:1\"]}}"),
+        )
+        .json();
     assert_eq!(answer["joined"], 1, "{answer}");
-    poll_until(limits::timeout(SECOND), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
-    let refused = answer["results"].as_array().unwrap().iter().find(|result| result["error"].is_string());
-    assert_eq!(refused.unwrap()["error"], "connection refused: nothing listens there");
+    poll_until(limits::timeout(SECOND), || {
+        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+    });
+    let refused = answer["results"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|result| result["error"].is_string());
+    assert_eq!(
+        refused.unwrap()["error"],
+        "connection refused: nothing listens there"
+    );
 }
 
 #[test]
 fn joining_api_port_is_diagnosed() {
     let a = start("a", &loopback().to_string(), &[]);
     let b = start("b", &loopback().to_string(), &[]);
-    let answer = a.post("/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", b.http)).json();
+    let answer = a
+        .post("/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", b.http))
+        .json();
     let why = "the response is not gossip: use the peer's --bind port, not its --http port";
-    assert_eq!((&answer["joined"], &answer["results"][0]["error"]), (&json!(0), &json!(why)));
+    assert_eq!(
+        (&answer["joined"], &answer["results"][0]["error"]),
+        (&json!(0), &json!(why))
+    );
 }

@@ -16,11 +16,17 @@ use crate::{
 
 /// Answers every request as an agent that speaks only protocol 3.
 fn serve_newer(listener: &TcpListener) {
-    let reply = framed(&wire::seal(&"chronik".parse().unwrap(), Kind::Reply, b"\x82\x08\x82\x03\x03"));
+    let reply = framed(&wire::seal(
+        &"chronik".parse().unwrap(),
+        Kind::Reply,
+        b"\x82\x08\x82\x03\x03",
+    ));
     for mut stream in listener.incoming().flatten() {
         let mut length = [0; 4];
         if stream.read_exact(&mut length).is_ok()
-            && stream.read_exact(&mut vec![0; u32::from_be_bytes(length) as usize]).is_ok()
+            && stream
+                .read_exact(&mut vec![0; u32::from_be_bytes(length) as usize])
+                .is_ok()
         {
             stream.write_all(&reply).ok();
         }
@@ -33,7 +39,10 @@ fn seed_with_newer_protocol_blocks_bootstrap_until_declared_gone() {
     let newer = &places[3].gossip;
     let listener = TcpListener::bind(newer).unwrap();
     thread::spawn(move || serve_newer(&listener));
-    let agents: Vec<_> = places[..3].iter().map(|place| place.start_server(&seeds(&places))).collect();
+    let agents: Vec<_> = places[..3]
+        .iter()
+        .map(|place| place.start_server(&seeds(&places)))
+        .collect();
     let expected = format!("incompatible agent at {newer} (newer protocol version)");
     for agent in &agents {
         let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
@@ -41,18 +50,40 @@ fn seed_with_newer_protocol_blocks_bootstrap_until_declared_gone() {
                 && answer["reasons"][0]["cause"] == "incompatible_peer"
         });
         let reason = answer["reasons"][0].to_string();
-        assert!(reason.contains(&expected) && reason.contains("upgrade this agent"), "{reason}");
+        assert!(
+            reason.contains(&expected) && reason.contains("upgrade this agent"),
+            "{reason}"
+        );
     }
     for agent in &agents {
-        let ended = run(["bootstrap", "vouch", "--gone", newer, "--yes", &agent.http_flag()]);
+        let ended = run([
+            "bootstrap",
+            "vouch",
+            "--gone",
+            newer,
+            "--yes",
+            &agent.http_flag(),
+        ]);
         assert_eq!(ended.code, 0, "{ended:?}");
     }
     for agent in &agents {
-        wait_until(agent, PEEK_DECISION_PATH, |answer| answer["cluster_id"].is_string());
-        assert_eq!(agent.log().matches("cannot gossip with an incompatible agent").count(), 1);
+        wait_until(agent, PEEK_DECISION_PATH, |answer| {
+            answer["cluster_id"].is_string()
+        });
+        assert_eq!(
+            agent
+                .log()
+                .matches("cannot gossip with an incompatible agent")
+                .count(),
+            1
+        );
         let members = agent.get("/v1/members").json();
-        let versions: Vec<_> =
-            members["members"].as_array().unwrap().iter().map(|it| &it["version"]).collect();
+        let versions: Vec<_> = members["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| &it["version"])
+            .collect();
         assert_eq!(versions, [env!("CARGO_PKG_VERSION"); 3]);
     }
 }

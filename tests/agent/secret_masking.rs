@@ -60,7 +60,9 @@ fn start_rejecting_ec2() -> SocketAddr {
     thread::spawn(move || {
         for mut stream in listener.incoming().map_while(Result::ok) {
             let mut head = [0; 16 * 1024];
-            let Ok(1..) = stream.read(&mut head) else { continue };
+            let Ok(1..) = stream.read(&mut head) else {
+                continue;
+            };
             let body = "<Response><Errors><Error><Code>AuthFailure</Code><Message>no</Message></Error></Errors>\
                         <RequestID>1</RequestID></Response>";
             write!(
@@ -91,13 +93,20 @@ fn assert_no_secret(place: &str, message: &str) {
 #[test]
 fn no_output_contains_a_secret() {
     let dir = TestDir::new();
-    for (name, secret) in [("token", TOKEN), ("id", FILE_ID), ("key", FILE_KEY), ("session", FILE_SESSION)] {
+    for (name, secret) in [
+        ("token", TOKEN),
+        ("id", FILE_ID),
+        ("key", FILE_KEY),
+        ("session", FILE_SESSION),
+    ] {
         write_secret(&dir, name, secret);
     }
     let (place, ec2) = (dir.0.display().to_string(), start_rejecting_ec2());
-    let common =
-        format!("provider=aws tag_key=chronik tag_value=server region=us-east-1 endpoint=http://{ec2}");
-    let given = format!("{common} access_key_id={ID} secret_access_key={KEY} session_token={SESSION}");
+    let common = format!(
+        "provider=aws tag_key=chronik tag_value=server region=us-east-1 endpoint=http://{ec2}"
+    );
+    let given =
+        format!("{common} access_key_id={ID} secret_access_key={KEY} session_token={SESSION}");
     let filed = format!(
         "{common} access_key_id=file:{place}/id secret_access_key=file:{place}/key session_token=file:{place}/session"
     );
@@ -106,23 +115,46 @@ fn no_output_contains_a_secret() {
         &format!("retry-join = [{given:?}, {filed:?}]\nhttp-token-file = \"{place}/token\"\n"),
     );
     let config = format!("{place}/config.toml");
-    let flags = ["--bind", "127.0.0.1:0", "--node-name", "box", "--log-level", "trace", "--config", &config];
+    let flags = [
+        "--bind",
+        "127.0.0.1:0",
+        "--node-name",
+        "box",
+        "--log-level",
+        "trace",
+        "--config",
+        &config,
+    ];
     let mut agent = AgentProcess::launch(dir, &flags);
     poll_until(Duration::from_secs(60), || {
         let discovery = agent.get("/v1/discovery").json();
         let refused = |provider: &serde_json::Value| provider["failures"].as_u64().unwrap() > 1;
-        let all = discovery["providers"].as_array().unwrap().iter().all(refused);
-        if all { Ok(()) } else { Err(discovery.to_string()) }
+        let all = discovery["providers"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(refused);
+        if all {
+            Ok(())
+        } else {
+            Err(discovery.to_string())
+        }
     });
     for path in PATHS {
         assert_no_secret(path, &agent.get(path).body);
         for token in [TOKEN, WRONG_TOKEN] {
-            let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n");
+            let head = format!(
+                "GET {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n"
+            );
             assert_no_secret(path, &agent.send(&head, "").body);
             let head = format!(
                 "POST /v1/join HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\nContent-Type: application/json\r\n"
             );
-            let response = request(&mut TcpStream::connect(agent.http).unwrap(), &head, r#"{"addrs":[]}"#);
+            let response = request(
+                &mut TcpStream::connect(agent.http).unwrap(),
+                &head,
+                r#"{"addrs":[]}"#,
+            );
             assert_no_secret("the answer to a join", &response.body);
         }
     }
@@ -130,22 +162,50 @@ fn no_output_contains_a_secret() {
     let bind = "127.0.0.1:0";
     let commands: [&[&str]; 8] = [
         &["--check", "--bind", bind, "--config", &config],
-        &["--check", "--bind", bind, "--retry-join", &given, "--http-token-file", &format!("{place}/id")],
-        &["--check", "--bind", bind, "--retry-join", &format!("{given} nonsense=1")],
+        &[
+            "--check",
+            "--bind",
+            bind,
+            "--retry-join",
+            &given,
+            "--http-token-file",
+            &format!("{place}/id"),
+        ],
+        &[
+            "--check",
+            "--bind",
+            bind,
+            "--retry-join",
+            &format!("{given} nonsense=1"),
+        ],
         &["discover", &given],
         &["discover", &filed],
         &["info", &agent.http_flag(), &token],
         &["discovery", &agent.http_flag(), &token, "--format", "json"],
-        &["debug", "bundle", &agent.http_flag(), &token, "--output", "-"],
+        &[
+            "debug",
+            "bundle",
+            &agent.http_flag(),
+            &token,
+            "--output",
+            "-",
+        ],
     ];
     for command in commands {
-        let CliOutput { stdout: out, stderr: error, .. } = run(command);
+        let CliOutput {
+            stdout: out,
+            stderr: error,
+            ..
+        } = run(command);
         assert_no_secret(command[0], &out);
         assert_no_secret(command[0], &error);
     }
     let process = format!("/proc/{}", agent.pid());
     for file in ["cmdline", "comm"] {
-        assert_no_secret(file, &fs::read_to_string(format!("{process}/{file}")).unwrap());
+        assert_no_secret(
+            file,
+            &fs::read_to_string(format!("{process}/{file}")).unwrap(),
+        );
     }
     agent.signal("TERM");
     agent.wait_for_exit();
@@ -156,6 +216,9 @@ fn no_output_contains_a_secret() {
     );
     assert_no_secret("the log", &log);
     for file in ["node.json", "lock"] {
-        assert_no_secret(file, &fs::read_to_string(agent.dir.0.join("state").join(file)).unwrap_or_default());
+        assert_no_secret(
+            file,
+            &fs::read_to_string(agent.dir.0.join("state").join(file)).unwrap_or_default(),
+        );
     }
 }

@@ -26,10 +26,17 @@ pub(crate) fn peer(place: &AgentSlot) -> String {
 
 #[track_caller]
 pub(crate) fn adopt(agent: &AgentProcess, index: u32, members: &[String]) {
-    let voters: Vec<Value> = members.iter().map(|member| json!({"endpoint": {"peer": member}})).collect();
-    let report =
-        json!({"cluster_id": adopted_cluster_id(), "config_index": index, "voters": voters, "adopt": true});
-    assert_eq!(agent.put("/v1/bootstrap/established", &report.to_string()).status(), 200);
+    let voters: Vec<Value> = members
+        .iter()
+        .map(|member| json!({"endpoint": {"peer": member}}))
+        .collect();
+    let report = json!({"cluster_id": adopted_cluster_id(), "config_index": index, "voters": voters, "adopt": true});
+    assert_eq!(
+        agent
+            .put("/v1/bootstrap/established", &report.to_string())
+            .status(),
+        200
+    );
 }
 
 #[test]
@@ -40,20 +47,34 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
     stub.set_members(7, &[&own]);
     let agent = place.start(&["--server", &stub.flag()]);
     let troubles = |wanted: &str| {
-        wait_until(&agent, "/v1/self", |answer| answer["driver"]["troubles"].to_string().contains(wanted))
+        wait_until(&agent, "/v1/self", |answer| {
+            answer["driver"]["troubles"].to_string().contains(wanted)
+        })
     };
     // The cluster has not been adopted yet.
-    wait_until(&agent, "/v1/self", |answer| answer["driver"]["answers"] == true);
+    wait_until(&agent, "/v1/self", |answer| {
+        answer["driver"]["answers"] == true
+    });
     assert_eq!(
         agent.get(PEEK_DECISION_PATH).json()["cluster_id"],
         Value::Null,
         "a cluster must not be adopted automatically"
     );
     adopt(&agent, 1, std::slice::from_ref(&own));
-    let before = wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["config_index"] == 7);
-    assert_eq!((&before["decision"], &before["established"]), (&json!("resume"), &json!(true)));
-    let up = wait_until(&agent, "/v1/members", |answer| answer["members"][0]["server"] == "up");
-    assert_eq!(up["members"][0]["endpoints"], json!({"client": own.replace("2380", "2379"), "peer": own}));
+    let before = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        answer["config_index"] == 7
+    });
+    assert_eq!(
+        (&before["decision"], &before["established"]),
+        (&json!("resume"), &json!(true))
+    );
+    let up = wait_until(&agent, "/v1/members", |answer| {
+        answer["members"][0]["server"] == "up"
+    });
+    assert_eq!(
+        up["members"][0]["endpoints"],
+        json!({"client": own.replace("2380", "2379"), "peer": own})
+    );
 
     let huge = "x".repeat(300_000);
     for (response, wanted) in [
@@ -70,32 +91,61 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
         ("what", "invalid HTTP version"),
         ("", "connection closed before message completed"),
         (
-            &ok(r#"{"header":{"cluster_id":"43","member_id":"1"},"version":"3.4.99","leader":"1"}"#),
+            &ok(
+                r#"{"header":{"cluster_id":"43","member_id":"1"},"version":"3.4.99","leader":"1"}"#,
+            ),
             "answered for two servers, 1 of cluster 2b and 1 of cluster 2a: set --server",
         ),
     ] {
         stub.set_status_response(response);
         let report = troubles(wanted);
         assert!(
-            report["driver"]["troubles"][0].as_str().unwrap().starts_with(&format!("etcd at {}", stub.url))
+            report["driver"]["troubles"][0]
+                .as_str()
+                .unwrap()
+                .starts_with(&format!("etcd at {}", stub.url))
         );
         assert_eq!(report["driver"]["answers"], false);
     }
     stub.stop_responding();
     troubles("gave no answer within");
-    assert_eq!(agent.get("/v1/voters").json()["state"], "down", "a timeout does not excuse earlier errors");
-    wait_until(&agent, "/v1/members", |answer| answer["members"][0]["server"] == "silent");
+    assert_eq!(
+        agent.get("/v1/voters").json()["state"],
+        "down",
+        "a timeout does not excuse earlier errors"
+    );
+    wait_until(&agent, "/v1/members", |answer| {
+        answer["members"][0]["server"] == "silent"
+    });
     let after = agent.get(PEEK_DECISION_PATH).json();
-    for field in ["decision", "cluster_id", "established", "config_index", "voters"] {
+    for field in [
+        "decision",
+        "cluster_id",
+        "established",
+        "config_index",
+        "voters",
+    ] {
         assert_eq!(before[field], after[field], "{field}");
     }
-    let warnings =
-        agent.log().lines().filter(|line| line.contains("WARN") && line.contains("etcd at")).count();
-    assert_eq!(warnings, 1, "expected one warning per minute:\n{}", agent.log());
+    let warnings = agent
+        .log()
+        .lines()
+        .filter(|line| line.contains("WARN") && line.contains("etcd at"))
+        .count();
+    assert_eq!(
+        warnings,
+        1,
+        "expected one warning per minute:\n{}",
+        agent.log()
+    );
 
     stub.set_members(9, &[&own]);
-    wait_until(&agent, "/v1/self", |answer| answer["driver"]["troubles"] == json!([]));
-    wait_until(&agent, "/v1/members", |answer| answer["members"][0]["server"] == "up");
+    wait_until(&agent, "/v1/self", |answer| {
+        answer["driver"]["troubles"] == json!([])
+    });
+    wait_until(&agent, "/v1/members", |answer| {
+        answer["members"][0]["server"] == "up"
+    });
     stub.stop_responding();
     troubles("gave no answer within");
     assert_eq!(agent.get("/v1/voters").json()["state"], "unknown");
@@ -108,7 +158,9 @@ fn server_at_unadvertised_address_is_not_treated_as_local() {
     stub.set_members(7, &["10.9.9.9:2380"]);
     let agent = place.start(&["--server", &stub.flag()]);
     let report = wait_until(&agent, "/v1/self", |answer| {
-        answer["driver"]["troubles"].as_array().is_some_and(|all| !all.is_empty())
+        answer["driver"]["troubles"]
+            .as_array()
+            .is_some_and(|all| !all.is_empty())
     });
     let expected = format!(
         "etcd at {} has the peer address 10.9.9.9:2380, which this agent does not announce: announce it with \
@@ -116,7 +168,11 @@ fn server_at_unadvertised_address_is_not_treated_as_local() {
         stub.url
     );
     assert_eq!(report["driver"]["troubles"], json!([expected]));
-    assert_eq!(report["server"], Value::Null, "the agent must not report this server as its own");
+    assert_eq!(
+        report["server"],
+        Value::Null,
+        "the agent must not report this server as its own"
+    );
 }
 
 #[test]
@@ -128,17 +184,31 @@ fn existing_cluster_is_adopted_under_servers_cluster_id() {
     stub.set_members(7, &[&peers[0], &peers[1]]);
     let servers = [stub.flag(), "etcd=http://127.0.0.1:1".to_owned()];
     let start = |(place, server): (&AgentSlot, &String)| {
-        place.start(&["--join", &all, "--bootstrap-expect", "2", "--server", server])
+        place.start(&[
+            "--join",
+            &all,
+            "--bootstrap-expect",
+            "2",
+            "--server",
+            server,
+        ])
     };
     let agents: Vec<AgentProcess> = places.iter().zip(&servers).map(start).collect();
     let reason = |answer: &Value| answer["reasons"].to_string().contains("server_holds_data");
     wait_until(&agents[0], PEEK_DECISION_PATH, reason);
     wait_until(&agents[0], "/v1/members", |answer| {
-        answer["members"].as_array().is_some_and(|all| all.len() == 2)
+        answer["members"]
+            .as_array()
+            .is_some_and(|all| all.len() == 2)
     });
-    assert_eq!(run(["bootstrap", "adopt", &agents[0].http_flag(), "--yes"]).code, 0);
+    assert_eq!(
+        run(["bootstrap", "adopt", &agents[0].http_flag(), "--yes"]).code,
+        0
+    );
     // The driver keeps reporting: the member list has its own index.
-    let answer = wait_until(&agents[1], PEEK_DECISION_PATH, |answer| answer["config_index"] == 7);
+    let answer = wait_until(&agents[1], PEEK_DECISION_PATH, |answer| {
+        answer["config_index"] == 7
+    });
     assert_eq!(answer["cluster_id"], json!(adopted_cluster_id()));
     assert_eq!(answer["voters"].as_array().map(Vec::len), Some(2));
 }
@@ -170,15 +240,21 @@ fn write_hook(hooks: &Path, name: &str, script: &str) {
 
 #[test]
 fn hooks_can_report_any_server() {
-    let list =
-        r#"{"member": "m1", "leader": "m1", "index": 9, "members": [{"member": "m1", "address": "OWN"}]}"#;
+    let list = r#"{"member": "m1", "leader": "m1", "index": 9, "members": [{"member": "m1", "address": "OWN"}]}"#;
     // The hook answers only if its input contains the agent's advertised endpoint.
     let (agent, own) = start_with_hook("exit 1");
-    wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap");
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        answer["decision"] == "bootstrap"
+    });
     let script = format!("grep -q '\"raft\":\"OWN\"' && echo '{list}'").replace("OWN", &own);
     write_hook(&agent.dir.0.join("hooks"), "members", &script);
-    let answer = wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["established"] == true);
-    assert_eq!((&answer["decision"], &answer["config_index"]), (&json!("resume"), &json!(9)));
+    let answer = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        answer["established"] == true
+    });
+    assert_eq!(
+        (&answer["decision"], &answer["config_index"]),
+        (&json!("resume"), &json!(9))
+    );
     assert_eq!(answer["voters"][0]["endpoints"], json!({"raft": own}));
     // The driver's status is published after its report.
     wait_until(&agent, "/v1/self", |answer| {
@@ -192,8 +268,7 @@ fn follower_with_stale_member_list_is_reported() {
     let places = agent_slots(3);
     let all = seeds(&places[..2]);
     let lists = |at: usize, members: &[&str]| {
-        let member =
-            |(number, address): (usize, &&str)| json!({"member": format!("m{number}"), "address": address});
+        let member = |(number, address): (usize, &&str)| json!({"member": format!("m{number}"), "address": address});
         let members: Vec<Value> = (1..).zip(members).map(member).collect();
         // A member list without an index cannot be ordered against another list.
         let list = json!({"member": format!("m{}", at + 1), "leader": "m1", "members": members});
@@ -201,29 +276,54 @@ fn follower_with_stale_member_list_is_reported() {
     };
     let [one, two, third] = [0, 1, 2].map(|at| peer(&places[at]));
     // Servers that do not run yet.
-    places.iter().for_each(|place| write_hook(&place.dir.0, "members", "exit 1"));
+    places
+        .iter()
+        .for_each(|place| write_hook(&place.dir.0, "members", "exit 1"));
     let agents = places[..2].iter().map(|place| {
         let server = format!("hooks={}", place.dir.0.display());
-        let flags =
-            ["--bootstrap-expect", "2", "--endpoint", "raft=:2380", "--server", &server, "--join", &all];
+        let flags = [
+            "--bootstrap-expect",
+            "2",
+            "--endpoint",
+            "raft=:2380",
+            "--server",
+            &server,
+            "--join",
+            &all,
+        ];
         place.start(&flags)
     });
     let agents: Vec<AgentProcess> = agents.collect();
     agents.iter().for_each(|agent| {
-        drop(wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap"))
+        drop(wait_until(agent, PEEK_DECISION_PATH, |answer| {
+            answer["decision"] == "bootstrap"
+        }))
     });
     [0, 1].into_iter().for_each(|at| lists(at, &[&one, &two]));
-    let is_healthy = |answer: &Value| answer["established"] == true && answer["reasons"] == json!([]);
-    agents.iter().for_each(|agent| drop(wait_until(agent, PEEK_DECISION_PATH, is_healthy)));
+    let is_healthy =
+        |answer: &Value| answer["established"] == true && answer["reasons"] == json!([]);
+    agents
+        .iter()
+        .for_each(|agent| drop(wait_until(agent, PEEK_DECISION_PATH, is_healthy)));
     let _third = places[2].start(&["--join-only", "--endpoint", "raft=:2380", "--join", &all]);
-    wait_until(&agents[0], "/v1/members", |answer| answer["members"].as_array().map(Vec::len) == Some(3));
+    wait_until(&agents[0], "/v1/members", |answer| {
+        answer["members"].as_array().map(Vec::len) == Some(3)
+    });
     lists(0, &[&one, &two, &third]);
-    let lags =
-        wait_until(&agents[1], PEEK_DECISION_PATH, |answer| answer["reasons"][0]["code"] == "members_differ");
-    assert!(lags["reasons"][0]["message"].to_string().contains("restart the server"), "{lags}");
+    let lags = wait_until(&agents[1], PEEK_DECISION_PATH, |answer| {
+        answer["reasons"][0]["code"] == "members_differ"
+    });
+    assert!(
+        lags["reasons"][0]["message"]
+            .to_string()
+            .contains("restart the server"),
+        "{lags}"
+    );
     poll_until(Duration::from_secs(20), || {
         let log = agents[1].log();
-        let is_logged = log.lines().any(|line| line.contains(" WARN ") && line.contains("members_differ"));
+        let is_logged = log
+            .lines()
+            .any(|line| line.contains(" WARN ") && line.contains("members_differ"));
         if is_logged { Ok(()) } else { Err(log) }
     });
     lists(1, &[&one, &two, &third]);
@@ -251,36 +351,77 @@ fn joining_server_gets_ordinal_on_admission() {
     fs::create_dir(&hooks).unwrap();
     let own = peer(&places[0]);
     let first = format!("{{\"member\": \"1\", \"address\": \"{own}\", \"number\": 1}}\n");
-    ORDINAL_HOOKS.iter().for_each(|(name, script)| write_hook(&hooks, name, &script.replace("OWN", &own)));
+    ORDINAL_HOOKS
+        .iter()
+        .for_each(|(name, script)| write_hook(&hooks, name, &script.replace("OWN", &own)));
     let server = format!("hooks={}", hooks.display());
     let flags = ["--endpoint", "raft=:2380", "--server", &server];
     let agent = places[0].start(&[&flags[..], &["--bootstrap-expect", "1"]].concat());
-    wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap");
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        answer["decision"] == "bootstrap"
+    });
     fs::write(hooks.join("list"), first).unwrap();
-    wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["established"] == true);
-    let other = places[1].start(&[&flags[..], &["--join-only", "--join", &places[0].gossip]].concat());
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        answer["established"] == true
+    });
+    let other =
+        places[1].start(&[&flags[..], &["--join-only", "--join", &places[0].gossip]].concat());
     let data = places[1].dir.0.join("data").display().to_string();
     let at = other.http_flag();
-    let server =
-        thread::spawn(move || run(["exec", &at, "--attest", &data, "--", "echo", "{{ me.ordinal }}"]));
+    let server = thread::spawn(move || {
+        run([
+            "exec",
+            &at,
+            "--attest",
+            &data,
+            "--",
+            "echo",
+            "{{ me.ordinal }}",
+        ])
+    });
     // A single voter needs an explicit `voters add`, which in turn needs a waiting server. The server started here
     // never becomes a voter, so the command times out.
     poll_until(Duration::from_secs(20), || {
-        let ended = run(["voters", "add", "node-2", "--yes", "--timeout", "1s", &agent.http_flag()]);
-        if ended.code == 3 { Ok(()) } else { Err(format!("{ended:?}")) }
+        let ended = run([
+            "voters",
+            "add",
+            "node-2",
+            "--yes",
+            "--timeout",
+            "1s",
+            &agent.http_flag(),
+        ]);
+        if ended.code == 3 {
+            Ok(())
+        } else {
+            Err(format!("{ended:?}"))
+        }
     });
     let started = server.join().unwrap();
-    assert_eq!((started.code, started.stdout.as_str()), (0, "2\n"), "{started:?}");
-    let answer =
-        wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["voters"].as_array().map(Vec::len) == Some(2));
-    assert_eq!([&answer["voters"][0]["ordinal"], &answer["voters"][1]["ordinal"]], [1, 2]);
+    assert_eq!(
+        (started.code, started.stdout.as_str()),
+        (0, "2\n"),
+        "{started:?}"
+    );
+    let answer = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        answer["voters"].as_array().map(Vec::len) == Some(2)
+    });
+    assert_eq!(
+        [
+            &answer["voters"][0]["ordinal"],
+            &answer["voters"][1]["ordinal"]
+        ],
+        [1, 2]
+    );
 }
 
 #[test]
 fn hanging_flooding_or_failing_hook_is_harmless_and_killed() {
     let (agent, _) = start_with_hook("echo no such server >&2; exit 3");
     let troubles = |wanted: &str| {
-        wait_until(&agent, "/v1/self", |answer| answer["driver"]["troubles"].to_string().contains(wanted));
+        wait_until(&agent, "/v1/self", |answer| {
+            answer["driver"]["troubles"].to_string().contains(wanted)
+        });
     };
     let hooks = agent.dir.0.join("hooks");
     troubles("/members failed (exit status: 3: no such server): run it by hand");
@@ -291,14 +432,20 @@ fn hanging_flooding_or_failing_hook_is_harmless_and_killed() {
     write_hook(&hooks, "members", "echo '{}'");
     troubles("gave no usable reply (missing field `member`");
     // The hook hangs, as does its child, whose pid it writes to a file.
-    write_hook(&hooks, "members", "sleep 1000 & echo $! >$(dirname $0)/child; wait");
+    write_hook(
+        &hooks,
+        "members",
+        "sleep 1000 & echo $! >$(dirname $0)/child; wait",
+    );
     troubles("it ran longer than --server-timeout 3s");
     let child = fs::read_to_string(hooks.join("child")).unwrap();
     let state = format!("/proc/{}/stat", child.trim());
-    poll_until(Duration::from_secs(10), || match fs::read_to_string(&state) {
-        // A zombie is dead, but not yet reaped by its new parent.
-        Ok(stat) if !stat.contains(") Z ") => Err(stat),
-        _ => Ok(()),
+    poll_until(Duration::from_secs(10), || {
+        match fs::read_to_string(&state) {
+            // A zombie is dead, but not yet reaped by its new parent.
+            Ok(stat) if !stat.contains(") Z ") => Err(stat),
+            _ => Ok(()),
+        }
     });
     assert_eq!(agent.get(PEEK_DECISION_PATH).json()["established"], false);
     fs::remove_file(hooks.join("members")).unwrap();

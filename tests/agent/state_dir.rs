@@ -19,7 +19,12 @@ use crate::{
 /// Runs an agent that is expected to fail at startup, and waits for it to exit.
 fn run_failing_agent(flags: &[&str]) -> CliOutput {
     let bind = loopback().to_string();
-    agent_command().args(["--bind", &bind, "--http", "127.0.0.1:0"]).args(flags).output().unwrap().into()
+    agent_command()
+        .args(["--bind", &bind, "--http", "127.0.0.1:0"])
+        .args(flags)
+        .output()
+        .unwrap()
+        .into()
 }
 
 fn state(agent: &AgentProcess) -> String {
@@ -29,7 +34,9 @@ fn state(agent: &AgentProcess) -> String {
 #[test]
 fn state_directory_is_locked_by_one_agent() {
     let agent = start("a", &loopback().to_string(), &[]);
-    let CliOutput { code, stderr: log, .. } = run_failing_agent(&["--state-dir", &state(&agent)]);
+    let CliOutput {
+        code, stderr: log, ..
+    } = run_failing_agent(&["--state-dir", &state(&agent)]);
     let expected = format!(
         "--state-dir {} is in use by another agent (process {}); stop that one, or give this one a directory of its own",
         state(&agent),
@@ -50,21 +57,37 @@ fn port_in_use_error_suggests_fix() {
         .arg(&state)
         .output()
         .unwrap();
-    let CliOutput { code, stderr: log, .. } = output.into();
+    let CliOutput {
+        code, stderr: log, ..
+    } = output.into();
     assert_eq!(code, 1);
     let expected = format!("--bind {bind}:7946: cannot listen on TCP: ");
-    assert!(log.contains(&expected) && log.contains("choose another --bind"), "{log}");
+    assert!(
+        log.contains(&expected) && log.contains("choose another --bind"),
+        "{log}"
+    );
     // A port that is in use only for UDP is also reported.
     let udp = std::net::UdpSocket::bind((loopback(), 7946)).unwrap();
     let addr = udp.local_addr().unwrap();
     let output = agent_command()
-        .args(["--bind", &addr.to_string(), "--http", "127.0.0.1:0", "--state-dir"])
+        .args([
+            "--bind",
+            &addr.to_string(),
+            "--http",
+            "127.0.0.1:0",
+            "--state-dir",
+        ])
         .arg(&state)
         .output()
         .unwrap();
-    let CliOutput { code, stderr: log, .. } = output.into();
+    let CliOutput {
+        code, stderr: log, ..
+    } = output.into();
     assert_eq!(code, 1);
-    assert!(log.contains(&format!("--bind {addr}: cannot listen on UDP: ")), "{log}");
+    assert!(
+        log.contains(&format!("--bind {addr}: cannot listen on UDP: ")),
+        "{log}"
+    );
 }
 
 #[test]
@@ -76,23 +99,35 @@ fn unwritable_state_directory_is_reported() {
     fs::set_permissions(&dir.0, fs::Permissions::from_mode(0o755)).unwrap();
     let binary = agent_command().get_program().to_owned();
     let state = closed.join("state").display().to_string();
-    let args = ["--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--state-dir", &state];
+    let args = [
+        "--bind",
+        "127.0.0.1:0",
+        "--http",
+        "127.0.0.1:0",
+        "--state-dir",
+        &state,
+    ];
     // Root can write anywhere, so switch to the user `nobody`. That user cannot enter root's directories, so it runs a
     // copy of the binary.
     let mut command = if rustix::process::geteuid().is_root() {
         let copy = dir.0.join("program");
         fs::copy(&binary, &copy).unwrap();
         let mut command = std::process::Command::new("setpriv");
-        command.args(["--reuid=65534", "--regid=65534", "--clear-groups", "--"]).arg(copy);
+        command
+            .args(["--reuid=65534", "--regid=65534", "--clear-groups", "--"])
+            .arg(copy);
         command
     } else {
         std::process::Command::new(binary)
     };
-    let CliOutput { code, stderr: log, .. } = command.args(args).output().unwrap().into();
+    let CliOutput {
+        code, stderr: log, ..
+    } = command.args(args).output().unwrap().into();
     assert_eq!(code, 1, "{log}");
     let expected = format!("--state-dir {state}: cannot make the directory: Permission denied");
     assert!(
-        log.contains(&expected) && log.contains("give the agent's user a directory it may write to"),
+        log.contains(&expected)
+            && log.contains("give the agent's user a directory it may write to"),
         "{log}"
     );
 }
@@ -106,7 +141,11 @@ fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
     for damaged in [&whole[..whole.len() / 2], b"", b"{}"] {
         fs::write(&file, damaged).unwrap();
         agent.restart();
-        assert_eq!(agent.get("/livez").status(), 200, "the agent must keep running");
+        assert_eq!(
+            agent.get("/livez").status(),
+            200,
+            "the agent must keep running"
+        );
         let log = agent.log();
         for message in [
             &format!("{} is unreadable (", file.display()),
@@ -116,7 +155,11 @@ fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
             assert!(log.contains(message), "{message:?} is not in\n{log}");
         }
         agent.kill();
-        assert_eq!(fs::read(&file).unwrap(), damaged, "the corrupt file must not be modified");
+        assert_eq!(
+            fs::read(&file).unwrap(),
+            damaged,
+            "the corrupt file must not be modified"
+        );
     }
     fs::write(&file, whole).unwrap();
     agent.restart();
@@ -128,7 +171,11 @@ fn corrupt_peer_cache_does_not_block_startup() {
     agent.kill();
     fs::write(agent.dir.0.join("state/peers.json"), "garbage").unwrap();
     agent.restart();
-    assert!(agent.log().contains("ignoring an unreadable state file"), "{}", agent.log());
+    assert!(
+        agent.log().contains("ignoring an unreadable state file"),
+        "{}",
+        agent.log()
+    );
 }
 
 #[test]
@@ -136,17 +183,36 @@ fn copied_state_directory_is_reported_by_both_and_copy_stops() {
     let [a, b, c] = start_trio(&[]);
     let has_decided = |agent: &AgentProcess| {
         let answer = agent.get("/v1/bootstrap?look=true").json();
-        if answer["decision"] == "bootstrap" { Ok(()) } else { Err(answer.to_string()) }
+        if answer["decision"] == "bootstrap" {
+            Ok(())
+        } else {
+            Err(answer.to_string())
+        }
     };
     poll_until(Duration::from_secs(10), || has_decided(&b));
     let copy = TestDir::new();
     fs::create_dir(copy.0.join("state")).unwrap();
-    fs::copy(b.dir.0.join("state/node.json"), copy.0.join("state/node.json")).unwrap();
-    let (bind, seed) =
-        (loopback().to_string(), a.get("/v1/self").json()["addr"].as_str().unwrap().to_owned());
-    let original = b.get("/v1/self").json()["addr"].as_str().unwrap().to_owned();
+    fs::copy(
+        b.dir.0.join("state/node.json"),
+        copy.0.join("state/node.json"),
+    )
+    .unwrap();
+    let (bind, seed) = (
+        loopback().to_string(),
+        a.get("/v1/self").json()["addr"]
+            .as_str()
+            .unwrap()
+            .to_owned(),
+    );
+    let original = b.get("/v1/self").json()["addr"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let seeds = format!("{seed},{original}");
-    let twin = AgentProcess::launch(copy, &["--node-name", "twin", "--bind", &bind, "--join", &seeds]);
+    let twin = AgentProcess::launch(
+        copy,
+        &["--node-name", "twin", "--bind", &bind, "--join", &seeds],
+    );
     let conflict = |agent: &AgentProcess, other: &str| {
         let quorum = agent.get("/v1/quorum").json();
         let reason = format!(
@@ -160,7 +226,13 @@ fn copied_state_directory_is_reported_by_both_and_copy_stops() {
     poll_until(timeout, || conflict(&twin, &original));
     poll_until(timeout, || conflict(&b, &format!("{bind}:7946")));
     for agent in [&b, &twin] {
-        assert!(agent.log().contains("has this node's id: a state directory was copied"), "{}", agent.log());
+        assert!(
+            agent
+                .log()
+                .contains("has this node's id: a state directory was copied"),
+            "{}",
+            agent.log()
+        );
     }
     // The members that the cluster knew stay, at their addresses.
     let all = [("a", "alive"), ("b", "alive"), ("c", "alive")];
@@ -168,12 +240,19 @@ fn copied_state_directory_is_reported_by_both_and_copy_stops() {
     let at = |agent: &AgentProcess| {
         let members = agent.get("/v1/members").json();
         let listed = members["members"].as_array().unwrap();
-        listed.iter().find(|member| member["name"] == "b").map(|member| member["addr"].clone())
+        listed
+            .iter()
+            .find(|member| member["name"] == "b")
+            .map(|member| member["addr"].clone())
     };
     // Peers may have seen the copy first; the original then starts a new generation once the copy has stopped.
     let is_there = |agent: &AgentProcess| {
         let found = at(agent);
-        if found == Some(original.clone().into()) { Ok(()) } else { Err(format!("b is at {found:?}")) }
+        if found == Some(original.clone().into()) {
+            Ok(())
+        } else {
+            Err(format!("b is at {found:?}"))
+        }
     };
     poll_until(timeout, || is_there(&a));
     poll_until(timeout, || is_there(&c));
@@ -185,7 +264,12 @@ fn copied_directory_without_vote_gets_new_node_id() {
     let places = agent_slots(4);
     let seeds = seeds(&places);
     let flags = ["--join", &seeds, "--join-only"];
-    let id = |agent: &AgentProcess| agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    let id = |agent: &AgentProcess| {
+        agent.get("/v1/self").json()["id"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
     let mut image = places[0].start(&flags);
     let before = id(&image);
     image.kill();
@@ -201,16 +285,27 @@ fn copied_directory_without_vote_gets_new_node_id() {
     // copies detect each other.
     let noted = copied(&places[1], &["node.json", "home.json"]);
     assert_ne!(id(&noted), before);
-    let pair = [copied(&places[2], &["node.json"]), copied(&places[3], &["node.json"])];
-    poll_until(Duration::from_secs(10), || pair.iter().try_for_each(|agent| has_new_id(agent, &before)));
+    let pair = [
+        copied(&places[2], &["node.json"]),
+        copied(&places[3], &["node.json"]),
+    ];
+    poll_until(Duration::from_secs(10), || {
+        pair.iter().try_for_each(|agent| has_new_id(agent, &before))
+    });
     let all = ["node-2", "node-3", "node-4"];
     let alive = |agent: &AgentProcess| {
         let listed = statuses(agent);
         let is_alive = |name: &&str| listed.get(*name).is_some_and(|status| status == "alive");
-        if all.iter().all(is_alive) { Ok(()) } else { Err(format!("{listed:?}")) }
+        if all.iter().all(is_alive) {
+            Ok(())
+        } else {
+            Err(format!("{listed:?}"))
+        }
     };
     let [one, other] = &pair;
-    poll_until(Duration::from_secs(10), || [&noted, one, other].into_iter().try_for_each(alive));
+    poll_until(Duration::from_secs(10), || {
+        [&noted, one, other].into_iter().try_for_each(alive)
+    });
     let ids: BTreeSet<String> = [&noted, one, other].into_iter().map(id).collect();
     assert_eq!(ids.len(), 3);
 }
@@ -219,14 +314,22 @@ fn copied_directory_without_vote_gets_new_node_id() {
 #[test]
 fn sighup_polls_providers_again() {
     let [a, ..] = start_trio(&[]);
-    let asked =
-        |field: &str| a.get("/v1/discovery").json()["providers"][0][field].as_str().unwrap().to_owned();
+    let asked = |field: &str| {
+        a.get("/v1/discovery").json()["providers"][0][field]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
     let time = |text: &str| text.parse::<Timestamp>().unwrap();
     // A settled agent polls a static list at most every 15 s.
     let settled = || {
         let (answered, next) = (asked("answered"), asked("next"));
         let wait = time(&next).duration_since(time(&answered));
-        if wait.as_secs() >= 10 { Ok((answered, next)) } else { Err(format!("the next poll is in {wait:?}")) }
+        if wait.as_secs() >= 10 {
+            Ok((answered, next))
+        } else {
+            Err(format!("the next poll is in {wait:?}"))
+        }
     };
     let ((before, scheduled), _) = poll_until(Duration::from_secs(30), settled);
     a.signal("HUP");
@@ -238,5 +341,8 @@ fn sighup_polls_providers_again() {
         }
     };
     poll_until(limits::timeout(Duration::from_secs(3)), again);
-    assert!(time(&asked("answered")) < time(&scheduled), "the provider was not polled ahead of schedule");
+    assert!(
+        time(&asked("answered")) < time(&scheduled),
+        "the provider was not polled ahead of schedule"
+    );
 }

@@ -19,7 +19,13 @@ fn notifies_systemd_of_ready_watchdog_and_stopping() {
         String::from_utf8(buffer[..length].to_vec()).unwrap()
     };
     let mut child = agent_command()
-        .args(["--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--state-dir"])
+        .args([
+            "--bind",
+            "127.0.0.1:0",
+            "--http",
+            "127.0.0.1:0",
+            "--state-dir",
+        ])
         .arg(dir.0.join("state"))
         .env("NOTIFY_SOCKET", &path)
         .env("WATCHDOG_USEC", "10000000")

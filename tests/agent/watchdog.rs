@@ -16,18 +16,36 @@ fn agent_stalled_on_disk_exits_and_bootstraps_after_restart() {
     let mut stuck = start("stuck", &addrs[0], &flags);
     // The thread that next writes the state file blocks on this pipe, which has no reader.
     let pipe = stuck.dir.0.join("state/.node.json.chronik-agent");
-    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    assert!(
+        Command::new("mkfifo")
+            .arg(&pipe)
+            .status()
+            .unwrap()
+            .success()
+    );
     let other = start("other", &addrs[1], &flags);
-    assert_eq!(stuck.wait_for_exit(), 1, "the watchdog must exit with code 1");
+    assert_eq!(
+        stuck.wait_for_exit(),
+        1,
+        "the watchdog must exit with code 1"
+    );
     let log = stuck.log();
-    assert!(log.contains("the agent's event loop has been stalled for 8 s"), "{log}");
+    assert!(
+        log.contains("the agent's event loop has been stalled for 8 s"),
+        "{log}"
+    );
     std::fs::remove_file(pipe).unwrap();
     stuck.restart();
     for agent in [&stuck, &other] {
         poll_until(std::time::Duration::from_secs(30), || {
-            let CliOutput { stdout: message, .. } =
-                run(["bootstrap", &agent.http_flag(), "--format", "json"]);
-            if message.contains("\"bootstrap\"") { Ok(()) } else { Err(message) }
+            let CliOutput {
+                stdout: message, ..
+            } = run(["bootstrap", &agent.http_flag(), "--format", "json"]);
+            if message.contains("\"bootstrap\"") {
+                Ok(())
+            } else {
+                Err(message)
+            }
         });
     }
 }

@@ -43,7 +43,10 @@ pub(crate) fn p99(agent: &AgentProcess, requests: usize) -> Duration {
 
 #[track_caller]
 fn check_memory_growth(before_kb: u64, during_kb: u64) {
-    limits::check(during_kb < before_kb + MAX_GROWTH_KB, &format!("RSS {before_kb} -> {during_kb} kB"));
+    limits::check(
+        during_kb < before_kb + MAX_GROWTH_KB,
+        &format!("RSS {before_kb} -> {during_kb} kB"),
+    );
 }
 
 fn connect(agent: &AgentProcess) -> TcpStream {
@@ -71,22 +74,40 @@ fn request_head_size_and_header_count_are_limited() {
     let agent = agent();
     let ask = |more: String| {
         let mut stream = connect(&agent);
-        write!(stream, "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{more}\r\n").ok();
-        read_rest(&mut stream).split(' ').nth(1).unwrap_or("closed").to_owned()
+        write!(
+            stream,
+            "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{more}\r\n"
+        )
+        .ok();
+        read_rest(&mut stream)
+            .split(' ')
+            .nth(1)
+            .unwrap_or("closed")
+            .to_owned()
     };
-    let headers = |count: usize| (0..count).map(|number| format!("x{number}: y\r\n")).collect::<String>();
+    let headers = |count: usize| {
+        (0..count)
+            .map(|number| format!("x{number}: y\r\n"))
+            .collect::<String>()
+    };
     assert_eq!(ask(headers(60)), "200");
     assert_eq!(ask(headers(70)), "431");
     assert_eq!(ask(format!("x: {}\r\n", "y".repeat(12_000))), "200");
     assert_eq!(ask(format!("x: {}\r\n", "y".repeat(20_000))), "431");
-    assert_eq!(agent.get(&format!("/livez?{}", "x".repeat(9_000))).status(), 200);
+    assert_eq!(
+        agent.get(&format!("/livez?{}", "x".repeat(9_000))).status(),
+        200
+    );
 }
 
 #[test]
 fn thousand_long_polls_are_cheap_and_wake_promptly() {
     let agent = agent();
     let (before, quiet) = (resident_kb(agent.pid()), p99(&agent, 200));
-    let index = agent.get("/v1/bootstrap").header("x-chronik-index").to_owned();
+    let index = agent
+        .get("/v1/bootstrap")
+        .header("x-chronik-index")
+        .to_owned();
     let head = format!(
         "GET /v1/bootstrap?index={index}&wait=10m HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
     );
@@ -99,12 +120,18 @@ fn thousand_long_polls_are_cheap_and_wake_promptly() {
     let busy = p99(&agent, 200);
     let during = resident_kb(agent.pid());
     let begin = now();
-    let put = agent.put("/v1/server", r#"{"server_id":"s1","has_state":false,"cluster_id":null}"#);
+    let put = agent.put(
+        "/v1/server",
+        r#"{"server_id":"s1","has_state":false,"cluster_id":null}"#,
+    );
     assert_eq!(put.status(), 200, "{}", put.body);
     let answers: Vec<String> = polls.iter_mut().map(read_rest).collect();
     let woken = begin.elapsed();
     let count = |status: &str| {
-        answers.iter().filter(|answer| answer.starts_with(&format!("HTTP/1.1 {status} "))).count()
+        answers
+            .iter()
+            .filter(|answer| answer.starts_with(&format!("HTTP/1.1 {status} ")))
+            .count()
     };
     assert_eq!((count("200"), count("503")), (512, 488));
     eprintln!(
@@ -139,7 +166,9 @@ fn slow_clients_time_out_without_delaying_others() {
         let answer = read_rest(body);
         assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
     }
-    heads.iter_mut().for_each(|head| assert!(!read_rest(head).starts_with("HTTP/1.1 2")));
+    heads
+        .iter_mut()
+        .for_each(|head| assert!(!read_rest(head).starts_with("HTTP/1.1 2")));
     for stream in &mut deaf {
         poll_until(REQUEST_TIMEOUT, || match stream.write(b"x") {
             Err(error) if error.kind() != ErrorKind::WouldBlock => Ok(()),

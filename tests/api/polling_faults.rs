@@ -29,7 +29,9 @@ fn reinstalled_host_waits_until_its_old_voter_is_removed() {
     cluster.poll(2, &empty("new"), "join");
     // The leader adds the server before its first start, while the old agent is still a failed member.
     cluster.report(4, &[0, 1, 2]);
-    wait_until(&cluster.agents[2], PEEK_DECISION_PATH, |answer| answer["me"]["voter"] == true);
+    wait_until(&cluster.agents[2], PEEK_DECISION_PATH, |answer| {
+        answer["me"]["voter"] == true
+    });
     cluster.poll(2, &empty("new"), "join");
 }
 
@@ -48,7 +50,11 @@ fn voter_added_before_its_agent_exists_starts_empty_only_once() {
     let id = cluster.agents[3].get("/v1/self").json()["id"].to_string();
     let state = cluster.slots[0].dir.0.join("state/node.json");
     poll_until(TIMEOUT, || {
-        fs::read_to_string(&state).unwrap().contains(&id).then_some(()).ok_or_else(String::new)
+        fs::read_to_string(&state)
+            .unwrap()
+            .contains(&id)
+            .then_some(())
+            .ok_or_else(String::new)
     });
     cluster.reinstall(3);
     cluster.poll(3, &empty("new"), "endpoint_in_use");
@@ -69,7 +75,9 @@ fn every_agent_reports_servers_that_lost_their_data() {
         for agent in &cluster.agents {
             wait_until(agent, "/v1/quorum", |quorum| {
                 quorum["has_quorum"] == false
-                    && quorum["reasons"].to_string().contains("node-3 must be restored")
+                    && quorum["reasons"]
+                        .to_string()
+                        .contains("node-3 must be restored")
             });
         }
     }
@@ -78,14 +86,18 @@ fn every_agent_reports_servers_that_lost_their_data() {
 #[test]
 fn held_back_voter_counts_again_with_its_current_data() {
     let cluster = Cluster::start(&[]);
-    let foreign =
-        json!({"server_id": "x", "has_state": true, "cluster_id": "11111111-2222-3333-4444-555555555555"});
+    let foreign = json!({"server_id": "x", "has_state": true, "cluster_id": "11111111-2222-3333-4444-555555555555"});
     cluster.poll(2, &running(2, 1), "server_state_old");
     cluster.await_problem("the server of node-3 is held back: it has outdated data", 2);
     cluster.poll(2, &running(2, 5), "resume");
-    wait_until(&cluster.agents[0], "/v1/quorum", |quorum| quorum["voters_alive"] == 3);
+    wait_until(&cluster.agents[0], "/v1/quorum", |quorum| {
+        quorum["voters_alive"] == 3
+    });
     cluster.poll(2, &foreign, "server_disagrees");
-    cluster.await_problem("the server of node-3 is held back: it has the data of another cluster", 2);
+    cluster.await_problem(
+        "the server of node-3 is held back: it has the data of another cluster",
+        2,
+    );
 }
 
 #[test]
@@ -97,7 +109,9 @@ fn closed_port_shows_a_crash_before_the_heartbeats_time_out() {
     cluster.poll(2, &empty("wiped"), "another_server");
     drop(port);
     // The heartbeats alone would take 30 s.
-    poll_until(Duration::from_secs(25), || cluster.send(2, &empty("wiped"), "server_state_lost"));
+    poll_until(Duration::from_secs(25), || {
+        cluster.send(2, &empty("wiped"), "server_state_lost")
+    });
 }
 
 /// An established cluster of three, and a slot for a fourth agent.
@@ -109,9 +123,14 @@ struct Cluster {
 impl Cluster {
     fn start(flags: &[&str]) -> Self {
         let slots = agent_slots(4);
-        let cluster = Self { agents: (0..3).map(|at| start_agent(&slots, at, flags)).collect(), slots };
+        let cluster = Self {
+            agents: (0..3).map(|at| start_agent(&slots, at, flags)).collect(),
+            slots,
+        };
         for agent in &cluster.agents {
-            wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap");
+            wait_until(agent, PEEK_DECISION_PATH, |answer| {
+                answer["decision"] == "bootstrap"
+            });
         }
         if flags.is_empty() {
             wait_until(&cluster.agents[0], "/v1/quorum", |it| {
@@ -131,22 +150,44 @@ impl Cluster {
 
     /// Reports the voters by endpoint on the first host.
     fn report(&self, index: u64, voters: &[usize]) {
-        let (index, at) = (format!("--config-index={index}"), self.agents[0].http_flag());
-        let voters = voters.iter().map(|at| format!("--voter=raft={}", endpoint(&self.slots[*at])));
-        let ended = run(["bootstrap".to_owned(), "complete".to_owned(), at, index].into_iter().chain(voters));
+        let (index, at) = (
+            format!("--config-index={index}"),
+            self.agents[0].http_flag(),
+        );
+        let voters = voters
+            .iter()
+            .map(|at| format!("--voter=raft={}", endpoint(&self.slots[*at])));
+        let ended = run(["bootstrap".to_owned(), "complete".to_owned(), at, index]
+            .into_iter()
+            .chain(voters));
         assert_eq!(ended.code, 0, "{ended:?}");
     }
 
     fn await_list(&self, at: usize, index: u64) {
-        wait_until(&self.agents[at], PEEK_DECISION_PATH, |answer| answer["config_index"] == index);
+        wait_until(&self.agents[at], PEEK_DECISION_PATH, |answer| {
+            answer["config_index"] == index
+        });
     }
 
     /// Sends a report, and checks the decision or the reason to wait.
     fn send(&self, at: usize, report: &Value, expected: &str) -> Result<(), String> {
-        let answer = self.agents[at].put("/v1/server", &report.to_string()).json();
-        assert!(expected != "endpoint_in_use" || answer["decision"] == "wait", "{answer}");
-        let words = [&answer["decision"], &answer["reasons"][0]["code"], &answer["reasons"][0]["cause"]];
-        if words.contains(&&json!(expected)) { Ok(()) } else { Err(format!("not {expected}: {answer}")) }
+        let answer = self.agents[at]
+            .put("/v1/server", &report.to_string())
+            .json();
+        assert!(
+            expected != "endpoint_in_use" || answer["decision"] == "wait",
+            "{answer}"
+        );
+        let words = [
+            &answer["decision"],
+            &answer["reasons"][0]["code"],
+            &answer["reasons"][0]["cause"],
+        ];
+        if words.contains(&&json!(expected)) {
+            Ok(())
+        } else {
+            Err(format!("not {expected}: {answer}"))
+        }
     }
 
     fn poll(&self, at: usize, report: &Value, expected: &str) {
@@ -155,14 +196,18 @@ impl Cluster {
 
     /// Checks that every agent has the problem in its status and its notices.
     fn check_problem(&self, text: &str) -> Result<(), String> {
-        let mut bodies =
-            self.agents.iter().flat_map(|it| ["/v1/status", "/v1/notices"].map(|path| it.get(path).body));
+        let mut bodies = self
+            .agents
+            .iter()
+            .flat_map(|it| ["/v1/status", "/v1/notices"].map(|path| it.get(path).body));
         bodies.find(|body| !body.contains(text)).map_or(Ok(()), Err)
     }
 
     fn await_problem(&self, text: &str, voters_alive: usize) {
         poll_until(TIMEOUT, || self.check_problem(text));
-        wait_until(&self.agents[0], "/v1/quorum", |quorum| quorum["voters_alive"] == voters_alive);
+        wait_until(&self.agents[0], "/v1/quorum", |quorum| {
+            quorum["voters_alive"] == voters_alive
+        });
     }
 }
 
@@ -170,7 +215,12 @@ fn start_agent(slots: &[AgentSlot], at: usize, flags: &[&str]) -> AgentProcess {
     let hooks = slots[at].dir.0.join("hooks");
     fs::create_dir(&hooks).unwrap();
     fs::copy("/bin/false", hooks.join("members")).unwrap();
-    let common = ["--bootstrap-expect=3", "--endpoint=raft=:5001", "--join", &seeds(&slots[..3])];
+    let common = [
+        "--bootstrap-expect=3",
+        "--endpoint=raft=:5001",
+        "--join",
+        &seeds(&slots[..3]),
+    ];
     slots[at].start(&[&common, flags].concat())
 }
 

@@ -5,7 +5,9 @@ use std::{fs, io::Read as _, os::unix::net::UnixDatagram, process::Stdio, time::
 use serde_json::{Value, json};
 
 use crate::{
-    api::bootstrap::{PEEK_DECISION_PATH, agent_slots, bootstrap_without_polling, seeds, start_alone},
+    api::bootstrap::{
+        PEEK_DECISION_PATH, agent_slots, bootstrap_without_polling, seeds, start_alone,
+    },
     support::{
         process::{AgentProcess, CliOutput, TestDir, agent_command, run},
         wait::poll_until,
@@ -20,22 +22,44 @@ fn exec_runs_command_with_placeholders_expanded() {
     let agent = start_alone(&["--endpoint", "peer=:2380"]);
     let data = agent.dir.0.join("data").display().to_string();
     let child = agent_command()
-        .args(["exec", &agent.http_flag(), "--attest", &data, "--template", "etcd", "--timeout", "30s", "--"])
-        .args(["sh", "-c", "echo $$; echo $ORDINAL; for word; do echo $word; done", "sh", "{{ cluster_id }}"])
+        .args([
+            "exec",
+            &agent.http_flag(),
+            "--attest",
+            &data,
+            "--template",
+            "etcd",
+            "--timeout",
+            "30s",
+            "--",
+        ])
+        .args([
+            "sh",
+            "-c",
+            "echo $$; echo $ORDINAL; for word; do echo $word; done",
+            "sh",
+            "{{ cluster_id }}",
+        ])
         .env("ORDINAL", "number {{ me.ordinal }}")
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let pid = child.id();
     let output = child.wait_with_output().unwrap();
-    let cluster = agent.get(PEEK_DECISION_PATH).json()["cluster_id"].as_str().unwrap().to_owned();
+    let cluster = agent.get(PEEK_DECISION_PATH).json()["cluster_id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let expected = format!(
         "{pid}\nnumber 1\n{cluster}\n--name=box\n--initial-advertise-peer-urls=http://127.0.0.1:2380\n\
          --initial-cluster=box=http://127.0.0.1:2380\n--initial-cluster-token={cluster}\n--initial-cluster-state=new\n"
     );
     assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
     let server = agent.get("/v1/self").json()["server"].clone();
-    assert_eq!((&server["has_state"], &server["up"]), (&json!(false), &Value::Null));
+    assert_eq!(
+        (&server["has_state"], &server["up"]),
+        (&json!(false), &Value::Null)
+    );
 }
 
 #[test]
@@ -56,10 +80,23 @@ fn exec_writes_template_file() {
         "cat",
         &file,
     ];
-    let CliOutput { code, stdout: text, stderr: error } = run(exec);
+    let CliOutput {
+        code,
+        stdout: text,
+        stderr: error,
+    } = run(exec);
     assert_eq!((code, error.as_str()), (0, ""));
-    for line in ["node_id = 1", "[advertise]", "raft = \"127.0.0.1:5001\"", "[[peers]]", "id = 1"] {
-        assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
+    for line in [
+        "node_id = 1",
+        "[advertise]",
+        "raft = \"127.0.0.1:5001\"",
+        "[[peers]]",
+        "id = 1",
+    ] {
+        assert!(
+            text.lines().any(|found| found == line),
+            "{line} is not in\n{text}"
+        );
     }
 }
 
@@ -76,7 +113,11 @@ fn chronik_template_keeps_default_data_directory() {
             "--output=out",
         ]);
         let ended = CliOutput::from(
-            command.args(more).args(["--", "sh", "-c", "grep ^data_dir out", "sh"]).output().unwrap(),
+            command
+                .args(more)
+                .args(["--", "sh", "-c", "grep ^data_dir out", "sh"])
+                .output()
+                .unwrap(),
         );
         assert_eq!(ended.code, 0, "{ended:?}");
         ended
@@ -87,14 +128,20 @@ fn chronik_template_keeps_default_data_directory() {
     for dir in ["other", "."] {
         let kept = exec(&["--attest", dir]);
         assert!(
-            kept.stdout == "data_dir = \"./data\"\n" && kept.stderr.contains("pass --attest ./data"),
+            kept.stdout == "data_dir = \"./data\"\n"
+                && kept.stderr.contains("pass --attest ./data"),
             "{kept:?}"
         );
     }
-    let copy =
-        std::process::Command::new("cp").current_dir(&agent.dir.0).args(["-a", "data", "moved"]).status();
+    let copy = std::process::Command::new("cp")
+        .current_dir(&agent.dir.0)
+        .args(["-a", "data", "moved"])
+        .status();
     assert!(copy.unwrap().success());
-    assert_eq!(exec(&["--attest", "moved"]).stdout, "data_dir = \"moved\"\n");
+    assert_eq!(
+        exec(&["--attest", "moved"]).stdout,
+        "data_dir = \"moved\"\n"
+    );
 }
 
 /// Models a typo in the server's command line. By contrast, a server that wrote data and lost it must not bootstrap
@@ -105,17 +152,35 @@ fn server_that_failed_before_writing_data_is_restarted() {
     let exec = |agent: &AgentProcess, command: &str| {
         let data = agent.dir.0.join("data").display().to_string();
         let script = command.replace("DATA", &data);
-        run(["exec", &agent.http_flag(), "--attest", &data, "--timeout", "5s", "--", "sh", "-c", &script])
+        run([
+            "exec",
+            &agent.http_flag(),
+            "--attest",
+            &data,
+            "--timeout",
+            "5s",
+            "--",
+            "sh",
+            "-c",
+            &script,
+        ])
     };
     for agent in &agents[..2] {
         assert_eq!(exec(agent, "touch DATA/log").code, 0);
     }
     assert_eq!(exec(&agents[2], "exit 64").code, 64);
     let again = exec(&agents[2], "touch DATA/log && echo written");
-    assert_eq!((again.code, again.stdout.as_str()), (0, "written\n"), "{again:?}");
+    assert_eq!(
+        (again.code, again.stdout.as_str()),
+        (0, "written\n"),
+        "{again:?}"
+    );
     fs::remove_file(agents[2].dir.0.join("data/log")).unwrap();
     let lost = exec(&agents[2], "echo blank");
-    assert!(lost.code == 3 && lost.stderr.contains("may have lost data of cluster"), "{lost:?}");
+    assert!(
+        lost.code == 3 && lost.stderr.contains("may have lost data of cluster"),
+        "{lost:?}"
+    );
 }
 
 /// Models ZooKeeper: one file is in the data directory, and the server writes membership updates to the other.
@@ -124,14 +189,34 @@ fn exec_renders_files_only_until_server_has_data() {
     let agent = start_alone(&[]);
     let path = |name: &str| agent.dir.0.join(name).display().to_string();
     let number = agent.dir.file("number.j2", "{{ me.ordinal }}");
-    let list = agent.dir.file("list.j2", "{% for one in founders %}{{ one.name }} {% endfor %}");
+    let list = agent.dir.file(
+        "list.j2",
+        "{% for one in founders %}{{ one.name }} {% endfor %}",
+    );
     fs::create_dir(path("data")).unwrap();
     let exec = |more: &[&str], script: &str| {
         let data = path("data");
         let (myid, config) = (path("data/myid"), path("server.cfg"));
-        let ours = ["exec", &agent.http_flag(), "--timeout", "30s", "--attest", &data, "--template", &number];
-        let files =
-            ["--output", &myid, "--template", &list, "--output", &config, "--env", "ID={{ me.ordinal }}"];
+        let ours = [
+            "exec",
+            &agent.http_flag(),
+            "--timeout",
+            "30s",
+            "--attest",
+            &data,
+            "--template",
+            &number,
+        ];
+        let files = [
+            "--output",
+            &myid,
+            "--template",
+            &list,
+            "--output",
+            &config,
+            "--env",
+            "ID={{ me.ordinal }}",
+        ];
         let command = [
             "--",
             "sh",
@@ -143,7 +228,11 @@ fn exec_renders_files_only_until_server_has_data() {
         ];
         run([&ours[..], &files, more, &command].concat())
     };
-    let shown = format!("echo $# $1 $ID; cat {} {}", path("data/myid"), path("server.cfg"));
+    let shown = format!(
+        "echo $# $1 $ID; cat {} {}",
+        path("data/myid"),
+        path("server.cfg")
+    );
     let written = "1 bootstrap 1\n1box ";
     assert_eq!(exec(&[], &shown), CliOutput::succeeded(written));
     assert_eq!(
@@ -151,9 +240,17 @@ fn exec_renders_files_only_until_server_has_data() {
         false,
         "rendered files must not count as data"
     );
-    assert_eq!(exec(&[], &shown).stdout, written, "a server without data must bootstrap again");
+    assert_eq!(
+        exec(&[], &shown).stdout,
+        written,
+        "a server without data must bootstrap again"
+    );
 
-    let newer = format!("touch {}; printf newer >{}", path("data/log"), path("server.cfg"));
+    let newer = format!(
+        "touch {}; printf newer >{}",
+        path("data/log"),
+        path("server.cfg")
+    );
     assert_eq!(exec(&[], &newer).code, 0);
     let kept = exec(&[], &shown);
     assert!(kept.stdout.ends_with("\n1newer"), "{kept:?}");
@@ -170,45 +267,147 @@ fn exec_reports_its_errors() {
     let agent = start_alone(&[]);
     let data = agent.dir.0.join("data").display().to_string();
     let exec = |more: &[&str]| {
-        run([&["exec", &agent.http_flag(), "--timeout", "30s", "--attest", &data], more].concat())
+        run([
+            &[
+                "exec",
+                &agent.http_flag(),
+                "--timeout",
+                "30s",
+                "--attest",
+                &data,
+            ],
+            more,
+        ]
+        .concat())
     };
-    let CliOutput { code, stderr: error, .. } =
-        run(["exec", &agent.http_flag(), "--template", "etcd", "--", "etcd"]);
-    assert!(code == 64 && error.contains("name it with --attest DIR"), "{error}");
-    let CliOutput { code, stderr: error, .. } = exec(&["--", "echo", "{{ leader }}"]);
-    assert!(code == 1 && error.contains("argument 1, line 1: `leader` is not defined"), "{error}");
-    let CliOutput { code, stderr: error, .. } = exec(&["--template", "etcd", "--", "echo"]);
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = run([
+        "exec",
+        &agent.http_flag(),
+        "--template",
+        "etcd",
+        "--",
+        "etcd",
+    ]);
+    assert!(
+        code == 64 && error.contains("name it with --attest DIR"),
+        "{error}"
+    );
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = exec(&["--", "echo", "{{ leader }}"]);
+    assert!(
+        code == 1 && error.contains("argument 1, line 1: `leader` is not defined"),
+        "{error}"
+    );
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = exec(&["--template", "etcd", "--", "echo"]);
     let expected = "chronik-agent: the etcd template, line ";
     let remedy = "box has no endpoint `etcd-peer` or `peer`: start its agent with --endpoint etcd-peer=[HOST]:PORT, and then";
-    assert!(code == 1 && error.starts_with(expected) && error.contains(remedy), "{error}");
-    let again =
-        format!("bootstrap override --founders {}`\n", agent.get("/v1/self").json()["id"].as_str().unwrap());
-    assert!(error.ends_with(&again), "changing a founder's endpoints needs an override: {error}");
-    let CliOutput { code, stderr: error, .. } = exec(&["--", "/nonexistent/server"]);
-    assert!(code == 1 && error.contains("cannot start \"/nonexistent/server\""), "{error}");
+    assert!(
+        code == 1 && error.starts_with(expected) && error.contains(remedy),
+        "{error}"
+    );
+    let again = format!(
+        "bootstrap override --founders {}`\n",
+        agent.get("/v1/self").json()["id"].as_str().unwrap()
+    );
+    assert!(
+        error.ends_with(&again),
+        "changing a founder's endpoints needs an override: {error}"
+    );
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = exec(&["--", "/nonexistent/server"]);
+    assert!(
+        code == 1 && error.contains("cannot start \"/nonexistent/server\""),
+        "{error}"
+    );
     assert_eq!(exec(&["--template", "chronik", "--", "echo"]).code, 64);
     assert_eq!(exec(&["--output", "/x", "--", "echo"]).code, 64);
     let waits = AgentProcess::start(&["--join-only"]);
-    let CliOutput { code, stderr: error, .. } =
-        run(["exec", &waits.http_flag(), "--timeout", "300ms", "--attest", &data, "--", "echo"]);
-    assert!(code == 3 && error.contains("timed out after 300ms: no cluster is known"), "{error}");
-    let absent = ["exec", "--http", "127.0.0.1:1", "--attest", &data, "--timeout", "300ms", "--", "echo"];
-    let CliOutput { code, stderr: error, .. } = run(absent);
-    assert!(code == 3 && error.contains("timed out after 300ms: cannot reach the agent"), "{error}");
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = run([
+        "exec",
+        &waits.http_flag(),
+        "--timeout",
+        "300ms",
+        "--attest",
+        &data,
+        "--",
+        "echo",
+    ]);
+    assert!(
+        code == 3 && error.contains("timed out after 300ms: no cluster is known"),
+        "{error}"
+    );
+    let absent = [
+        "exec",
+        "--http",
+        "127.0.0.1:1",
+        "--attest",
+        &data,
+        "--timeout",
+        "300ms",
+        "--",
+        "echo",
+    ];
+    let CliOutput {
+        code,
+        stderr: error,
+        ..
+    } = run(absent);
+    assert!(
+        code == 3 && error.contains("timed out after 300ms: cannot reach the agent"),
+        "{error}"
+    );
 }
 
 /// Peers choose their own names, so a name with special characters must be quoted or rejected.
 #[test]
 fn node_name_cannot_inject_into_rendered_config() {
     let name = "b\", admin: \"yes";
-    let flags = ["--bind", "127.0.0.1:0", "--node-name", name, "--bootstrap-expect", "1"];
+    let flags = [
+        "--bind",
+        "127.0.0.1:0",
+        "--node-name",
+        name,
+        "--bootstrap-expect",
+        "1",
+    ];
     let agent = AgentProcess::launch(TestDir::new(), &flags);
     let data = agent.dir.0.join("data").display().to_string();
     let exec = |word: &str| {
-        run(["exec", &agent.http_flag(), "--timeout", "30s", "--attest", &data, "--", "echo", word])
+        run([
+            "exec",
+            &agent.http_flag(),
+            "--timeout",
+            "30s",
+            "--attest",
+            &data,
+            "--",
+            "echo",
+            word,
+        ])
     };
     let refused = exec("{name: \"{{ founders[0].name }}\"}");
-    assert!(refused.code == 1 && refused.stderr.contains("append `| tojson`"), "{refused:?}");
+    assert!(
+        refused.code == 1 && refused.stderr.contains("append `| tojson`"),
+        "{refused:?}"
+    );
     let quoted = exec("{\"name\": {{ founders[0].name | tojson }}}");
     let read: Value =
         serde_json::from_str(&quoted.stdout).unwrap_or_else(|error| panic!("{error}: {quoted:?}"));
@@ -229,22 +428,41 @@ fn exec_and_wait_survive_agent_restart() {
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let spawn = |args: &[&str]| {
         let mut command = agent_command();
-        command.args(args).env("NOTIFY_SOCKET", &notify).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .args(args)
+            .env("NOTIFY_SOCKET", &notify)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         command.spawn().unwrap()
     };
     let at = first.http_flag();
-    let exec = spawn(&["exec", &at, "--attest", &data, "--", "echo", "{{ decision }}"]);
+    let exec = spawn(&[
+        "exec",
+        &at,
+        "--attest",
+        &data,
+        "--",
+        "echo",
+        "{{ decision }}",
+    ]);
     let hear = |wanted: &str| {
         let mut buffer = [0; 1024];
         let (message, _) = poll_until(TIMEOUT, || {
             let length = socket.recv(&mut buffer).unwrap();
             let message = String::from_utf8_lossy(&buffer[..length]).into_owned();
-            if message.contains(wanted) { Ok(message) } else { Err(message) }
+            if message.contains(wanted) {
+                Ok(message)
+            } else {
+                Err(message)
+            }
         });
         message
     };
     let message = hear("1 of 2 servers");
-    assert!(message.starts_with("EXTEND_TIMEOUT_USEC=30000000\nSTATUS=waiting since 20"), "{message}");
+    assert!(
+        message.starts_with("EXTEND_TIMEOUT_USEC=30000000\nSTATUS=waiting since 20"),
+        "{message}"
+    );
     let wait = spawn(&["wait", &at, "--for", "bootstrap"]);
     first.kill();
     hear("cannot reach the agent");
@@ -257,11 +475,23 @@ fn exec_and_wait_survive_agent_restart() {
     let _second = places[1].start(&flags);
 
     let exec = CliOutput::from(exec.wait_with_output().unwrap());
-    assert_eq!((exec.code, exec.stdout.as_str()), (0, "bootstrap\n"), "{}", exec.stderr);
-    assert!(exec.stderr.starts_with("waiting since 20"), "{}", exec.stderr);
+    assert_eq!(
+        (exec.code, exec.stdout.as_str()),
+        (0, "bootstrap\n"),
+        "{}",
+        exec.stderr
+    );
+    assert!(
+        exec.stderr.starts_with("waiting since 20"),
+        "{}",
+        exec.stderr
+    );
     assert!(hear("STATUS=started: bootstrap").starts_with("EXTEND_TIMEOUT_USEC=90000000\n"));
     let wait = CliOutput::from(wait.wait_with_output().unwrap());
-    assert!(wait.code == 0 && wait.stdout.contains("\"decision\":\"bootstrap\""), "{wait:?}");
+    assert!(
+        wait.code == 0 && wait.stdout.contains("\"decision\":\"bootstrap\""),
+        "{wait:?}"
+    );
 }
 
 /// PID 1 in a container ignores signals that it does not handle, so `podman stop` would take ten seconds.
@@ -269,17 +499,42 @@ fn exec_and_wait_survive_agent_restart() {
 #[ignore = "needs user namespaces: tests/run --all"]
 fn exec_as_pid_1_exits_promptly_on_signal() {
     let mut waits = std::process::Command::new("unshare")
-        .args(["--user", "--map-root-user", "--pid", "--fork", "--kill-child"])
+        .args([
+            "--user",
+            "--map-root-user",
+            "--pid",
+            "--fork",
+            "--kill-child",
+        ])
         .arg(agent_command().get_program())
-        .args(["exec", "--http", "127.0.0.1:1", "--attest", "/nonexistent", "--", "true"])
+        .args([
+            "exec",
+            "--http",
+            "127.0.0.1:1",
+            "--attest",
+            "/nonexistent",
+            "--",
+            "true",
+        ])
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     let mut line = [0; 13];
-    waits.stderr.as_mut().unwrap().read_exact(&mut line).unwrap();
+    waits
+        .stderr
+        .as_mut()
+        .unwrap()
+        .read_exact(&mut line)
+        .unwrap();
     assert_eq!(&line, b"waiting since");
     let children = format!("/proc/{0}/task/{0}/children", waits.id());
     let first = fs::read_to_string(children).unwrap();
-    assert!(std::process::Command::new("kill").arg(first.trim()).status().unwrap().success());
+    assert!(
+        std::process::Command::new("kill")
+            .arg(first.trim())
+            .status()
+            .unwrap()
+            .success()
+    );
     assert_eq!(waits.wait().unwrap().code(), Some(143));
 }

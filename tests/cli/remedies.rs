@@ -7,5 +7,12 @@ mod log_messages;
 pub(crate) mod wait_reasons;
 
 /// Flags that make the agent only validate its other flags, without starting.
-const CHECK_FLAGS: [&str; 7] =
-    ["--check", "--state-dir", super::UNUSED_STATE_DIR, "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+const CHECK_FLAGS: [&str; 7] = [
+    "--check",
+    "--state-dir",
+    super::UNUSED_STATE_DIR,
+    "--bind",
+    "127.0.0.1:0",
+    "--http",
+    "127.0.0.1:0",
+];

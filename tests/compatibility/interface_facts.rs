@@ -21,9 +21,13 @@ pub(super) fn print(facts: &InterfaceFacts) -> String {
 
 /// Returns the changes that break a client: a fact that is gone, or a new demand by a subject that was released.
 pub(super) fn breaking_changes(released: &InterfaceFacts, current: &InterfaceFacts) -> Vec<String> {
-    let removed = released.difference(current).filter(|fact| !fact.contains(REQUIREMENT_SEPARATOR));
-    let is_of_released =
-        |fact: &&String| fact.split_once(REQUIREMENT_SEPARATOR).is_some_and(|(of, _)| released.contains(of));
+    let removed = released
+        .difference(current)
+        .filter(|fact| !fact.contains(REQUIREMENT_SEPARATOR));
+    let is_of_released = |fact: &&String| {
+        fact.split_once(REQUIREMENT_SEPARATOR)
+            .is_some_and(|(of, _)| released.contains(of))
+    };
     let demanded = current.difference(released).filter(is_of_released);
     removed
         .map(|fact| format!("removed: {fact}"))
@@ -34,7 +38,10 @@ pub(super) fn breaking_changes(released: &InterfaceFacts, current: &InterfaceFac
 #[test]
 fn facts_may_only_be_added_and_requirements_only_dropped() {
     let released = parse("a\nb\nb ! requires x");
-    assert_eq!(breaking_changes(&released, &parse("a\nb\nc\nc ! requires y")), [""; 0]);
+    assert_eq!(
+        breaking_changes(&released, &parse("a\nb\nc\nc ! requires y")),
+        [""; 0]
+    );
     assert_eq!(
         breaking_changes(&released, &parse("b\nb ! requires y")),
         ["removed: a", "new: b ! requires y"]

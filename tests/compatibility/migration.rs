@@ -22,7 +22,10 @@ const BACKUP: &str = "state/node.record-1.json";
 const EXPECT_THREE: &[&str] = &["--bootstrap-expect", "3"];
 
 fn fixture(case: &str, node: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/record-1").join(case).join(node)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/golden/state/record-1")
+        .join(case)
+        .join(node)
 }
 
 /// The bootstrap state in a record.
@@ -43,7 +46,11 @@ fn former_id(case: &str, node: &str) -> String {
 fn install(case: &str, node: &str) -> TestDir {
     let dir = TestDir::new();
     fs::create_dir(dir.0.join("state")).unwrap();
-    for file in fs::read_dir(fixture(case, node)).into_iter().flatten().filter(|_| !case.is_empty()) {
+    for file in fs::read_dir(fixture(case, node))
+        .into_iter()
+        .flatten()
+        .filter(|_| !case.is_empty())
+    {
         let file = file.unwrap();
         fs::copy(file.path(), dir.0.join("state").join(file.file_name())).unwrap();
     }
@@ -66,9 +73,19 @@ impl FixtureHosts {
 
     fn start_in(&self, dir: TestDir, node: &str, flags: &[&str]) -> AgentProcess {
         let index = "abcdef".find(node).unwrap();
-        let (endpoint, seeds) = (format!("peer=10.0.0.{}:2380", index + 1), self.addrs[..3].join(","));
-        let own =
-            ["--profile=local", "--node-name", node, "--bind", &self.addrs[index], "--endpoint", &endpoint];
+        let (endpoint, seeds) = (
+            format!("peer=10.0.0.{}:2380", index + 1),
+            self.addrs[..3].join(","),
+        );
+        let own = [
+            "--profile=local",
+            "--node-name",
+            node,
+            "--bind",
+            &self.addrs[index],
+            "--endpoint",
+            &endpoint,
+        ];
         AgentProcess::launch(dir, &[&own[..], &["--join", &seeds], flags].concat())
     }
 }
@@ -81,21 +98,31 @@ fn id(agent: &AgentProcess) -> Value {
 fn wait_for_response(agent: &AgentProcess, path: &str, is_met: impl Fn(&Value) -> bool) -> Value {
     poll_until(TIMEOUT, || {
         let response = agent.get(path).json();
-        if is_met(&response) { Ok(response) } else { Err(response.to_string()) }
+        if is_met(&response) {
+            Ok(response)
+        } else {
+            Err(response.to_string())
+        }
     })
     .0
 }
 
 #[track_caller]
 fn await_decision(agent: &AgentProcess, decision: &str) -> Value {
-    wait_for_response(agent, PEEK_DECISION_PATH, |response| response["decision"] == decision)
+    wait_for_response(agent, PEEK_DECISION_PATH, |response| {
+        response["decision"] == decision
+    })
 }
 
 /// The decision and its reason codes, after a launcher has reported the server.
 fn attest(agent: &AgentProcess, server_id: &str, has_state: bool) -> String {
     let request = json!({"server_id": server_id, "has_state": has_state, "once": true});
     let response = agent.put("/v1/server", &request.to_string()).json();
-    let codes = response["reasons"].as_array().unwrap().iter().map(|reason| &reason["code"]);
+    let codes = response["reasons"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|reason| &reason["code"]);
     [&response["decision"]]
         .into_iter()
         .chain(codes)
@@ -105,7 +132,11 @@ fn attest(agent: &AgentProcess, server_id: &str, has_state: bool) -> String {
 }
 
 fn column(list: &Value, field: &str) -> Vec<Value> {
-    list.as_array().into_iter().flatten().map(|entry| entry[field].clone()).collect()
+    list.as_array()
+        .into_iter()
+        .flatten()
+        .map(|entry| entry[field].clone())
+        .collect()
 }
 
 #[test]
@@ -124,22 +155,41 @@ fn every_legacy_record_keeps_votes_cluster_and_decision() {
         ("adopted", "a", "resume"),
         ("conflict", "a", "conflict"),
     ] {
-        let (before, flags) =
-            (stored(case, node), if node == "e" { &["--role", "observer"] } else { EXPECT_THREE });
+        let (before, flags) = (
+            stored(case, node),
+            if node == "e" {
+                &["--role", "observer"]
+            } else {
+                EXPECT_THREE
+            },
+        );
         let mut agent = FixtureHosts::new().start(case, node, flags);
         let first_id = id(&agent);
         agent.kill();
         agent.restart();
         let myself = agent.get("/v1/self").json();
-        assert_eq!((&myself["id"], &myself["former_id"]), (&first_id, &before["node_id"]), "{case}/{node}");
+        assert_eq!(
+            (&myself["id"], &myself["former_id"]),
+            (&first_id, &before["node_id"]),
+            "{case}/{node}"
+        );
         let backup = fs::read(agent.dir.0.join(BACKUP)).unwrap();
-        assert_eq!(backup, fs::read(fixture(case, node).join("node.json")).unwrap());
+        assert_eq!(
+            backup,
+            fs::read(fixture(case, node).join("node.json")).unwrap()
+        );
         let after = state_in(&agent.dir.0.join("state/node.json"));
-        assert_eq!((&after["promised"], &after["accepted"]), (&before["promised"], &before["accepted"]));
+        assert_eq!(
+            (&after["promised"], &after["accepted"]),
+            (&before["promised"], &before["accepted"])
+        );
 
         let (response, cluster) = (await_decision(&agent, decision), &before["cluster"]);
         if decision == "conflict" {
-            assert_eq!(response["clusters"], json!([cluster["id"], before["rival"]]));
+            assert_eq!(
+                response["clusters"],
+                json!([cluster["id"], before["rival"]])
+            );
         } else if decision != "wait" {
             assert_eq!(response["cluster_id"], cluster["id"], "{case}/{node}");
             for field in ["established", "config_index"] {
@@ -151,10 +201,22 @@ fn every_legacy_record_keeps_votes_cluster_and_decision() {
                     column(&cluster["founding"]["founders"], field)
                 );
             }
-            let rename = |id: Value| if id == before["node_id"] { first_id.clone() } else { id };
-            let voters: Vec<Value> = column(&cluster["voters"], "id").into_iter().map(rename).collect();
+            let rename = |id: Value| {
+                if id == before["node_id"] {
+                    first_id.clone()
+                } else {
+                    id
+                }
+            };
+            let voters: Vec<Value> = column(&cluster["voters"], "id")
+                .into_iter()
+                .map(rename)
+                .collect();
             assert_eq!(column(&response["voters"], "id"), voters, "{case}/{node}");
-            assert_eq!(column(&response["voters"], "ordinal"), column(&cluster["voters"], "ordinal"));
+            assert_eq!(
+                column(&response["voters"], "ordinal"),
+                column(&cluster["voters"], "ordinal")
+            );
         }
     }
 }
@@ -164,18 +226,27 @@ fn etcd_initialised_with_other_token_is_not_treated_as_foreign() {
     let hosts = FixtureHosts::new();
     let server = format!("--server=etcd=http://{}:2379", hosts.addrs[5]);
     let agent = hosts.start("established", "a", &["--bootstrap-expect=3", &server]);
-    let request = json!({"server_id": "etcd-a", "has_state": true, "once": true, "group": "1234abcd"});
+    let request =
+        json!({"server_id": "etcd-a", "has_state": true, "once": true, "group": "1234abcd"});
     let response = agent.put("/v1/server", &request.to_string()).json();
     assert_eq!(response["decision"], "resume", "{response}");
-    assert!(!column(&response["reasons"], "code").contains(&json!("server_disagrees")), "{response}");
+    assert!(
+        !column(&response["reasons"], "code").contains(&json!("server_disagrees")),
+        "{response}"
+    );
 }
 
 #[test]
 fn check_accepts_legacy_record_without_modifying_it() {
     let dir = install("established", "d");
     let state = dir.0.join("state");
-    let ended =
-        run(["--check", "--bind=127.0.0.1:0", "--http=127.0.0.1:0", "--state-dir", state.to_str().unwrap()]);
+    let ended = run([
+        "--check",
+        "--bind=127.0.0.1:0",
+        "--http=127.0.0.1:0",
+        "--state-dir",
+        state.to_str().unwrap(),
+    ]);
     assert_eq!(ended.code, 0, "{}", ended.stderr);
     assert_eq!(fs::read_dir(&state).unwrap().count(), 2);
     for file in ["node.json", "peers.json"] {
@@ -194,14 +265,25 @@ fn interrupted_migration_is_retried() {
     let obstacle = dir.0.join("state/.node.json.chronik-agent");
     fs::create_dir(&obstacle).unwrap();
     let state = dir.0.join("state");
-    let ended = run(["--bind=127.0.0.1:0", "--http=127.0.0.1:0", "--state-dir", state.to_str().unwrap()]);
-    assert!(ended.code != 0 && ended.stderr.contains("node.json: cannot write it"), "{ended:?}");
+    let ended = run([
+        "--bind=127.0.0.1:0",
+        "--http=127.0.0.1:0",
+        "--state-dir",
+        state.to_str().unwrap(),
+    ]);
+    assert!(
+        ended.code != 0 && ended.stderr.contains("node.json: cannot write it"),
+        "{ended:?}"
+    );
     for file in ["state/node.json", BACKUP] {
         assert_eq!(fs::read_to_string(dir.0.join(file)).unwrap(), original);
     }
     fs::remove_dir(&obstacle).unwrap();
     fs::write(&obstacle, "chronik-agent keyed rec").unwrap();
-    await_decision(&FixtureHosts::new().start_in(dir, "a", EXPECT_THREE), "resume");
+    await_decision(
+        &FixtureHosts::new().start_in(dir, "a", EXPECT_THREE),
+        "resume",
+    );
 }
 
 #[test]
@@ -214,12 +296,22 @@ fn migrated_server_starts_only_with_its_data() {
         ("launched", "a", launched, true, "bootstrap"),
         ("launched", "a", launched, false, "wait server_state_lost"),
         ("established", "a", launched, true, "resume"),
-        ("established", "a", launched, false, "wait server_state_lost"),
+        (
+            "established",
+            "a",
+            launched,
+            false,
+            "wait server_state_lost",
+        ),
         ("established", "d", "d", true, "resume"),
         ("established", "d", "d", false, "wait server_state_lost"),
     ] {
         let agent = FixtureHosts::new().start(case, node, EXPECT_THREE);
-        assert_eq!(attest(&agent, server_id, has_state), expected, "{case}/{node}, has data: {has_state}");
+        assert_eq!(
+            attest(&agent, server_id, has_state),
+            expected,
+            "{case}/{node}, has data: {has_state}"
+        );
     }
 }
 
@@ -230,7 +322,10 @@ fn accepted_config_completes_with_same_cluster_id() {
     let agents = agents.map(|(case, node)| hosts.start(case, node, EXPECT_THREE));
     for (ordinal, agent) in (1..).zip(&agents) {
         let response = await_decision(agent, "bootstrap");
-        assert_eq!(response["cluster_id"], stored("accepted", "a")["accepted"]["founding"]["id"]);
+        assert_eq!(
+            response["cluster_id"],
+            stored("accepted", "a")["accepted"]["founding"]["id"]
+        );
         assert_eq!(response["me"]["ordinal"], ordinal);
     }
 }
@@ -238,16 +333,28 @@ fn accepted_config_completes_with_same_cluster_id() {
 #[test]
 fn founders_can_be_named_by_former_ids() {
     let (hosts, nodes) = (FixtureHosts::new(), ["a", "b", "c"]);
-    let flags = ["--founders", &nodes.map(|node| former_id("blank", node)).join(",")];
-    let mut agents = vec![hosts.start("blank", "a", &flags), hosts.start("blank", "b", &flags)];
-    let missing = format!("match no upgraded agent, or more than one ({})", former_id("blank", "c"));
+    let flags = [
+        "--founders",
+        &nodes.map(|node| former_id("blank", node)).join(","),
+    ];
+    let mut agents = vec![
+        hosts.start("blank", "a", &flags),
+        hosts.start("blank", "b", &flags),
+    ];
+    let missing = format!(
+        "match no upgraded agent, or more than one ({})",
+        former_id("blank", "c")
+    );
     wait_for_response(&agents[0], PEEK_DECISION_PATH, |response| {
         response["reasons"].to_string().contains(&missing)
     });
     agents.push(hosts.start("blank", "c", &flags));
     let founders = column(&await_decision(&agents[0], "bootstrap")["founders"], "id");
     for agent in &agents {
-        assert_eq!(column(&await_decision(agent, "bootstrap")["founders"], "id"), founders);
+        assert_eq!(
+            column(&await_decision(agent, "bootstrap")["founders"], "id"),
+            founders
+        );
         assert!(founders.contains(&id(agent)));
     }
 }
@@ -257,8 +364,14 @@ fn launched_founders_restart_once_all_are_empty() {
     let hosts = FixtureHosts::new();
     let agents = ["a", "b", "c"].map(|node| hosts.start("launched", node, EXPECT_THREE));
     poll_until(TIMEOUT, || {
-        let decisions = agents.each_ref().map(|agent| attest(agent, "emptied", false));
-        decisions.iter().any(|it| it == "bootstrap").then_some(()).ok_or(format!("{decisions:?}"))
+        let decisions = agents
+            .each_ref()
+            .map(|agent| attest(agent, "emptied", false));
+        decisions
+            .iter()
+            .any(|it| it == "bootstrap")
+            .then_some(())
+            .ok_or(format!("{decisions:?}"))
     });
 }
 
@@ -266,12 +379,19 @@ fn launched_founders_restart_once_all_are_empty() {
 fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
     let keys = TestDir::new();
     let key = keys.gossip_key_file();
-    for flags in [EXPECT_THREE.to_vec(), [EXPECT_THREE, &["--encrypt-key-file", &key]].concat()] {
+    for flags in [
+        EXPECT_THREE.to_vec(),
+        [EXPECT_THREE, &["--encrypt-key-file", &key]].concat(),
+    ] {
         let hosts = FixtureHosts::new();
         let [former_a, former_b, former_d, former_e] =
             ["a", "b", "d", "e"].map(|it| former_id("established", it));
         let [a, d] = ["a", "d"].map(|node| hosts.start("established", node, &flags));
-        let observer = hosts.start("established", "e", &[&["--role", "observer"], &flags[2..]].concat());
+        let observer = hosts.start(
+            "established",
+            "e",
+            &[&["--role", "observer"], &flags[2..]].concat(),
+        );
         let joiner = hosts.start("", "f", &flags);
         let agents = [&a, &d, &observer, &joiner];
         for agent in agents {
@@ -286,10 +406,16 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
             await_decision(&joiner, "join")["cluster_id"],
             stored("established", "a")["cluster"]["id"]
         );
-        wait_for_response(&a, &format!("/v1/rtt?to={former_e}"), |rtt| rtt["to"]["id"] == id(&observer));
+        wait_for_response(&a, &format!("/v1/rtt?to={former_e}"), |rtt| {
+            rtt["to"]["id"] == id(&observer)
+        });
 
         let complete = |agent: &AgentProcess, index: &str, voters: &[&str]| {
-            let mut words = vec!["bootstrap".to_owned(), "complete".to_owned(), agent.http_flag()];
+            let mut words = vec![
+                "bootstrap".to_owned(),
+                "complete".to_owned(),
+                agent.http_flag(),
+            ];
             words.push(format!("--config-index={index}"));
             words.extend(voters.iter().map(|voter| format!("--voter={voter}")));
             let ended = run(words);
@@ -301,7 +427,11 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
             json!([]),
             "the same list with the same index"
         );
-        complete(&d, "8", &[&former_a, &former_d, id(&joiner).as_str().unwrap()]);
+        complete(
+            &d,
+            "8",
+            &[&former_a, &former_d, id(&joiner).as_str().unwrap()],
+        );
         for agent in agents {
             wait_for_response(agent, PEEK_DECISION_PATH, |response| {
                 column(&response["voters"], "id") == [id(&a), id(&d), id(&joiner)]
@@ -309,12 +439,29 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
         }
 
         assert_eq!(run(["forget", &a.http_flag(), "--yes", &former_b]).code, 0);
-        let alive = a.send(&format!("DELETE /v1/members/{former_d} HTTP/1.1\r\nHost: localhost\r\n"), "");
-        assert!(alive.problem().1.starts_with("d is alive"), "{}", alive.body);
-        let adopted =
-            run(["bootstrap", "adopt", &a.http_flag(), "--yes", "--voter", &former_a, "--voter", &former_d]);
+        let alive = a.send(
+            &format!("DELETE /v1/members/{former_d} HTTP/1.1\r\nHost: localhost\r\n"),
+            "",
+        );
+        assert!(
+            alive.problem().1.starts_with("d is alive"),
+            "{}",
+            alive.body
+        );
+        let adopted = run([
+            "bootstrap",
+            "adopt",
+            &a.http_flag(),
+            "--yes",
+            "--voter",
+            &former_a,
+            "--voter",
+            &former_d,
+        ]);
         assert_eq!(adopted.code, 0, "{}", adopted.stderr);
-        wait_for_response(&d, PEEK_DECISION_PATH, |response| column(&response["voters"], "id").len() == 2);
+        wait_for_response(&d, PEEK_DECISION_PATH, |response| {
+            column(&response["voters"], "id").len() == 2
+        });
     }
 }
 
@@ -323,15 +470,22 @@ fn empty_report_keeps_migrated_voters() {
     let agent = FixtureHosts::new().start("established", "d", EXPECT_THREE);
     let before = await_decision(&agent, "resume");
     let report = json!({"cluster_id": before["cluster_id"], "config_index": 1, "voters": []});
-    let after = agent.put("/v1/bootstrap/established", &report.to_string()).json();
-    assert_eq!((&after["voters"], &after["config_index"]), (&before["voters"], &json!(7)));
+    let after = agent
+        .put("/v1/bootstrap/established", &report.to_string())
+        .json();
+    assert_eq!(
+        (&after["voters"], &after["config_index"]),
+        (&before["voters"], &json!(7))
+    );
 }
 
 #[test]
 fn restored_backup_is_migrated_again_and_rejoins() {
     let hosts = FixtureHosts::new();
     let [a, mut b] = ["a", "b"].map(|node| hosts.start("established", node, EXPECT_THREE));
-    wait_for_response(&a, PEEK_DECISION_PATH, |response| response["voters"][1]["id"] == id(&b));
+    wait_for_response(&a, PEEK_DECISION_PATH, |response| {
+        response["voters"][1]["id"] == id(&b)
+    });
     let first = id(&b);
     b.kill();
     fs::rename(b.dir.0.join(BACKUP), b.dir.0.join("state/node.json")).unwrap();
@@ -348,7 +502,10 @@ fn restored_backup_is_migrated_again_and_rejoins() {
 #[test]
 fn migrated_conflict_is_cleared_by_resolve_or_retract() {
     let kept = stored("conflict", "a")["cluster"]["id"].take();
-    for remedy in [&["resolve", "--keep", kept.as_str().unwrap(), "--yes"][..], &["retract"]] {
+    for remedy in [
+        &["resolve", "--keep", kept.as_str().unwrap(), "--yes"][..],
+        &["retract"],
+    ] {
         let agent = FixtureHosts::new().start("conflict", "a", EXPECT_THREE);
         await_decision(&agent, "conflict");
         let ended = run([&["bootstrap"], remedy, &[&agent.http_flag()]].concat());
@@ -360,9 +517,17 @@ fn migrated_conflict_is_cleared_by_resolve_or_retract() {
 #[test]
 fn override_accepts_former_ids_and_migrated_override_reaches_new_hosts() {
     let hosts = FixtureHosts::new();
-    let (a, joiner) = (hosts.start("override", "a", EXPECT_THREE), hosts.start("", "b", EXPECT_THREE));
-    assert_eq!(column(&await_decision(&joiner, "join")["founders"], "id"), [id(&a)]);
+    let (a, joiner) = (
+        hosts.start("override", "a", EXPECT_THREE),
+        hosts.start("", "b", EXPECT_THREE),
+    );
+    assert_eq!(
+        column(&await_decision(&joiner, "join")["founders"], "id"),
+        [id(&a)]
+    );
     let request = json!({"founders": [former_id("override", "a")], "i_will_lose_data": true});
-    let response = a.post("/v1/bootstrap/override", &request.to_string()).json();
+    let response = a
+        .post("/v1/bootstrap/override", &request.to_string())
+        .json();
     assert_eq!(response["complete"], true, "{response}");
 }

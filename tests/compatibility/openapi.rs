@@ -18,29 +18,39 @@ const RETYPED_PARAMETERS: [(&str, &str); 7] = [
 /// Returns the document without its prose, with one path or schema per line.
 pub(super) fn print(document: &Value) -> String {
     let lines = |object: &Value| {
-        let lines = entries(object).map(|(key, value)| format!("{}:{}", json!(key), without_prose(value)));
+        let lines =
+            entries(object).map(|(key, value)| format!("{}:{}", json!(key), without_prose(value)));
         lines.collect::<Vec<_>>().join(",\n")
     };
-    let (paths, schemas) = (lines(&document["paths"]), lines(&document["components"]["schemas"]));
+    let (paths, schemas) = (
+        lines(&document["paths"]),
+        lines(&document["components"]["schemas"]),
+    );
     format!("{{\"paths\":{{\n{paths}\n}},\"components\":{{\"schemas\":{{\n{schemas}\n}}}}}}\n")
 }
 
 fn without_prose(value: &Value) -> Value {
     // A property with one of these names has an object as its value.
-    let is_prose = |key: &str, value: &Value| ["description", "summary"].contains(&key) && value.is_string();
+    let is_prose =
+        |key: &str, value: &Value| ["description", "summary"].contains(&key) && value.is_string();
     if let Some(items) = value.as_array() {
         items.iter().map(without_prose).collect()
     } else if value.is_object() {
         let kept = entries(value).filter(|(key, value)| !is_prose(key, value));
-        kept.map(|(key, value)| (key.clone(), without_prose(value))).collect()
+        kept.map(|(key, value)| (key.clone(), without_prose(value)))
+            .collect()
     } else {
         value.clone()
     }
 }
 
 pub(super) fn facts(document: &Value) -> InterfaceFacts {
-    let mut walk =
-        OpenApiWalker { document, is_request: true, open: Vec::new(), facts: InterfaceFacts::new() };
+    let mut walk = OpenApiWalker {
+        document,
+        is_request: true,
+        open: Vec::new(),
+        facts: InterfaceFacts::new(),
+    };
     for (path, methods) in entries(&document["paths"]) {
         for (method, operation) in entries(methods) {
             walk.operation(&format!("{} {path}", method.to_uppercase()), operation);
@@ -59,14 +69,18 @@ struct OpenApiWalker<'a> {
 
 impl<'a> OpenApiWalker<'a> {
     fn operation(&mut self, route: &str, operation: &'a Value) {
-        self.facts.extend([route.to_owned(), format!("{route} has the id {}", operation["operationId"])]);
+        self.facts.extend([
+            route.to_owned(),
+            format!("{route} has the id {}", operation["operationId"]),
+        ]);
         self.is_request = true;
         for parameter in items(&operation["parameters"]) {
             let name = format!("{} {}", text(&parameter["in"]), text(&parameter["name"]));
             self.schema(&format!("{route} {name}"), &parameter["schema"]);
             let kind = parameter["schema"]["type"].as_str().unwrap_or_default();
             if RETYPED_PARAMETERS.contains(&(text(&parameter["name"]), kind)) {
-                self.facts.insert(format!("{route} {name} has the type string"));
+                self.facts
+                    .insert(format!("{route} {name} has the type string"));
             }
             self.facts.extend(
                 (parameter["required"] == true)
@@ -74,7 +88,9 @@ impl<'a> OpenApiWalker<'a> {
             );
         }
         let body = &operation["requestBody"];
-        self.facts.extend((body["required"] == true).then(|| format_requirement(route, "requires a body")));
+        self.facts.extend(
+            (body["required"] == true).then(|| format_requirement(route, "requires a body")),
+        );
         self.content(&format!("{route} body"), body);
         self.is_request = false;
         for (status, response) in entries(&operation["responses"]) {
@@ -91,23 +107,37 @@ impl<'a> OpenApiWalker<'a> {
 
     fn schema(&mut self, subject: &str, schema: &'a Value) {
         self.facts.insert(subject.to_owned());
-        if let Some(reference) = schema["$ref"].as_str().filter(|reference| !self.open.contains(reference)) {
+        if let Some(reference) = schema["$ref"]
+            .as_str()
+            .filter(|reference| !self.open.contains(reference))
+        {
             self.open.push(reference);
             self.schema(subject, self.document.pointer(&reference[1..]).unwrap());
             self.open.pop();
         }
-        for alternative in ["oneOf", "anyOf", "allOf"].iter().flat_map(|key| items(&schema[key])) {
+        for alternative in ["oneOf", "anyOf", "allOf"]
+            .iter()
+            .flat_map(|key| items(&schema[key]))
+        {
             self.schema(subject, alternative);
         }
-        for kind in items(&schema["type"]).map(text).chain(schema["type"].as_str()) {
+        for kind in items(&schema["type"])
+            .map(text)
+            .chain(schema["type"].as_str())
+        {
             self.facts.insert(match kind {
                 "null" if !self.is_request => format_requirement(subject, "may be null"),
                 _ => format!("{subject} has the type {kind}"),
             });
         }
         let values = items(&schema["enum"]).chain(schema.get("const"));
-        self.facts.extend(values.map(|value| format!("{subject} can be {value}")));
-        self.facts.extend(schema.get("default").map(|value| format!("{subject} defaults to {value}")));
+        self.facts
+            .extend(values.map(|value| format!("{subject} can be {value}")));
+        self.facts.extend(
+            schema
+                .get("default")
+                .map(|value| format!("{subject} defaults to {value}")),
+        );
         for name in items(&schema["required"]).map(text) {
             self.facts.insert(if self.is_request {
                 format_requirement(subject, &format!("requires {name}"))
@@ -143,19 +173,34 @@ fn schema_compatibility_differs_for_requests_and_responses() {
     let document = |schema: Value| {
         let message = json!({"content": {"json": {"schema": {"$ref": "#/components/schemas/S"}}}});
         let operation = json!({"requestBody": message, "responses": {"200": message}});
-        facts(&json!({"paths": {"/x": {"put": operation}}, "components": {"schemas": {"S": schema}}}))
+        facts(
+            &json!({"paths": {"/x": {"put": operation}}, "components": {"schemas": {"S": schema}}}),
+        )
     };
     let with_a = |a: Value| document(json!({"properties": {"a": a}}));
     let released = with_a(json!({"type": "string", "enum": ["on"]}));
 
     let grown = json!({"properties": {"a": {"type": "string", "enum": ["on", "off"]}, "b": {}}});
     assert_eq!(breaking_changes(&released, &document(grown)), [""; 0]);
-    let required = json!({"properties": {"a": {"type": "string", "const": "on"}}, "required": ["a"]});
-    assert_eq!(breaking_changes(&released, &document(required)), ["new: PUT /x body json $ ! requires a"]);
-    let nullable = with_a(json!({"type": ["string", "null"], "enum": ["on"]}));
-    assert_eq!(breaking_changes(&released, &nullable), ["new: PUT /x 200 json $.a ! may be null"]);
+    let required =
+        json!({"properties": {"a": {"type": "string", "const": "on"}}, "required": ["a"]});
     assert_eq!(
-        breaking_changes(&released, &with_a(json!({"type": "string", "enum": ["off"]}))),
-        [r#"removed: PUT /x 200 json $.a can be "on""#, r#"removed: PUT /x body json $.a can be "on""#]
+        breaking_changes(&released, &document(required)),
+        ["new: PUT /x body json $ ! requires a"]
+    );
+    let nullable = with_a(json!({"type": ["string", "null"], "enum": ["on"]}));
+    assert_eq!(
+        breaking_changes(&released, &nullable),
+        ["new: PUT /x 200 json $.a ! may be null"]
+    );
+    assert_eq!(
+        breaking_changes(
+            &released,
+            &with_a(json!({"type": "string", "enum": ["off"]}))
+        ),
+        [
+            r#"removed: PUT /x 200 json $.a can be "on""#,
+            r#"removed: PUT /x body json $.a can be "on""#
+        ]
     );
 }

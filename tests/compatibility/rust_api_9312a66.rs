@@ -14,7 +14,9 @@ use std::{
 
 use chronik_agent::{
     advertise, api,
-    bootstrap::{self, Bootstrap, ClusterId, Decision, EstablishedReport, OverrideRefused, ReportRefused},
+    bootstrap::{
+        self, Bootstrap, ClusterId, Decision, EstablishedReport, OverrideRefused, ReportRefused,
+    },
     cli,
     config::{self, Config, Host, LogFormat, Profile, flags, flags::Options},
     counters,
@@ -69,28 +71,59 @@ fn moved_items_keep_their_old_paths() {
 
 #[tokio::test]
 async fn the_gossip_sockets_are_bound_through_transport() {
-    let sockets = transport::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let sockets = transport::bind("127.0.0.1:0".parse().unwrap())
+        .await
+        .unwrap();
     assert_eq!(sockets.tcp.local_addr().unwrap(), sockets.addr);
 }
 
 #[test]
 fn a_configuration_is_built_from_flags_and_a_file_and_can_be_changed() {
     let dir = TestDir::new();
-    let mut options = Options::from_flags([("cluster", "blue"), ("state-dir", "state"), ("node-name", "a")]);
-    options.config = Some(dir.file("agent.toml", "cluster = 'red'\nprofile = 'wan'\n").into());
+    let mut options = Options::from_flags([
+        ("cluster", "blue"),
+        ("state-dir", "state"),
+        ("node-name", "a"),
+    ]);
+    options.config = Some(
+        dir.file("agent.toml", "cluster = 'red'\nprofile = 'wan'\n")
+            .into(),
+    );
     let given: &flags::Given = options.get("cluster").unwrap();
-    assert_eq!((&given.values[..], &given.origin), (&["blue".to_owned()][..], &flags::Origin::Flag));
+    assert_eq!(
+        (&given.values[..], &given.origin),
+        (&["blue".to_owned()][..], &flags::Origin::Flag)
+    );
 
-    let mut config = Config::load(options, &Host { variables: Vec::new(), ..Host::here() }).unwrap();
-    assert_eq!((config.cluster.as_str(), config.profile.name()), ("blue", "wan"));
+    let mut config = Config::load(
+        options,
+        &Host {
+            variables: Vec::new(),
+            ..Host::here()
+        },
+    )
+    .unwrap();
+    assert_eq!(
+        (config.cluster.as_str(), config.profile.name()),
+        ("blue", "wan")
+    );
     config.bootstrap_expect = NonZeroU16::new(5);
     config.bind = SocketAddr::from(([127, 0, 0, 1], 1234));
-    assert_eq!(config.terms(), NonZeroU16::new(5).map(bootstrap::Terms::Count));
+    assert_eq!(
+        config.terms(),
+        NonZeroU16::new(5).map(bootstrap::Terms::Count)
+    );
     let plan = config.plan(&advertise::choose(None, config.bind, &[]));
     assert!(plan.contains("127.0.0.1:1234"), "{plan}");
 
-    assert_eq!(<Profile as ValueEnum>::from_str("local", false), Ok(Profile::Local));
-    assert_eq!(<LogFormat as ValueEnum>::from_str("json", false), Ok(LogFormat::Json));
+    assert_eq!(
+        <Profile as ValueEnum>::from_str("local", false),
+        Ok(Profile::Local)
+    );
+    assert_eq!(
+        <LogFormat as ValueEnum>::from_str("json", false),
+        Ok(LogFormat::Json)
+    );
 }
 
 #[test]
@@ -102,7 +135,10 @@ fn not_done_needs_no_type_argument_and_no_third_match_arm() {
         NotDone::Stopped(_) => "stopped",
         NotDone::Unwritten(_) => "unwritten",
     };
-    assert_eq!([Stopped.into(), Unwritten(String::new()).into()].map(describe), ["stopped", "unwritten"]);
+    assert_eq!(
+        [Stopped.into(), Unwritten(String::new()).into()].map(describe),
+        ["stopped", "unwritten"]
+    );
     let _ = decide;
 }
 
@@ -114,10 +150,16 @@ fn former_functions_return_what_their_successors_do() {
     assert_eq!(Keyring::of(key()).ids().collect::<Vec<_>>(), [key().id()]);
     assert_eq!(gossip::Timing::WAN.suspicion(3), Duration::from_secs(8));
     let reason = bootstrap::Reason::KeyWasCopied;
-    let conflict =
-        bootstrap::Conflict { clusters: Vec::new(), duplicate: None, reasons: vec![reason.clone()] };
+    let conflict = bootstrap::Conflict {
+        clusters: Vec::new(),
+        duplicate: None,
+        reasons: vec![reason.clone()],
+    };
     assert_eq!(conflict.reasons(), [("key_was_copied", reason.to_string())]);
-    assert_eq!(serde_json::to_string(&api::founding::Forgotten::Everything).unwrap(), r#""everything""#);
+    assert_eq!(
+        serde_json::to_string(&api::founding::Forgotten::Everything).unwrap(),
+        r#""everything""#
+    );
 }
 
 // The remaining items only have to compile with their released signatures.
@@ -126,10 +168,12 @@ const _: fn(&mut Bootstrap, String, Instant) = Bootstrap::handle_unwritten;
 const _: fn(&mut Bootstrap, bootstrap::View, Instant) = Bootstrap::handle_view;
 const _: fn(&mut Bootstrap) -> Option<bootstrap::Unsaved> = Bootstrap::poll_persist;
 const _: fn(&Gossip) -> Vec<NodeId> = |gossip| gossip.heard_from().collect();
-const _: fn(&gossip::Metadata) -> Result<Vec<u8>, gossip::MetadataTooLarge> = gossip::Metadata::encode;
+const _: fn(&gossip::Metadata) -> Result<Vec<u8>, gossip::MetadataTooLarge> =
+    gossip::Metadata::encode;
 const _: fn(&[u8]) -> Result<gossip::Metadata, gossip::MetadataError> = gossip::Metadata::decode;
 const _: fn(&Gossip) -> snapshot::Secrecy = snapshot::Secrecy::of;
-const _: fn(&mut Machine, &EstablishedReport, Instant) -> Result<(), ReportRefused> = Machine::established;
+const _: fn(&mut Machine, &EstablishedReport, Instant) -> Result<(), ReportRefused> =
+    Machine::established;
 const _: fn(&mut Machine, &BTreeSet<NodeId>, Instant) -> Overridden = Machine::override_founders;
 const _: fn(&mut Machine, String, Instant) = Machine::handle_unwritten;
 const _: fn(&mut Machine, Instant) = Machine::turn;

@@ -7,8 +7,12 @@ fn ec2_lifecycle(hook: &str) -> impl Future<Output = Result<impl std::fmt::Debug
     async {
         let lifecycle: Result<Ec2Lifecycle, String> = Ec2Lifecycle::new().await;
         let lifecycle = lifecycle?;
-        let notice: Result<Option<TerminationNotice>, String> = lifecycle.termination_notice().await;
-        lifecycle.complete_hook(hook).await.map(|()| (lifecycle, notice))
+        let notice: Result<Option<TerminationNotice>, String> =
+            lifecycle.termination_notice().await;
+        lifecycle
+            .complete_hook(hook)
+            .await
+            .map(|()| (lifecycle, notice))
     }
 }
 

@@ -27,8 +27,12 @@ const FIXTURES: &str = "state/keyed-record-1";
 const ROLLBACK_RELEASE: &str = "b04e171";
 const HEADER: &str = "chronik-agent keyed record 1 sha256 ";
 /// The gossip addresses in the fixtures. `cluster::loopback` never returns them.
-const RECORDED_ADDRS: [&str; 4] =
-    ["127.0.43.1:4946", "127.0.43.2:4946", "127.0.43.3:4946", "127.0.43.4:4946"];
+const RECORDED_ADDRS: [&str; 4] = [
+    "127.0.43.1:4946",
+    "127.0.43.2:4946",
+    "127.0.43.3:4946",
+    "127.0.43.4:4946",
+];
 
 /// File contents by name: the records of a state directory, and the gossip key file.
 type StateDirFiles = BTreeMap<String, String>;
@@ -36,21 +40,43 @@ type StateDirFiles = BTreeMap<String, String>;
 /// One test, because all fixtures use the same addresses.
 #[test]
 fn released_state_loads_and_is_written_back_unchanged() {
-    for fixture in directories(&golden(FIXTURES)).iter().flat_map(|release| directories(release)) {
+    for fixture in directories(&golden(FIXTURES))
+        .iter()
+        .flat_map(|release| directories(release))
+    {
         let mut files = read_files(&fixture);
-        let expected: Value = serde_json::from_str(&files.remove("expected.json").unwrap()).unwrap();
+        let expected: Value =
+            serde_json::from_str(&files.remove("expected.json").unwrap()).unwrap();
         let cluster = expected["self"]["cluster"].as_str().unwrap();
         let (responses, written) = open(&ReleaseBinary::default(), &files, cluster);
         let (mut expected_facts, mut actual_facts) = (InterfaceFacts::new(), InterfaceFacts::new());
         leaves("", &expected, &mut expected_facts);
         leaves("", &responses, &mut actual_facts);
         let lost: Vec<_> = expected_facts.difference(&actual_facts).collect();
-        assert!(lost.is_empty(), "{}: {lost:#?} is missing in {responses:#}", fixture.display());
+        assert!(
+            lost.is_empty(),
+            "{}: {lost:#?} is missing in {responses:#}",
+            fixture.display()
+        );
 
         let (before, after) = (body(&files["node.json"]), body(&written["node.json"]));
-        assert!(after["epoch"].as_u64() > before["epoch"].as_u64(), "{}: not rewritten", fixture.display());
-        assert_eq!(after["founding"], before["founding"], "{}", fixture.display());
-        assert_eq!(layout([&written]), layout([&files]), "{}", fixture.display());
+        assert!(
+            after["epoch"].as_u64() > before["epoch"].as_u64(),
+            "{}: not rewritten",
+            fixture.display()
+        );
+        assert_eq!(
+            after["founding"],
+            before["founding"],
+            "{}",
+            fixture.display()
+        );
+        assert_eq!(
+            layout([&written]),
+            layout([&files]),
+            "{}",
+            fixture.display()
+        );
     }
 }
 
@@ -60,11 +86,21 @@ fn new_state_is_readable_by_rollback_release() {
     let released: Vec<_> = released.iter().map(|fixture| read_files(fixture)).collect();
     let stages = life_cycle(&ReleaseBinary::default(), &addrs(4).0);
     let (released, current) = (layout(&released), layout(stages.values()));
-    assert!(current.contains("node.json.founding.notes.last_start.number is a number"), "{current:#?}");
+    assert!(
+        current.contains("node.json.founding.notes.last_start.number is a number"),
+        "{current:#?}"
+    );
     // The release also reads these values, although no fixture has them.
-    let is_known = |fact: &&String| fact.ends_with(".told = nobody") || fact.ends_with(".told = anybody");
-    let unknown: Vec<_> = current.difference(&released).filter(|fact| !is_known(fact)).collect();
-    assert!(unknown.is_empty(), "{ROLLBACK_RELEASE} would refuse {unknown:#?}");
+    let is_known =
+        |fact: &&String| fact.ends_with(".told = nobody") || fact.ends_with(".told = anybody");
+    let unknown: Vec<_> = current
+        .difference(&released)
+        .filter(|fact| !is_known(fact))
+        .collect();
+    assert!(
+        unknown.is_empty(),
+        "{ROLLBACK_RELEASE} would refuse {unknown:#?}"
+    );
 }
 
 pub(super) fn record(program: &ReleaseBinary, release: &str) {
@@ -74,7 +110,9 @@ pub(super) fn record(program: &ReleaseBinary, release: &str) {
         let dir = golden(FIXTURES).join(release).join(stage);
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join("expected.json"), format!("{responses}\n")).unwrap();
-        files.iter().for_each(|(name, text)| fs::write(dir.join(name), text).unwrap());
+        files
+            .iter()
+            .for_each(|(name, text)| fs::write(dir.join(name), text).unwrap());
     }
 }
 
@@ -84,24 +122,44 @@ fn open(program: &ReleaseBinary, files: &StateDirFiles, cluster: &str) -> (Value
     let dir = TestDir::new();
     fs::create_dir(dir.0.join("state")).unwrap();
     for (name, text) in files {
-        dir.private_file(&if name == "key" { name.clone() } else { format!("state/{name}") }, text);
+        dir.private_file(
+            &if name == "key" {
+                name.clone()
+            } else {
+                format!("state/{name}")
+            },
+            text,
+        );
     }
     let peers = files.get("peers.json").map_or(json!([]), |file| body(file));
     let listen = |peer: &Value| {
         let addr = peer.as_str().unwrap();
         // A process that another test is spawning holds the previous fixture's sockets until it has called exec.
-        let (tcp, _) =
-            poll_until(TIMEOUT, || TcpListener::bind(addr).map_err(|error| format!("{addr}: {error}")));
-        let (udp, _) =
-            poll_until(TIMEOUT, || UdpSocket::bind(addr).map_err(|error| format!("{addr}: {error}")));
-        tcp.set_nonblocking(true).and_then(|()| udp.set_nonblocking(true)).unwrap();
+        let (tcp, _) = poll_until(TIMEOUT, || {
+            TcpListener::bind(addr).map_err(|error| format!("{addr}: {error}"))
+        });
+        let (udp, _) = poll_until(TIMEOUT, || {
+            UdpSocket::bind(addr).map_err(|error| format!("{addr}: {error}"))
+        });
+        tcp.set_nonblocking(true)
+            .and_then(|()| udp.set_nonblocking(true))
+            .unwrap();
         (tcp, udp)
     };
     let peers: Vec<_> = peers.as_array().unwrap().iter().map(listen).collect();
-    let agent = start(program, &Rc::new(dir), "n3", RECORDED_ADDRS[2], &["--cluster", cluster]);
+    let agent = start(
+        program,
+        &Rc::new(dir),
+        "n3",
+        RECORDED_ADDRS[2],
+        &["--cluster", cluster],
+    );
     for (tcp, udp) in &peers {
         poll_until(TIMEOUT, || {
-            let contact = tcp.accept().map(drop).or_else(|_| udp.recv(&mut [0; 2048]).map(drop));
+            let contact = tcp
+                .accept()
+                .map(drop)
+                .or_else(|_| udp.recv(&mut [0; 2048]).map(drop));
             contact.map_err(|_| format!("the stored peer {:?} was not contacted", tcp.local_addr()))
         });
     }
@@ -116,7 +174,10 @@ fn open(program: &ReleaseBinary, files: &StateDirFiles, cluster: &str) -> (Value
         assert_success(&agent.put("/v1/server", &heartbeat.to_string()));
     }
     let (myself, mut bootstrap) = (agent.get("/v1/self").json(), status(&agent));
-    bootstrap.as_object_mut().unwrap().retain(|field, _| !["index", "reasons"].contains(&field.as_str()));
+    bootstrap
+        .as_object_mut()
+        .unwrap()
+        .retain(|field, _| !["index", "reasons"].contains(&field.as_str()));
     let responses = json!({
         "self": {"id": myself["id"], "cluster": myself["cluster"]},
         "keys": agent.get("/v1/info").json()["encryption"]["keys"],
@@ -140,66 +201,129 @@ fn life_cycle(program: &ReleaseBinary, addrs: &[String]) -> BTreeMap<&'static st
     bootstrap_alone(&alone);
     stages.insert("overridden", saved(&alone.dir));
     assert_success(&alone.post("/v1/bootstrap/reset", r#"{"i_will_lose_data": true}"#));
-    stages.insert("reset", await_files(&alone.dir, |files| has_replicated_state(files, "retired")));
+    stages.insert(
+        "reset",
+        await_files(&alone.dir, |files| has_replicated_state(files, "retired")),
+    );
     drop(alone);
 
     let join = ["--join", &addrs[..3].join(",")];
-    let agents = [0, 1, 2].map(|n| start(program, &new_dir(), &format!("n{}", n + 1), &addrs[n], &join));
+    let agents = [0, 1, 2].map(|n| {
+        start(
+            program,
+            &new_dir(),
+            &format!("n{}", n + 1),
+            &addrs[n],
+            &join,
+        )
+    });
     let dir = agents[2].dir.clone();
     for (n, agent) in agents.iter().enumerate() {
         let report = json!({"server_id": format!("server-{n}"), "has_state": false, "once": true});
         assert_success(&agent.put("/v1/server", &report.to_string()));
         await_bootstrap(agent);
     }
-    let has_voted = |files: &StateDirFiles| !body(&files["node.json"])["founding"]["accepted"].is_null();
+    let has_voted =
+        |files: &StateDirFiles| !body(&files["node.json"])["founding"]["accepted"].is_null();
     stages.insert(
         "bootstrapped",
-        await_files(&dir, |files| has_voted(files) && files.contains_key("peers.json")),
+        await_files(&dir, |files| {
+            has_voted(files) && files.contains_key("peers.json")
+        }),
     );
 
     let cluster_id = status(&agents[2])["cluster_id"].clone();
     for (n, agent) in agents.iter().enumerate() {
         let id = format!("server-{n}");
-        let report =
-            json!({"server_id": id, "has_state": true, "cluster_id": cluster_id, "starts": 2, "once": true});
+        let report = json!({"server_id": id, "has_state": true, "cluster_id": cluster_id, "starts": 2, "once": true});
         assert_success(&agent.put("/v1/server", &report.to_string()));
         let voters = [1, 2, 3].map(|ordinal| json!({"ordinal": ordinal}));
         let group = json!({"cluster_id": cluster_id, "config_index": 7, "voters": voters});
         assert_success(&agent.put("/v1/bootstrap/established", &group.to_string()));
     }
-    forget_observer(&agents[2], start(program, &new_dir(), "observer", &addrs[3], &join));
-    stages.insert("established", await_files(&dir, |files| has_replicated_state(files, "words")));
+    forget_observer(
+        &agents[2],
+        start(program, &new_dir(), "observer", &addrs[3], &join),
+    );
+    stages.insert(
+        "established",
+        await_files(&dir, |files| has_replicated_state(files, "words")),
+    );
     drop(agents);
 
-    bootstrap_alone(&start(program, &dir, "n3", &addrs[2], &["--cluster", "other"]));
-    let is_shelved = |files: &StateDirFiles| body(&files["node.json"])["founding"]["shelved"] != json!({});
+    bootstrap_alone(&start(
+        program,
+        &dir,
+        "n3",
+        &addrs[2],
+        &["--cluster", "other"],
+    ));
+    let is_shelved =
+        |files: &StateDirFiles| body(&files["node.json"])["founding"]["shelved"] != json!({});
     stages.insert("renamed", await_files(&dir, is_shelved));
     stages
 }
 
-fn start(program: &ReleaseBinary, dir: &Rc<TestDir>, name: &str, addr: &str, flags: &[&str]) -> AgentProcess {
-    let own = ["--node-name", name, "--bind", addr, "--endpoint", "raft=:5001", "--tag", "zone=a"];
+fn start(
+    program: &ReleaseBinary,
+    dir: &Rc<TestDir>,
+    name: &str,
+    addr: &str,
+    flags: &[&str],
+) -> AgentProcess {
+    let own = [
+        "--node-name",
+        name,
+        "--bind",
+        addr,
+        "--endpoint",
+        "raft=:5001",
+        "--tag",
+        "zone=a",
+    ];
     let common = ["--encrypt-key-file", "DIR/key", "--profile", "local"];
-    let role = if name == "observer" { ["--role", "observer"] } else { ["--bootstrap-expect", "3"] };
+    let role = if name == "observer" {
+        ["--role", "observer"]
+    } else {
+        ["--bootstrap-expect", "3"]
+    };
     program.start_agent(dir.clone(), &[&own[..], &common, &role, flags].concat())
 }
 
 fn bootstrap_alone(agent: &AgentProcess) {
     let id = agent.get("/v1/self").json()["id"].clone();
-    assert_success(&agent.post("/v1/bootstrap/override", &json!({"founders": [id]}).to_string()));
+    assert_success(&agent.post(
+        "/v1/bootstrap/override",
+        &json!({"founders": [id]}).to_string(),
+    ));
     await_bootstrap(agent);
 }
 
 fn forget_observer(agent: &AgentProcess, mut observer: AgentProcess) {
-    let id = observer.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    let id = observer.get("/v1/self").json()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     poll_until(TIMEOUT, || {
-        agent.get("/v1/members").body.contains(&id).then_some(()).ok_or("not joined".to_owned())
+        agent
+            .get("/v1/members")
+            .body
+            .contains(&id)
+            .then_some(())
+            .ok_or("not joined".to_owned())
     });
     observer.signal("TERM");
     observer.wait_for_exit();
     poll_until(TIMEOUT, || {
-        let response = agent.send(&format!("DELETE /v1/members/{id} HTTP/1.1\r\nHost: localhost\r\n"), "");
-        if response.status() < 300 { Ok(()) } else { Err(response.body) }
+        let response = agent.send(
+            &format!("DELETE /v1/members/{id} HTTP/1.1\r\nHost: localhost\r\n"),
+            "",
+        );
+        if response.status() < 300 {
+            Ok(())
+        } else {
+            Err(response.body)
+        }
     });
 }
 
@@ -217,13 +341,22 @@ fn status(agent: &AgentProcess) -> Value {
 fn await_bootstrap(agent: &AgentProcess) {
     poll_until(TIMEOUT, || {
         let status = agent.get("/v1/bootstrap").json();
-        if status["decision"] == "bootstrap" { Ok(()) } else { Err(status.to_string()) }
+        if status["decision"] == "bootstrap" {
+            Ok(())
+        } else {
+            Err(status.to_string())
+        }
     });
 }
 
 #[track_caller]
 fn await_files(dir: &TestDir, is_ready: impl Fn(&StateDirFiles) -> bool) -> StateDirFiles {
-    poll_until(TIMEOUT, || Some(saved(dir)).filter(&is_ready).ok_or_else(|| format!("{:?}", saved(dir)))).0
+    poll_until(TIMEOUT, || {
+        Some(saved(dir))
+            .filter(&is_ready)
+            .ok_or_else(|| format!("{:?}", saved(dir)))
+    })
+    .0
 }
 
 fn has_replicated_state(files: &StateDirFiles, part: &str) -> bool {
@@ -231,16 +364,24 @@ fn has_replicated_state(files: &StateDirFiles, part: &str) -> bool {
 }
 
 fn saved(dir: &TestDir) -> StateDirFiles {
-    let paths = [("node.json", "state/node.json"), ("peers.json", "state/peers.json"), ("key", "key")];
-    let read =
-        |(name, path): (&str, &str)| Some((name.to_owned(), fs::read_to_string(dir.0.join(path)).ok()?));
+    let paths = [
+        ("node.json", "state/node.json"),
+        ("peers.json", "state/peers.json"),
+        ("key", "key"),
+    ];
+    let read = |(name, path): (&str, &str)| {
+        Some((name.to_owned(), fs::read_to_string(dir.0.join(path)).ok()?))
+    };
     paths.into_iter().filter_map(read).collect()
 }
 
 fn read_files(fixture: &Path) -> StateDirFiles {
     let entries = fs::read_dir(fixture).unwrap().map(Result::unwrap);
     let read = |file: fs::DirEntry| {
-        (file.file_name().into_string().unwrap(), fs::read_to_string(file.path()).unwrap())
+        (
+            file.file_name().into_string().unwrap(),
+            fs::read_to_string(file.path()).unwrap(),
+        )
     };
     entries.map(read).collect()
 }
@@ -248,17 +389,25 @@ fn read_files(fixture: &Path) -> StateDirFiles {
 /// Returns the JSON of a record, whose format must be the one that the rollback release reads.
 fn body(record: &str) -> Value {
     let (header, json) = record.split_once('\n').unwrap();
-    assert!(header.starts_with(HEADER), "{ROLLBACK_RELEASE} cannot read the format {header}");
+    assert!(
+        header.starts_with(HEADER),
+        "{ROLLBACK_RELEASE} cannot read the format {header}"
+    );
     serde_json::from_str(json).unwrap()
 }
 
 /// Adds each scalar in `value` with its path.
 fn leaves(path: &str, value: &Value, found: &mut InterfaceFacts) {
     if let Some(fields) = value.as_object() {
-        fields.iter().for_each(|(key, value)| leaves(&format!("{path}.{key}"), value, found));
+        fields
+            .iter()
+            .for_each(|(key, value)| leaves(&format!("{path}.{key}"), value, found));
     } else if let Some(items) = value.as_array() {
         found.insert(format!("{path} has {} items", items.len()));
-        items.iter().enumerate().for_each(|(n, item)| leaves(&format!("{path}[{n}]"), item, found));
+        items
+            .iter()
+            .enumerate()
+            .for_each(|(n, item)| leaves(&format!("{path}[{n}]"), item, found));
     } else {
         found.insert(format!("{path} = {value}"));
     }
@@ -272,9 +421,15 @@ fn layout<'a>(directories: impl IntoIterator<Item = &'a StateDirFiles>) -> Inter
         found.insert(path.to_owned());
         match value {
             Value::Object(fields) => fields.iter().for_each(|(key, value)| {
-                add(&format!("{path}.{}", if is_id(key) { "*" } else { key }), value, found);
+                add(
+                    &format!("{path}.{}", if is_id(key) { "*" } else { key }),
+                    value,
+                    found,
+                );
             }),
-            Value::Array(items) => items.iter().for_each(|item| add(&format!("{path}[]"), item, found)),
+            Value::Array(items) => items
+                .iter()
+                .for_each(|item| add(&format!("{path}[]"), item, found)),
             Value::String(text) if is_word(text) => found.extend([format!("{path} = {text}")]),
             Value::String(_) => found.extend([format!("{path} is a string")]),
             Value::Number(_) => found.extend([format!("{path} is a number")]),

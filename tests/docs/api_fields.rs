@@ -16,8 +16,14 @@ fn members_and_quorum_page_describes_every_field_and_parameter() {
     for route in ["/v1/members", "/v1/quorum"] {
         let operation = &api["paths"][route]["get"];
         let parameters = items(&operation["parameters"]).filter(|it| it["in"] == "query");
-        let mut expected: Rows =
-            parameters.map(|it| (format!("?{}", it["name"].as_str().unwrap()), BTreeSet::new())).collect();
+        let mut expected: Rows = parameters
+            .map(|it| {
+                (
+                    format!("?{}", it["name"].as_str().unwrap()),
+                    BTreeSet::new(),
+                )
+            })
+            .collect();
         collect(
             &api,
             &operation["responses"]["200"]["content"]["application/json"]["schema"],
@@ -26,14 +32,29 @@ fn members_and_quorum_page_describes_every_field_and_parameter() {
         );
         expected.remove("");
 
-        let section = page.split("\n## ").find(|it| it.starts_with(&format!("`GET {route}`"))).unwrap();
-        let rows: BTreeMap<_, _> =
-            section.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` |")).collect();
-        assert_eq!(Vec::from_iter(rows.keys().copied()), Vec::from_iter(expected.keys()), "{route}");
+        let section = page
+            .split("\n## ")
+            .find(|it| it.starts_with(&format!("`GET {route}`")))
+            .unwrap();
+        let rows: BTreeMap<_, _> = section
+            .lines()
+            .filter_map(|line| line.strip_prefix("| `")?.split_once("` |"))
+            .collect();
+        assert_eq!(
+            Vec::from_iter(rows.keys().copied()),
+            Vec::from_iter(expected.keys()),
+            "{route}"
+        );
         for (name, words) in expected {
             let row = rows[name.as_str()];
-            assert!(words.iter().all(|word| row.contains(word)), "the row of {name} must have {words:?}");
-            assert!(!row.contains("Null") || words.contains("Null"), "{name} is never null");
+            assert!(
+                words.iter().all(|word| row.contains(word)),
+                "the row of {name} must have {words:?}"
+            );
+            assert!(
+                !row.contains("Null") || words.contains("Null"),
+                "{name} is never null"
+            );
         }
     }
 }
@@ -42,10 +63,20 @@ fn members_and_quorum_page_describes_every_field_and_parameter() {
 fn api_page_names_every_route_that_blocks() {
     let api = AgentProcess::start(&[]).get("/openapi.json").json();
     let blocks = |route: &Value| items(&route["get"]["parameters"]).any(|it| it["name"] == "wait");
-    let routes = api["paths"].as_object().unwrap().iter().filter(|(_, route)| blocks(route));
+    let routes = api["paths"]
+        .as_object()
+        .unwrap()
+        .iter()
+        .filter(|(_, route)| blocks(route));
     let page = include_str!("../../docs/reference/api.md");
-    let section = page.split("\n## ").find(|it| it.starts_with("Blocking queries")).unwrap();
-    let named: BTreeSet<_> = section.split('`').filter(|it| it.starts_with("/v1/")).collect();
+    let section = page
+        .split("\n## ")
+        .find(|it| it.starts_with("Blocking queries"))
+        .unwrap();
+    let named: BTreeSet<_> = section
+        .split('`')
+        .filter(|it| it.starts_with("/v1/"))
+        .collect();
     assert_eq!(named, routes.map(|(path, _)| path.as_str()).collect());
 }
 
@@ -56,17 +87,39 @@ fn items(array: &Value) -> impl Iterator<Item = &Value> {
 /// Adds the field at `path` and those below it, each with its enumerated values and whether it can lack a value.
 fn collect(api: &Value, schema: &Value, path: &str, rows: &mut Rows) {
     let words = rows.entry(path.to_owned()).or_default();
-    let values = items(&schema["enum"]).chain([&schema["const"]]).filter_map(Value::as_str);
+    let values = items(&schema["enum"])
+        .chain([&schema["const"]])
+        .filter_map(Value::as_str);
     words.extend(values.map(|value| format!("`{value}`")));
-    let is_nullable = items(&schema["type"]).chain([&schema["type"]]).any(|it| it == "null");
+    let is_nullable = items(&schema["type"])
+        .chain([&schema["type"]])
+        .any(|it| it == "null");
     // An optional field of a missing voter is left out instead.
-    words.extend(is_nullable.then(|| if path.starts_with("missing") { "Absent" } else { "Null" }.to_owned()));
-    let referenced = schema["$ref"].as_str().map(|it| api.pointer(it.trim_start_matches('#')).unwrap());
-    for part in ["allOf", "anyOf", "oneOf"].iter().flat_map(|key| items(&schema[key])).chain(referenced) {
+    words.extend(is_nullable.then(|| {
+        if path.starts_with("missing") {
+            "Absent"
+        } else {
+            "Null"
+        }
+        .to_owned()
+    }));
+    let referenced = schema["$ref"]
+        .as_str()
+        .map(|it| api.pointer(it.trim_start_matches('#')).unwrap());
+    for part in ["allOf", "anyOf", "oneOf"]
+        .iter()
+        .flat_map(|key| items(&schema[key]))
+        .chain(referenced)
+    {
         collect(api, part, path, rows);
     }
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
-        collect(api, field, format!("{path}.{name}").trim_start_matches('.'), rows);
+        collect(
+            api,
+            field,
+            format!("{path}.{name}").trim_start_matches('.'),
+            rows,
+        );
     }
     if schema["items"].is_object() {
         let element = format!("{path}[]");

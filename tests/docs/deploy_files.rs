@@ -17,8 +17,15 @@ fn deploy_path(file: &str) -> String {
 #[test]
 fn example_config_is_accepted() {
     let file = deploy_path("chronik-agent.toml");
-    let state = std::env::temp_dir().join("chronik-agent-none").display().to_string();
-    let CliOutput { code, stdout: plan, stderr: error } = run([
+    let state = std::env::temp_dir()
+        .join("chronik-agent-none")
+        .display()
+        .to_string();
+    let CliOutput {
+        code,
+        stdout: plan,
+        stderr: error,
+    } = run([
         "--check",
         "--config",
         &file,
@@ -45,7 +52,9 @@ fn example_config_is_accepted() {
 #[test]
 fn compose_environment_is_accepted() {
     let compose = std::fs::read_to_string(deploy_path("compose.yaml")).unwrap();
-    let settings = compose.lines().filter_map(|line| line.trim().split_once(": "));
+    let settings = compose
+        .lines()
+        .filter_map(|line| line.trim().split_once(": "));
     let settings = settings.filter(|(name, _)| name.starts_with("CHRONIK_AGENT_"));
     let settings = settings.map(|(name, value)| (name, value.trim_matches('"')));
     check_plan(
@@ -64,16 +73,30 @@ fn compose_environment_is_accepted() {
 fn chronik_recipes_name_the_current_agent_and_keep_their_default_server() {
     let read = |file| std::fs::read_to_string(deploy_path(file)).unwrap();
     let server = "2.10.4";
-    assert!(read("helm/chronik-agent/presets/chronik.yaml").contains(&format!("/chronik-stream:{server}\n")));
+    assert!(
+        read("helm/chronik-agent/presets/chronik.yaml")
+            .contains(&format!("/chronik-stream:{server}\n"))
+    );
     let agent = env!("CARGO_PKG_VERSION");
-    for file in ["chronik/compose.yaml", "aws/chronik-host.yaml", "aws/ecs-task.json"] {
+    for file in [
+        "chronik/compose.yaml",
+        "aws/chronik-host.yaml",
+        "aws/ecs-task.json",
+    ] {
         let text = read(file);
         let tags = |image: &str| -> BTreeSet<_> {
-            let lines = text.lines().filter(|line| line.trim_start_matches([' ', '"']).starts_with("image"));
+            let lines = text
+                .lines()
+                .filter(|line| line.trim_start_matches([' ', '"']).starts_with("image"));
             let tags = lines.filter_map(|line| line.split_once(image)?.1.rsplit(":-").next());
-            tags.map(|tag| tag.trim_end_matches(['}', '"', ','])).collect()
+            tags.map(|tag| tag.trim_end_matches(['}', '"', ',']))
+                .collect()
         };
-        let agent_image = if file.ends_with(".json") { "/chronik-agent:" } else { "/chronik-agent}:" };
+        let agent_image = if file.ends_with(".json") {
+            "/chronik-agent:"
+        } else {
+            "/chronik-agent}:"
+        };
         assert_eq!(tags(agent_image), [agent].into(), "{file}");
         assert_eq!(tags("/chronik-stream:"), [server].into(), "{file}");
     }
@@ -86,37 +109,59 @@ fn repository_file(path: &str) -> String {
 #[test]
 fn guides_install_the_chronik_that_the_nightly_workflow_runs() {
     let workflow = repository_file(".github/workflows/nightly.yml");
-    let current = workflow.split_once("version: [").unwrap().1.split_once(',').unwrap().0;
+    let current = workflow
+        .split_once("version: [")
+        .unwrap()
+        .1
+        .split_once(',')
+        .unwrap()
+        .0;
     for (page, setting) in [
         ("docs/how-to/chronik.md", "CHRONIK_VERSION="),
         ("docs/how-to/chronik-systemd.md", "`chronik-server` "),
         ("docs/how-to/kubernetes.md", "--set preset=chronik-"),
         ("tests/conformance/README.md", "/chronik-stream:"),
     ] {
-        assert!(repository_file(page).contains(&format!("{setting}{current}")), "{page} lacks {current}");
+        assert!(
+            repository_file(page).contains(&format!("{setting}{current}")),
+            "{page} lacks {current}"
+        );
     }
 }
 
 #[test]
 fn compose_files_take_the_image_from_one_setting() {
     let version = env!("CARGO_PKG_VERSION");
-    let image =
-        format!("${{CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}}:${{CHRONIK_AGENT_VERSION:-{version}}}");
-    for file in
-        ["compose.yaml", "deploy/compose.yaml", "deploy/chronik/compose.yaml", "deploy/aws/chronik-host.yaml"]
-    {
+    let image = format!(
+        "${{CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}}:${{CHRONIK_AGENT_VERSION:-{version}}}"
+    );
+    for file in [
+        "compose.yaml",
+        "deploy/compose.yaml",
+        "deploy/chronik/compose.yaml",
+        "deploy/aws/chronik-host.yaml",
+    ] {
         let text = repository_file(file);
         assert!(text.contains(&image), "{file} does not use {image}");
-        assert!(!text.replace(&image, "").contains("localhost/chronik-agent"), "{file} has a fixed image");
+        assert!(
+            !text.replace(&image, "").contains("localhost/chronik-agent"),
+            "{file} has a fixed image"
+        );
     }
 }
 
 #[test]
 fn containers_build_with_the_pinned_toolchain() {
     let toolchain: toml::Table = repository_file("rust-toolchain.toml").parse().unwrap();
-    let image = format!("rust:{}-bookworm", toolchain["toolchain"]["channel"].as_str().unwrap());
+    let image = format!(
+        "rust:{}-bookworm",
+        toolchain["toolchain"]["channel"].as_str().unwrap()
+    );
     for file in ["Dockerfile", ".github/workflows/debian.yml"] {
-        assert!(repository_file(file).contains(&image), "{file} does not use {image}");
+        assert!(
+            repository_file(file).contains(&image),
+            "{file} does not use {image}"
+        );
     }
 }
 
@@ -126,11 +171,18 @@ fn ecs_task_keeps_its_data_and_outlives_its_agent() {
     let task: Value =
         serde_json::from_slice(&std::fs::read(deploy_path("aws/ecs-task.json")).unwrap()).unwrap();
     for volume in task["volumes"].as_array().unwrap() {
-        assert_eq!(volume["dockerVolumeConfiguration"]["scope"], "shared", "{volume}");
+        assert_eq!(
+            volume["dockerVolumeConfiguration"]["scope"], "shared",
+            "{volume}"
+        );
     }
     let containers = task["containerDefinitions"].as_array().unwrap();
-    let essential = containers.iter().filter(|container| container["essential"] != false);
-    let essential: Vec<_> = essential.map(|one| (&one["name"], &one["healthCheck"])).collect();
+    let essential = containers
+        .iter()
+        .filter(|container| container["essential"] != false);
+    let essential: Vec<_> = essential
+        .map(|one| (&one["name"], &one["healthCheck"]))
+        .collect();
     assert_eq!(essential, [(&json!("chronik"), &Value::Null)]);
 }
 
@@ -138,11 +190,23 @@ fn ecs_task_keeps_its_data_and_outlives_its_agent() {
 #[track_caller]
 fn check_plan<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, lines: &[&str]) {
     let mut agent = agent_command();
-    let words = ["--check", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node-name", "etcd-1"];
+    let words = [
+        "--check",
+        "--bind",
+        "127.0.0.1:0",
+        "--http",
+        "127.0.0.1:0",
+        "--node-name",
+        "etcd-1",
+    ];
     let output = agent.args(words).envs(settings).output().unwrap();
     let plan = String::from_utf8(output.stdout).unwrap();
     for line in lines {
-        assert!(plan.lines().any(|found| found == *line), "{line} is not in\n{plan}{:?}", output.stderr);
+        assert!(
+            plan.lines().any(|found| found == *line),
+            "{line} is not in\n{plan}{:?}",
+            output.stderr
+        );
     }
 }
 
@@ -157,9 +221,15 @@ fn kubernetes_environment_is_accepted() {
     let settings = lines.windows(2).filter_map(|pair| {
         let name = pair[0].strip_prefix("- name: CHRONIK_AGENT_")?;
         let value = pair[1].strip_prefix("value: ")?;
-        let value = value.strip_prefix('"').map_or(value, |quoted| quoted.trim_end_matches('"'));
-        let value = value.replace("$(POD_NAME)", "etcd-1").replace("$(POD_NAMESPACE)", "shop");
-        let value = value.replace("/etc/chronik-agent/key", &key).replace("0.0.0.0:7948", "127.0.0.1:0");
+        let value = value
+            .strip_prefix('"')
+            .map_or(value, |quoted| quoted.trim_end_matches('"'));
+        let value = value
+            .replace("$(POD_NAME)", "etcd-1")
+            .replace("$(POD_NAMESPACE)", "shop");
+        let value = value
+            .replace("/etc/chronik-agent/key", &key)
+            .replace("0.0.0.0:7948", "127.0.0.1:0");
         Some((format!("CHRONIK_AGENT_{name}"), value))
     });
     check_plan(
@@ -176,27 +246,45 @@ fn kubernetes_environment_is_accepted() {
 fn systemd_unit_restarts_indefinitely() {
     let unit = std::fs::read_to_string(deploy_path("systemd/chronik-agent.service")).unwrap();
     let (head, service) = unit.split_once("[Service]").unwrap();
-    assert!(head.lines().any(|line| line == "StartLimitIntervalSec=0"), "{head}");
-    assert!(service.lines().any(|line| line == "Restart=on-failure"), "{service}");
+    assert!(
+        head.lines().any(|line| line == "StartLimitIntervalSec=0"),
+        "{head}"
+    );
+    assert!(
+        service.lines().any(|line| line == "Restart=on-failure"),
+        "{service}"
+    );
 }
 
 #[test]
 fn aws_policy_allows_one_action() {
     let policy: Value =
         serde_json::from_slice(&std::fs::read(deploy_path("aws/policy.json")).unwrap()).unwrap();
-    let allowed: Vec<_> =
-        policy["Statement"].as_array().unwrap().iter().map(|one| (&one["Effect"], &one["Action"])).collect();
-    assert_eq!(allowed, [(&json!("Allow"), &json!("ec2:DescribeInstances"))]);
+    let allowed: Vec<_> = policy["Statement"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|one| (&one["Effect"], &one["Action"]))
+        .collect();
+    assert_eq!(
+        allowed,
+        [(&json!("Allow"), &json!("ec2:DescribeInstances"))]
+    );
 }
 
 #[test]
 fn flags_page_lists_all_flags_with_defaults() {
-    let page =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/flags.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/docs/reference/flags.md"
+    ))
+    .unwrap();
     let rows = page.lines().filter(|line| line.starts_with("| `--"));
     let listed: BTreeMap<_, _> = rows.map(name_and_default).collect();
     let default = |flag: &Flag| flag.default().unwrap_or_else(|| "none".to_owned());
-    let flags = FLAGS.iter().map(|flag| (flag.name.to_owned(), default(flag)));
+    let flags = FLAGS
+        .iter()
+        .map(|flag| (flag.name.to_owned(), default(flag)));
     let on_the_command_line_only =
         ["config", "check", "skip-store"].map(|name| (name.to_owned(), "none".to_owned()));
     assert_eq!(listed, flags.chain(on_the_command_line_only).collect());
@@ -205,7 +293,11 @@ fn flags_page_lists_all_flags_with_defaults() {
 /// Returns the flag name and the default from the first two cells of a table row, without backticks.
 fn name_and_default(row: &str) -> (String, String) {
     let cells: Vec<_> = row.split(" | ").collect();
-    let name = cells[0].trim_start_matches("| `--").split([' ', '`']).next().unwrap();
+    let name = cells[0]
+        .trim_start_matches("| `--")
+        .split([' ', '`'])
+        .next()
+        .unwrap();
     (name.to_owned(), cells[1].replace('`', ""))
 }
 
@@ -213,8 +305,16 @@ fn name_and_default(row: &str) -> (String, String) {
 fn info_shows_every_flag() {
     let agent = AgentProcess::start(&[]);
     let info = agent.get("/v1/info").json();
-    let shown: BTreeSet<_> = info["config"].as_object().unwrap().keys().cloned().collect();
+    let shown: BTreeSet<_> = info["config"]
+        .as_object()
+        .unwrap()
+        .keys()
+        .cloned()
+        .collect();
     // The addresses of `join` are shown as one more entry of `retry_join`.
-    let flags = FLAGS.iter().map(|flag| flag.name).filter(|name| *name != "join");
+    let flags = FLAGS
+        .iter()
+        .map(|flag| flag.name)
+        .filter(|name| *name != "join");
     assert_eq!(shown, flags.map(|name| name.replace('-', "_")).collect());
 }

@@ -24,18 +24,34 @@ pub(crate) fn check(page: &str, expected: &str) {
         fs::write(&path, expected).unwrap();
     }
     let there = fs::read_to_string(&path).unwrap_or_default();
-    assert_eq!(there, expected, "{page} is out of date: run this test once with UPDATE_PAGES=1");
+    assert_eq!(
+        there, expected,
+        "{page} is out of date: run this test once with UPDATE_PAGES=1"
+    );
 }
 
 /// Returns the string literals of the `code` method in a file of the admission rules.
 fn admission_codes(source: &'static str) -> impl Iterator<Item = &'static str> {
     let (_, method) = source.split_once("pub fn code(").unwrap();
-    method.split_once("\n    }").unwrap().0.split('"').skip(1).step_by(2)
+    method
+        .split_once("\n    }")
+        .unwrap()
+        .0
+        .split('"')
+        .skip(1)
+        .step_by(2)
 }
 
 /// Returns each section's heading and introduction, its entries, and the codes that the agent uses there.
-fn code_sections() -> [(&'static str, &'static [catalogue::Entry], BTreeSet<&'static str>); 5] {
-    let event_causes = TEMPLATES.iter().filter_map(|row| row.cause).filter(|cause| !cause.starts_with('{'));
+fn code_sections() -> [(
+    &'static str,
+    &'static [catalogue::Entry],
+    BTreeSet<&'static str>,
+); 5] {
+    let event_causes = TEMPLATES
+        .iter()
+        .filter_map(|row| row.cause)
+        .filter(|cause| !cause.starts_with('{'));
     [
         (
             "Status problems\n\nThese are `problems[].code` and `cause` in [`GET /v1/status`](status.md), which also lists \
@@ -47,14 +63,20 @@ fn code_sections() -> [(&'static str, &'static [catalogue::Entry], BTreeSet<&'st
             "Reasons to wait\n\nThese say why the local server may not start. They are `reasons[].code` and `cause` in \
              `GET /v1/bootstrap`.",
             catalogue::REASONS,
-            Reason::TABLE.iter().map(|it| it.code).chain(WaitCause::ALL.iter().map(|it| it.code)).collect(),
+            Reason::TABLE
+                .iter()
+                .map(|it| it.code)
+                .chain(WaitCause::ALL.iter().map(|it| it.code))
+                .collect(),
         ),
         (
             "Voter waits\n\nThese say why a server is not yet added, promoted or removed. They are `waits[].code` in \
              `GET /v1/voters`.",
             catalogue::VOTER_WAITS,
             admission_codes(include_str!("../../src/core/admission/wait_reason.rs"))
-                .chain(admission_codes(include_str!("../../src/core/admission/safeguards.rs")))
+                .chain(admission_codes(include_str!(
+                    "../../src/core/admission/safeguards.rs"
+                )))
                 .collect(),
         ),
         (
@@ -68,7 +90,11 @@ fn code_sections() -> [(&'static str, &'static [catalogue::Entry], BTreeSet<&'st
              together make one event, after one second without further changes. Its `since` is the time at which the \
              condition began.",
             catalogue::EVENTS,
-            TEMPLATES.iter().map(|row| row.kind.word()).chain(event_causes).collect(),
+            TEMPLATES
+                .iter()
+                .map(|row| row.kind.word())
+                .chain(event_causes)
+                .collect(),
         ),
     ]
 }
@@ -81,16 +107,34 @@ fn codes_page_explains_every_code_once() {
         .to_owned();
     let mut explained = BTreeSet::new();
     for (introduction, entries, used) in code_sections() {
-        let above = Vec::from_iter(used.intersection(&explained).map(|code| format!("`{code}`")));
-        writeln!(page, "\n## {introduction}\n\n| Code | Meaning | Fix |\n|---|---|---|").unwrap();
+        let above = Vec::from_iter(
+            used.intersection(&explained)
+                .map(|code| format!("`{code}`")),
+        );
+        writeln!(
+            page,
+            "\n## {introduction}\n\n| Code | Meaning | Fix |\n|---|---|---|"
+        )
+        .unwrap();
         for (code, meaning, fix) in entries {
-            assert!(used.contains(code) && explained.insert(*code), "{code} is unused or has two entries");
+            assert!(
+                used.contains(code) && explained.insert(*code),
+                "{code} is unused or has two entries"
+            );
             writeln!(page, "| `{code}` | {meaning} | {fix} |").unwrap();
         }
         let missing = Vec::from_iter(used.difference(&explained));
-        assert!(missing.is_empty(), "add {missing:?} to src/core/problem_code/catalogue.rs");
+        assert!(
+            missing.is_empty(),
+            "add {missing:?} to src/core/problem_code/catalogue.rs"
+        );
         if !above.is_empty() {
-            writeln!(page, "\nCodes from above that also occur here: {}.", above.join(", ")).unwrap();
+            writeln!(
+                page,
+                "\nCodes from above that also occur here: {}.",
+                above.join(", ")
+            )
+            .unwrap();
         }
     }
     check("docs/reference/codes.md", &page);
@@ -107,9 +151,14 @@ fn metrics_page_matches_agent_output() {
     let shown = AgentProcess::start(&[]).get("/metrics").body;
     let mut help = "";
     for line in shown.lines() {
-        if let Some((_, text)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
+        if let Some((_, text)) = line
+            .strip_prefix("# HELP ")
+            .and_then(|rest| rest.split_once(' '))
+        {
             help = text;
-        } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' '))
+        } else if let Some((name, kind)) = line
+            .strip_prefix("# TYPE ")
+            .and_then(|rest| rest.split_once(' '))
         {
             writeln!(page, "| `{name}` | {kind} | {help} |").unwrap();
         }
@@ -120,7 +169,9 @@ fn metrics_page_matches_agent_output() {
 /// Returns the paths of the files under `folder` whose names end with `suffix`.
 fn files(folder: impl AsRef<Path>, suffix: &str) -> Vec<PathBuf> {
     let mut found = vec![];
-    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap().map(Result::unwrap)
+    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder))
+        .unwrap()
+        .map(Result::unwrap)
     {
         let (path, name) = (entry.path(), entry.file_name().into_string().unwrap());
         if entry.file_type().unwrap().is_dir() {
@@ -136,17 +187,31 @@ fn files(folder: impl AsRef<Path>, suffix: &str) -> Vec<PathBuf> {
 
 /// Returns the targets of a page's links to other files or to headings.
 fn links(page: &str) -> impl Iterator<Item = &str> {
-    let targets = page.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target);
-    targets.filter(|target| !target.contains("://") && !target.contains("::") && !target.contains(' '))
+    let targets = page
+        .split("](")
+        .skip(1)
+        .filter_map(|rest| rest.split_once(')'))
+        .map(|(target, _)| target);
+    targets
+        .filter(|target| !target.contains("://") && !target.contains("::") && !target.contains(' '))
 }
 
 /// Returns the anchors that GitHub and mdBook generate for a page's headings.
 fn headings(page: &str) -> BTreeSet<String> {
-    let headings =
-        page.lines().filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());
+    let headings = page
+        .lines()
+        .filter(|line| line.starts_with('#'))
+        .map(|line| line.trim_start_matches('#').trim());
     let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
     headings
-        .map(|heading| heading.to_lowercase().chars().filter(kept).collect::<String>().replace(' ', "-"))
+        .map(|heading| {
+            heading
+                .to_lowercase()
+                .chars()
+                .filter(kept)
+                .collect::<String>()
+                .replace(' ', "-")
+        })
         .collect()
 }
 
@@ -157,9 +222,14 @@ fn documentation_links_resolve() {
         let page = fs::read_to_string(&path).unwrap();
         for link in links(&page) {
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
-            let target = if file.is_empty() { path.clone() } else { path.with_file_name("").join(file) };
+            let target = if file.is_empty() {
+                path.clone()
+            } else {
+                path.with_file_name("").join(file)
+            };
             let is_there = target.exists()
-                && (heading.is_empty() || headings(&fs::read_to_string(&target).unwrap()).contains(heading));
+                && (heading.is_empty()
+                    || headings(&fs::read_to_string(&target).unwrap()).contains(heading));
             if !is_there {
                 broken.push(format!("{}: {link}", path.display()));
             }
@@ -173,6 +243,8 @@ fn book_summary_lists_every_page() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
     let summary = fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
     let listed: BTreeSet<_> = links(&summary).map(|link| docs.join(link)).collect();
-    let there = files(&docs, ".md").into_iter().filter(|page| !page.ends_with("SUMMARY.md"));
+    let there = files(&docs, ".md")
+        .into_iter()
+        .filter(|page| !page.ends_with("SUMMARY.md"));
     assert_eq!(listed, there.collect());
 }

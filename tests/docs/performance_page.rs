@@ -26,11 +26,20 @@ fn invalid_raw_result_is_reported_with_file_and_line() {
     assert!(render(valid).unwrap().contains("a bootstrap 1.25 s after"));
     let invalid = [
         ("{", "line 2: invalid JSON `{`"),
-        (r#"{"suite":"sim","n":3}"#, "line 2: missing `scenario`; correct or remove the line"),
-        (r#"{"suite":"sim","scenario":"join"}"#, "line 2: missing member count `n`"),
+        (
+            r#"{"suite":"sim","n":3}"#,
+            "line 2: missing `scenario`; correct or remove the line",
+        ),
+        (
+            r#"{"suite":"sim","scenario":"join"}"#,
+            "line 2: missing member count `n`",
+        ),
     ];
     for (line, expected) in invalid {
         let error = render(&format!("{valid}\n{line}\n")).unwrap_err();
-        assert!(error.contains("a.jsonl, ") && error.contains(expected), "{error}");
+        assert!(
+            error.contains("a.jsonl, ") && error.contains(expected),
+            "{error}"
+        );
     }
 }

@@ -14,11 +14,26 @@ fn demo_starts_and_stops_real_etcd() {
     require_commands(&[("etcd", "etcd-server")]);
     let dir = TestDir::new();
     let mut demo = agent_command();
-    let demo = demo.args(["demo", "--server", "etcd"]).env("TMPDIR", &dir.0).stdout(Stdio::piped());
+    let demo = demo
+        .args(["demo", "--server", "etcd"])
+        .env("TMPDIR", &dir.0)
+        .stdout(Stdio::piped());
     let mut demo = demo.spawn().unwrap();
-    let mut lines = BufReader::new(demo.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let mut lines = BufReader::new(demo.stdout.take().unwrap())
+        .lines()
+        .map_while(Result::ok);
     assert!(lines.any(|line| line.ends_with("quorum yes, 3 of 3; server up (leader)")));
-    assert!(Command::new("kill").args(["-INT", &demo.id().to_string()]).status().unwrap().success());
+    assert!(
+        Command::new("kill")
+            .args(["-INT", &demo.id().to_string()])
+            .status()
+            .unwrap()
+            .success()
+    );
     assert_eq!(demo.wait().unwrap().code(), Some(0));
-    assert_eq!(std::fs::read_dir(&dir.0).unwrap().count(), 0, "state and logs must be removed");
+    assert_eq!(
+        std::fs::read_dir(&dir.0).unwrap().count(),
+        0,
+        "state and logs must be removed"
+    );
 }

@@ -36,14 +36,21 @@ struct BlockableProxy {
 impl BlockableProxy {
     fn in_front_of(server: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let gate = Self { addr: listener.local_addr().unwrap(), blocked: Arc::default() };
+        let gate = Self {
+            addr: listener.local_addr().unwrap(),
+            blocked: Arc::default(),
+        };
         let blocked = gate.blocked.clone();
         // The thread ends with the test's process.
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 if !blocked.load(Ordering::Relaxed) {
                     let onward = TcpStream::connect(server).unwrap();
-                    forward(stream.try_clone().unwrap(), onward.try_clone().unwrap(), &blocked);
+                    forward(
+                        stream.try_clone().unwrap(),
+                        onward.try_clone().unwrap(),
+                        &blocked,
+                    );
                     forward(onward, stream, &blocked);
                 }
             }
@@ -58,7 +65,9 @@ fn forward(mut from: TcpStream, mut to: TcpStream, blocked: &Arc<AtomicBool>) {
     thread::spawn(move || {
         let mut buffer = [0; 4096];
         while let Ok(length @ 1..) = io::Read::read(&mut from, &mut buffer) {
-            if blocked.load(Ordering::Relaxed) || io::Write::write_all(&mut to, &buffer[..length]).is_err() {
+            if blocked.load(Ordering::Relaxed)
+                || io::Write::write_all(&mut to, &buffer[..length]).is_err()
+            {
                 break;
             }
         }
@@ -76,7 +85,11 @@ fn provider(agent: &AgentProcess) -> Value {
 fn instances_discover_each_other_despite_ec2_outage() {
     let moto = Moto::start();
     let gate = BlockableProxy::in_front_of(
-        moto.url.trim_start_matches("http://").trim_end_matches('/').parse().unwrap(),
+        moto.url
+            .trim_start_matches("http://")
+            .trim_end_matches('/')
+            .parse()
+            .unwrap(),
     );
     let (addrs, _) = addrs(4);
     let instances: Vec<_> = addrs.iter().map(String::as_str).collect();
@@ -90,20 +103,37 @@ fn instances_discover_each_other_despite_ec2_outage() {
     let flags = ["--retry-join", &spec, "--bootstrap-expect", "5"];
     let begin = now();
     let [a, b, c] = std::array::from_fn(|n| start(["a", "b", "c"][n], &addrs[n], &flags));
-    poll_until(limits::timeout(5 * SECOND), || all_list_members([&a, &b, &c], &ALL_ALIVE));
-    println!("all agents list three members {:?} after the first start", begin.elapsed());
+    poll_until(limits::timeout(5 * SECOND), || {
+        all_list_members([&a, &b, &c], &ALL_ALIVE)
+    });
+    println!(
+        "all agents list three members {:?} after the first start",
+        begin.elapsed()
+    );
     // Each agent learns its zone from EC2 and publishes it as a tag.
     poll_until(limits::timeout(5 * SECOND), || {
         let members = a.get("/v1/members").json();
-        let zones =
-            members["members"].as_array().unwrap().iter().map(|member| member["tags"]["zone"].clone());
+        let zones = members["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|member| member["tags"]["zone"].clone());
         let zones: Vec<_> = zones.collect();
-        let all_have_zone =
-            zones.iter().all(|zone| zone.as_str().is_some_and(|zone| zone.starts_with("us-east-1")));
-        all_have_zone.then_some(()).ok_or_else(|| format!("{zones:?}"))
+        let all_have_zone = zones.iter().all(|zone| {
+            zone.as_str()
+                .is_some_and(|zone| zone.starts_with("us-east-1"))
+        });
+        all_have_zone
+            .then_some(())
+            .ok_or_else(|| format!("{zones:?}"))
     });
     let instance = provider(&a)["instances"][format!("{}:7946", addrs[1])].clone();
-    assert!(instance["id"].as_str().is_some_and(|id| id.starts_with("i-")), "{instance}");
+    assert!(
+        instance["id"]
+            .as_str()
+            .is_some_and(|id| id.starts_with("i-")),
+        "{instance}"
+    );
     assert_eq!(instance["state"], "running");
 
     // `d` has no seeds: only the others can find it.
@@ -122,15 +152,23 @@ fn instances_discover_each_other_despite_ec2_outage() {
     gate.blocked.store(true, Ordering::Relaxed);
     let (failing, _) = poll_until(90 * SECOND, || {
         let found = provider(&a);
-        found["error"].is_string().then_some(found.clone()).ok_or_else(|| found.to_string())
+        found["error"]
+            .is_string()
+            .then_some(found.clone())
+            .ok_or_else(|| found.to_string())
     });
     println!("meanwhile: {}", failing["error"]);
-    assert_eq!(failing["addrs"], before["addrs"], "the last successful result must be kept");
+    assert_eq!(
+        failing["addrs"], before["addrs"],
+        "the last successful result must be kept"
+    );
     poll_until(20 * SECOND, || all_list_members([&a, &b, &c, &d], &all));
     gate.blocked.store(false, Ordering::Relaxed);
     let (_, took) = poll_until(90 * SECOND, || {
         let found = provider(&a);
-        (found["error"].is_null() && found["failures"] == 0).then_some(()).ok_or_else(|| found.to_string())
+        (found["error"].is_null() && found["failures"] == 0)
+            .then_some(())
+            .ok_or_else(|| found.to_string())
     });
     println!("the provider recovered {took:?} after the outage ended");
     poll_until(20 * SECOND, || all_list_members([&a, &b, &c, &d], &all));

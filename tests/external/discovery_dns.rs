@@ -35,7 +35,9 @@ fn start_dns_trio(knot: &Knot, expect: &str) -> ([AgentProcess; 3], Duration) {
     let flags = ["--retry-join", &spec, "--bootstrap-expect", expect];
     let begin = now();
     let agents = std::array::from_fn(|n| start(names[n], &addrs[n], &flags));
-    poll_until(limits::timeout(2 * SECOND), || all_list_members(&agents, &ALL_ALIVE));
+    poll_until(limits::timeout(2 * SECOND), || {
+        all_list_members(&agents, &ALL_ALIVE)
+    });
     (agents, begin.elapsed())
 }
 
@@ -65,22 +67,36 @@ fn name_server_outage_does_not_affect_cluster() {
     let mut knot = Knot::start();
     let ([a, b, c], _) = start_dns_trio(&knot, "3");
     let before = provider(&a);
-    assert_eq!((&before["error"], before["addrs"].as_array().unwrap().len()), (&Value::Null, 3));
+    assert_eq!(
+        (&before["error"], before["addrs"].as_array().unwrap().len()),
+        (&Value::Null, 3)
+    );
     knot.stop();
     let (failing, _) = poll_until(20 * SECOND, || {
         let found = provider(&a);
-        found["error"].is_string().then_some(found.clone()).ok_or_else(|| found.to_string())
+        found["error"]
+            .is_string()
+            .then_some(found.clone())
+            .ok_or_else(|| found.to_string())
     });
-    assert_eq!(failing["addrs"], before["addrs"], "the last successful result must be kept");
+    assert_eq!(
+        failing["addrs"], before["addrs"],
+        "the last successful result must be kept"
+    );
     let error = failing["error"].as_str().unwrap();
     println!("meanwhile: {error}");
     assert!(error.contains(NAME), "{error}");
-    assert!(failing["failures"].as_u64() >= Some(1) && failing["next"].is_string(), "{failing}");
+    assert!(
+        failing["failures"].as_u64() >= Some(1) && failing["next"].is_string(),
+        "{failing}"
+    );
     poll_until(20 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
     knot.resume();
     let (_, took) = poll_until(40 * SECOND, || {
         let found = provider(&a);
-        (found["error"].is_null() && found["failures"] == 0).then_some(()).ok_or_else(|| found.to_string())
+        (found["error"].is_null() && found["failures"] == 0)
+            .then_some(())
+            .ok_or_else(|| found.to_string())
     });
     println!("the provider recovered {took:?} after the outage ended");
     poll_until(20 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));

@@ -42,7 +42,11 @@ const SMALL_DISK: [&str; 5] = [
 
 fn require_disk_fault_tools() {
     require_root();
-    require_commands(&[("unshare", "util-linux"), ("nsenter", "util-linux"), ("strace", "strace")]);
+    require_commands(&[
+        ("unshare", "util-linux"),
+        ("nsenter", "util-linux"),
+        ("strace", "strace"),
+    ]);
 }
 
 /// The state directory in the agent's mount namespace.
@@ -55,7 +59,9 @@ fn state(agent: &AgentProcess) -> PathBuf {
 fn fill(agent: &AgentProcess) -> PathBuf {
     let path = state(agent).join("filler");
     let mut file = fs::File::create(&path).unwrap();
-    let full = (0..10_000).find_map(|_| file.write_all(&[7; 512]).err()).unwrap();
+    let full = (0..10_000)
+        .find_map(|_| file.write_all(&[7; 512]).err())
+        .unwrap();
     assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
     path
 }
@@ -64,7 +70,9 @@ fn fill(agent: &AgentProcess) -> PathBuf {
 fn run_in_namespace(agent: &AgentProcess, script: &str) {
     let (pid, dir) = (agent.pid().to_string(), agent.dir.0.join("state"));
     let mut command = Command::new("nsenter");
-    command.args(["--mount", "--target", &pid, "sh", "-c", script]).arg(dir);
+    command
+        .args(["--mount", "--target", &pid, "sh", "-c", script])
+        .arg(dir);
     assert!(command.status().unwrap().success(), "{script}");
 }
 
@@ -74,9 +82,21 @@ struct FsyncFaultInjector(Child);
 impl FsyncFaultInjector {
     fn new(agent: &AgentProcess, what: &str) -> Self {
         let mut command = Command::new("strace");
-        command.args(["-f", "-o", "/dev/null", "-e", "trace=fsync", "-e", &format!("inject=fsync:{what}")]);
+        command.args([
+            "-f",
+            "-o",
+            "/dev/null",
+            "-e",
+            "trace=fsync",
+            "-e",
+            &format!("inject=fsync:{what}"),
+        ]);
         let pid = agent.pid().to_string();
-        let mut tracer = command.args(["-p", &pid]).stderr(Stdio::piped()).spawn().unwrap();
+        let mut tracer = command
+            .args(["-p", &pid])
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
         let mut stderr = BufReader::new(tracer.stderr.take().unwrap());
         let mut line = String::new();
         stderr.read_line(&mut line).unwrap();
@@ -104,7 +124,9 @@ fn fault(agent: &AgentProcess) -> Result<String, String> {
     let response = bootstrap(agent);
     let reasons = response["reasons"].as_array().unwrap();
     let fault = reasons.iter().find(|reason| reason["code"] == "fault");
-    fault.map(|fault| fault["message"].as_str().unwrap().to_owned()).ok_or_else(|| response.to_string())
+    fault
+        .map(|fault| fault["message"].as_str().unwrap().to_owned())
+        .ok_or_else(|| response.to_string())
 }
 
 fn no_fault(agent: &AgentProcess) -> Result<(), String> {
@@ -116,7 +138,10 @@ fn agreed_cluster_id(agents: &[&AgentProcess]) -> Result<String, String> {
     let mut ids = Vec::new();
     for agent in agents {
         let response = bootstrap(agent);
-        match (response["decision"].as_str().unwrap(), response["cluster_id"].as_str()) {
+        match (
+            response["decision"].as_str().unwrap(),
+            response["cluster_id"].as_str(),
+        ) {
             ("bootstrap" | "resume", Some(id)) => ids.push(id.to_owned()),
             _ => return Err(response.to_string()),
         }
@@ -128,13 +153,16 @@ fn agreed_cluster_id(agents: &[&AgentProcess]) -> Result<String, String> {
 
 /// Reports the cluster as established; returns the HTTP status and the error detail, if any.
 fn establish(at: SocketAddr, cluster: &str, index: u32) -> (u16, String) {
-    let head =
-        "PUT /v1/bootstrap/established HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n";
+    let head = "PUT /v1/bootstrap/established HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n";
     let body = format!(
         r#"{{"cluster_id":"{cluster}","config_index":{index},"voters":[{{"ordinal":1}},{{"ordinal":2}},{{"ordinal":3}}]}}"#
     );
     let response = request(&mut TcpStream::connect(at).unwrap(), head, &body);
-    if response.status() == 200 { (200, String::new()) } else { response.problem() }
+    if response.status() == 200 {
+        (200, String::new())
+    } else {
+        response.problem()
+    }
 }
 
 fn config_index(agent: &AgentProcess) -> u64 {
@@ -144,8 +172,21 @@ fn config_index(agent: &AgentProcess) -> u64 {
 /// Starts `c` through `wrapper`; returns the addresses and the seeds of all three agents, too.
 fn start_c(wrapper: &[&str]) -> (AgentProcess, Vec<String>, String) {
     let (addrs, seeds) = addrs(3);
-    let flags = ["--node-name", "c", "--bind", &addrs[2], "--join", &seeds, "--bootstrap-expect", "3"];
-    (AgentProcess::launch_wrapped(wrapper, TestDir::new(), &flags), addrs, seeds)
+    let flags = [
+        "--node-name",
+        "c",
+        "--bind",
+        &addrs[2],
+        "--join",
+        &seeds,
+        "--bootstrap-expect",
+        "3",
+    ];
+    (
+        AgentProcess::launch_wrapped(wrapper, TestDir::new(), &flags),
+        addrs,
+        seeds,
+    )
 }
 
 /// Starts `a` and `b`, with healthy disks.
@@ -172,12 +213,26 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
     assert!(message.contains(&expected), "{message}");
     poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
     assert_eq!(c.get("/livez").status(), 200);
-    assert!(c.get("/metrics").body.contains("bootstrap_reason{code=\"fault\"} 1\n"));
-    let attested = c.put("/v1/server", r#"{"server_id":"s3","has_state":false,"cluster_id":null}"#);
-    assert_eq!((attested.status(), attested.json()["decision"].as_str()), (200, Some("wait")));
+    assert!(
+        c.get("/metrics")
+            .body
+            .contains("bootstrap_reason{code=\"fault\"} 1\n")
+    );
+    let attested = c.put(
+        "/v1/server",
+        r#"{"server_id":"s3","has_state":false,"cluster_id":null}"#,
+    );
+    assert_eq!(
+        (attested.status(), attested.json()["decision"].as_str()),
+        (200, Some("wait"))
+    );
     assert_eq!(record(), before, "the old state file must stay intact");
     for agent in [&a, &b] {
-        assert_eq!(bootstrap(agent)["decision"], "wait", "three are needed, and one cannot vote");
+        assert_eq!(
+            bootstrap(agent)["decision"],
+            "wait",
+            "three are needed, and one cannot vote"
+        );
     }
     fs::remove_file(filler).unwrap();
     let (cluster, took) = poll_until(RECOVERY_TIMEOUT, || agreed_cluster_id(&[&a, &b, &c]));
@@ -186,16 +241,30 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
     assert_ne!(record(), before);
     let recovered = "the state file was written: this agent can take part in bootstrap again";
     assert!(c.log().contains(recovered), "{}", c.log());
-    assert_eq!(c.log().matches("ERROR").count(), 1, "the error must be logged only once");
+    assert_eq!(
+        c.log().matches("ERROR").count(),
+        1,
+        "the error must be logged only once"
+    );
     // After bootstrap, a report that is not on disk is not acknowledged.
     let (filler, before) = (fill(&c), record());
     let (status, detail) = establish(c.http, &cluster, 1);
     assert_eq!(status, 503, "{detail}");
-    assert!(detail.starts_with("not on disk yet: ") && detail.contains("free some disk space"), "{detail}");
-    assert_eq!((record(), bootstrap(&c)["established"].as_bool()), (before, Some(false)));
+    assert!(
+        detail.starts_with("not on disk yet: ") && detail.contains("free some disk space"),
+        "{detail}"
+    );
+    assert_eq!(
+        (record(), bootstrap(&c)["established"].as_bool()),
+        (before, Some(false))
+    );
     fs::remove_file(filler).unwrap();
     poll_until(RECOVERY_TIMEOUT, || {
-        if config_index(&c) == 1 { no_fault(&c) } else { Err("not written".to_owned()) }
+        if config_index(&c) == 1 {
+            no_fault(&c)
+        } else {
+            Err("not written".to_owned())
+        }
     });
     assert_eq!(bootstrap(&c)["decision"], "resume");
     assert_resets_only_if_written(&c);
@@ -203,15 +272,26 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
 
 /// Asserts that a reset that cannot be written changes nothing and says so, and that an acknowledged reset is on disk.
 fn assert_resets_only_if_written(agent: &AgentProcess) {
-    let id = || agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    let id = || {
+        agent.get("/v1/self").json()["id"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
     let reset = || agent.post("/v1/bootstrap/reset", r#"{"i_will_lose_data":true}"#);
     let (filler, before) = (fill(agent), id());
     let (status, detail) = reset().problem();
     assert_eq!(status, 503, "{detail}");
-    assert!(detail.starts_with("not on disk yet: the node was not reset: "), "{detail}");
+    assert!(
+        detail.starts_with("not on disk yet: the node was not reset: "),
+        "{detail}"
+    );
     assert!(detail.contains("free some disk space"), "{detail}");
     fs::remove_file(filler).unwrap();
-    assert_eq!((id(), bootstrap(agent)["decision"].as_str()), (before, Some("resume")));
+    assert_eq!(
+        (id(), bootstrap(agent)["decision"].as_str()),
+        (before, Some("resume"))
+    );
     let done = reset();
     assert_eq!(done.status(), 200);
     let new_id = done.json()["new_id"].as_str().unwrap().to_owned();
@@ -231,20 +311,35 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
     let id = c.get("/v1/self").json()["id"].clone();
     assert_eq!(establish(c.http, &cluster, 1), (200, String::new()));
     // The disk is read-only, as the kernel makes it after an error.
-    run_in_namespace(&c, "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\"");
+    run_in_namespace(
+        &c,
+        "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\"",
+    );
     assert_refused(
         &c,
         &cluster,
         2,
         "Read-only file system (os error 30); find out why the file system is mounted read-only",
     );
-    assert!(c.get("/v1/bootstrap").json()["decision"] == "resume", "the server must still resume");
+    assert!(
+        c.get("/v1/bootstrap").json()["decision"] == "resume",
+        "the server must still resume"
+    );
     run_in_namespace(&c, "umount \"$0\"");
     poll_until(RECOVERY_TIMEOUT, || no_fault(&c));
-    assert_eq!(config_index(&c), 2, "the pending report must be written after recovery");
+    assert_eq!(
+        config_index(&c),
+        2,
+        "the pending report must be written after recovery"
+    );
     // The disk is broken, and the agent crashes before it recovers.
     let broken = FsyncFaultInjector::new(&c, "error=EIO");
-    assert_refused(&c, &cluster, 3, "Input/output error (os error 5); check the disk");
+    assert_refused(
+        &c,
+        &cluster,
+        3,
+        "Input/output error (os error 5); check the disk",
+    );
     poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
     c.kill();
     drop(broken);
@@ -270,12 +365,21 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
             worst = worst.max(begin.elapsed());
         }
         eprintln!("time to query all three agents while the disk was slow: {worst:.2?} at worst");
-        assert!(worst < Duration::from_secs(2), "a query took as long as a sync: {worst:?}");
-        limits::check(worst < Duration::from_secs(1), &format!("the queries took {worst:?}"));
+        assert!(
+            worst < Duration::from_secs(2),
+            "a query took as long as a sync: {worst:?}"
+        );
+        limits::check(
+            worst < Duration::from_secs(1),
+            &format!("the queries took {worst:?}"),
+        );
         asked.join().unwrap()
     });
     assert_eq!(asked.0, (200, String::new()));
-    assert!(asked.1 >= Duration::from_secs(4), "the disk was not slow: {asked:?}");
+    assert!(
+        asked.1 >= Duration::from_secs(4),
+        "the disk was not slow: {asked:?}"
+    );
     drop(slow);
     assert_eq!(config_index(&c), 5);
     for agent in [&a, &b, &c] {
@@ -301,9 +405,14 @@ fn cluster_bootstraps_on_slow_disk_without_failures() {
     let sync_ms = environment::number("DISK_SYNC_MS", 1_000);
     let _slow = FsyncFaultInjector::new(&c, &format!("delay_exit={sync_ms}ms"));
     let [a, b] = start_others(&addrs, &seeds);
-    let (_, took) = poll_until(Duration::from_secs(240), || agreed_cluster_id(&[&a, &b, &c]));
+    let (_, took) = poll_until(Duration::from_secs(240), || {
+        agreed_cluster_id(&[&a, &b, &c])
+    });
     eprintln!("bootstrapped in {took:.2?} while each sync of one disk takes {sync_ms} ms");
-    assert!(took > Duration::from_millis(4 * sync_ms), "the disk was not slow");
+    assert!(
+        took > Duration::from_millis(4 * sync_ms),
+        "the disk was not slow"
+    );
     for agent in [&a, &b] {
         assert!(!ever_logged_status(agent, "c", "failed"), "{}", agent.log());
     }

@@ -23,7 +23,9 @@ fn network_namespace_wrapper(script: &str) -> Vec<String> {
         ("nft", "nftables"),
     ]);
     let script = format!("set -e; ip link set lo up; {script}; exec \"$0\" \"$@\"");
-    ["unshare", "--net", "sh", "-c", &script].map(str::to_owned).to_vec()
+    ["unshare", "--net", "sh", "-c", &script]
+        .map(str::to_owned)
+        .to_vec()
 }
 
 fn await_line(agent: &AgentProcess, line: &str) {
@@ -41,9 +43,16 @@ fn address_shared_by_all_hosts_is_not_advertised() {
     let script = "ip link add eth0 type veth peer name far; ip link set far up; ip link set eth0 up; \
                   ip addr add 203.0.113.9/24 dev eth0; ip link add nodelocaldns type bridge; \
                   ip addr add 10.96.0.10/32 dev nodelocaldns";
-    let ended = wrapped_agent_command(&network_namespace_wrapper(script)).arg("--check").output().unwrap();
+    let ended = wrapped_agent_command(&network_namespace_wrapper(script))
+        .arg("--check")
+        .output()
+        .unwrap();
     let plan = String::from_utf8(ended.stdout).unwrap();
-    assert!(plan.contains("203.0.113.9:7946 ("), "{plan}{}", String::from_utf8_lossy(&ended.stderr));
+    assert!(
+        plan.contains("203.0.113.9:7946 ("),
+        "{plan}{}",
+        String::from_utf8_lossy(&ended.stderr)
+    );
 }
 
 /// Reported in <https://github.com/hashicorp/consul/issues/1580>: after a host's address changes, its agent advertises
@@ -58,11 +67,28 @@ fn late_address_is_picked_up() {
         TestDir::new(),
         &["--node-name", "late", "--http", "unix:DIR/api"],
     );
-    await_line(&agent, "this host has no address that others could reach: assign one");
+    await_line(
+        &agent,
+        "this host has no address that others could reach: assign one",
+    );
     let script = "ip link add eth0 type veth peer name far; ip link set far up; ip link set eth0 up; \
                   ip addr add 203.0.113.9/24 dev eth0";
-    let nsenter = ["--net", "--target", &agent.pid().to_string(), "sh", "-ec", script].map(str::to_owned);
-    assert!(Command::new("nsenter").args(nsenter).status().unwrap().success());
+    let nsenter = [
+        "--net",
+        "--target",
+        &agent.pid().to_string(),
+        "sh",
+        "-ec",
+        script,
+    ]
+    .map(str::to_owned);
+    assert!(
+        Command::new("nsenter")
+            .args(nsenter)
+            .status()
+            .unwrap()
+            .success()
+    );
     // When this line is logged, the next generation's sockets are bound.
     await_line(&agent, "advertised=203.0.113.9:7946");
     let api = agent.dir.0.join("api").display().to_string();
@@ -76,21 +102,39 @@ fn late_address_is_picked_up() {
 #[ignore = "needs root and other programs: tests/run --all"]
 fn blocked_egress_is_diagnosed() {
     let flags = |name: &'static str, addr: &'static str| {
-        ["--node-name", name, "--bind", addr, "--join", "127.0.0.1,127.0.0.2", "--http", "unix:DIR/api"]
+        [
+            "--node-name",
+            name,
+            "--bind",
+            addr,
+            "--join",
+            "127.0.0.1,127.0.0.2",
+            "--http",
+            "unix:DIR/api",
+        ]
     };
     let network = network_namespace_wrapper("true");
     let network: Vec<&str> = network.iter().map(String::as_str).collect();
-    let first = AgentProcess::launch_wrapped(&network, TestDir::new(), &flags("first", "127.0.0.1"));
+    let first =
+        AgentProcess::launch_wrapped(&network, TestDir::new(), &flags("first", "127.0.0.1"));
     let pid = first.pid().to_string();
     let nsenter = ["nsenter", "--net", "--target", &pid];
-    let _second = AgentProcess::launch_wrapped(&nsenter, TestDir::new(), &flags("second", "127.0.0.2"));
+    let _second =
+        AgentProcess::launch_wrapped(&nsenter, TestDir::new(), &flags("second", "127.0.0.2"));
     let api = first.dir.0.join("api").display().to_string();
     poll_until(TIMEOUT, || {
         let members = request_over_unix(&api, "GET /v1/members HTTP/1.1\r\nHost: x\r\n").body;
         members.contains("\"second\"").then_some(()).ok_or(members)
     });
     let nft = |rule| {
-        assert!(Command::new(nsenter[0]).args(&nsenter[1..]).args(["nft", rule]).status().unwrap().success());
+        assert!(
+            Command::new(nsenter[0])
+                .args(&nsenter[1..])
+                .args(["nft", rule])
+                .status()
+                .unwrap()
+                .success()
+        );
     };
     nft(
         "add table t; add chain t out { type filter hook output priority 0; }; add rule t out udp dport 7946 drop",
@@ -99,10 +143,17 @@ fn blocked_egress_is_diagnosed() {
     let reached = |code: i32, wanted: &str| {
         poll_until(TIMEOUT, || {
             let ended = run(["reachability", &format!("--http=unix:{api}")]);
-            if ended.code == code && ended.stdout.contains(wanted) { Ok(()) } else { Err(ended.stdout) }
+            if ended.code == code && ended.stdout.contains(wanted) {
+                Ok(())
+            } else {
+                Err(ended.stdout)
+            }
         });
     };
-    reached(1, "first reaches second only over TCP: open the port for UDP in both directions.");
+    reached(
+        1,
+        "first reaches second only over TCP: open the port for UDP in both directions.",
+    );
     nft("delete table t");
     reached(0, "All 2 agents can reach each other over UDP and TCP.");
 }
@@ -116,7 +167,14 @@ fn ephemeral_port_exhaustion_is_diagnosed() {
                   echo 40000-40001 >/proc/sys/net/ipv4/ip_local_reserved_ports";
     let network = network_namespace_wrapper(script);
     let network: Vec<&str> = network.iter().map(String::as_str).collect();
-    let flags = ["--bind", "127.0.0.1", "--http", "127.0.0.1:7947", "--join", "127.0.0.2"];
+    let flags = [
+        "--bind",
+        "127.0.0.1",
+        "--http",
+        "127.0.0.1:7947",
+        "--join",
+        "127.0.0.2",
+    ];
     let agent = AgentProcess::launch_wrapped(&network, TestDir::new(), &flags);
     await_line(&agent, "this host has no free port");
 }

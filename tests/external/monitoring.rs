@@ -23,7 +23,8 @@ use crate::{
     },
 };
 
-const REQUIRED_COMMANDS: [(&str, &str); 2] = [("prometheus", "prometheus"), ("promtool", "prometheus")];
+const REQUIRED_COMMANDS: [(&str, &str); 2] =
+    [("prometheus", "prometheus"), ("promtool", "prometheus")];
 
 fn deploy_path(file: &str) -> String {
     format!("{}/deploy/{file}", env!("CARGO_MANIFEST_DIR"))
@@ -32,7 +33,9 @@ fn deploy_path(file: &str) -> String {
 /// Returns the metric names that occur in a text.
 fn metrics(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    words.filter(|word| word.starts_with("chronik_agent_")).collect()
+    words
+        .filter(|word| word.starts_with("chronik_agent_"))
+        .collect()
 }
 
 #[test]
@@ -43,26 +46,48 @@ fn alert_rules_and_metrics_pass_promtool() {
         .args(["test", "rules", &deploy_path("prometheus/alerts_test.yaml")])
         .output()
         .unwrap();
-    assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stderr));
+    assert!(
+        tested.status.success(),
+        "{}",
+        String::from_utf8_lossy(&tested.stderr)
+    );
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
     let (agent, _peer) = (start("a", &addrs[0], &flags), start("b", &addrs[1], &flags));
     // Round-trip times appear only after a peer has been probed.
-    let median = "# TYPE chronik_agent_rtt_seconds summary\nchronik_agent_rtt_seconds{quantile=\"0.5\"} ";
+    let median =
+        "# TYPE chronik_agent_rtt_seconds summary\nchronik_agent_rtt_seconds{quantile=\"0.5\"} ";
     let (shown, _) = poll_until(Duration::from_secs(30), || {
         let page = agent.get("/metrics").body;
-        if page.contains(median) { Ok(page) } else { Err(page) }
+        if page.contains(median) {
+            Ok(page)
+        } else {
+            Err(page)
+        }
     });
     let head = "GET /metrics HTTP/1.0\r\nAccept: application/openmetrics-text\r\n";
     let open = request(&mut TcpStream::connect(agent.http).unwrap(), head, "").body;
     assert!(open.contains(median) && open.ends_with("# EOF\n"), "{open}");
     let mut tool = Command::new("promtool");
-    let tool =
-        tool.args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let tool = tool
+        .args(["check", "metrics"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let mut tool = tool.spawn().unwrap();
-    tool.stdin.take().unwrap().write_all(shown.as_bytes()).unwrap();
+    tool.stdin
+        .take()
+        .unwrap()
+        .write_all(shown.as_bytes())
+        .unwrap();
     let checked = tool.wait_with_output().unwrap();
-    assert_eq!((checked.status.code(), String::from_utf8_lossy(&checked.stderr).trim()), (Some(0), ""));
+    assert_eq!(
+        (
+            checked.status.code(),
+            String::from_utf8_lossy(&checked.stderr).trim()
+        ),
+        (Some(0), "")
+    );
     let there = metrics(&shown);
     for file in ["prometheus/alerts.yaml", "grafana/chronik-agent.json"] {
         let text = fs::read_to_string(deploy_path(file)).unwrap();
@@ -82,9 +107,18 @@ impl Prometheus {
     fn watch(agents: &[&AgentProcess]) -> Self {
         let (dir, at) = (TestDir::new(), format!("{}:9090", loopback()));
         let rules = fs::read_to_string(deploy_path("prometheus/alerts.yaml")).unwrap();
-        let at_once =
-            |line: &str| if line.trim().starts_with("for: ") { "        for: 0s" } else { line }.to_owned();
-        dir.file("alerts.yaml", &rules.lines().map(at_once).collect::<Vec<_>>().join("\n"));
+        let at_once = |line: &str| {
+            if line.trim().starts_with("for: ") {
+                "        for: 0s"
+            } else {
+                line
+            }
+            .to_owned()
+        };
+        dir.file(
+            "alerts.yaml",
+            &rules.lines().map(at_once).collect::<Vec<_>>().join("\n"),
+        );
         let targets: Vec<_> = agents.iter().map(|agent| agent.http.to_string()).collect();
         let config = dir.file(
             "prometheus.yaml",
@@ -94,19 +128,39 @@ impl Prometheus {
             ),
         );
         let mut command = Command::new("prometheus");
-        command.arg(format!("--config.file={config}")).arg(format!("--web.listen-address={at}"));
-        command.arg(format!("--storage.tsdb.path={}", dir.0.join("data").display()));
+        command
+            .arg(format!("--config.file={config}"))
+            .arg(format!("--web.listen-address={at}"));
+        command.arg(format!(
+            "--storage.tsdb.path={}",
+            dir.0.join("data").display()
+        ));
         let (daemon, _) = Daemon::start(&mut command, "ready to receive web requests");
-        Self { at, _daemon: daemon, _dir: dir }
+        Self {
+            at,
+            _daemon: daemon,
+            _dir: dir,
+        }
     }
 
     /// The alerts that fire.
     fn alerts(&self) -> BTreeSet<String> {
         let mut stream = TcpStream::connect(&self.at).unwrap();
-        let answer = request(&mut stream, "GET /api/v1/alerts HTTP/1.0\r\nHost: prometheus\r\n", "").json();
+        let answer = request(
+            &mut stream,
+            "GET /api/v1/alerts HTTP/1.0\r\nHost: prometheus\r\n",
+            "",
+        )
+        .json();
         let firing = |alert: &&Value| alert["state"] == "firing";
-        let alerts = answer["data"]["alerts"].as_array().unwrap().iter().filter(firing);
-        alerts.map(|alert| alert["labels"]["alertname"].as_str().unwrap().to_owned()).collect()
+        let alerts = answer["data"]["alerts"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(firing);
+        alerts
+            .map(|alert| alert["labels"]["alertname"].as_str().unwrap().to_owned())
+            .collect()
     }
 }
 
@@ -116,21 +170,42 @@ impl Prometheus {
 fn outages_fire_alerts() {
     require_commands(&REQUIRED_COMMANDS);
     let (mut agents, _) = establish_cluster(&agent_slots(3));
-    let flags = ["--bootstrap-expect", "3", "--retry-join", "no-such-host.invalid"];
+    let flags = [
+        "--bootstrap-expect",
+        "3",
+        "--retry-join",
+        "no-such-host.invalid",
+    ];
     let lonely = start("lonely", &loopback().to_string(), &flags);
     let prometheus = Prometheus::watch(&[&agents[0], &agents[1], &agents[2], &lonely]);
     let fires_exactly = |wanted: &[&str]| {
         let fired = prometheus.alerts();
-        let wanted: BTreeSet<_> = wanted.iter().map(|name| format!("ChronikAgent{name}")).collect();
-        if fired == wanted { Ok(()) } else { Err(format!("{fired:?}")) }
+        let wanted: BTreeSet<_> = wanted
+            .iter()
+            .map(|name| format!("ChronikAgent{name}"))
+            .collect();
+        if fired == wanted {
+            Ok(())
+        } else {
+            Err(format!("{fired:?}"))
+        }
     };
-    poll_until(Duration::from_secs(30), || fires_exactly(&["ProviderFails", "ServerWaits"]));
+    poll_until(Duration::from_secs(30), || {
+        fires_exactly(&["ProviderFails", "ServerWaits"])
+    });
     // A server reports its state twice and then stops reporting.
     for _ in 0..2 {
         let report = agents[0].put("/v1/server", r#"{"server_id": "s1", "has_state": true}"#);
         assert_eq!(report.status(), 200, "{}", report.body);
     }
     agents[1..].iter_mut().for_each(AgentProcess::kill);
-    let all = ["Down", "ProviderFails", "QuorumLost", "ServerSilent", "ServerWaits", "VoterMissing"];
+    let all = [
+        "Down",
+        "ProviderFails",
+        "QuorumLost",
+        "ServerSilent",
+        "ServerWaits",
+        "VoterMissing",
+    ];
     poll_until(Duration::from_secs(90), || fires_exactly(&all));
 }

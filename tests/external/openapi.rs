@@ -15,20 +15,46 @@ fn responses_match_openapi_and_no_request_causes_server_error() {
         tool.exists(),
         "tests/.venv is old or missing: run tests/venv once, which creates it with python3"
     );
-    let (agent, dir) = (AgentProcess::start(&["--bootstrap-expect", "3"]), TestDir::new());
+    let (agent, dir) = (
+        AgentProcess::start(&["--bootstrap-expect", "3"]),
+        TestDir::new(),
+    );
     let asked = Command::new(tool)
         .current_dir(&dir.0)
-        .env("SCHEMATHESIS_HOOKS", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/external/short_polls.py"))
-        .args(["--config-file", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/external/schemathesis.toml")])
-        .args(["run", &format!("http://{}/openapi.json", agent.http), "--no-color", "--seed", "1"])
+        .env(
+            "SCHEMATHESIS_HOOKS",
+            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/external/short_polls.py"),
+        )
+        .args([
+            "--config-file",
+            concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/tests/external/schemathesis.toml"
+            ),
+        ])
+        .args([
+            "run",
+            &format!("http://{}/openapi.json", agent.http),
+            "--no-color",
+            "--seed",
+            "1",
+        ])
         .args(["--max-examples", "20", "--request-timeout", "20"])
         // A schema cannot express that a name must be known or an id valid; the agent rejects those with an error
         // message.
         .args(["--exclude-checks", "positive_data_acceptance"])
-        .args(EXCLUDED_ROUTES.iter().flat_map(|path| ["--exclude-path", path]))
+        .args(
+            EXCLUDED_ROUTES
+                .iter()
+                .flat_map(|path| ["--exclude-path", path]),
+        )
         .output()
         .unwrap();
-    assert!(asked.status.success(), "{}", String::from_utf8_lossy(&asked.stdout));
+    assert!(
+        asked.status.success(),
+        "{}",
+        String::from_utf8_lossy(&asked.stdout)
+    );
 }
 
 /// Responses may have fields that the schema lacks, so schemathesis does not notice a missing one.
@@ -36,8 +62,17 @@ fn responses_match_openapi_and_no_request_causes_server_error() {
 #[ignore = "needs Python packages: tests/run --all"]
 fn schema_lists_every_setting_of_the_info_route() {
     let agent = AgentProcess::start(&[]);
-    let keys =
-        |object: &serde_json::Value| object.as_object().unwrap().keys().cloned().collect::<BTreeSet<_>>();
+    let keys = |object: &serde_json::Value| {
+        object
+            .as_object()
+            .unwrap()
+            .keys()
+            .cloned()
+            .collect::<BTreeSet<_>>()
+    };
     let schema = &agent.get("/openapi.json").json()["components"]["schemas"]["Settings"];
-    assert_eq!(keys(&schema["properties"]), keys(&agent.get("/v1/info").json()["config"]));
+    assert_eq!(
+        keys(&schema["properties"]),
+        keys(&agent.get("/v1/info").json()["config"])
+    );
 }

@@ -25,17 +25,26 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 fn example(language: &str, addresses: [(&str, String); 2]) -> String {
     let (_, example) = PAGE.split_once(&format!("```{language}\n")).unwrap();
     let (example, _) = example.split_once("```").unwrap();
-    addresses.into_iter().fold(example.to_owned(), |example, (from, to)| {
-        assert!(example.contains(from), "{from}: {example}");
-        example.replace(from, &to)
-    })
+    addresses
+        .into_iter()
+        .fold(example.to_owned(), |example, (from, to)| {
+            assert!(example.contains(from), "{from}: {example}");
+            example.replace(from, &to)
+        })
 }
 
 fn curl(url: &str, more: &[&str]) -> Result<String, String> {
-    let output = Command::new("curl").args(["-sSL", "--fail", "-m", "5", url]).args(more).output();
+    let output = Command::new("curl")
+        .args(["-sSL", "--fail", "-m", "5", url])
+        .args(more)
+        .output();
     let output = output.map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if output.status.success() { Ok(text) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+    if output.status.success() {
+        Ok(text)
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
+    }
 }
 
 /// Asserts that the web UI, API responses and events pass through the proxy.
@@ -43,18 +52,33 @@ fn check(port: u16) {
     let at = format!("http://127.0.0.1:{port}/agent/");
     let (page, _) = poll_until(TIMEOUT, || curl(&at, &[]));
     assert!(page.contains("<title>"), "{page}");
-    let members: Value = serde_json::from_str(&curl(&format!("{at}v1/members"), &[]).unwrap()).unwrap();
+    let members: Value =
+        serde_json::from_str(&curl(&format!("{at}v1/members"), &[]).unwrap()).unwrap();
     assert_eq!(members["members"][0]["name"], "box");
-    let packed = curl(&format!("{at}v1/members"), &["--compressed", "-D", "-"]).unwrap().to_lowercase();
-    assert!(packed.contains("content-encoding: gzip") && packed.contains("\"box\""), "{packed}");
+    let packed = curl(&format!("{at}v1/members"), &["--compressed", "-D", "-"])
+        .unwrap()
+        .to_lowercase();
+    assert!(
+        packed.contains("content-encoding: gzip") && packed.contains("\"box\""),
+        "{packed}"
+    );
 
     let mut listening = Command::new("curl");
-    let listening = listening.args(["-sN", "-m", "20", &format!("{at}v1/events")]).stdout(Stdio::piped());
+    let listening = listening
+        .args(["-sN", "-m", "20", &format!("{at}v1/events")])
+        .stdout(Stdio::piped());
     let mut listening = listening.spawn().unwrap();
-    let lines = BufReader::new(listening.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let events: Vec<_> = lines.take_while(|line| !line.starts_with("event: bootstrap")).collect();
+    let lines = BufReader::new(listening.stdout.take().unwrap())
+        .lines()
+        .map_while(Result::ok);
+    let events: Vec<_> = lines
+        .take_while(|line| !line.starts_with("event: bootstrap"))
+        .collect();
     // The stream stays open for twenty seconds, so curl must still be running.
-    assert!(listening.try_wait().unwrap().is_none(), "the proxy buffered the events: {events:?}");
+    assert!(
+        listening.try_wait().unwrap().is_none(),
+        "the proxy buffered the events: {events:?}"
+    );
     listening.kill().unwrap();
     listening.wait().unwrap();
     assert!(events.contains(&"event: members".to_owned()), "{events:?}");
@@ -65,15 +89,23 @@ fn check(port: u16) {
 fn api_and_ui_work_under_nginx_path_prefix() {
     require_commands(&[("nginx", "nginx-light"), ("curl", "curl")]);
     let (agent, dir, port) = (AgentProcess::start(&[]), TestDir::new(), free_port());
-    let addresses = [("127.0.0.1:7947", agent.http.to_string()), ("listen 8080", format!("listen {port}"))];
+    let addresses = [
+        ("127.0.0.1:7947", agent.http.to_string()),
+        ("listen 8080", format!("listen {port}")),
+    ];
     let server = example("nginx", addresses);
     let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|name| format!("{name}_temp_path {name};\n"));
     let own = "daemon off; master_process off; error_log stderr notice; pid nginx.pid; events {}";
-    let whole = format!("{own} http {{ access_log off; {} {server} }}", paths.concat());
+    let whole = format!(
+        "{own} http {{ access_log off; {} {server} }}",
+        paths.concat()
+    );
     let (file, prefix) = (dir.file("nginx.conf", &whole), dir.0.display().to_string());
-    let _nginx =
-        Daemon::start(Command::new("nginx").args(["-p", &prefix, "-c", &file, "-e", "stderr"]), "epoll");
+    let _nginx = Daemon::start(
+        Command::new("nginx").args(["-p", &prefix, "-c", &file, "-e", "stderr"]),
+        "epoll",
+    );
     check(port);
 }
 
@@ -82,9 +114,15 @@ fn api_and_ui_work_under_nginx_path_prefix() {
 fn api_and_ui_work_under_haproxy_path_prefix() {
     require_commands(&[("haproxy", "haproxy"), ("curl", "curl")]);
     let (agent, dir, port) = (AgentProcess::start(&[]), TestDir::new(), free_port());
-    let addresses = [("127.0.0.1:7947", agent.http.to_string()), (":8081", format!(":{port}"))];
+    let addresses = [
+        ("127.0.0.1:7947", agent.http.to_string()),
+        (":8081", format!(":{port}")),
+    ];
     let file = dir.file("haproxy.cfg", &example("haproxy", addresses));
-    let _haproxy = Daemon::start(Command::new("haproxy").args(["-V", "-db", "-f", &file]), "epoll");
+    let _haproxy = Daemon::start(
+        Command::new("haproxy").args(["-V", "-db", "-f", &file]),
+        "epoll",
+    );
     check(port);
 }
 
@@ -97,10 +135,19 @@ fn api_and_ui_work_under_envoy_path_prefix() {
     };
     require_commands(&[("curl", "curl")]);
     let (agent, dir, port) = (AgentProcess::start(&[]), TestDir::new(), free_port());
-    let here = format!("address: {}, port_value: {}", agent.http.ip(), agent.http.port());
-    let addresses =
-        [("address: 127.0.0.1, port_value: 7947", here), ("port_value: 8082", format!("port_value: {port}"))];
+    let here = format!(
+        "address: {}, port_value: {}",
+        agent.http.ip(),
+        agent.http.port()
+    );
+    let addresses = [
+        ("address: 127.0.0.1, port_value: 7947", here),
+        ("port_value: 8082", format!("port_value: {port}")),
+    ];
     let file = dir.file("envoy.yaml", &example("yaml", addresses));
-    let _envoy = Daemon::start(Command::new(program).args(["-c", &file]), "starting main dispatch loop");
+    let _envoy = Daemon::start(
+        Command::new(program).args(["-c", &file]),
+        "starting main dispatch loop",
+    );
     check(port);
 }

@@ -32,16 +32,33 @@ fn agent_and_server_share_files_as_different_users() {
     }
     dir.file("server", "echo \"$CHRONIK_ADMIN_API_KEY\" \"$@\"");
     give("server", 0, 0, 0o644);
-    let switch =
-        format!("shift; exec setpriv --reuid={AGENT} --regid={AGENT} --clear-groups DIR/program \"$@\"");
-    let flags = ["--server-secret-file", "DIR/secret", "--http-token-file", "DIR/token"];
-    let agent =
-        AgentProcess::launch_wrapped(&["sh", "-c", &switch, "sh"], dir, &[&CHRONIK[..], &flags].concat());
+    let switch = format!(
+        "shift; exec setpriv --reuid={AGENT} --regid={AGENT} --clear-groups DIR/program \"$@\""
+    );
+    let flags = [
+        "--server-secret-file",
+        "DIR/secret",
+        "--http-token-file",
+        "DIR/token",
+    ];
+    let agent = AgentProcess::launch_wrapped(
+        &["sh", "-c", &switch, "sh"],
+        dir,
+        &[&CHRONIK[..], &flags].concat(),
+    );
     let exec = |user: u32| -> CliOutput {
         let mut command = Command::new(&program);
         command.uid(user).gid(user);
-        command.current_dir(&agent.dir.0).args(["exec", &agent.http_flag(), "--http-token-file=token"]);
-        command.args(["--timeout=30s", "--attest=data", "--", "sh", "server"]).output().unwrap().into()
+        command.current_dir(&agent.dir.0).args([
+            "exec",
+            &agent.http_flag(),
+            "--http-token-file=token",
+        ]);
+        command
+            .args(["--timeout=30s", "--attest=data", "--", "sh", "server"])
+            .output()
+            .unwrap()
+            .into()
     };
     for user in [SERVER, 0] {
         let started = exec(user);
@@ -49,6 +66,9 @@ fn agent_and_server_share_files_as_different_users() {
     }
     for name in ["secret", "token"] {
         fs::set_permissions(agent.dir.0.join(name), fs::Permissions::from_mode(0o600)).unwrap();
-        assert_fails(&exec(SERVER), "give it mode 0640, the agent's user as its owner and a group of the");
+        assert_fails(
+            &exec(SERVER),
+            "give it mode 0640, the agent's user as its owner and a group of the",
+        );
     }
 }

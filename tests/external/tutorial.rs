@@ -26,8 +26,9 @@ impl TutorialStep {
             return self.commands.clone();
         }
         let messages = self.expected.iter().filter(|line| line.contains(':'));
-        let greps: Vec<_> =
-            messages.map(|line| format!("grep -qF '{}' screen", line.trim_end_matches('…'))).collect();
+        let greps: Vec<_> = messages
+            .map(|line| format!("grep -qF '{}' screen", line.trim_end_matches('…')))
+            .collect();
         format!(
             "until chronik-agent status >screen || true; {}; do sleep 1; done; cat screen\n",
             greps.join(" && ")
@@ -63,7 +64,9 @@ fn matches_expected(shown: &str, line: &str) -> bool {
     let mut rest = line.as_str();
     shown.split('…').all(|part| {
         let found = rest.find(part.trim());
-        found.map(|at| rest = &rest[at + part.trim().len()..]).is_some()
+        found
+            .map(|at| rest = &rest[at + part.trim().len()..])
+            .is_some()
     })
 }
 
@@ -77,17 +80,27 @@ fn tutorial_output_matches_page() {
         ("unshare", "util-linux"),
         ("ip", "iproute2"),
     ]);
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/tutorial.md")).unwrap();
+    let page =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/tutorial.md")).unwrap();
     let steps = steps(&page);
     let dir = TestDir::new();
-    let commands: String =
-        steps.iter().enumerate().map(|(at, step)| format!("{}echo @{at}@\n", step.script())).collect();
+    let commands: String = steps
+        .iter()
+        .enumerate()
+        .map(|(at, step)| format!("{}echo @{at}@\n", step.script()))
+        .collect();
     let script = dir.file("script", &format!("set -e\nip link set lo up\n{commands}"));
     let place = dir.file("place", "");
     fs::remove_file(&place).unwrap();
     fs::create_dir(&place).unwrap();
-    let programs = Path::new(env!("CARGO_BIN_EXE_chronik-agent")).parent().unwrap().display();
-    let path = format!("{programs}:{}", std::env::var_os("PATH").unwrap().into_string().unwrap());
+    let programs = Path::new(env!("CARGO_BIN_EXE_chronik-agent"))
+        .parent()
+        .unwrap()
+        .display();
+    let path = format!(
+        "{programs}:{}",
+        std::env::var_os("PATH").unwrap().into_string().unwrap()
+    );
     // Private network and PID namespaces keep the tutorial's ports free, and stop any process from outliving the test.
     let mut shell = Command::new("unshare");
     shell.args([
@@ -101,9 +114,16 @@ fn tutorial_output_matches_page() {
         "bash",
         &script,
     ]);
-    let ended = shell.current_dir(&place).env("PATH", path).stdin(Stdio::null()).output().unwrap();
-    let (mut out, error) =
-        (String::from_utf8_lossy(&ended.stdout).into_owned(), String::from_utf8_lossy(&ended.stderr));
+    let ended = shell
+        .current_dir(&place)
+        .env("PATH", path)
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    let (mut out, error) = (
+        String::from_utf8_lossy(&ended.stdout).into_owned(),
+        String::from_utf8_lossy(&ended.stderr),
+    );
     for (at, step) in steps.iter().enumerate() {
         let Some((message, rest)) = out.split_once(&format!("@{at}@\n")) else {
             panic!("these commands failed:\n{}{out}{error}", step.commands)

@@ -18,9 +18,12 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(3);
 /// Returns the path of libfaketime, which shifts one process's wall clock by an offset read from a file and leaves the
 /// monotonic clock alone.
 fn libfaketime() -> String {
-    let places = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
-    let mut found =
-        places.map(|place| place.join("faketime/libfaketimeMT.so.1")).filter(|path| path.exists());
+    let places = fs::read_dir("/usr/lib")
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let mut found = places
+        .map(|place| place.join("faketime/libfaketimeMT.so.1"))
+        .filter(|path| path.exists());
     found
         .next()
         .expect("libfaketime is missing: install faketime, or use tests/run --all")
@@ -37,7 +40,11 @@ fn set_clock(agent: &AgentProcess, shift: &str) {
 /// Hours by which the agent's wall clock is ahead, by the last line of its log.
 fn hours_in_log(agent: &AgentProcess) -> i64 {
     let log = agent.log();
-    let last = log.lines().rev().find_map(|line| line.split(' ').next()?.parse::<Timestamp>().ok()).unwrap();
+    let last = log
+        .lines()
+        .rev()
+        .find_map(|line| line.split(' ').next()?.parse::<Timestamp>().ok())
+        .unwrap();
     hours_off(last)
 }
 
@@ -54,7 +61,13 @@ fn real_now() -> Timestamp {
 
 /// Asserts that every time in the answers is less than an hour off, and that no age is absurd.
 fn assert_sane_times(agent: &AgentProcess) {
-    for path in ["/v1/self", "/v1/members", "/v1/discovery", "/v1/info", "/v1/quorum"] {
+    for path in [
+        "/v1/self",
+        "/v1/members",
+        "/v1/discovery",
+        "/v1/info",
+        "/v1/quorum",
+    ] {
         let body = agent.get(path).body;
         for word in body.split('"') {
             if let Ok(time) = word.parse::<Timestamp>() {
@@ -70,7 +83,13 @@ fn assert_sane_times(agent: &AgentProcess) {
 }
 
 fn started(agent: &AgentProcess) -> i64 {
-    hours_off(agent.get("/v1/self").json()["started"].as_str().unwrap().parse().unwrap())
+    hours_off(
+        agent.get("/v1/self").json()["started"]
+            .as_str()
+            .unwrap()
+            .parse()
+            .unwrap(),
+    )
 }
 
 fn epoch(agent: &AgentProcess) -> u64 {
@@ -118,22 +137,36 @@ fn wall_clock_jumps_have_no_effect() {
             hours_in_log(&c)
         );
         b.restart();
-        poll_until(Duration::from_secs(10), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+        poll_until(Duration::from_secs(10), || {
+            all_list_members([&a, &b, &c], &ALL_ALIVE)
+        });
         assert_eq!(started(&c), 0, "the start time must not change");
         // A restarted agent trusts the wall clock, but its epoch still increases.
         let earlier = epoch(&c);
         c.kill();
         c.restart();
-        assert!((hours_in_log(&c) - hours).abs() <= 1, "the clock was not shifted: {} h", hours_in_log(&c));
+        assert!(
+            (hours_in_log(&c) - hours).abs() <= 1,
+            "the clock was not shifted: {} h",
+            hours_in_log(&c)
+        );
         assert!((started(&c) - hours).abs() <= 1);
         assert!(epoch(&c) > earlier, "the epoch went back");
         assert_eq!(c.get("/v1/self").json()["id"], id);
-        assert_eq!(decided_cluster_id(&c), Ok(cluster.clone()), "the decision is lost");
-        poll_until(Duration::from_secs(10), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+        assert_eq!(
+            decided_cluster_id(&c),
+            Ok(cluster.clone()),
+            "the decision is lost"
+        );
+        poll_until(Duration::from_secs(10), || {
+            all_list_members([&a, &b, &c], &ALL_ALIVE)
+        });
         set_clock(&c, "+0");
         c.kill();
         c.restart();
-        poll_until(Duration::from_secs(10), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+        poll_until(Duration::from_secs(10), || {
+            all_list_members([&a, &b, &c], &ALL_ALIVE)
+        });
         assert_sane_times(&c);
     }
     for agent in [&a, &b] {
@@ -145,34 +178,58 @@ fn wall_clock_jumps_have_no_effect() {
                 && !ever_logged_status(agent, "b", "failed")
         );
     }
-    assert!(!ever_logged_status(&c, "a", "failed") && !ever_logged_status(&c, "b", "failed"), "{}", c.log());
+    assert!(
+        !ever_logged_status(&c, "a", "failed") && !ever_logged_status(&c, "b", "failed"),
+        "{}",
+        c.log()
+    );
 }
 
 #[test]
 #[ignore = "needs faketime: tests/run --all"]
 fn api_and_cli_work_before_1970_and_after_9999() {
     let preload = format!("LD_PRELOAD={}", libfaketime());
-    for (clock, shown) in
-        [("FAKETIME=@1969-12-01 00:00:00", "1970-01-01T"), ("FAKETIME=+8100y", "9999-12-30T")]
-    {
+    for (clock, shown) in [
+        ("FAKETIME=@1969-12-01 00:00:00", "1970-01-01T"),
+        ("FAKETIME=+8100y", "9999-12-30T"),
+    ] {
         let wrapper = ["env", &preload, clock, "FAKETIME_DONT_FAKE_MONOTONIC=1"];
         let mut agent = AgentProcess::launch_wrapped(
             &wrapper,
             TestDir::new(),
             &["--bind", "127.0.0.1:0", "--bootstrap-expect", "3"],
         );
-        for path in ["/livez", "/metrics", "/v1/members", "/v1/bootstrap", "/v1/discovery"] {
+        for path in [
+            "/livez",
+            "/metrics",
+            "/v1/members",
+            "/v1/bootstrap",
+            "/v1/discovery",
+        ] {
             assert_eq!(agent.get(path).status(), 200, "{clock}: {path}");
         }
-        assert!(agent.get("/v1/self").json()["started"].as_str().unwrap().starts_with(shown));
+        assert!(
+            agent.get("/v1/self").json()["started"]
+                .as_str()
+                .unwrap()
+                .starts_with(shown)
+        );
         let cli = |args: &[&str]| {
             let mut command = Command::new("env");
-            command.args(wrapper).arg(env!("CARGO_BIN_EXE_chronik-agent")).args(args).arg(agent.http_flag());
+            command
+                .args(wrapper)
+                .arg(env!("CARGO_BIN_EXE_chronik-agent"))
+                .args(args)
+                .arg(agent.http_flag());
             command.output().unwrap()
         };
         let waited =
-            String::from_utf8(cli(&["wait", "--for", "bootstrap", "--timeout", "4s"]).stderr).unwrap();
-        assert!(waited.contains("waiting") && !waited.contains("panicked"), "{waited}");
+            String::from_utf8(cli(&["wait", "--for", "bootstrap", "--timeout", "4s"]).stderr)
+                .unwrap();
+        assert!(
+            waited.contains("waiting") && !waited.contains("panicked"),
+            "{waited}"
+        );
         for command in ["members", "leave"] {
             let output = cli(&[command]);
             assert!(output.status.success(), "{output:?}");
@@ -184,7 +241,10 @@ fn api_and_cli_work_before_1970_and_after_9999() {
 
 fn decided_cluster_id(agent: &AgentProcess) -> Result<String, String> {
     let response = agent.get("/v1/bootstrap").json();
-    match (response["decision"].as_str(), response["cluster_id"].as_str()) {
+    match (
+        response["decision"].as_str(),
+        response["cluster_id"].as_str(),
+    ) {
         (Some("bootstrap"), Some(id)) => Ok(id.to_owned()),
         _ => Err(response.to_string()),
     }

@@ -13,16 +13,35 @@ fn web_ui_shows_failure_and_is_accessible() {
     require_commands(&[("chromium", "chromium")]);
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let python = tests.join(".venv/bin/python");
-    assert!(python.exists(), "tests/.venv is missing: run tests/venv once, which creates it with python3");
+    assert!(
+        python.exists(),
+        "tests/.venv is missing: run tests/venv once, which creates it with python3"
+    );
     let agents = start_trio(&["--profile", "local"]);
     let page = format!("http://{}/ui", agents[0].http);
     let mut browser = Command::new(python);
-    let output =
-        browser.arg(tests.join("parts/page.py")).args([page, agents[2].pid().to_string()]).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let output = browser
+        .arg(tests.join("parts/page.py"))
+        .args([page, agents[2].pid().to_string()])
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let mut found: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let seen = found.as_object_mut().unwrap().remove("seen_ms").unwrap().as_u64().unwrap();
-    assert_eq!(found, json!({"violations": [], "errors": [], "scrolled": []}));
+    let seen = found
+        .as_object_mut()
+        .unwrap()
+        .remove("seen_ms")
+        .unwrap()
+        .as_u64()
+        .unwrap();
+    assert_eq!(
+        found,
+        json!({"violations": [], "errors": [], "scrolled": []})
+    );
     // This takes a second on an idle machine, but other tests run concurrently.
     assert!(seen < 5000, "the page showed the failure after {seen} ms");
 }

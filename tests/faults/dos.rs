@@ -59,9 +59,17 @@ impl LimitMeasurement {
 
 impl fmt::Display for LimitMeasurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, measured, limit, unit } = self;
+        let Self {
+            name,
+            measured,
+            limit,
+            unit,
+        } = self;
         let verdict = if self.holds() { "" } else { "  EXCEEDED" };
-        write!(f, "{name:<46} {measured:>10.1} {limit:>10.1} {unit}{verdict}")
+        write!(
+            f,
+            "{name:<46} {measured:>10.1} {limit:>10.1} {unit}{verdict}"
+        )
     }
 }
 
@@ -79,10 +87,15 @@ struct AttackObservations {
 /// Attacks a cluster for the given time, and returns the measurements.
 pub(crate) fn run_attacks(seconds: u64, keys: AttackKeyMode) -> Vec<LimitMeasurement> {
     let dir = TestDir::new();
-    let agents = cluster(&dir.private_file("keys", &Key::new(KEY.into()).to_text()), keys);
+    let agents = cluster(
+        &dir.private_file("keys", &Key::new(KEY.into()).to_text()),
+        keys,
+    );
     let stolen = (keys == AttackKeyMode::Stolen).then_some(KEY);
     let third = UdpSocket::bind((loopback(), 7946)).unwrap();
-    third.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+    third
+        .set_read_timeout(Some(Duration::from_millis(100)))
+        .unwrap();
     let third_addr = third.local_addr().unwrap();
     let until = now() + Duration::from_secs(seconds);
     let [first, second] = [0, 1].map(|number| AttackTarget::of(&agents[number], stolen, until));
@@ -104,20 +117,41 @@ pub(crate) fn run_attacks(seconds: u64, keys: AttackKeyMode) -> Vec<LimitMeasure
         watch(&agents, until)
     });
     // The logs also show failure declarations that polling may have missed.
-    let names: Vec<_> = (0..AGENTS).map(|number| format!("name=n{number} ")).collect();
-    let is_failure =
-        |line: &str| line.contains(" status=failed") && names.iter().any(|name| line.contains(name));
-    seen.failed +=
-        agents.iter().map(|agent| agent.log().lines().filter(|line| is_failure(line)).count()).sum::<usize>();
+    let names: Vec<_> = (0..AGENTS)
+        .map(|number| format!("name=n{number} "))
+        .collect();
+    let is_failure = |line: &str| {
+        line.contains(" status=failed") && names.iter().any(|name| line.contains(name))
+    };
+    seen.failed += agents
+        .iter()
+        .map(|agent| agent.log().lines().filter(|line| is_failure(line)).count())
+        .sum::<usize>();
     ended.store(true, Ordering::Relaxed);
     let reflected = counting.join().unwrap();
-    let stalled = agents.iter().filter(|agent| agent.log().contains("has been stalled")).count();
+    let stalled = agents
+        .iter()
+        .filter(|agent| agent.log().contains("has been stalled"))
+        .count();
     let (there, gone): (Vec<_>, Vec<_>) = agents.iter().partition(|agent| is_responsive(agent));
-    let peak = there.iter().map(|agent| memory::peak_kb(agent.pid())).max().unwrap_or_default();
+    let peak = there
+        .iter()
+        .map(|agent| memory::peak_kb(agent.pid()))
+        .max()
+        .unwrap_or_default();
     seen.millis.sort_by(f64::total_cmp);
-    let p99 = seen.millis.get(seen.millis.len() * 99 / 100).copied().unwrap_or_default();
+    let p99 = seen
+        .millis
+        .get(seen.millis.len() * 99 / 100)
+        .copied()
+        .unwrap_or_default();
     let ratio = reflected as f64 / (sent.load(Ordering::Relaxed) as f64).max(1.0);
-    let row = |name, measured, limit, unit| LimitMeasurement { name, measured, limit, unit };
+    let row = |name, measured, limit, unit| LimitMeasurement {
+        name,
+        measured,
+        limit,
+        unit,
+    };
     vec![
         row("Peak resident memory", peak as f64 / 1024.0, 64.0, "MiB"),
         row("File descriptors", seen.descriptors as f64, 256.0, ""),
@@ -138,11 +172,18 @@ fn cluster(key_file: &str, keys: AttackKeyMode) -> Vec<AgentProcess> {
     if keys != AttackKeyMode::None {
         flags.extend(["--encrypt-key-file", key_file]);
     }
-    let agents: Vec<_> =
-        addrs.iter().enumerate().map(|(number, addr)| start(&format!("n{number}"), addr, &flags)).collect();
+    let agents: Vec<_> = addrs
+        .iter()
+        .enumerate()
+        .map(|(number, addr)| start(&format!("n{number}"), addr, &flags))
+        .collect();
     poll_until(Duration::from_secs(60), || {
         let lists_all = |agent: &AgentProcess| {
-            statuses(agent).values().filter(|status| *status == "alive").count() == AGENTS
+            statuses(agent)
+                .values()
+                .filter(|status| *status == "alive")
+                .count()
+                == AGENTS
         };
         agents
             .iter()
@@ -161,8 +202,9 @@ fn watch(agents: &[AgentProcess], until: Instant) -> AttackObservations {
             let open = fs::read_dir(format!("/proc/{}/fd", agent.pid())).map_or(0, Iterator::count);
             seen.descriptors = seen.descriptors.max(open);
             let begin = now();
-            let answer =
-                std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| agent.get("/v1/quorum").status()));
+            let answer = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+                agent.get("/v1/quorum").status()
+            }));
             seen.millis.push(begin.elapsed().as_secs_f64() * 1_000.0);
             seen.unanswered += usize::from(answer.ok() != Some(200));
             if number < 2 {
@@ -177,14 +219,19 @@ fn watch(agents: &[AgentProcess], until: Instant) -> AttackObservations {
 
 fn metric(agent: &AgentProcess, name: &str) -> f64 {
     let text = agent.get("/metrics").body;
-    let line = text.lines().find_map(|line| line.strip_prefix(&format!("chronik_agent_{name} ")));
-    line.and_then(|value| value.parse().ok()).unwrap_or_default()
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(&format!("chronik_agent_{name} ")));
+    line.and_then(|value| value.parse().ok())
+        .unwrap_or_default()
 }
 
 fn is_responsive(agent: &AgentProcess) -> bool {
     let begin = now();
     let answers = || {
-        let asked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| agent.get("/livez").status()));
+        let asked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            agent.get("/livez").status()
+        }));
         asked.ok() == Some(200)
     };
     while begin.elapsed() < Duration::from_secs(5) {

@@ -16,7 +16,9 @@ const FD_LIMIT: usize = 24;
 const OBSERVATION_TIME: Duration = Duration::from_secs(4);
 
 fn count_open_fds(agent: &AgentProcess) -> usize {
-    fs::read_dir(format!("/proc/{}/fd", agent.pid())).unwrap().count()
+    fs::read_dir(format!("/proc/{}/fd", agent.pid()))
+        .unwrap()
+        .count()
 }
 
 /// Returns the agent's CPU time, in hundredths of a second.
@@ -24,7 +26,12 @@ fn cpu_ticks(agent: &AgentProcess) -> u64 {
     let stat = fs::read_to_string(format!("/proc/{}/stat", agent.pid())).unwrap();
     // The process name may contain spaces. The 12th and 13th fields after it are user and system time.
     let (_, fields) = stat.rsplit_once(") ").unwrap();
-    fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+    fields
+        .split(' ')
+        .skip(11)
+        .take(2)
+        .map(|ticks| ticks.parse::<u64>().unwrap())
+        .sum()
 }
 
 #[test]
@@ -34,22 +41,39 @@ fn agent_keeps_gossiping_and_recovers_from_fd_exhaustion() {
     let (a, b) = (start("a", &addrs[0], &flags), start("b", &addrs[1], &flags));
     let limited = format!("ulimit -n {FD_LIMIT}; exec \"$0\" \"$@\"");
     let own = ["--node-name", "c", "--bind", &addrs[2]];
-    let c =
-        AgentProcess::launch_wrapped(&["sh", "-c", &limited], TestDir::new(), &[&own, &flags[..]].concat());
-    poll_until(Duration::from_secs(10), || all_list_members([&a, &b, &c], &ALL_ALIVE));
-    let gossip: std::net::SocketAddr = c.get("/v1/self").json()["bound"].as_str().unwrap().parse().unwrap();
+    let c = AgentProcess::launch_wrapped(
+        &["sh", "-c", &limited],
+        TestDir::new(),
+        &[&own, &flags[..]].concat(),
+    );
+    poll_until(Duration::from_secs(10), || {
+        all_list_members([&a, &b, &c], &ALL_ALIVE)
+    });
+    let gossip: std::net::SocketAddr = c.get("/v1/self").json()["bound"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap();
     let quiet = count_open_fds(&c);
-    let clients: Vec<_> =
-        (0..60).flat_map(|_| [c.http, gossip]).map(|at| TcpStream::connect(at).unwrap()).collect();
+    let clients: Vec<_> = (0..60)
+        .flat_map(|_| [c.http, gossip])
+        .map(|at| TcpStream::connect(at).unwrap())
+        .collect();
     let used_up = || {
         let is_logged = c.log().contains("Too many open files");
-        if is_logged { Ok(()) } else { Err(format!("{} of {FD_LIMIT} are open", count_open_fds(&c))) }
+        if is_logged {
+            Ok(())
+        } else {
+            Err(format!("{} of {FD_LIMIT} are open", count_open_fds(&c)))
+        }
     };
     poll_until(Duration::from_secs(10), used_up);
     let (before, begin) = (cpu_ticks(&c), now());
     while begin.elapsed() < OBSERVATION_TIME {
         // Gossip needs no new descriptor: datagrams share one.
-        poll_until(limits::timeout(Duration::from_secs(2)), || all_list_members([&a, &b], &ALL_ALIVE));
+        poll_until(limits::timeout(Duration::from_secs(2)), || {
+            all_list_members([&a, &b], &ALL_ALIVE)
+        });
     }
     let share = (cpu_ticks(&c) - before) as f64 / begin.elapsed().as_secs_f64();
     let lines = c.log().matches("cannot accept").count();
@@ -63,13 +87,23 @@ fn agent_keeps_gossiping_and_recovers_from_fd_exhaustion() {
     drop(clients);
     poll_until(Duration::from_secs(15), || {
         let answers = TcpStream::connect(c.http).is_ok() && c.get("/livez").status() == 200;
-        if answers { Ok(()) } else { Err("no answer".to_owned()) }
+        if answers {
+            Ok(())
+        } else {
+            Err("no answer".to_owned())
+        }
     });
-    poll_until(limits::timeout(Duration::from_secs(5)), || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    poll_until(limits::timeout(Duration::from_secs(5)), || {
+        all_list_members([&a, &b, &c], &ALL_ALIVE)
+    });
     // Bootstrap votes could not be saved without a free descriptor; now they can.
     poll_until(Duration::from_secs(60), || {
         let response = c.get("/v1/bootstrap").json();
-        if response["decision"] == "bootstrap" { Ok(()) } else { Err(response.to_string()) }
+        if response["decision"] == "bootstrap" {
+            Ok(())
+        } else {
+            Err(response.to_string())
+        }
     });
     for agent in [&a, &b] {
         assert!(!ever_logged_status(agent, "c", "failed"), "{}", agent.log());

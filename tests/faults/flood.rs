@@ -36,7 +36,12 @@ const SENDERS: u64 = 2;
 const MAX_LATENCY: Duration = Duration::from_secs(1);
 
 /// Sends one sender's share of the flood until `stop` is set; returns how many datagrams came back.
-fn send_flood(to: SocketAddr, datagrams: Vec<Vec<u8>>, stop: Arc<AtomicBool>, sent: Arc<AtomicU64>) -> u64 {
+fn send_flood(
+    to: SocketAddr,
+    datagrams: Vec<Vec<u8>>,
+    stop: Arc<AtomicBool>,
+    sent: Arc<AtomicU64>,
+) -> u64 {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let begin = now();
     let mut mine = 0_u64;
@@ -48,7 +53,8 @@ fn send_flood(to: SocketAddr, datagrams: Vec<Vec<u8>>, stop: Arc<AtomicBool>, se
         socket.send_to(datagram, to).ok();
         mine += 1;
         while mine.is_multiple_of(64)
-            && begin.elapsed().as_secs_f64() * ((DATAGRAMS_PER_SECOND / SENDERS) as f64) < mine as f64
+            && begin.elapsed().as_secs_f64() * ((DATAGRAMS_PER_SECOND / SENDERS) as f64)
+                < mine as f64
         {
             thread::yield_now();
         }
@@ -60,7 +66,9 @@ fn send_flood(to: SocketAddr, datagrams: Vec<Vec<u8>>, stop: Arc<AtomicBool>, se
 }
 
 fn datagrams_received(agent: &AgentProcess) -> u64 {
-    agent.get("/v1/info").json()["counters"]["datagrams_in"].as_u64().unwrap()
+    agent.get("/v1/info").json()["counters"]["datagrams_in"]
+        .as_u64()
+        .unwrap()
 }
 
 #[test]
@@ -89,7 +97,10 @@ fn flood(flags: &[&str]) -> u64 {
         _ => datagram(&mut rng, &packets),
     };
     let datagrams: Vec<_> = (0..20_000).map(&mut many).collect();
-    let (stop, sent) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let (stop, sent) = (
+        Arc::new(AtomicBool::new(false)),
+        Arc::new(AtomicU64::new(0)),
+    );
     let senders: Vec<_> = (0..SENDERS)
         .map(|_| {
             let (datagrams, stop, sent) = (datagrams.clone(), stop.clone(), sent.clone());
@@ -106,7 +117,10 @@ fn flood(flags: &[&str]) -> u64 {
     let after = datagrams_received(&a);
     let elapsed = begin.elapsed().as_secs_f64();
     stop.store(true, Ordering::Relaxed);
-    let answered = senders.into_iter().map(|sender| sender.join().unwrap()).sum();
+    let answered = senders
+        .into_iter()
+        .map(|sender| sender.join().unwrap())
+        .sum();
     took.sort();
     let at = |share: f64| took[((took.len() - 1) as f64 * share) as usize];
     eprintln!(
@@ -121,11 +135,17 @@ fn flood(flags: &[&str]) -> u64 {
     );
     let received = after - before;
     assert!(received > 1_000, "no flood: {received} datagrams");
-    limits::check(received > 10_000 * seconds, &format!("only {received} datagrams were received"));
+    limits::check(
+        received > 10_000 * seconds,
+        &format!("only {received} datagrams were received"),
+    );
     limits::check(at(0.99) < MAX_LATENCY, &format!("p99 {:?}", at(0.99)));
     check_peak_memory(&a);
     poll_until(limits::timeout(Duration::from_secs(5)), || {
-        all_list_members([&a, &b, &c], &[("a", "alive"), ("b", "alive"), ("c", "alive")])
+        all_list_members(
+            [&a, &b, &c],
+            &[("a", "alive"), ("b", "alive"), ("c", "alive")],
+        )
     });
     assert_none_declared_failed(&[&a, &b, &c]);
     answered

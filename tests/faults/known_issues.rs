@@ -29,11 +29,21 @@ fn gossip_port(addr: &str) -> SocketAddr {
 /// but carry no data.
 #[test]
 fn tcp_works_where_large_packets_are_dropped() {
-    let (here, seed) = (loopback().to_string(), TcpListener::bind((loopback(), 7946)).unwrap());
-    let agent = start("n", &here, &["--join", &seed.local_addr().unwrap().to_string()]);
+    let (here, seed) = (
+        loopback().to_string(),
+        TcpListener::bind((loopback(), 7946)).unwrap(),
+    );
+    let agent = start(
+        "n",
+        &here,
+        &["--join", &seed.local_addr().unwrap().to_string()],
+    );
     let (asked, _) = seed.accept().unwrap();
     let asking = TcpStream::connect(gossip_port(&here)).unwrap();
-    for (stream, what) in [(asked, "outgoing connection"), (asking, "incoming connection")] {
+    for (stream, what) in [
+        (asked, "outgoing connection"),
+        (asking, "incoming connection"),
+    ] {
         let segment = SockRef::from(&stream).tcp_mss().unwrap();
         assert!(segment <= SAFE_SEGMENT_SIZE, "{what}: {segment}");
     }
@@ -65,10 +75,21 @@ fn kubernetes_secret_mount_is_read_or_rejected_with_fix() {
     let key = dir.0.join("key").display().to_string();
     let check = |mode| {
         fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
-        run(["--check", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--encrypt-key-file", &key])
+        run([
+            "--check",
+            "--bind",
+            "127.0.0.1:0",
+            "--http",
+            "127.0.0.1:0",
+            "--encrypt-key-file",
+            &key,
+        ])
     };
     let refused = check(0o644);
-    assert!(refused.code == 64 && refused.stderr.contains("`defaultMode: 0400`"), "{refused:?}");
+    assert!(
+        refused.code == 64 && refused.stderr.contains("`defaultMode: 0400`"),
+        "{refused:?}"
+    );
     assert_eq!(check(0o440).code, 0);
 }
 
@@ -77,9 +98,18 @@ fn kubernetes_secret_mount_is_read_or_rejected_with_fix() {
 #[test]
 fn health_check_accepts_any_host_header() {
     let agent = AgentProcess::start(&[]);
-    let ask =
-        |path: &str| agent.send(&format!("GET {path} HTTP/1.1\r\nHost: lb-17.elb.example\r\n"), "").status();
-    assert_eq!(["/livez", "/readyz", "/v1/self", "/metrics"].map(ask), [200, 200, 421, 421]);
+    let ask = |path: &str| {
+        agent
+            .send(
+                &format!("GET {path} HTTP/1.1\r\nHost: lb-17.elb.example\r\n"),
+                "",
+            )
+            .status()
+    };
+    assert_eq!(
+        ["/livez", "/readyz", "/v1/self", "/metrics"].map(ask),
+        [200, 200, 421, 421]
+    );
 }
 
 /// Reported in <https://github.com/hashicorp/consul/issues/2113>: a rebuilt host cannot reuse its name for three days.
@@ -91,26 +121,61 @@ fn rebuilt_host_reuses_its_name_immediately() {
     let ids = || -> Vec<(String, String)> {
         let members = here.get("/v1/members").json();
         let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
-        let webs = members["members"].as_array().unwrap().iter().filter(|member| member["name"] == "web");
-        webs.map(|member| (text(&member["status"]), text(&member["id"]))).collect()
+        let webs = members["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|member| member["name"] == "web");
+        webs.map(|member| (text(&member["status"]), text(&member["id"])))
+            .collect()
     };
-    let count = |status: &str| ids().iter().filter(|(message, _)| message == status).count();
+    let count = |status: &str| {
+        ids()
+            .iter()
+            .filter(|(message, _)| message == status)
+            .count()
+    };
     for before in 0..2 {
         let web = start("web", &addrs[1], &flags);
-        poll_until(TIMEOUT, || (count("alive") == 1).then_some(()).ok_or_else(|| format!("{:?}", ids())));
+        poll_until(TIMEOUT, || {
+            (count("alive") == 1)
+                .then_some(())
+                .ok_or_else(|| format!("{:?}", ids()))
+        });
         drop(web);
         poll_until(TIMEOUT, || {
-            (count("failed") > before).then_some(()).ok_or_else(|| format!("{:?}", ids()))
+            (count("failed") > before)
+                .then_some(())
+                .ok_or_else(|| format!("{:?}", ids()))
         });
     }
     let _web = start("web", &addrs[1], &flags);
-    poll_until(TIMEOUT, || (count("alive") == 1).then_some(()).ok_or_else(|| format!("{:?}", ids())));
-    let alive = ids().into_iter().find(|(status, _)| status == "alive").unwrap().1;
+    poll_until(TIMEOUT, || {
+        (count("alive") == 1)
+            .then_some(())
+            .ok_or_else(|| format!("{:?}", ids()))
+    });
+    let alive = ids()
+        .into_iter()
+        .find(|(status, _)| status == "alive")
+        .unwrap()
+        .1;
     let rtt = here.get("/v1/rtt?to=web");
-    assert_eq!((rtt.status(), rtt.json()["to"]["id"].as_str()), (200, Some(alive.as_str())));
+    assert_eq!(
+        (rtt.status(), rtt.json()["to"]["id"].as_str()),
+        (200, Some(alive.as_str()))
+    );
     let forgotten = run(["forget", "web", "--yes", &here.http_flag()]);
-    assert_eq!((forgotten.code, forgotten.stdout.lines().count()), (0, 2), "{forgotten:?}");
-    poll_until(TIMEOUT, || (ids().len() == 1).then_some(()).ok_or_else(|| format!("{:?}", ids())));
+    assert_eq!(
+        (forgotten.code, forgotten.stdout.lines().count()),
+        (0, 2),
+        "{forgotten:?}"
+    );
+    poll_until(TIMEOUT, || {
+        (ids().len() == 1)
+            .then_some(())
+            .ok_or_else(|| format!("{:?}", ids()))
+    });
     assert_eq!(ids(), [("alive".to_owned(), alive)]);
 }
 
@@ -120,10 +185,21 @@ fn rebuilt_host_reuses_its_name_immediately() {
 fn not_yet_assigned_address_is_diagnosed() {
     let dir = TestDir::new();
     let state = dir.0.join("state").display().to_string();
-    let ended = run(["--bind", "192.0.2.9", "--http", "127.0.0.1:0", "--state-dir", &state]);
+    let ended = run([
+        "--bind",
+        "192.0.2.9",
+        "--http",
+        "127.0.0.1:0",
+        "--state-dir",
+        &state,
+    ]);
     // Not exit code 64, so that the systemd unit restarts the agent.
     assert_eq!(ended.code, 1);
-    assert!(ended.stderr.contains("this host has no such address"), "{}", ended.stderr);
+    assert!(
+        ended.stderr.contains("this host has no such address"),
+        "{}",
+        ended.stderr
+    );
 }
 
 /// Reported in <https://github.com/hashicorp/consul/issues/598>: health checks on the gossip port flood the log.
@@ -134,7 +210,14 @@ fn gossip_port_probes_are_not_logged() {
     let before = agent.log();
     let datagrams = UdpSocket::bind((loopback(), 0)).unwrap();
     let hello = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[7; 300]].concat();
-    for probe in [&b""[..], b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", &hello, b"\0\0\0\x04ping", b"\0"].repeat(20)
+    for probe in [
+        &b""[..],
+        b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
+        &hello,
+        b"\0\0\0\x04ping",
+        b"\0",
+    ]
+    .repeat(20)
     {
         let mut stream = TcpStream::connect(gossip_port(&here)).unwrap();
         // The agent may close the connection early.
@@ -153,23 +236,37 @@ fn gossip_port_probes_are_not_logged() {
 fn address_reused_by_other_cluster_does_not_merge_clusters() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--profile", "local"];
-    let (ours, gone) = (start("ours", &addrs[0], &flags), start("gone", &addrs[1], &flags));
-    poll_until(TIMEOUT, || all_list_members([&ours, &gone], &[("ours", "alive"), ("gone", "alive")]));
+    let (ours, gone) = (
+        start("ours", &addrs[0], &flags),
+        start("gone", &addrs[1], &flags),
+    );
+    poll_until(TIMEOUT, || {
+        all_list_members([&ours, &gone], &[("ours", "alive"), ("gone", "alive")])
+    });
     drop(gone);
-    let theirs = start("theirs", &addrs[1], &["--cluster", "theirs", "--profile", "local"]);
+    let theirs = start(
+        "theirs",
+        &addrs[1],
+        &["--cluster", "theirs", "--profile", "local"],
+    );
     poll_until(TIMEOUT, || {
         let metrics = theirs.get("/metrics").body;
         let met = !metrics.contains("\nchronik_agent_foreign_total 0\n");
-        met.then_some(()).ok_or_else(|| "no packet from the other cluster has arrived".to_owned())
+        met.then_some(())
+            .ok_or_else(|| "no packet from the other cluster has arrived".to_owned())
     });
-    poll_until(TIMEOUT, || all_list_members([&ours], &[("ours", "alive"), ("gone", "failed")]));
+    poll_until(TIMEOUT, || {
+        all_list_members([&ours], &[("ours", "alive"), ("gone", "failed")])
+    });
     assert_eq!(statuses(&theirs).len(), 1);
 }
 
 /// Forwards TCP but not UDP, like a container whose port is published without `/udp`.
 fn relay(from: &TcpListener, to: SocketAddr) {
     for mut outside in from.incoming().flatten() {
-        let Ok(mut inside) = TcpStream::connect(to) else { continue };
+        let Ok(mut inside) = TcpStream::connect(to) else {
+            continue;
+        };
         let (mut answers, mut back) = (inside.try_clone().unwrap(), outside.try_clone().unwrap());
         thread::spawn(move || {
             forward(&mut answers, &mut back);
@@ -199,14 +296,33 @@ fn member_reachable_only_over_tcp_stays_alive() {
     // The thread ends with the process, since a connection may arrive at any time.
     thread::spawn(move || relay(&outside, inside));
     let here = start("here", &addrs[0], &["--profile", "local"]);
-    let boxed =
-        start("boxed", &addrs[1], &["--join", &seeds, "--advertise", &published, "--profile", "local"]);
+    let boxed = start(
+        "boxed",
+        &addrs[1],
+        &[
+            "--join",
+            &seeds,
+            "--advertise",
+            &published,
+            "--profile",
+            "local",
+        ],
+    );
     poll_until(TIMEOUT, || {
         let members = here.get("/v1/members").json();
-        let reach = members["members"].as_array().unwrap().iter().find(|member| member["name"] == "boxed");
+        let reach = members["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|member| member["name"] == "boxed");
         let is_reached = reach.is_some_and(|member| member["reach"] == "stream");
         is_reached.then_some(()).ok_or_else(|| members.to_string())
     });
-    poll_until(TIMEOUT, || all_list_members([&here, &boxed], &[("here", "alive"), ("boxed", "alive")]));
-    assert!(!ever_logged_status(&here, "boxed", "suspect") && !ever_logged_status(&here, "boxed", "failed"));
+    poll_until(TIMEOUT, || {
+        all_list_members([&here, &boxed], &[("here", "alive"), ("boxed", "alive")])
+    });
+    assert!(
+        !ever_logged_status(&here, "boxed", "suspect")
+            && !ever_logged_status(&here, "boxed", "failed")
+    );
 }

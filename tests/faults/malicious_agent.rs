@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use chronik_agent::{
     bootstrap::{
-        Acceptance, Author, Ballot, BootstrapRecord, Certificate, ClusterId, Founder, FounderExpectation,
-        GroupReport, InitialConfig, ListIndex, NodeRecord, Override, OverrideReply, ReplicatedState, Report,
-        ServerDataClaim,
+        Acceptance, Author, Ballot, BootstrapRecord, Certificate, ClusterId, Founder,
+        FounderExpectation, GroupReport, InitialConfig, ListIndex, NodeRecord, Override,
+        OverrideReply, ReplicatedState, Report, ServerDataClaim,
     },
     node::{ClusterName, Epoch, NodeId},
     signing::{KEY_LEN, NodeKey},
@@ -21,7 +21,9 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use crate::{
-    api::bootstrap::{AgentSlot, PEEK_DECISION_PATH, agent_slots, establish_cluster, seeds, wait_until},
+    api::bootstrap::{
+        AgentSlot, PEEK_DECISION_PATH, agent_slots, establish_cluster, seeds, wait_until,
+    },
     faults::dos::frames,
     support::process::{AgentProcess, run},
 };
@@ -46,7 +48,10 @@ fn signed<T: DeserializeOwned>(kind: &str, content: &impl minicbor::Encode<()>) 
 /// Returns a bootstrap certificate for the given founders, optionally with an operator override, that only the
 /// malicious agent has accepted.
 fn certificate(founders: Vec<Founder>, operator: Option<Override>) -> (ClusterId, Certificate) {
-    let ballot = Ballot { round: 0, node: attacker_id() };
+    let ballot = Ballot {
+        round: 0,
+        node: attacker_id(),
+    };
     let expectation = match &operator {
         Some(_) => FounderExpectation::Named(
             founders
@@ -56,10 +61,16 @@ fn certificate(founders: Vec<Founder>, operator: Option<Override>) -> (ClusterId
                 .try_into()
                 .unwrap(),
         ),
-        None => FounderExpectation::Count(u16::try_from(founders.len()).unwrap().try_into().unwrap()),
+        None => {
+            FounderExpectation::Count(u16::try_from(founders.len()).unwrap().try_into().unwrap())
+        }
     };
     let initial_config = InitialConfig::new(&name(), ballot, founders, operator);
-    let acceptance = Acceptance { ballot, terms: expectation, digest: initial_config.digest(&name()) };
+    let acceptance = Acceptance {
+        ballot,
+        terms: expectation,
+        digest: initial_config.digest(&name()),
+    };
     let acceptance: Value = signed("chronik-agent acceptance 1", &acceptance);
     let proof = json!({"founding": initial_config, "acceptances": [acceptance]});
     (initial_config.id(), serde_json::from_value(proof).unwrap())
@@ -74,10 +85,22 @@ fn start_attacker(
 ) -> AgentProcess {
     let reports = [(attacker_id(), signed("chronik-agent report 1", report))].into();
     let blank = BootstrapRecord::blank(NodeKey::new(&Zeroizing::new(SECRET)));
-    let state = ReplicatedState { foundings: certificates, reports, ..ReplicatedState::default() };
-    let record = BootstrapRecord { cluster_name: Some(name()), knowledge: state, ..blank };
+    let state = ReplicatedState {
+        foundings: certificates,
+        reports,
+        ..ReplicatedState::default()
+    };
+    let record = BootstrapRecord {
+        cluster_name: Some(name()),
+        knowledge: state,
+        ..blank
+    };
     let dir = StateDir::open(&place.dir.0.join("state")).unwrap();
-    dir.keep_node(&NodeRecord { epoch: Epoch(1), founding: record }).unwrap();
+    dir.keep_node(&NodeRecord {
+        epoch: Epoch(1),
+        founding: record,
+    })
+    .unwrap();
     drop(dir);
     place.start(&["--join-only", "--join", seeds])
 }
@@ -98,20 +121,42 @@ fn malicious_agent_cannot_make_waiting_servers_bootstrap() {
     let all = seeds(&places);
     let start = |place: &AgentSlot| place.start(&["--bootstrap-expect", "4", "--join", &all]);
     let agents: Vec<AgentProcess> = places[..3].iter().map(start).collect();
-    let forged: BTreeMap<_, _> = agents.iter().map(|agent| certificate(vec![entry(agent)], None)).collect();
+    let forged: BTreeMap<_, _> = agents
+        .iter()
+        .map(|agent| certificate(vec![entry(agent)], None))
+        .collect();
     let ids: Vec<String> = forged.keys().map(ToString::to_string).collect();
-    let mut attacker = start_attacker(&places[3], &all, forged, &Report { number: 1, ..Report::default() });
+    let mut attacker = start_attacker(
+        &places[3],
+        &all,
+        forged,
+        &Report {
+            number: 1,
+            ..Report::default()
+        },
+    );
     for agent in &agents {
-        let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "conflict");
+        let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
+            answer["decision"] == "conflict"
+        });
         assert_eq!(answer["reasons"][0]["code"], "two_clusters");
     }
     attacker.kill();
     for agent in &agents {
         for id in &ids {
-            let ended = run(["bootstrap", "reset", "--cluster", id, "--yes", &agent.http_flag()]);
+            let ended = run([
+                "bootstrap",
+                "reset",
+                "--cluster",
+                id,
+                "--yes",
+                &agent.http_flag(),
+            ]);
             assert_eq!(ended.code, 0, "{ended:?}");
         }
-        wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "wait");
+        wait_until(agent, PEEK_DECISION_PATH, |answer| {
+            answer["decision"] == "wait"
+        });
     }
 }
 
@@ -123,16 +168,27 @@ fn malicious_agent_cannot_block_server_restart() {
     let (mut agents, answer) = establish_cluster(&places[..3]);
     let known: ClusterId = serde_json::from_value(answer["cluster_id"].clone()).unwrap();
     let attest = |agent: &AgentProcess, at: usize| {
-        let server =
-            json!({"server_id": format!("s{at}"), "has_state": true, "cluster_id": known, "starts": 3});
+        let server = json!({"server_id": format!("s{at}"), "has_state": true, "cluster_id": known, "starts": 3});
         agent.put("/v1/server", &server.to_string()).json()
     };
-    agents.iter().enumerate().for_each(|(at, agent)| assert_eq!(attest(agent, at)["decision"], "resume"));
+    agents
+        .iter()
+        .enumerate()
+        .for_each(|(at, agent)| assert_eq!(attest(agent, at)["decision"], "resume"));
     let entries: Vec<Founder> = agents.iter().map(entry).collect();
-    let operator = || Override { overrides: [known].into(), forced: true, by: Author::default() };
-    let forged: BTreeMap<_, _> =
-        entries.iter().map(|founder| certificate(vec![founder.clone()], Some(operator()))).collect();
-    let replies = forged.keys().map(|id| (*id, OverrideReply::Accepted)).collect();
+    let operator = || Override {
+        overrides: [known].into(),
+        forced: true,
+        by: Author::default(),
+    };
+    let forged: BTreeMap<_, _> = entries
+        .iter()
+        .map(|founder| certificate(vec![founder.clone()], Some(operator())))
+        .collect();
+    let replies = forged
+        .keys()
+        .map(|id| (*id, OverrideReply::Accepted))
+        .collect();
     let holds = ServerDataClaim {
         server_id: "s1".to_owned().try_into().unwrap(),
         cluster_id: known,
@@ -140,7 +196,10 @@ fn malicious_agent_cannot_block_server_restart() {
     };
     let group = GroupReport {
         cluster_id: known,
-        index: ListIndex { is_given: true, value: u64::MAX },
+        index: ListIndex {
+            is_given: true,
+            value: u64::MAX,
+        },
         voters: serde_json::from_value(json!([
             {"id": attacker_id(), "ordinal": null, "name": null, "endpoints": {}}
         ]))
@@ -149,11 +208,18 @@ fn malicious_agent_cannot_block_server_restart() {
         generation: chronik_agent::bootstrap::VoterListGeneration::default(),
         highest_number: Some(u16::MAX),
     };
-    let report = Report { number: 1, holds: Some(holds), group: Some(group), consents: replies };
+    let report = Report {
+        number: 1,
+        holds: Some(holds),
+        group: Some(group),
+        consents: replies,
+    };
     let _attacker = start_attacker(&places[3], &seeds(&places[..3]), forged, &report);
     for agent in &agents {
         wait_until(agent, PEEK_DECISION_PATH, |answer| {
-            answer["overrides"].as_array().is_some_and(|all| all.len() == 3)
+            answer["overrides"]
+                .as_array()
+                .is_some_and(|all| all.len() == 3)
         });
     }
     for restarted in [false, true] {
@@ -165,10 +231,15 @@ fn malicious_agent_cannot_block_server_restart() {
             let mut answer = attest(agent, at);
             if restarted {
                 // The rollback guard first needs answers from the other voters' agents.
-                answer = wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] != "wait");
+                answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
+                    answer["decision"] != "wait"
+                });
             }
             assert_eq!(
-                (&answer["decision"], answer["voters"].as_array().unwrap().len()),
+                (
+                    &answer["decision"],
+                    answer["voters"].as_array().unwrap().len()
+                ),
                 (&json!("resume"), 3),
                 "{answer}"
             );

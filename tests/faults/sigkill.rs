@@ -35,10 +35,25 @@ struct KillTarget {
 
 impl KillTarget {
     fn start(name: &str, bind: &str, seeds: &str) -> Self {
-        let flags = ["--node-name", name, "--bind", bind, "--join", seeds, "--bootstrap-expect", "3"];
+        let flags = [
+            "--node-name",
+            name,
+            "--bind",
+            bind,
+            "--join",
+            seeds,
+            "--bootstrap-expect",
+            "3",
+        ];
         let agent = AgentProcess::launch(TestDir::new(), &flags);
         let id = own_id(&agent);
-        Self { agent, id, cluster: None, acknowledged: 0, promised: (0, String::new()) }
+        Self {
+            agent,
+            id,
+            cluster: None,
+            acknowledged: 0,
+            promised: (0, String::new()),
+        }
     }
 
     /// Checks that the agent has lost no state, and returns its cluster id.
@@ -46,12 +61,17 @@ impl KillTarget {
         let response = self.agent.get("/v1/bootstrap").json();
         let cluster = response["cluster_id"].as_str().map(str::to_owned);
         if let Some(known) = &self.cluster {
-            assert_eq!(cluster.as_ref(), Some(known), "the cluster id was lost or changed: {response}");
+            assert_eq!(
+                cluster.as_ref(),
+                Some(known),
+                "the cluster id was lost or changed: {response}"
+            );
             assert!(
                 response["config_index"].as_u64() >= Some(self.acknowledged),
                 "a report is lost: {response}"
             );
-            let is_founder = response["decision"] == "bootstrap" || response["decision"] == "resume";
+            let is_founder =
+                response["decision"] == "bootstrap" || response["decision"] == "resume";
             assert!(is_founder, "no longer a founder: {response}");
         }
         self.cluster = cluster;
@@ -75,9 +95,14 @@ impl KillTarget {
         let record = record(&self.agent);
         let promised = &record["founding"]["promised"];
         if !promised.is_null() {
-            let promised =
-                (promised["round"].as_u64().unwrap(), promised["node"].as_str().unwrap().to_owned());
-            assert!(promised >= self.promised, "the promised ballot decreased: {record}");
+            let promised = (
+                promised["round"].as_u64().unwrap(),
+                promised["node"].as_str().unwrap().to_owned(),
+            );
+            assert!(
+                promised >= self.promised,
+                "the promised ballot decreased: {record}"
+            );
             self.promised = promised;
         } else {
             assert_eq!(self.promised.0, 0, "a promise is lost: {record}");
@@ -89,7 +114,10 @@ impl KillTarget {
 }
 
 fn own_id(agent: &AgentProcess) -> String {
-    agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned()
+    agent.get("/v1/self").json()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 /// Reads the agent's state file, which is a checksum line followed by JSON.
@@ -101,8 +129,11 @@ fn record(agent: &AgentProcess) -> Value {
 /// Bootstraps one cluster while killing agents, and returns the number of kills.
 fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
     let names = ["a", "b", "c"];
-    let mut victims: Vec<_> =
-        names.iter().zip(addrs).map(|(name, addr)| KillTarget::start(name, addr, seeds)).collect();
+    let mut victims: Vec<_> = names
+        .iter()
+        .zip(addrs)
+        .map(|(name, addr)| KillTarget::start(name, addr, seeds))
+        .collect();
     let (begin, mut kills, mut index) = (now(), 0, 0);
     while begin.elapsed() < ROUND_DURATION {
         let (turn, pause) = (now(), Duration::from_millis(rng.random_range(0..400)));
@@ -128,17 +159,28 @@ fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
             _ => Err(format!("not bootstrapped: {clusters:?}")),
         }
     });
-    let max = victims.iter().map(|victim| victim.acknowledged).max().unwrap();
+    let max = victims
+        .iter()
+        .map(|victim| victim.acknowledged)
+        .max()
+        .unwrap();
     poll_until(RECOVERY_TIMEOUT, || {
         victims.iter().try_for_each(|victim| {
             let response = victim.agent.get("/v1/bootstrap").json();
-            if response["config_index"].as_u64().unwrap() >= max { Ok(()) } else { Err(response.to_string()) }
+            if response["config_index"].as_u64().unwrap() >= max {
+                Ok(())
+            } else {
+                Err(response.to_string())
+            }
         })
     });
     for victim in &victims {
         let log = victim.agent.log();
         let symptoms = ["panicked", "bug in the agent", "report this bug"];
-        assert!(!symptoms.iter().any(|symptom| log.contains(symptom)), "{log}");
+        assert!(
+            !symptoms.iter().any(|symptom| log.contains(symptom)),
+            "{log}"
+        );
     }
     kills
 }
@@ -155,6 +197,9 @@ fn random_sigkill_loses_no_state() {
         kills += run_round(&addrs, &seeds, &mut rng);
         rounds += 1;
     }
-    eprintln!("{kills} kills, as many restarts, {rounds} clusters in {:.0?}", begin.elapsed());
+    eprintln!(
+        "{kills} kills, as many restarts, {rounds} clusters in {:.0?}",
+        begin.elapsed()
+    );
     assert!(kills > rounds);
 }

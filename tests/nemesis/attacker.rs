@@ -30,7 +30,10 @@ impl BridgeAttacker {
         let protocol = NonZeroU32::new(ETH_P_ALL_BE).map(Protocol::from_raw);
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket = socket_with(AddressFamily::PACKET, SocketType::RAW, flags, protocol).unwrap();
-        Self { socket, frames: Vec::new() }
+        Self {
+            socket,
+            frames: Vec::new(),
+        }
     }
 
     /// Reads the packets captured since the last call; the kernel buffers a few hundred.
@@ -46,11 +49,17 @@ impl BridgeAttacker {
     }
 
     /// Sends a burst of datagrams to a host, half of them from another host's address; returns the number sent.
-    pub(crate) fn send(&mut self, to: usize, as_if: usize, forgery: Forgery, rng: &mut StdRng) -> usize {
+    pub(crate) fn send(
+        &mut self,
+        to: usize,
+        as_if: usize,
+        forgery: Forgery,
+        rng: &mut StdRng,
+    ) -> usize {
         self.capture();
         borrow_addr(as_if, true);
-        let sockets =
-            [addr(as_if), crate::network::OWN_ADDR].map(|from| UdpSocket::bind((from, GOSSIP_PORT)).unwrap());
+        let sockets = [addr(as_if), crate::network::OWN_ADDR]
+            .map(|from| UdpSocket::bind((from, GOSSIP_PORT)).unwrap());
         let mut sent = 0;
         for number in 0..DATAGRAMS_PER_FAULT {
             let mut frame = match forgery {
@@ -72,7 +81,11 @@ impl BridgeAttacker {
                     frame[place] = rng.random();
                 }
             }
-            sent += usize::from(sockets[number % 2].send_to(&frame, (addr(to), GOSSIP_PORT)).is_ok());
+            sent += usize::from(
+                sockets[number % 2]
+                    .send_to(&frame, (addr(to), GOSSIP_PORT))
+                    .is_ok(),
+            );
         }
         borrow_addr(as_if, false);
         sent

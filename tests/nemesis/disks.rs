@@ -66,23 +66,41 @@ pub(crate) enum DiskFaultKind {
 
 impl HostDisks {
     pub(crate) fn mount(root: &Path, keeps_old_data: bool) -> Self {
-        let server_size = if keeps_old_data { ROOMY_SERVER_SIZE } else { SERVER_SIZE };
+        let server_size = if keeps_old_data {
+            ROOMY_SERVER_SIZE
+        } else {
+            SERVER_SIZE
+        };
         for (name, size) in [("agent", AGENT_SIZE), ("server", server_size)] {
             let dir = root.join(name);
             fs::create_dir_all(&dir).unwrap();
             let mut mount = Command::new("mount");
-            mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "none"]).arg(&dir);
+            mount
+                .args(["-t", "tmpfs", "-o", &format!("size={size}"), "none"])
+                .arg(&dir);
             assert!(mount.status().unwrap().success(), "{mount:?}");
         }
-        Self { root: root.to_owned() }
+        Self {
+            root: root.to_owned(),
+        }
     }
 
     /// Creates disks that support [`Self::cut_power`]. This needs root.
     pub(crate) fn format(root: &Path) -> Self {
-        let disks = Self { root: root.to_owned() };
+        let disks = Self {
+            root: root.to_owned(),
+        };
         for (name, size) in IMAGES {
             fs::create_dir_all(root.join(name)).unwrap();
-            disks.run(&["mkfs.ext4", "-q", "-m0", "-b4096", "-N1024", &format!("{name}.img"), size]);
+            disks.run(&[
+                "mkfs.ext4",
+                "-q",
+                "-m0",
+                "-b4096",
+                "-N1024",
+                &format!("{name}.img"),
+                size,
+            ]);
             disks.run(&["mount", "-o", "loop", &format!("{name}.img"), name]);
         }
         disks
@@ -98,7 +116,11 @@ impl HostDisks {
     }
 
     fn run(&self, words: &[&str]) {
-        let output = Command::new(words[0]).args(&words[1..]).current_dir(&self.root).output().unwrap();
+        let output = Command::new(words[0])
+            .args(&words[1..])
+            .current_dir(&self.root)
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{words:?}: {output:?}");
     }
 
@@ -109,7 +131,11 @@ impl HostDisks {
 
     /// Mounts the server's disk again, and asserts that nothing was written in its place.
     pub(crate) fn attach_server_volume(&self) {
-        assert!(!self.data().exists(), "{} was created while its volume was missing", self.data().display());
+        assert!(
+            !self.data().exists(),
+            "{} was created while its volume was missing",
+            self.data().display()
+        );
         self.move_mount("detached", "server");
     }
 
@@ -121,7 +147,9 @@ impl HostDisks {
     fn move_mount(&self, from: &str, to: &str) {
         fs::create_dir_all(self.root.join(to)).unwrap();
         let mut mount = Command::new("mount");
-        mount.args(["--no-mtab", "--move"]).args([from, to].map(|name| self.root.join(name)));
+        mount
+            .args(["--no-mtab", "--move"])
+            .args([from, to].map(|name| self.root.join(name)));
         assert!(mount.status().unwrap().success(), "{mount:?}");
     }
 
@@ -141,12 +169,23 @@ impl HostDisks {
     /// The last start that the server's data shows.
     pub(crate) fn last_start(&self) -> Option<StartCounter> {
         let read = |name: &str| fs::read_to_string(self.data().join(name)).ok();
-        let number = read(".chronik-server-starts")?.lines().next()?.parse().ok()?;
-        Some(StartCounter { server: read(".chronik-server-id")?.trim().to_owned(), number })
+        let number = read(".chronik-server-starts")?
+            .lines()
+            .next()?
+            .parse()
+            .ok()?;
+        Some(StartCounter {
+            server: read(".chronik-server-id")?.trim().to_owned(),
+            number,
+        })
     }
 
     fn dir(&self, part: FaultTarget) -> PathBuf {
-        if part == FaultTarget::Agent { self.state() } else { self.data() }
+        if part == FaultTarget::Agent {
+            self.state()
+        } else {
+            self.data()
+        }
     }
 
     pub(crate) fn wipe(&self, part: FaultTarget) {
@@ -198,13 +237,19 @@ impl HostDisks {
     }
 
     fn filler(&self, part: FaultTarget) -> PathBuf {
-        self.root.join(if part == FaultTarget::Agent { "agent/filler" } else { "server/filler" })
+        self.root.join(if part == FaultTarget::Agent {
+            "agent/filler"
+        } else {
+            "server/filler"
+        })
     }
 }
 
 /// Copies a directory tree, skipping sockets and etcd's preallocated files.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    let Ok(entries) = fs::read_dir(from) else { return Ok(()) };
+    let Ok(entries) = fs::read_dir(from) else {
+        return Ok(());
+    };
     fs::create_dir_all(to)?;
     fs::set_permissions(to, fs::metadata(from)?.permissions())?;
     for entry in entries {
@@ -213,7 +258,12 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
         let kind = entry.file_type()?;
         if kind.is_dir() {
             copy_tree(&entry.path(), &target)?;
-        } else if kind.is_file() && entry.path().extension().is_none_or(|ending| ending != "tmp") {
+        } else if kind.is_file()
+            && entry
+                .path()
+                .extension()
+                .is_none_or(|ending| ending != "tmp")
+        {
             match fs::copy(entry.path(), &target) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 copied => drop(copied?),

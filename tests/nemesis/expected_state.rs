@@ -39,12 +39,17 @@ pub(crate) struct HostGroundTruth<'a> {
 
 impl HostGroundTruth<'_> {
     fn disk_faults(&self, part: FaultTarget) -> impl Iterator<Item = &DiskFault> {
-        self.disk_faults.iter().filter(move |fault| fault.host == self.host && fault.part == part)
+        self.disk_faults
+            .iter()
+            .filter(move |fault| fault.host == self.host && fault.part == part)
     }
 
     /// Returns true if the server's directory was wiped while it held data, and is still empty.
     fn has_lost_data(&self) -> bool {
-        !self.holds_data && self.disk_faults(FaultTarget::Server).any(|fault| fault.held_data)
+        !self.holds_data
+            && self
+                .disk_faults(FaultTarget::Server)
+                .any(|fault| fault.held_data)
     }
 
     /// Returns true if the agent's state was rolled back, so that it may have forgotten that its server had started.
@@ -67,10 +72,17 @@ pub(crate) fn check_expected_state(
 ) -> Result<(), String> {
     let wrong = |expected: &str| {
         let codes: Vec<_> = status.reasons.iter().map(|(code, _)| code).collect();
-        Err(format!("host {}: expected {expected}, got {} {codes:?}", truth.host, status.decision))
+        Err(format!(
+            "host {}: expected {expected}, got {} {codes:?}",
+            truth.host, status.decision
+        ))
     };
     let is_founder = initial_config.founders.contains(&status.id);
-    let starts = if status.established { "resume" } else { "bootstrap" };
+    let starts = if status.established {
+        "resume"
+    } else {
+        "bootstrap"
+    };
     let of_cluster = status.cluster.as_ref() == Some(&initial_config.cluster);
     let lost = status.decision == "wait" && status.has_reason("server_state_lost");
     let is_expected = match (is_founder, truth.holds_data) {
@@ -80,17 +92,22 @@ pub(crate) fn check_expected_state(
             let is_held_back = status.decision == "wait" && status.has_reason("server_state_old");
             is_held_back || (!truth.has_intact_state() && status.decision == starts)
         }
-        (_, true) if truth.may_be_stale && status.has_reason("server_state_old") => status.decision == "wait",
+        (_, true) if truth.may_be_stale && status.has_reason("server_state_old") => {
+            status.decision == "wait"
+        }
         (true, true) => status.decision == starts,
         (true, false) if truth.has_lost_data() && !truth.all_empty => {
             // Rolled-back agent state may predate the server's first start, so the server is told to bootstrap as if it
             // were new. The documented trust model states that restored state is not detected.
-            lost || (truth.may_have_forgotten() && !status.established && status.decision == "bootstrap")
+            lost || (truth.may_have_forgotten()
+                && !status.established
+                && status.decision == "bootstrap")
         }
         // A founder normally starts at once and then holds data. One that was killed in between is indistinguishable
         // from one that lost its data, and is held back if others have started.
         (true, false) => {
-            (!status.established && status.decision == "bootstrap") || (truth.may_have_started && lost)
+            (!status.established && status.decision == "bootstrap")
+                || (truth.may_have_started && lost)
         }
         // A new agent with a voter's data becomes that voter if the others know whose data it is; otherwise the server
         // joins with its data.
@@ -115,12 +132,20 @@ pub(crate) fn check_expected_state(
         };
         return wrong(&format!("{expected} of {}", initial_config.cluster));
     }
-    let forbidden = ["two_clusters", "server_disagrees", "voters_differ", "duplicate_id"];
+    let forbidden = [
+        "two_clusters",
+        "server_disagrees",
+        "voters_differ",
+        "duplicate_id",
+    ];
     if let Some(code) = forbidden.iter().find(|code| status.has_reason(code)) {
         return wrong(&format!("no {code}"));
     }
     if status.quorum.has != truth.has_quorum {
-        return wrong(&format!("has_quorum {}, not {}", truth.has_quorum, status.quorum.has));
+        return wrong(&format!(
+            "has_quorum {}, not {}",
+            truth.has_quorum, status.quorum.has
+        ));
     }
     Ok(())
 }

@@ -87,11 +87,18 @@ pub(crate) enum Forgery {
 #[derive(Debug, Clone)]
 pub(crate) enum NemesisFault {
     /// A network partition, in one direction or both.
-    Cut { cut: OneWayPartition, both_ways: bool },
+    Cut {
+        cut: OneWayPartition,
+        both_ways: bool,
+    },
     /// Random packet loss, at a rate in thousandths.
     Loss { thousandths: u32 },
     /// The processes are stopped with SIGTERM or SIGKILL, and later restarted.
-    Down { host: usize, part: FaultTarget, term: bool },
+    Down {
+        host: usize,
+        part: FaultTarget,
+        term: bool,
+    },
     /// The processes are paused with SIGSTOP, and later resumed.
     Pause { host: usize, part: FaultTarget },
     /// The processes are killed, and restarted with empty directories.
@@ -115,9 +122,18 @@ pub(crate) enum NemesisFault {
     /// An operator correctly reports, on the server's behalf, that its cluster is established.
     Report { host: usize },
     /// An untrusted peer sends datagrams to a host, using another host's address.
-    Forge { to: usize, as_if: usize, forgery: Forgery },
+    Forge {
+        to: usize,
+        as_if: usize,
+        forgery: Forgery,
+    },
     /// The network is partitioned while operators on the two sides issue conflicting directives.
-    ConflictingDirectives { cut: OneWayPartition, one: usize, other: usize, number: u64 },
+    ConflictingDirectives {
+        cut: OneWayPartition,
+        one: usize,
+        other: usize,
+        number: u64,
+    },
 }
 
 impl FaultSchedule {
@@ -127,8 +143,9 @@ impl FaultSchedule {
         let expect = if hosts > 5 { 5 } else { 3 };
         let keyed = rng.random();
         // Half of the programs leave the first seconds free for bootstrap; the others inject faults during it.
-        let (spread, first) =
-            *[(1_000, 500), (6_000, 500), (1_000, 5_000), (1_000, 6_000)].choose(&mut rng).unwrap();
+        let (spread, first) = *[(1_000, 500), (6_000, 500), (1_000, 5_000), (1_000, 6_000)]
+            .choose(&mut rng)
+            .unwrap();
         let starts = (0..hosts).map(|_| rng.random_range(0..spread)).collect();
         // Use a subset of the fault kinds: with all kinds each would occur about once, whereas a few kinds overlap and
         // interact.
@@ -136,17 +153,38 @@ impl FaultSchedule {
         let mut steps: Vec<ScheduledFault> = (0..rng.random_range(6..14))
             .map(|_| {
                 let kind = kinds.choose(&mut rng).copied().unwrap_or(2);
-                let (at_ms, for_ms) =
-                    (rng.random_range(first..ACTIVE_MS), rng.random_range(300..MAX_FAULT_MS));
-                ScheduledFault { at_ms, for_ms, fault: random_fault(kind, hosts, expect, &mut rng) }
+                let (at_ms, for_ms) = (
+                    rng.random_range(first..ACTIVE_MS),
+                    rng.random_range(300..MAX_FAULT_MS),
+                );
+                ScheduledFault {
+                    at_ms,
+                    for_ms,
+                    fault: random_fault(kind, hosts, expect, &mut rng),
+                }
             })
             .collect();
         for _ in 0..rng.random_range(0..3) {
-            let (at_ms, host) = (rng.random_range(4_000..ACTIVE_MS), rng.random_range(0..hosts));
-            steps.push(ScheduledFault { at_ms, for_ms: 0, fault: NemesisFault::Report { host } });
+            let (at_ms, host) = (
+                rng.random_range(4_000..ACTIVE_MS),
+                rng.random_range(0..hosts),
+            );
+            steps.push(ScheduledFault {
+                at_ms,
+                for_ms: 0,
+                fault: NemesisFault::Report { host },
+            });
         }
         steps.sort_by_key(|step| step.at_ms);
-        Self { seed, hosts, expect, keyed, mode: AgentMode::NoDriver, starts, steps }
+        Self {
+            seed,
+            hosts,
+            expect,
+            keyed,
+            mode: AgentMode::NoDriver,
+            starts,
+            steps,
+        }
     }
 
     /// True if the agents change the membership themselves.
@@ -171,28 +209,49 @@ impl FaultSchedule {
 
     /// True if the wall clock of this host's agent is ever off.
     pub(crate) fn shifts_clock(&self, host: usize) -> bool {
-        self.steps
-            .iter()
-            .any(|step| matches!(step.fault, NemesisFault::Clock { host: other, .. } if other == host))
+        self.steps.iter().any(
+            |step| matches!(step.fault, NemesisFault::Clock { host: other, .. } if other == host),
+        )
     }
 }
 
-pub(crate) fn random_fault(kind: u8, hosts: usize, expect: usize, rng: &mut StdRng) -> NemesisFault {
+pub(crate) fn random_fault(
+    kind: u8,
+    hosts: usize,
+    expect: usize,
+    rng: &mut StdRng,
+) -> NemesisFault {
     let host = rng.random_range(0..hosts);
     let other = (host + rng.random_range(1..hosts)) % hosts;
-    let part = *[FaultTarget::Agent, FaultTarget::Server, FaultTarget::Both].choose(rng).unwrap();
+    let part = *[FaultTarget::Agent, FaultTarget::Server, FaultTarget::Both]
+        .choose(rng)
+        .unwrap();
     match kind {
-        0 => NemesisFault::Cut { cut: random_partition(hosts, rng), both_ways: true },
-        1 => NemesisFault::Cut { cut: random_partition(hosts, rng), both_ways: false },
-        2 => NemesisFault::Down { host, part, term: rng.random() },
+        0 => NemesisFault::Cut {
+            cut: random_partition(hosts, rng),
+            both_ways: true,
+        },
+        1 => NemesisFault::Cut {
+            cut: random_partition(hosts, rng),
+            both_ways: false,
+        },
+        2 => NemesisFault::Down {
+            host,
+            part,
+            term: rng.random(),
+        },
         3 => NemesisFault::Pause { host, part },
         4 => NemesisFault::Wipe { host, part },
         5 => NemesisFault::Rollback { host, part },
-        6 => NemesisFault::Copy { from: host, to: other },
+        6 => NemesisFault::Copy {
+            from: host,
+            to: other,
+        },
         7 => NemesisFault::DiskFull { host, part },
-        8 => {
-            NemesisFault::Clock { host, seconds: *[-86_400, -30, 30, 3_600, 31_536_000].choose(rng).unwrap() }
-        }
+        8 => NemesisFault::Clock {
+            host,
+            seconds: *[-86_400, -30, 30, 3_600, 31_536_000].choose(rng).unwrap(),
+        },
         9 => NemesisFault::ChangeFlags {
             host,
             flags: *[
@@ -204,16 +263,32 @@ pub(crate) fn random_fault(kind: u8, hosts: usize, expect: usize, rng: &mut StdR
             .choose(rng)
             .unwrap(),
         },
-        10 => NemesisFault::WrongReport { host, number: rng.random() },
-        11 => NemesisFault::Loss { thousandths: rng.random_range(50..400) },
+        10 => NemesisFault::WrongReport {
+            host,
+            number: rng.random(),
+        },
+        11 => NemesisFault::Loss {
+            thousandths: rng.random_range(50..400),
+        },
         12 => {
-            let forgery = *[Forgery::Garbage, Forgery::Replayed, Forgery::Altered].choose(rng).unwrap();
-            NemesisFault::Forge { to: host, as_if: other, forgery }
+            let forgery = *[Forgery::Garbage, Forgery::Replayed, Forgery::Altered]
+                .choose(rng)
+                .unwrap();
+            NemesisFault::Forge {
+                to: host,
+                as_if: other,
+                forgery,
+            }
         }
         _ => {
             let cut = random_partition(hosts, rng);
             let (one, other) = (*cut.from.first().unwrap(), *cut.to.first().unwrap());
-            NemesisFault::ConflictingDirectives { cut, one, other, number: rng.random() }
+            NemesisFault::ConflictingDirectives {
+                cut,
+                one,
+                other,
+                number: rng.random(),
+            }
         }
     }
 }
@@ -224,12 +299,20 @@ fn random_partition(hosts: usize, rng: &mut StdRng) -> OneWayPartition {
     let sides: Vec<bool> = (0..hosts).map(|_| rng.random()).collect();
     let is_one = |host: &usize| *host == lonely || (sides[*host] && *host != (lonely + 1) % hosts);
     let (from, to): (BTreeSet<_>, BTreeSet<_>) = (0..hosts).partition(is_one);
-    if rng.random() { OneWayPartition { from, to } } else { OneWayPartition { from: to, to: from } }
+    if rng.random() {
+        OneWayPartition { from, to }
+    } else {
+        OneWayPartition { from: to, to: from }
+    }
 }
 
 impl fmt::Display for FaultSchedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let keys = if self.keyed { "with a key" } else { "without a key" };
+        let keys = if self.keyed {
+            "with a key"
+        } else {
+            "without a key"
+        };
         writeln!(
             f,
             "seed {}: {} hosts, {} founders, {keys}, started at {:?} ms",

@@ -90,7 +90,11 @@ pub(crate) struct ServerStartRecord {
 impl HistoryEvent {
     /// Returns the agent's response, if this event is one.
     pub(crate) fn status(&self) -> Option<&PolledStatus> {
-        if let HistoryEventKind::Status(status) = &self.kind { Some(status) } else { None }
+        if let HistoryEventKind::Status(status) = &self.kind {
+            Some(status)
+        } else {
+            None
+        }
     }
 }
 
@@ -98,15 +102,23 @@ impl ServerStartRecord {
     /// Reads a line that the wrapper of etcd has written.
     pub(crate) fn read(line: &str) -> Self {
         let value = |name: &str| {
-            let mut values = line.split(' ').rev().filter_map(|word| word.strip_prefix(name));
+            let mut values = line
+                .split(' ')
+                .rev()
+                .filter_map(|word| word.strip_prefix(name));
             values.next().unwrap_or("").to_owned()
         };
         let words: Vec<&str> = line.split(' ').collect();
-        let [held, server, number, ..] = words[..] else { panic!("invalid etcd start record: {line}") };
+        let [held, server, number, ..] = words[..] else {
+            panic!("invalid etcd start record: {line}")
+        };
         let members = value("--initial-cluster=").split(',').count();
         Self {
             was_empty: held == "blank",
-            counter: StartCounter { server: server.to_owned(), number: number.parse().unwrap() },
+            counter: StartCounter {
+                server: server.to_owned(),
+                number: number.parse().unwrap(),
+            },
             members,
             all_were_empty: false,
             state: value("--initial-cluster-state="),
@@ -125,7 +137,10 @@ impl PolledStatus {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let ids = |value: &Value| -> Vec<String> {
-            list(value).iter().map(|founder| text(&founder["id"])).collect()
+            list(value)
+                .iter()
+                .map(|founder| text(&founder["id"]))
+                .collect()
         };
         let voters: BTreeSet<String> = ids(&bootstrap["voters"]).into_iter().collect();
         let missing: BTreeSet<String> = ids(&quorum["missing"]).into_iter().collect();
@@ -140,7 +155,11 @@ impl PolledStatus {
                 .iter()
                 .map(|reason| (text(&reason["code"]), text(&reason["message"])))
                 .collect(),
-            quorum: PolledQuorum { has: quorum["has_quorum"] == true, alive: &voters - &missing, voters },
+            quorum: PolledQuorum {
+                has: quorum["has_quorum"] == true,
+                alive: &voters - &missing,
+                voters,
+            },
         }
     }
 }
@@ -150,10 +169,17 @@ impl fmt::Display for HistoryEvent {
         write!(f, "{:>6} ms, host {}: ", self.at, self.host)?;
         match &self.kind {
             HistoryEventKind::Status(status) => {
-                let short = |id: &String| id.get(id.len().saturating_sub(6)..).unwrap_or(id).to_owned();
+                let short = |id: &String| {
+                    id.get(id.len().saturating_sub(6)..)
+                        .unwrap_or(id)
+                        .to_owned()
+                };
                 let ids = |ids: Vec<String>| ids.join(" ");
-                let reasons: Vec<_> =
-                    status.reasons.iter().map(|(code, text)| format!("{code} ({text})")).collect();
+                let reasons: Vec<_> = status
+                    .reasons
+                    .iter()
+                    .map(|(code, text)| format!("{code} ({text})"))
+                    .collect();
                 write!(
                     f,
                     "{} decides {} for cluster {:?}",
@@ -163,15 +189,26 @@ impl fmt::Display for HistoryEvent {
                 )?;
                 let founders = ids(status.founders.iter().map(short).collect());
                 let alive = ids(status.quorum.alive.iter().map(short).collect());
-                write!(f, ", founders {founders}, established {}, ", status.established)?;
-                write!(f, "quorum {} of {}, alive {alive}; ", status.quorum.has, status.quorum.voters.len())?;
+                write!(
+                    f,
+                    ", founders {founders}, established {}, ",
+                    status.established
+                )?;
+                write!(
+                    f,
+                    "quorum {} of {}, alive {alive}; ",
+                    status.quorum.has,
+                    status.quorum.voters.len()
+                )?;
                 f.write_str(&reasons.join("; "))
             }
             HistoryEventKind::Unresponsive => f.write_str("no answer"),
             HistoryEventKind::Started(start) => write!(f, "etcd started: {start:?}"),
             HistoryEventKind::AgentExited(how) => write!(f, "the agent exited: {how}"),
             HistoryEventKind::ServerExited(how) => write!(f, "the server exited: {how}"),
-            HistoryEventKind::AgentDisk { is_full } => write!(f, "the agent's disk is full: {is_full}"),
+            HistoryEventKind::AgentDisk { is_full } => {
+                write!(f, "the agent's disk is full: {is_full}")
+            }
             HistoryEventKind::AgentReset => f.write_str("the agent's id is retired"),
             HistoryEventKind::Action(what) => write!(f, "--- {what}"),
         }
@@ -190,12 +227,20 @@ pub(crate) fn watch(
     // Report even an initial lack of response: the agent's last recorded response may be from before it exited.
     let mut last = None;
     while stop.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-        let what = poll_agent(socket)
-            .map_or(HistoryEventKind::Unresponsive, |status| HistoryEventKind::Status(Box::new(status)));
+        let what = poll_agent(socket).map_or(HistoryEventKind::Unresponsive, |status| {
+            HistoryEventKind::Status(Box::new(status))
+        });
         if last.as_ref() != Some(&what) {
             last = Some(what.clone());
             let at = millis_since(begin);
-            if events.send(HistoryEvent { at, host, kind: what }).is_err() {
+            if events
+                .send(HistoryEvent {
+                    at,
+                    host,
+                    kind: what,
+                })
+                .is_err()
+            {
                 return;
             }
         }
@@ -209,7 +254,11 @@ pub(crate) fn poll_agent(socket: &Path) -> Result<PolledStatus, String> {
         Ok((status, answer)) => Err(format!("{path}: {status} {answer}")),
         Err(error) => Err(format!("{path}: {error}")),
     };
-    Ok(PolledStatus::read(&get("/v1/bootstrap?look=true")?, &get("/v1/quorum")?, &get("/v1/self")?))
+    Ok(PolledStatus::read(
+        &get("/v1/bootstrap?look=true")?,
+        &get("/v1/quorum")?,
+        &get("/v1/self")?,
+    ))
 }
 
 /// Milliseconds since the program began.

@@ -62,11 +62,20 @@ pub(crate) struct NemesisHost {
 }
 
 impl NemesisHost {
-    pub(crate) fn new(host: usize, place: &Path, network: &BridgeNetwork, program: &FaultSchedule) -> Self {
+    pub(crate) fn new(
+        host: usize,
+        place: &Path,
+        network: &BridgeNetwork,
+        program: &FaultSchedule,
+    ) -> Self {
         let root = place.join(format!("h{host}"));
         fs::create_dir_all(&root).unwrap();
         // Hosts that join later are not seeds, or too many servers would count towards bootstrap.
-        let seeds = if program.has_drivers() { program.expect } else { program.hosts };
+        let seeds = if program.has_drivers() {
+            program.expect
+        } else {
+            program.hosts
+        };
         let seeds: Vec<String> = (0..seeds).map(|other| addr(other).to_string()).collect();
         let mut flags = vec![
             format!("--node-name=h{host}"),
@@ -82,12 +91,20 @@ impl NemesisHost {
         flags.extend(match program.mode {
             AgentMode::NoDriver => vec!["--profile=local".to_owned()],
             AgentMode::Assisted => {
-                vec!["--profile=local".to_owned(), format!("--replace-failed={REPLACED_AFTER}")]
+                vec![
+                    "--profile=local".to_owned(),
+                    format!("--replace-failed={REPLACED_AFTER}"),
+                ]
             }
-            AgentMode::Unattended | AgentMode::Outages => vec![format!("--voters={}", program.expect)],
+            AgentMode::Unattended | AgentMode::Outages => {
+                vec![format!("--voters={}", program.expect)]
+            }
         });
         if program.keyed {
-            flags.push(format!("--encrypt-key-file={}", place.join("keys").display()));
+            flags.push(format!(
+                "--encrypt-key-file={}",
+                place.join("keys").display()
+            ));
         }
         let disks = if program.mode == AgentMode::Outages {
             HostDisks::format(&root)
@@ -146,7 +163,8 @@ impl NemesisHost {
         }
         if self.agent.should_start(at) {
             let mut command = self.command(&agent_log);
-            self.agent.start(command.args(self.agent_flags()), &agent_log);
+            self.agent
+                .start(command.args(self.agent_flags()), &agent_log);
         }
         if starts_server && self.server.should_start(at) {
             let mut command = self.server_command(&server_log);
@@ -161,12 +179,17 @@ impl NemesisHost {
     }
 
     fn agent_flags(&self) -> Vec<String> {
-        let own = [format!("--bootstrap-expect={}", self.expect), "--cluster=nemesis".to_owned()];
+        let own = [
+            format!("--bootstrap-expect={}", self.expect),
+            "--cluster=nemesis".to_owned(),
+        ];
         let [expect, cluster] = own;
         let more = match self.other_flags {
             None => vec![expect, cluster],
             Some(AlternateFlags::OtherCluster) => vec![expect, "--cluster=other".to_owned()],
-            Some(AlternateFlags::Expect(other)) => vec![format!("--bootstrap-expect={other}"), cluster],
+            Some(AlternateFlags::Expect(other)) => {
+                vec![format!("--bootstrap-expect={other}"), cluster]
+            }
             Some(AlternateFlags::Observer) => vec!["--role=observer".to_owned(), cluster],
             Some(AlternateFlags::JoinOnly) => vec!["--join-only".to_owned(), expect, cluster],
         };
@@ -180,21 +203,46 @@ impl NemesisHost {
         if self.shifts_clock
             && let Some(library) = libfaketime()
         {
-            command.arg("env").arg(format!("LD_PRELOAD={}", library.display()));
-            command.arg(format!("FAKETIME_TIMESTAMP_FILE={}", self.root.join("clock").display()));
-            command.args(["FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "DONT_FAKE_MONOTONIC=1"]);
+            command
+                .arg("env")
+                .arg(format!("LD_PRELOAD={}", library.display()));
+            command.arg(format!(
+                "FAKETIME_TIMESTAMP_FILE={}",
+                self.root.join("clock").display()
+            ));
+            command.args([
+                "FAKETIME_NO_CACHE=1",
+                "FAKETIME_DONT_FAKE_MONOTONIC=1",
+                "DONT_FAKE_MONOTONIC=1",
+            ]);
         }
-        let log = fs::OpenOptions::new().create(true).append(true).open(log).unwrap();
-        command.arg(agent_binary()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        let log = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(log)
+            .unwrap();
+        command
+            .arg(agent_binary())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(log);
         command
     }
 
     fn server_command(&self, log: &Path) -> Command {
         let mut command = Command::new(&self.command_prefix[0]);
         let (data, addr) = (self.disks.data().display().to_string(), addr(self.host));
-        let log = fs::OpenOptions::new().create(true).append(true).open(log).unwrap();
+        let log = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(log)
+            .unwrap();
         command.args(&self.command_prefix[1..]).arg(agent_binary());
-        command.args(["exec", "--http", &format!("unix:{}", self.socket().display())]);
+        command.args([
+            "exec",
+            "--http",
+            &format!("unix:{}", self.socket().display()),
+        ]);
         if self.has_driver {
             command.args(["--", "etcd"]);
         } else {
@@ -207,14 +255,22 @@ impl NemesisHost {
         command.args(["--listen-peer-urls", &Self::peer_url(self.host)]);
         command.args(["--listen-client-urls", &format!("http://{addr}:2379")]);
         command.args(["--advertise-client-urls", &format!("http://{addr}:2379")]);
-        command.env("NEMESIS_DATA", &data).env("NEMESIS_STARTS", self.root.join("starts"));
-        command.env("GOMAXPROCS", "1").stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        command
+            .env("NEMESIS_DATA", &data)
+            .env("NEMESIS_STARTS", self.root.join("starts"));
+        command
+            .env("GOMAXPROCS", "1")
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(log);
         command
     }
 
     fn processes(&mut self, part: FaultTarget) -> impl Iterator<Item = &mut SupervisedProcess> {
         let agent = part.has_agent().then_some(&mut self.agent);
-        agent.into_iter().chain(part.has_server().then_some(&mut self.server))
+        agent
+            .into_iter()
+            .chain(part.has_server().then_some(&mut self.server))
     }
 
     /// Keeps the agent, the server or both from being started.
@@ -234,7 +290,9 @@ impl NemesisHost {
     /// Asks the selected processes to shut down gracefully.
     pub(crate) fn terminate(&mut self, part: FaultTarget, at: u64) {
         // A second SIGTERM stops an agent immediately, with a different exit code.
-        let asks = |process: &&mut SupervisedProcess| process.child.is_some() && process.terminated.is_none();
+        let asks = |process: &&mut SupervisedProcess| {
+            process.child.is_some() && process.terminated.is_none()
+        };
         for process in self.processes(part).filter(asks) {
             process.signal(Signal::CONT);
             process.signal(Signal::TERM);
@@ -244,18 +302,35 @@ impl NemesisHost {
 
     pub(crate) fn pause(&mut self, part: FaultTarget, pauses: bool) {
         let signal = if pauses { Signal::STOP } else { Signal::CONT };
-        self.processes(part).for_each(|process| process.signal(signal));
+        self.processes(part)
+            .for_each(|process| process.signal(signal));
     }
 
     /// Blocks or releases the syncs of the running server.
     pub(crate) fn hang_disk(&mut self, hangs: bool) {
         self.tracer.kill();
-        let Some(server) = self.server.child.as_ref().filter(|_| hangs) else { return };
+        let Some(server) = self.server.child.as_ref().filter(|_| hangs) else {
+            return;
+        };
         let mut command = Command::new(&self.command_prefix[0]);
-        command.args(&self.command_prefix[1..]).args(["strace", "-f", "-qq", "-o", "/dev/null"]);
-        command.args(["-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:delay_enter=1500s"]);
-        let pid = children(server).pop().unwrap_or_else(|| Pid::from_child(server));
-        self.tracer.child = Some(command.args(["-p", &pid.as_raw_nonzero().to_string()]).spawn().unwrap());
+        command
+            .args(&self.command_prefix[1..])
+            .args(["strace", "-f", "-qq", "-o", "/dev/null"]);
+        command.args([
+            "-e",
+            "trace=fsync,fdatasync",
+            "-e",
+            "inject=fsync,fdatasync:delay_enter=1500s",
+        ]);
+        let pid = children(server)
+            .pop()
+            .unwrap_or_else(|| Pid::from_child(server));
+        self.tracer.child = Some(
+            command
+                .args(["-p", &pid.as_raw_nonzero().to_string()])
+                .spawn()
+                .unwrap(),
+        );
     }
 
     /// The end of both logs, for a program that failed.
@@ -294,7 +369,13 @@ impl NemesisHost {
 
 impl SupervisedProcess {
     fn new(not_before: u64) -> Self {
-        Self { child: None, holds: 0, terminated: None, not_before, log_offset: 0 }
+        Self {
+            child: None,
+            holds: 0,
+            terminated: None,
+            not_before,
+            log_offset: 0,
+        }
     }
 
     fn start(&mut self, command: &mut Command, log: &Path) {
@@ -310,7 +391,9 @@ impl SupervisedProcess {
     fn reap(&mut self, at: u64, log: &Path, orderly: Option<i32>) -> Option<String> {
         let child = self.child.as_mut()?;
         let Some(status) = child.try_wait().unwrap() else {
-            let is_late = self.terminated.is_some_and(|asked| at > asked + SHUTDOWN_TIMEOUT_MS);
+            let is_late = self
+                .terminated
+                .is_some_and(|asked| at > asked + SHUTDOWN_TIMEOUT_MS);
             if is_late {
                 self.kill();
             }
@@ -324,14 +407,20 @@ impl SupervisedProcess {
         let has_not_begun = message.is_empty() && status.signal() == Some(Signal::TERM.as_raw());
         let is_orderly = |code| status.code() == Some(code) || has_not_begun;
         let as_asked = asked && orderly.is_none_or(is_orderly);
-        (!as_asked)
-            .then(|| format!("{status}, SIGTERM {asked}: {}", message.lines().last().unwrap_or_default()))
+        (!as_asked).then(|| {
+            format!(
+                "{status}, SIGTERM {asked}: {}",
+                message.lines().last().unwrap_or_default()
+            )
+        })
     }
 
     fn kill(&mut self) {
         self.terminated = None;
         if let Some(mut child) = self.child.take() {
-            children(&child).into_iter().for_each(|server| _ = kill_process(server, Signal::KILL));
+            children(&child)
+                .into_iter()
+                .for_each(|server| _ = kill_process(server, Signal::KILL));
             child.kill().ok();
             child.wait().unwrap();
         }
@@ -341,7 +430,10 @@ impl SupervisedProcess {
         if let Some(child) = &self.child {
             kill_process(Pid::from_child(child), signal).ok();
             // `exec` passes SIGTERM on itself.
-            for server in children(child).into_iter().filter(|_| signal != Signal::TERM) {
+            for server in children(child)
+                .into_iter()
+                .filter(|_| signal != Signal::TERM)
+            {
                 kill_process(server, signal).ok();
             }
         }
@@ -350,8 +442,12 @@ impl SupervisedProcess {
 
 /// Returns the server that `exec` supervises, if any.
 fn children(parent: &Child) -> Vec<Pid> {
-    let listed = fs::read_to_string(format!("/proc/{0}/task/{0}/children", parent.id())).unwrap_or_default();
-    listed.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
+    let listed =
+        fs::read_to_string(format!("/proc/{0}/task/{0}/children", parent.id())).unwrap_or_default();
+    listed
+        .split_whitespace()
+        .filter_map(|pid| Pid::from_raw(pid.parse().ok()?))
+        .collect()
 }
 
 impl Drop for SupervisedProcess {
@@ -362,14 +458,19 @@ impl Drop for SupervisedProcess {
 
 /// Returns the path of the agent under test: `CHRONIK_AGENT`, or the binary that Cargo has built.
 pub(crate) fn agent_binary() -> String {
-    environment::text("CHRONIK_AGENT").unwrap_or_else(|| env!("CARGO_BIN_EXE_chronik-agent").to_owned())
+    environment::text("CHRONIK_AGENT")
+        .unwrap_or_else(|| env!("CARGO_BIN_EXE_chronik-agent").to_owned())
 }
 
 /// Returns the path of libfaketime, if installed, which shifts one process's wall clock. A time namespace only shifts
 /// the other clocks.
 pub(crate) fn libfaketime() -> Option<PathBuf> {
-    let places = fs::read_dir("/usr/lib").ok()?.filter_map(|entry| Some(entry.ok()?.path()));
-    places.map(|place| place.join("faketime/libfaketimeMT.so.1")).find(|path| path.exists())
+    let places = fs::read_dir("/usr/lib")
+        .ok()?
+        .filter_map(|entry| Some(entry.ok()?.path()));
+    places
+        .map(|place| place.join("faketime/libfaketimeMT.so.1"))
+        .find(|path| path.exists())
 }
 
 fn size(path: &Path) -> u64 {
@@ -377,8 +478,12 @@ fn size(path: &Path) -> u64 {
 }
 
 fn tail(path: &Path, max: u64) -> String {
-    let Ok(mut file) = fs::File::open(path) else { return String::new() };
+    let Ok(mut file) = fs::File::open(path) else {
+        return String::new();
+    };
     let mut end = Vec::new();
-    file.seek(SeekFrom::Start(size(path).saturating_sub(max))).and_then(|_| file.read_to_end(&mut end)).ok();
+    file.seek(SeekFrom::Start(size(path).saturating_sub(max)))
+        .and_then(|_| file.read_to_end(&mut end))
+        .ok();
     String::from_utf8_lossy(&end).trim().to_owned()
 }

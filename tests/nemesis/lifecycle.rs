@@ -16,7 +16,9 @@ use serde_json::Value;
 
 use crate::{
     background_threads::{BackgroundThreads, Pace},
-    fault_schedule::{AgentMode, FaultSchedule, FaultTarget, NemesisFault, ScheduledFault, random_fault},
+    fault_schedule::{
+        AgentMode, FaultSchedule, FaultTarget, NemesisFault, ScheduledFault, random_fault,
+    },
     history::{HistoryEvent, poll_agent},
     host::{NemesisHost, agent_binary},
     http::{request_agent, request_etcd},
@@ -70,9 +72,16 @@ enum LifecycleChange {
 impl LifecycleScenario {
     pub(crate) fn from_seed(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut chapters: Vec<LifecyclePhase> =
-            (0..PHASES).map(|_| LifecyclePhase::random(&mut rng)).collect();
-        chapters.insert(0, LifecyclePhase { change: LifecycleChange::Join(0), steps: vec![] });
+        let mut chapters: Vec<LifecyclePhase> = (0..PHASES)
+            .map(|_| LifecyclePhase::random(&mut rng))
+            .collect();
+        chapters.insert(
+            0,
+            LifecyclePhase {
+                change: LifecycleChange::Join(0),
+                steps: vec![],
+            },
+        );
         let starts = (0..HOSTS).map(|_| rng.random_range(0..1_000)).collect();
         let program = FaultSchedule {
             hosts: HOSTS,
@@ -83,7 +92,10 @@ impl LifecycleScenario {
             steps: vec![],
             seed,
         };
-        Self { schedule: program, phases: chapters }
+        Self {
+            schedule: program,
+            phases: chapters,
+        }
     }
 }
 
@@ -100,14 +112,26 @@ impl LifecyclePhase {
         ];
         let change = *changes.choose(rng).unwrap();
         // An operator only abandons a lost majority when no other fault is active, not while it may return.
-        let faults = if change == LifecycleChange::LoseMajority { 0 } else { rng.random_range(0..4) };
+        let faults = if change == LifecycleChange::LoseMajority {
+            0
+        } else {
+            rng.random_range(0..4)
+        };
         let mut steps: Vec<ScheduledFault> = (0..faults)
             .map(|_| {
-                let (at_ms, for_ms) = (rng.random_range(0..ACTIVE_MS), rng.random_range(300..MAX_FAULT_MS));
+                let (at_ms, for_ms) = (
+                    rng.random_range(0..ACTIVE_MS),
+                    rng.random_range(300..MAX_FAULT_MS),
+                );
                 ScheduledFault {
                     at_ms,
                     for_ms,
-                    fault: random_fault(*NON_DESTRUCTIVE_FAULTS.choose(rng).unwrap(), HOSTS, FOUNDERS, rng),
+                    fault: random_fault(
+                        *NON_DESTRUCTIVE_FAULTS.choose(rng).unwrap(),
+                        HOSTS,
+                        FOUNDERS,
+                        rng,
+                    ),
                 }
             })
             .collect();
@@ -121,7 +145,12 @@ impl fmt::Display for LifecycleScenario {
         writeln!(f, "lifecycle scenario {}:", self.schedule.seed)?;
         for LifecyclePhase { change, steps } in &self.phases {
             writeln!(f, "  {change:?}")?;
-            for ScheduledFault { at_ms, for_ms, fault } in steps {
+            for ScheduledFault {
+                at_ms,
+                for_ms,
+                fault,
+            } in steps
+            {
                 writeln!(f, "    {at_ms:>6} ms, for {for_ms:>4} ms: {fault:?}")?;
             }
         }
@@ -134,7 +163,9 @@ pub(crate) fn run_scenario(scenario: &LifecycleScenario, place: &Path) {
     print!("{scenario}");
     let (events, incoming) = mpsc::sync_channel(10_000);
     let mut run = NemesisRun::new(&scenario.schedule, place, incoming);
-    run.nodes[FOUNDERS..].iter_mut().for_each(|node| node.hold(FaultTarget::Both));
+    run.nodes[FOUNDERS..]
+        .iter_mut()
+        .for_each(|node| node.hold(FaultTarget::Both));
     let rng = StdRng::seed_from_u64(scenario.schedule.seed);
     let mut cluster = LifecycleCluster {
         run,
@@ -151,8 +182,18 @@ pub(crate) fn run_scenario(scenario: &LifecycleScenario, place: &Path) {
             break;
         }
     }
-    let LifecycleCluster { run, writes, commands, .. } = cluster;
-    run.finish(scenario, &format!("{commands} commands"), writes.len(), findings);
+    let LifecycleCluster {
+        run,
+        writes,
+        commands,
+        ..
+    } = cluster;
+    run.finish(
+        scenario,
+        &format!("{commands} commands"),
+        writes.len(),
+        findings,
+    );
 }
 
 /// A cluster and its operator.
@@ -169,9 +210,16 @@ struct LifecycleCluster<'a> {
 
 impl LifecycleCluster<'_> {
     /// Runs one phase, and returns the violations at its end.
-    fn run_phase(&mut self, phase: &LifecyclePhase, events: &SyncSender<HistoryEvent>) -> Vec<String> {
+    fn run_phase(
+        &mut self,
+        phase: &LifecyclePhase,
+        events: &SyncSender<HistoryEvent>,
+    ) -> Vec<String> {
         let threads = BackgroundThreads::start(&self.run, events, Pace::FAST);
-        self.run.note(0, format!("{:?}, with live hosts {:?}", phase.change, self.live_hosts));
+        self.run.note(
+            0,
+            format!("{:?}, with live hosts {:?}", phase.change, self.live_hosts),
+        );
         let back = self.apply_change(phase.change);
         self.run.execute_steps(&phase.steps, self.run.at());
         back.into_iter().for_each(|host| self.set_up(host));
@@ -197,15 +245,32 @@ impl LifecycleCluster<'_> {
         match change {
             LifecycleChange::Join(count) => self.join(count),
             LifecycleChange::LoseDisk => {
-                let wipe = NemesisFault::Wipe { host: one, part: FaultTarget::Server };
-                self.run
-                    .execute_steps(&[ScheduledFault { at_ms: 0, for_ms: 500, fault: wipe }], self.run.at());
+                let wipe = NemesisFault::Wipe {
+                    host: one,
+                    part: FaultTarget::Server,
+                };
+                self.run.execute_steps(
+                    &[ScheduledFault {
+                        at_ms: 0,
+                        for_ms: 500,
+                        fault: wipe,
+                    }],
+                    self.run.at(),
+                );
             }
             LifecycleChange::Restore => {
-                let part = if self.rng.random() { FaultTarget::Server } else { FaultTarget::Both };
+                let part = if self.rng.random() {
+                    FaultTarget::Server
+                } else {
+                    FaultTarget::Both
+                };
                 let rollback = NemesisFault::Rollback { host: one, part };
                 self.run.execute_steps(
-                    &[ScheduledFault { at_ms: 0, for_ms: 5_000, fault: rollback }],
+                    &[ScheduledFault {
+                        at_ms: 0,
+                        for_ms: 5_000,
+                        fault: rollback,
+                    }],
                     self.run.at(),
                 );
             }
@@ -219,11 +284,15 @@ impl LifecycleCluster<'_> {
             }
             LifecycleChange::LoseMajority => {
                 let applied = |host: &usize| {
-                    let answer = request_agent(&self.run.nodes[*host].socket(), "GET", "/v1/self", "");
-                    answer.map_or(0, |(_, it)| it["driver"]["applied_index"].as_u64().unwrap_or(0))
+                    let answer =
+                        request_agent(&self.run.nodes[*host].socket(), "GET", "/v1/self", "");
+                    answer.map_or(0, |(_, it)| {
+                        it["driver"]["applied_index"].as_u64().unwrap_or(0)
+                    })
                 };
                 let kept = living.iter().copied().max_by_key(applied).unwrap();
-                let others: BTreeSet<usize> = living.into_iter().filter(|host| *host != kept).collect();
+                let others: BTreeSet<usize> =
+                    living.into_iter().filter(|host| *host != kept).collect();
                 others.iter().for_each(|host| self.kill_permanently(*host));
                 self.recover(kept);
                 return others;
@@ -234,7 +303,10 @@ impl LifecycleCluster<'_> {
 
     /// Starts up to `count` new hosts, as far as unused ones remain.
     fn join(&mut self, count: usize) {
-        let new: Vec<usize> = (0..HOSTS).filter(|host| !self.live_hosts.contains(host)).take(count).collect();
+        let new: Vec<usize> = (0..HOSTS)
+            .filter(|host| !self.live_hosts.contains(host))
+            .take(count)
+            .collect();
         new.into_iter().for_each(|host| self.set_up(host));
     }
 
@@ -257,7 +329,16 @@ impl LifecycleCluster<'_> {
     /// Recovers the cluster from one host and abandons the others, as the etcd documentation describes.
     fn recover(&mut self, kept: usize) {
         let node = format!("h{kept}");
-        let words = ["voters", "recover", "--keep", &node, "--yes", "--timeout", "1s", "--i-will-lose-data"];
+        let words = [
+            "voters",
+            "recover",
+            "--keep",
+            &node,
+            "--yes",
+            "--timeout",
+            "1s",
+            "--i-will-lose-data",
+        ];
         let begin = now();
         while begin.elapsed() < RECOVERY_TIMEOUT {
             self.run.wait_until(self.run.at() + 300);
@@ -274,7 +355,10 @@ impl LifecycleCluster<'_> {
     /// Builds a CLI command that talks to this host's agent.
     fn command(&self, host: usize, words: &[&str]) -> Command {
         let mut command = Command::new(agent_binary());
-        command.args(words).arg("--http").arg(format!("unix:{}", self.run.nodes[host].socket().display()));
+        command
+            .args(words)
+            .arg("--http")
+            .arg(format!("unix:{}", self.run.nodes[host].socket().display()));
         command.stdin(Stdio::null());
         command
     }
@@ -295,25 +379,40 @@ impl LifecycleCluster<'_> {
     /// Runs at most one repair command at a time, as a single operator would.
     fn run_next_repair(&mut self) {
         if let Some((host, child)) = &mut self.running_command {
-            let Some(status) = child.try_wait().unwrap() else { return };
+            let Some(status) = child.try_wait().unwrap() else {
+                return;
+            };
             let host = *host;
             self.running_command = None;
             self.run.note(host, format!("the command exited: {status}"));
         }
         for host in self.live_hosts.clone() {
-            let Ok(polled) = poll_agent(&self.run.nodes[host].socket()) else { continue };
+            let Ok(polled) = poll_agent(&self.run.nodes[host].socket()) else {
+                continue;
+            };
             if polled.has_reason("server_state_lost") {
                 let node = format!("h{host}");
-                let other = *self.live_hosts.iter().find(|other| **other != host).unwrap();
+                let other = *self
+                    .live_hosts
+                    .iter()
+                    .find(|other| **other != host)
+                    .unwrap();
                 let words = ["voters", "replace", &node, "--yes", "--timeout", "30s"];
-                let child = self.command(other, &words).stdout(Stdio::null()).spawn().unwrap();
-                self.run.note(host, format!("voters replace {node}, run on host {other}"));
+                let child = self
+                    .command(other, &words)
+                    .stdout(Stdio::null())
+                    .spawn()
+                    .unwrap();
+                self.run
+                    .note(host, format!("voters replace {node}, run on host {other}"));
                 self.running_command = Some((host, child));
                 self.commands += 1;
                 return;
             }
             // Only etcd itself can detect a backup that is newer than the last log index that the agents know.
-            let is_behind = self.run.nodes[host].server_log().contains(") is out of range [lastIndex(");
+            let is_behind = self.run.nodes[host]
+                .server_log()
+                .contains(") is out of range [lastIndex(");
             if is_behind {
                 self.run.nodes[host].wipe_server();
                 self.run.note(host, "its data directory is emptied");
@@ -324,8 +423,11 @@ impl LifecycleCluster<'_> {
 
     /// Checks that every live host reports exactly the live hosts as voters.
     fn check_voters(&self) -> Vec<String> {
-        let wanted: BTreeMap<String, bool> =
-            self.live_hosts.iter().map(|host| (format!("h{host}"), true)).collect();
+        let wanted: BTreeMap<String, bool> = self
+            .live_hosts
+            .iter()
+            .map(|host| (format!("h{host}"), true))
+            .collect();
         let wrong = |host: &usize| {
             let polled = match poll_agent(&self.run.nodes[*host].socket()) {
                 Ok(polled) => polled,
@@ -337,13 +439,20 @@ impl LifecycleCluster<'_> {
                     polled.decision, polled.reasons
                 ));
             }
-            let listed = request_etcd(NemesisHost::client_addr(*host), "/v3/cluster/member/list", "{}");
+            let listed = request_etcd(
+                NemesisHost::client_addr(*host),
+                "/v3/cluster/member/list",
+                "{}",
+            );
             let listed = match listed {
                 Ok((200, answer)) => answer["members"].as_array().cloned().unwrap_or_default(),
                 other => return Some(format!("the etcd of host {host} returned {other:?}")),
             };
             let votes = |member: &Value| {
-                (member["name"].as_str().unwrap_or_default().to_owned(), member["isLearner"] != true)
+                (
+                    member["name"].as_str().unwrap_or_default().to_owned(),
+                    member["isLearner"] != true,
+                )
             };
             let listed: BTreeMap<String, bool> = listed.iter().map(votes).collect();
             (listed != wanted)
@@ -367,7 +476,9 @@ impl LifecycleCluster<'_> {
                 Ok((cluster, keys)) => {
                     findings.extend(writes::find_lost(host, &self.writes, &cluster, &keys))
                 }
-                Err(error) => findings.push(format!("the etcd of host {host} does not answer: {error}")),
+                Err(error) => {
+                    findings.push(format!("the etcd of host {host} does not answer: {error}"))
+                }
             }
         }
         findings

@@ -77,14 +77,22 @@ const WORK_DIR_VAR: &str = "NEMESIS_PLACE";
 #[test]
 #[ignore = "needs etcd and namespaces: tests/run --all"]
 fn short_fault_schedules_pass() {
-    run_all("short_fault_schedules_pass", (run_schedule, SCHEDULE_TIMEOUT), SHORT_SEEDS.to_vec());
+    run_all(
+        "short_fault_schedules_pass",
+        (run_schedule, SCHEDULE_TIMEOUT),
+        SHORT_SEEDS.to_vec(),
+    );
 }
 
 #[test]
 #[ignore = "three hours: tests/nightly nemesis"]
 fn nightly_fault_schedules_pass() {
     let seeds = support::environment::range("NEMESIS_SEEDS", NIGHTLY_SEEDS).collect();
-    run_all("nightly_fault_schedules_pass", (run_schedule, SCHEDULE_TIMEOUT), seeds);
+    run_all(
+        "nightly_fault_schedules_pass",
+        (run_schedule, SCHEDULE_TIMEOUT),
+        seeds,
+    );
 }
 
 #[test]
@@ -101,23 +109,36 @@ fn short_lifecycle_scenario_passes() {
 #[ignore = "two hours: tests/nightly lives"]
 fn nightly_lifecycle_scenarios_pass() {
     let seeds = support::environment::range("NEMESIS_SEEDS", NIGHTLY_LIFECYCLE_SEEDS).collect();
-    run_all("nightly_lifecycle_scenarios_pass", (run_lifecycle, LIFECYCLE_TIMEOUT), seeds);
+    run_all(
+        "nightly_lifecycle_scenarios_pass",
+        (run_lifecycle, LIFECYCLE_TIMEOUT),
+        seeds,
+    );
 }
 
 #[test]
 #[ignore = "two hours: tests/nightly unattended"]
 fn nightly_unattended_scenarios_pass() {
-    let mut seeds: Vec<_> = support::environment::range("NEMESIS_SEEDS", NIGHTLY_UNATTENDED_SEEDS).collect();
+    let mut seeds: Vec<_> =
+        support::environment::range("NEMESIS_SEEDS", NIGHTLY_UNATTENDED_SEEDS).collect();
     // The slow scenarios mostly wait, so they start first.
     seeds.sort_by_key(|seed| !UnattendedScenario::is_slow(*seed));
-    run_all("nightly_unattended_scenarios_pass", (run_unattended, UNATTENDED_TIMEOUT), seeds);
+    run_all(
+        "nightly_unattended_scenarios_pass",
+        (run_unattended, UNATTENDED_TIMEOUT),
+        seeds,
+    );
 }
 
 #[test]
 #[ignore = "an hour, as root: tests/nightly outages"]
 fn nightly_outage_scenarios_pass() {
     let seeds = support::environment::range("NEMESIS_SEEDS", NIGHTLY_OUTAGE_SEEDS).collect();
-    run_all("nightly_outage_scenarios_pass", (outages::run_scenario, UNATTENDED_TIMEOUT), seeds);
+    run_all(
+        "nightly_outage_scenarios_pass",
+        (outages::run_scenario, UNATTENDED_TIMEOUT),
+        seeds,
+    );
 }
 
 /// A function that runs one seed in its own directory, and its timeout.
@@ -142,20 +163,35 @@ fn run_all(test: &str, (run, timeout): SeedRunner, seeds: Vec<u64>) {
         return run(seed.parse().unwrap(), place.as_ref());
     }
     require_programs();
-    assert_eq!(namespace_error(), None, "cannot create namespaces; run this test as root");
+    assert_eq!(
+        namespace_error(),
+        None,
+        "cannot create namespaces; run this test as root"
+    );
     let (next, begin) = (AtomicUsize::new(0), now());
     let jobs = support::environment::number("NEMESIS_JOBS", 1);
     let results: Vec<(u64, (bool, String))> = thread::scope(|scope| {
         let work = || -> Vec<_> {
             let claimed = std::iter::from_fn(|| seeds.get(next.fetch_add(1, Ordering::Relaxed)));
-            claimed.map(|seed| (*seed, run_one(test, timeout, *seed))).collect()
+            claimed
+                .map(|seed| (*seed, run_one(test, timeout, *seed)))
+                .collect()
         };
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
+        workers
+            .into_iter()
+            .flat_map(|worker| worker.join().unwrap())
+            .collect()
     });
-    let failed: Vec<u64> = results.iter().filter(|(_, (passed, _))| !passed).map(|(seed, _)| *seed).collect();
+    let failed: Vec<u64> = results
+        .iter()
+        .filter(|(_, (passed, _))| !passed)
+        .map(|(seed, _)| *seed)
+        .collect();
     let outputs = || results.iter().map(|(_, (_, output))| output.as_str());
-    let founded = outputs().filter(|output| output.contains(": one bootstrap, ")).count();
+    let founded = outputs()
+        .filter(|output| output.contains(": one bootstrap, "))
+        .count();
     let writes: u64 = outputs().map(writes_in).sum();
     print!("{}", repair_times::summary(outputs()));
     println!(
@@ -172,16 +208,26 @@ fn run_all(test: &str, (run, timeout): SeedRunner, seeds: Vec<u64>) {
 fn run_one(test: &str, timeout: Duration, seed: u64) -> (bool, String) {
     let mut command = namespaced_command(timeout);
     command.arg(std::env::current_exe().unwrap());
-    command.args([test, "--exact", "--include-ignored", "--nocapture"]).env(SEED_VAR, seed.to_string());
+    command
+        .args([test, "--exact", "--include-ignored", "--nocapture"])
+        .env(SEED_VAR, seed.to_string());
     let place = std::env::temp_dir().join(format!("nemesis-{}-{seed}", std::process::id()));
     fs::create_dir_all(&place).unwrap();
     command.env(WORK_DIR_VAR, &place);
-    let Output { status, stdout, stderr } = command.stdin(Stdio::null()).output().unwrap();
+    let Output {
+        status,
+        stdout,
+        stderr,
+    } = command.stdin(Stdio::null()).output().unwrap();
     fs::remove_dir_all(&place).ok();
     let message = String::from_utf8_lossy(&stdout).trim().to_owned();
     println!("{message}");
     if !status.success() {
-        println!("{}\nto repeat: {}", String::from_utf8_lossy(&stderr).trim(), rerun_command(test, seed));
+        println!(
+            "{}\nto repeat: {}",
+            String::from_utf8_lossy(&stderr).trim(),
+            rerun_command(test, seed)
+        );
     }
     (status.success(), message)
 }
@@ -189,7 +235,10 @@ fn run_one(test: &str, timeout: Duration, seed: u64) -> (bool, String) {
 /// Parses the number of acknowledged writes from a program's output.
 fn writes_in(message: &str) -> u64 {
     let words: Vec<&str> = message.split_whitespace().collect();
-    let number = words.windows(2).find(|pair| pair[1] == "writes,").map(|pair| pair[0].parse());
+    let number = words
+        .windows(2)
+        .find(|pair| pair[1] == "writes,")
+        .map(|pair| pair[0].parse());
     number.and_then(Result::ok).unwrap_or(0)
 }
 
@@ -204,7 +253,13 @@ fn rerun_command(test: &str, seed: u64) -> String {
 /// Builds a command that runs another one as root in new namespaces, and is killed when this thread ends.
 fn namespaced_command(timeout: Duration) -> Command {
     let mut command = Command::new("timeout");
-    command.args(["-s", "KILL", &timeout.as_secs().to_string(), "unshare", "-nm"]);
+    command.args([
+        "-s",
+        "KILL",
+        &timeout.as_secs().to_string(),
+        "unshare",
+        "-nm",
+    ]);
     if !rustix::process::geteuid().is_root() {
         command.arg("-Ur");
     }
@@ -214,17 +269,25 @@ fn namespaced_command(timeout: Duration) -> Command {
 
 /// Asserts that the required programs are installed.
 fn require_programs() {
-    let needed = ["etcd", "ip", "nft", "unshare", "nsenter", "setpriv", "strace", "timeout"];
+    let needed = [
+        "etcd", "ip", "nft", "unshare", "nsenter", "setpriv", "strace", "timeout",
+    ];
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_there = |command: &&str| std::env::split_paths(&path).any(|place| place.join(command).exists());
+    let is_there =
+        |command: &&str| std::env::split_paths(&path).any(|place| place.join(command).exists());
     let missing: Vec<_> = needed.iter().filter(|command| !is_there(command)).collect();
     let packages = "etcd-server, iproute2, nftables, strace and util-linux on Debian";
-    assert!(missing.is_empty(), "not installed: {missing:?} ({packages}); use tests/run --all");
+    assert!(
+        missing.is_empty(),
+        "not installed: {missing:?} ({packages}); use tests/run --all"
+    );
 }
 
 /// Returns the reason why this process cannot create namespaces, if any.
 fn namespace_error() -> Option<String> {
-    let made =
-        namespaced_command(SCHEDULE_TIMEOUT).args(["mount", "-t", "tmpfs", "none", "/mnt"]).output().unwrap();
+    let made = namespaced_command(SCHEDULE_TIMEOUT)
+        .args(["mount", "-t", "tmpfs", "none", "/mnt"])
+        .output()
+        .unwrap();
     (!made.status.success()).then(|| String::from_utf8_lossy(&made.stderr).trim().to_owned())
 }

@@ -40,7 +40,11 @@ impl BridgeNetwork {
     pub(crate) fn new(hosts: usize) -> Self {
         let holders: Vec<Child> = (0..hosts).map(|_| spawn_namespace_holder()).collect();
         let neighbour = |host: usize, device: &str| {
-            format!("neigh replace {} lladdr {} dev {device} nud permanent", addr(host), mac(host))
+            format!(
+                "neigh replace {} lladdr {} dev {device} nud permanent",
+                addr(host),
+                mac(host)
+            )
         };
         let mut lines = vec![
             "link set lo up".to_owned(),
@@ -62,14 +66,33 @@ impl BridgeNetwork {
         }
         ip(&mut Command::new("ip"), &lines);
         for (host, holder) in holders.iter().enumerate() {
-            let mut lines = vec!["link set lo up".to_owned(), format!("addr add {}/16 dev eth0", addr(host))];
+            let mut lines = vec![
+                "link set lo up".to_owned(),
+                format!("addr add {}/16 dev eth0", addr(host)),
+            ];
             lines.push("link set eth0 up".to_owned());
-            lines.extend((0..hosts).filter(|other| *other != host).map(|other| neighbour(other, "eth0")));
-            lines.push(format!("neigh replace {OWN_ADDR} lladdr {} dev eth0 nud permanent", mac(100)));
+            lines.extend(
+                (0..hosts)
+                    .filter(|other| *other != host)
+                    .map(|other| neighbour(other, "eth0")),
+            );
+            lines.push(format!(
+                "neigh replace {OWN_ADDR} lladdr {} dev eth0 nud permanent",
+                mac(100)
+            ));
             let mut inside = Command::new("nsenter");
-            ip(inside.arg(format!("--net=/proc/{}/ns/net", holder.id())).arg("ip"), &lines);
+            ip(
+                inside
+                    .arg(format!("--net=/proc/{}/ns/net", holder.id()))
+                    .arg("ip"),
+                &lines,
+            );
         }
-        let network = Self { holders, cuts: Vec::new(), losses: Vec::new() };
+        let network = Self {
+            holders,
+            cuts: Vec::new(),
+            losses: Vec::new(),
+        };
         network.apply();
         network
     }
@@ -78,7 +101,13 @@ impl BridgeNetwork {
     /// thread ends.
     pub(crate) fn command_prefix(&self, host: usize) -> [String; 5] {
         let place = format!("--net=/proc/{}/ns/net", self.holders[host].id());
-        ["nsenter".to_owned(), place, "setpriv".to_owned(), "--pdeathsig".to_owned(), "KILL".to_owned()]
+        [
+            "nsenter".to_owned(),
+            place,
+            "setpriv".to_owned(),
+            "--pdeathsig".to_owned(),
+            "KILL".to_owned(),
+        ]
     }
 
     pub(crate) fn cut(&mut self, cut: &OneWayPartition) {
@@ -112,11 +141,23 @@ impl BridgeNetwork {
             format!("{{ {} }}", ports.join(", "))
         };
         let cuts = self.cuts.iter();
-        let mut rules: Vec<String> =
-            cuts.map(|cut| format!("iifname {} oifname {} drop", ports(&cut.from), ports(&cut.to))).collect();
+        let mut rules: Vec<String> = cuts
+            .map(|cut| {
+                format!(
+                    "iifname {} oifname {} drop",
+                    ports(&cut.from),
+                    ports(&cut.to)
+                )
+            })
+            .collect();
         let losses = self.losses.iter();
-        rules.extend(losses.map(|loss| format!("ether type ip numgen random mod 1000 < {loss} drop")));
-        let chain = format!("type filter hook forward priority 0; policy accept; {}", rules.join("; "));
+        rules.extend(
+            losses.map(|loss| format!("ether type ip numgen random mod 1000 < {loss} drop")),
+        );
+        let chain = format!(
+            "type filter hook forward priority 0; policy accept; {}",
+            rules.join("; ")
+        );
         let text = format!(
             "table bridge n\ndelete table bridge n\ntable bridge n {{\nchain passing {{ {chain};\n}}\n}}\n"
         );
@@ -127,13 +168,19 @@ impl BridgeNetwork {
 /// Adds or removes a host's address in this process's namespace, so that it can send from that address.
 pub(crate) fn borrow_addr(host: usize, adds: bool) {
     let verb = if adds { "add" } else { "del" };
-    ip(&mut Command::new("ip"), &[format!("addr {verb} {}/32 dev lo", addr(host))]);
+    ip(
+        &mut Command::new("ip"),
+        &[format!("addr {verb} {}/32 dev lo", addr(host))],
+    );
 }
 
 /// Starts a process that holds a new namespace, and waits until it does.
 fn spawn_namespace_holder() -> Child {
     let mut command = Command::new("unshare");
-    command.args(["-n", "sh", "-c", "echo; exec cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command
+        .args(["-n", "sh", "-c", "echo; exec cat"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
     let mut child = command.spawn().unwrap();
     child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
     child
@@ -144,11 +191,23 @@ fn ip(command: &mut Command, lines: &[String]) {
 }
 
 fn run_with_stdin(command: &mut Command, text: &str) {
-    let piped = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let piped = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
     let mut child = piped.spawn().unwrap();
-    child.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(text.as_bytes())
+        .unwrap();
     let output = child.wait_with_output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}\n{text}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{command:?}: {}\n{text}",
+        String::from_utf8_lossy(&output.stderr)
+    );
 }
 
 impl Drop for BridgeNetwork {

@@ -5,7 +5,9 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use crate::{fault_schedule::FaultTarget, host::agent_binary, http::request_agent, run::NemesisRun};
+use crate::{
+    fault_schedule::FaultTarget, host::agent_binary, http::request_agent, run::NemesisRun,
+};
 
 /// The words before a step that loses data.
 const LAST_RESORT: &str = "; only if ";
@@ -34,17 +36,36 @@ impl ObedientOperator {
     /// Reads the status on `host` and follows it, unless busy. Fails if the advice is at fault.
     pub(crate) fn act(&mut self, run: &mut NemesisRun<'_>, host: usize) -> Result<(), String> {
         self.collect_result(run)?;
-        if self.running.is_some() || self.refused.as_ref().is_some_and(|(_, at)| run.at() < at + CATCH_UP_MS)
+        if self.running.is_some()
+            || self
+                .refused
+                .as_ref()
+                .is_some_and(|(_, at)| run.at() < at + CATCH_UP_MS)
         {
             return Ok(());
         }
-        let advice = first_advice(run, self.refused.as_ref().map_or(host, |(advice, _)| advice.host));
-        self.refused.take_if(|(refused, _)| Some(&*refused) != advice.as_ref());
+        let advice = first_advice(
+            run,
+            self.refused
+                .as_ref()
+                .map_or(host, |(advice, _)| advice.host),
+        );
+        self.refused
+            .take_if(|(refused, _)| Some(&*refused) != advice.as_ref());
         let Some(advice) = advice else { return Ok(()) };
         if self.printed.insert(advice.fix.clone()) {
-            println!("  {} ms, h{}: {}: {}", run.at(), advice.host, advice.code, advice.fix);
+            println!(
+                "  {} ms, h{}: {}: {}",
+                run.at(),
+                advice.host,
+                advice.code,
+                advice.fix
+            );
         }
-        let (harmless, last_resort) = advice.fix.split_once(LAST_RESORT).unwrap_or((&advice.fix, ""));
+        let (harmless, last_resort) = advice
+            .fix
+            .split_once(LAST_RESORT)
+            .unwrap_or((&advice.fix, ""));
         if harmless.contains("--i-will-lose-data") {
             return Err(format!("the first step loses data: {advice:?}"));
         }
@@ -52,12 +73,25 @@ impl ObedientOperator {
             run.nodes[advice.host].kill(FaultTarget::Server);
             run.wait_until(run.at() + 2 * CATCH_UP_MS);
         }
-        let step = if self.is_majority_lost && !last_resort.is_empty() { last_resort } else { harmless };
-        let Some((words, host)) = find_command(step) else { return Ok(()) };
+        let step = if self.is_majority_lost && !last_resort.is_empty() {
+            last_resort
+        } else {
+            harmless
+        };
+        let Some((words, host)) = find_command(step) else {
+            return Ok(());
+        };
         let host = host.unwrap_or(advice.host);
         let mut command = Command::new(agent_binary());
-        command.args(&words).arg(format!("--http=unix:{}", run.nodes[host].socket().display()));
-        command.args(if words[0] == "voters" { &["--yes", "--timeout=10s"][..] } else { &["--yes"] });
+        command.args(&words).arg(format!(
+            "--http=unix:{}",
+            run.nodes[host].socket().display()
+        ));
+        command.args(if words[0] == "voters" {
+            &["--yes", "--timeout=10s"][..]
+        } else {
+            &["--yes"]
+        });
         let child = command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -72,15 +106,25 @@ impl ObedientOperator {
 
     /// Fails if a command was refused twice, with the same advice before and in between.
     fn collect_result(&mut self, run: &mut NemesisRun<'_>) -> Result<(), String> {
-        let ended = self.running.take_if(|(_, child)| child.try_wait().unwrap().is_some());
-        let Some((advice, child)) = ended else { return Ok(()) };
-        let output = child.wait_with_output().map_err(|error| error.to_string())?;
+        let ended = self
+            .running
+            .take_if(|(_, child)| child.try_wait().unwrap().is_some());
+        let Some((advice, child)) = ended else {
+            return Ok(());
+        };
+        let output = child
+            .wait_with_output()
+            .map_err(|error| error.to_string())?;
         run.note(advice.host, format!("the command has ended: {output:?}"));
         // After a timeout, the change continues.
         match (output.status.code(), self.refused.take()) {
             (Some(0 | 3), _) => {}
             (_, None) => self.refused = Some((advice, run.at())),
-            (_, Some(_)) => return Err(format!("an advised command is refused: {advice:?}: {output:?}")),
+            (_, Some(_)) => {
+                return Err(format!(
+                    "an advised command is refused: {advice:?}: {output:?}"
+                ));
+            }
         }
         Ok(())
     }
@@ -102,7 +146,13 @@ fn find_command(step: &str) -> Option<(Vec<&str>, Option<usize>)> {
     step.split("`chronik-agent ").skip(1).find_map(|rest| {
         let (command, after) = rest.split_once('`')?;
         let words: Vec<_> = command.split(' ').collect();
-        let host = after.strip_prefix(" on h").and_then(|it| it.get(..1)?.parse().ok());
-        matches!(words[..], ["voters" | "bootstrap" | "backup" | "forget", _, ..]).then_some((words, host))
+        let host = after
+            .strip_prefix(" on h")
+            .and_then(|it| it.get(..1)?.parse().ok());
+        matches!(
+            words[..],
+            ["voters" | "bootstrap" | "backup" | "forget", _, ..]
+        )
+        .then_some((words, host))
     })
 }

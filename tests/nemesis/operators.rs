@@ -19,7 +19,8 @@ pub(crate) fn report_wrong_cluster(node: &NemesisHost, number: u64) -> String {
 pub(crate) fn report(node: &NemesisHost) -> String {
     match poll_agent(&node.socket()) {
         Ok(status)
-            if matches!(status.decision.as_str(), "bootstrap" | "resume") && node.disks.holds_data() =>
+            if matches!(status.decision.as_str(), "bootstrap" | "resume")
+                && node.disks.holds_data() =>
         {
             let body = json!({ "cluster_id": status.cluster });
             send_request(node, "PUT", "/v1/bootstrap/established", &body.to_string())
@@ -40,12 +41,22 @@ pub(crate) fn retract(node: &NemesisHost) -> String {
 
 /// Resolves a conflict by naming the cluster to keep.
 pub(crate) fn resolve(node: &NemesisHost, keep: &str) -> String {
-    send_request(node, "POST", "/v1/bootstrap/resolve", &json!({ "keep": keep }).to_string())
+    send_request(
+        node,
+        "POST",
+        "/v1/bootstrap/resolve",
+        &json!({ "keep": keep }).to_string(),
+    )
 }
 
 /// Retires a cluster.
 pub(crate) fn retire_cluster(node: &NemesisHost, cluster: &str) -> String {
-    send_request(node, "POST", "/v1/bootstrap/reset", &json!({ "cluster_id": cluster }).to_string())
+    send_request(
+        node,
+        "POST",
+        "/v1/bootstrap/reset",
+        &json!({ "cluster_id": cluster }).to_string(),
+    )
 }
 
 /// Resets an agent to a new id, as an agent that can no longer vote advises.
@@ -57,7 +68,9 @@ pub(crate) fn reset_agent(node: &NemesisHost) -> String {
 fn send_request(node: &NemesisHost, method: &str, path: &str, body: &str) -> String {
     match request_agent(&node.socket(), method, path, body) {
         Ok((200, _)) => "200".to_owned(),
-        Ok((status, answer)) => format!("{status} {}", answer["detail"].as_str().unwrap_or_default()),
+        Ok((status, answer)) => {
+            format!("{status} {}", answer["detail"].as_str().unwrap_or_default())
+        }
         Err(error) => error,
     }
 }

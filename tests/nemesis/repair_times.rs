@@ -13,9 +13,19 @@ pub(crate) fn line(phase: &UnattendedPhase, has_spare: bool, ms: u64) -> String 
         _ if phase.victim == VictimRole::Spare => "fault on the spare",
         _ if phase.kills_leader_agent => "fault while the leader's agent is dead",
         [HostFault::Return(Interruption::HungDisk)] => "disk hung until removed",
-        [HostFault::Outage { how: Interruption::LateMount, .. }] => "late mount",
+        [
+            HostFault::Outage {
+                how: Interruption::LateMount,
+                ..
+            },
+        ] => "late mount",
         [HostFault::Outage { .. }] => "outage that ends by itself",
-        [HostFault::Lose { part: FaultTarget::Agent, .. }] => "agent state lost",
+        [
+            HostFault::Lose {
+                part: FaultTarget::Agent,
+                ..
+            },
+        ] => "agent state lost",
         [HostFault::Lose { .. }] => "disk lost",
         [HostFault::Replace] => "host lost",
         [
@@ -28,14 +38,20 @@ pub(crate) fn line(phase: &UnattendedPhase, has_spare: bool, ms: u64) -> String 
         [HostFault::Return(_)] => "host down until removed",
         _ => "several faults",
     };
-    let spare = if has_spare { "with a spare" } else { "without a spare" };
+    let spare = if has_spare {
+        "with a spare"
+    } else {
+        "without a spare"
+    };
     format!("repaired in {ms} ms: {fault}, {spare}")
 }
 
 /// Returns the minimum, median and maximum time for each kind of fault in the scenarios' outputs.
 pub(crate) fn summary<'a>(outputs: impl Iterator<Item = &'a str>) -> String {
     let mut times: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    let repairs = outputs.flat_map(str::lines).filter_map(|line| line.strip_prefix("repaired in "));
+    let repairs = outputs
+        .flat_map(str::lines)
+        .filter_map(|line| line.strip_prefix("repaired in "));
     for (ms, fault) in repairs.filter_map(|repair| repair.split_once(" ms: ")) {
         times.entry(fault).or_default().push(ms.parse().unwrap());
     }

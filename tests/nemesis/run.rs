@@ -74,17 +74,32 @@ pub(crate) fn run(program: &FaultSchedule, place: &Path) {
     findings.extend(run.check_writes(&writes));
     let answers = run.count(|seen| matches!(seen, HistoryEventKind::Status(_)));
     let starts = run.count(|seen| matches!(seen, HistoryEventKind::Started(_)));
-    run.finish(program, &format!("{answers} answers, {starts} starts of etcd"), writes.len(), findings);
+    run.finish(
+        program,
+        &format!("{answers} answers, {starts} starts of etcd"),
+        writes.len(),
+        findings,
+    );
 }
 
 impl<'a> NemesisRun<'a> {
-    pub(crate) fn new(program: &'a FaultSchedule, place: &Path, incoming: Receiver<HistoryEvent>) -> Self {
+    pub(crate) fn new(
+        program: &'a FaultSchedule,
+        place: &Path,
+        incoming: Receiver<HistoryEvent>,
+    ) -> Self {
         fs::write(place.join("etcd"), ETCD_WRAPPER).unwrap();
         fs::set_permissions(place.join("etcd"), fs::Permissions::from_mode(0o755)).unwrap();
-        fs::write(place.join("keys"), "NjY2NjY2NjY2NjY2NjY2NjY2NjY2NjY2NjY2NjY2NjY=\n").unwrap();
+        fs::write(
+            place.join("keys"),
+            "NjY2NjY2NjY2NjY2NjY2NjY2NjY2NjY2NjY2NjY2NjY=\n",
+        )
+        .unwrap();
         fs::set_permissions(place.join("keys"), fs::Permissions::from_mode(0o600)).unwrap();
         let network = BridgeNetwork::new(program.hosts);
-        let nodes = (0..program.hosts).map(|host| NemesisHost::new(host, place, &network, program)).collect();
+        let nodes = (0..program.hosts)
+            .map(|host| NemesisHost::new(host, place, &network, program))
+            .collect();
         Self {
             schedule: program,
             begin: now(),
@@ -118,7 +133,11 @@ impl<'a> NemesisRun<'a> {
         let summary = format!(
             "seed {}: {}, {details}, {writes} writes, {} findings, {} s",
             self.schedule.seed,
-            if self.record().initial_config().is_some() { "one bootstrap" } else { "no unique bootstrap" },
+            if self.record().initial_config().is_some() {
+                "one bootstrap"
+            } else {
+                "no unique bootstrap"
+            },
             findings.len(),
             self.begin.elapsed().as_secs(),
         );
@@ -127,7 +146,11 @@ impl<'a> NemesisRun<'a> {
             self.print_history();
         }
         drop(self);
-        assert!(findings.is_empty(), "{summary}\n{plan}{}", findings.join("\n"));
+        assert!(
+            findings.is_empty(),
+            "{summary}\n{plan}{}",
+            findings.join("\n")
+        );
     }
 
     pub(crate) fn at(&self) -> u64 {
@@ -135,16 +158,27 @@ impl<'a> NemesisRun<'a> {
     }
 
     pub(crate) fn record(&self) -> NemesisRecord<'_> {
-        NemesisRecord { schedule: self.schedule, events: &self.events, disk_faults: &self.disk_faults }
+        NemesisRecord {
+            schedule: self.schedule,
+            events: &self.events,
+            disk_faults: &self.disk_faults,
+        }
     }
 
     pub(crate) fn count(&self, is_one: impl Fn(&HistoryEventKind) -> bool) -> usize {
-        self.events.iter().filter(|event| is_one(&event.kind)).count()
+        self.events
+            .iter()
+            .filter(|event| is_one(&event.kind))
+            .count()
     }
 
     pub(crate) fn note(&mut self, host: usize, what: impl Into<String>) {
         let at = self.at();
-        self.events.push(HistoryEvent { at, host, kind: HistoryEventKind::Action(what.into()) });
+        self.events.push(HistoryEvent {
+            at,
+            host,
+            kind: HistoryEventKind::Action(what.into()),
+        });
     }
 
     /// Starts the processes that should run, and collects new observations.
@@ -157,8 +191,11 @@ impl<'a> NemesisRun<'a> {
         for host in 0..self.nodes.len() {
             let is_empty = !self.nodes[host].disks.holds_data();
             // A server that is told to join starts once it is added to the cluster, which no operator does here.
-            let joins = self.last_status[host].as_ref().is_some_and(|status| status.decision == "join");
-            let seen = self.nodes[host].supervise(at, self.schedule.has_drivers() || !(is_empty && joins));
+            let joins = self.last_status[host]
+                .as_ref()
+                .is_some_and(|status| status.decision == "join");
+            let seen =
+                self.nodes[host].supervise(at, self.schedule.has_drivers() || !(is_empty && joins));
             for mut what in seen {
                 if let HistoryEventKind::Started(start) = &mut what {
                     let is_lately = |blank_at: &Option<u64>| {
@@ -166,7 +203,11 @@ impl<'a> NemesisRun<'a> {
                     };
                     start.all_were_empty = self.empty_at.iter().all(is_lately);
                 }
-                self.events.push(HistoryEvent { at, host, kind: what });
+                self.events.push(HistoryEvent {
+                    at,
+                    host,
+                    kind: what,
+                });
             }
             if is_empty {
                 self.empty_at[host] = Some(at);
@@ -210,7 +251,11 @@ impl<'a> NemesisRun<'a> {
     pub(crate) fn wait_until(&mut self, at: u64) {
         poll_until(Duration::from_secs(60), || {
             self.supervise();
-            if self.at() >= at { Ok(()) } else { Err(format!("{at} ms have not passed")) }
+            if self.at() >= at {
+                Ok(())
+            } else {
+                Err(format!("{at} ms have not passed"))
+            }
         });
     }
 
@@ -223,15 +268,27 @@ impl<'a> NemesisRun<'a> {
         {
             let node = &self.nodes[host];
             let held_data = part == FaultTarget::Server && node.disks.holds_data();
-            let counted = node.disks.last_start().filter(|_| part == FaultTarget::Server);
+            let counted = node
+                .disks
+                .last_start()
+                .filter(|_| part == FaultTarget::Server);
             match what {
                 DiskFaultKind::Wiped => node.disks.wipe(part),
                 DiskFaultKind::RolledBack { taken } => {
                     drop(node.disks.restore(part, &backup_name(part, taken)))
                 }
-                DiskFaultKind::Copied { from } => drop(node.disks.take_state_of(&self.nodes[from].disks)),
+                DiskFaultKind::Copied { from } => {
+                    drop(node.disks.take_state_of(&self.nodes[from].disks))
+                }
             }
-            self.disk_faults.push(DiskFault { at, host, part, kind: what, held_data, last_start: counted });
+            self.disk_faults.push(DiskFault {
+                at,
+                host,
+                part,
+                kind: what,
+                held_data,
+                last_start: counted,
+            });
         }
     }
 
@@ -243,7 +300,11 @@ impl<'a> NemesisRun<'a> {
             NemesisFault::Loss { thousandths } => self.network.add_loss(*thousandths),
             NemesisFault::Down { host, part, term } => {
                 self.nodes[*host].hold(*part);
-                if *term { self.nodes[*host].terminate(*part, at) } else { self.nodes[*host].kill(*part) }
+                if *term {
+                    self.nodes[*host].terminate(*part, at)
+                } else {
+                    self.nodes[*host].kill(*part)
+                }
             }
             NemesisFault::Pause { host, part } => self.nodes[*host].pause(*part, true),
             NemesisFault::Wipe { host, part } => {
@@ -254,13 +315,19 @@ impl<'a> NemesisRun<'a> {
             NemesisFault::Rollback { host, part } => {
                 self.nodes[*host].kill(*part);
                 for part in [FaultTarget::Agent, FaultTarget::Server] {
-                    self.nodes[*host].disks.back_up(part, &backup_name(part, at));
+                    self.nodes[*host]
+                        .disks
+                        .back_up(part, &backup_name(part, at));
                 }
                 self.backup_times.insert(number, at);
             }
             NemesisFault::Copy { from, to } => {
                 self.nodes[*to].kill(FaultTarget::Agent);
-                self.apply_disk_fault(*to, FaultTarget::Agent, DiskFaultKind::Copied { from: *from });
+                self.apply_disk_fault(
+                    *to,
+                    FaultTarget::Agent,
+                    DiskFaultKind::Copied { from: *from },
+                );
             }
             NemesisFault::DiskFull { host, part } => self.set_disk_full(*host, *part, true),
             NemesisFault::HungDisk { host } => self.nodes[*host].hang_disk(true),
@@ -289,12 +356,20 @@ impl<'a> NemesisRun<'a> {
                 let sent = self.attacker.send(*to, *as_if, *forgery, &mut self.rng);
                 message = format!("{sent} datagrams");
             }
-            NemesisFault::ConflictingDirectives { cut, one, other, number } => {
+            NemesisFault::ConflictingDirectives {
+                cut,
+                one,
+                other,
+                number,
+            } => {
                 self.cut(cut, true);
                 message = self.issue_conflicting_directives(*one, *other, *number);
             }
         }
-        self.note(host_of(&step.fault), format!("step {number} begins: {:?} {message}", step.fault));
+        self.note(
+            host_of(&step.fault),
+            format!("step {number} begins: {:?} {message}", step.fault),
+        );
     }
 
     pub(crate) fn end_step(&mut self, number: usize, step: &ScheduledFault) {
@@ -328,12 +403,21 @@ impl<'a> NemesisRun<'a> {
                 message = self.retract(*other);
             }
         }
-        self.note(host_of(&step.fault), format!("step {number} ends: {message}"));
+        self.note(
+            host_of(&step.fault),
+            format!("step {number} ends: {message}"),
+        );
     }
 
     fn set_disk_full(&mut self, host: usize, target: FaultTarget, is_full: bool) {
         let disks = &mut self.nodes[host].disks;
-        for_each_target(target, |part| if is_full { disks.fill(part) } else { disks.free(part) });
+        for_each_target(target, |part| {
+            if is_full {
+                disks.fill(part)
+            } else {
+                disks.free(part)
+            }
+        });
         if target.has_agent() {
             let (at, kind) = (self.at(), HistoryEventKind::AgentDisk { is_full });
             self.events.push(HistoryEvent { at, host, kind });
@@ -378,9 +462,12 @@ impl<'a> NemesisRun<'a> {
         let reported = operators::report_wrong_cluster(&self.nodes[other], number);
         self.unretracted.insert(other);
         let against = operators::resolve(&self.nodes[other], &operators::wrong_id(number));
-        let known = poll_agent(&self.nodes[one].socket()).ok().and_then(|status| status.cluster);
-        let kept = known
-            .map_or("no cluster is known".to_owned(), |known| operators::resolve(&self.nodes[one], &known));
+        let known = poll_agent(&self.nodes[one].socket())
+            .ok()
+            .and_then(|status| status.cluster);
+        let kept = known.map_or("no cluster is known".to_owned(), |known| {
+            operators::resolve(&self.nodes[one], &known)
+        });
         self.has_directives |= operators::is_accepted(&against) || operators::is_accepted(&kept);
         format!("reported: {reported}; against: {against}; kept: {kept}")
     }
@@ -388,7 +475,10 @@ impl<'a> NemesisRun<'a> {
 
 impl OneWayPartition {
     fn reversed(&self) -> Self {
-        Self { from: self.to.clone(), to: self.from.clone() }
+        Self {
+            from: self.to.clone(),
+            to: self.from.clone(),
+        }
     }
 }
 

@@ -28,8 +28,11 @@ impl NemesisRun<'_> {
         (0..self.nodes.len()).for_each(|host| self.remove_copy(host));
         // An agent with replaced state does not know its running server until `exec` has inspected it.
         let at = self.at();
-        let replaced =
-            self.disk_faults.iter().filter(|fault| fault.part == FaultTarget::Agent).map(|fault| fault.host);
+        let replaced = self
+            .disk_faults
+            .iter()
+            .filter(|fault| fault.part == FaultTarget::Agent)
+            .map(|fault| fault.host);
         for host in replaced.collect::<BTreeSet<_>>() {
             self.nodes[host].terminate(FaultTarget::Server, at);
         }
@@ -41,11 +44,20 @@ impl NemesisRun<'_> {
                 let answer = self.retract(host);
                 self.note(host, format!("retracted the report: {answer}"));
             }
-            if let Some(initial_config) = self.record().initial_config().filter(|_| self.has_directives) {
-                for host in (0..self.nodes.len()).filter(|host| !resolved.contains(host)).collect::<Vec<_>>()
+            if let Some(initial_config) = self
+                .record()
+                .initial_config()
+                .filter(|_| self.has_directives)
+            {
+                for host in (0..self.nodes.len())
+                    .filter(|host| !resolved.contains(host))
+                    .collect::<Vec<_>>()
                 {
                     let answer = operators::resolve(&self.nodes[host], &initial_config.cluster);
-                    self.note(host, format!("resolved in favour of the real cluster: {answer}"));
+                    self.note(
+                        host,
+                        format!("resolved in favour of the real cluster: {answer}"),
+                    );
                     if operators::is_accepted(&answer) {
                         resolved.insert(host);
                     }
@@ -66,8 +78,13 @@ impl NemesisRun<'_> {
     /// `claim_unconfirmed` advises.
     fn retire_unconfirmed_clusters(&mut self) {
         for host in 0..self.nodes.len() {
-            let Ok(status) = poll_agent(&self.nodes[host].socket()) else { continue };
-            if let Some(cluster) = status.cluster.as_ref().filter(|_| status.has_reason("claim_unconfirmed"))
+            let Ok(status) = poll_agent(&self.nodes[host].socket()) else {
+                continue;
+            };
+            if let Some(cluster) = status
+                .cluster
+                .as_ref()
+                .filter(|_| status.has_reason("claim_unconfirmed"))
             {
                 let answer = operators::retire_cluster(&self.nodes[host], cluster);
                 self.note(host, format!("retired the unconfirmed cluster: {answer}"));
@@ -89,7 +106,11 @@ impl NemesisRun<'_> {
                 self.note(host, format!("reset the agent: {answer}"));
                 if operators::is_accepted(&answer) {
                     let at = self.at();
-                    self.events.push(HistoryEvent { at, host, kind: HistoryEventKind::AgentReset });
+                    self.events.push(HistoryEvent {
+                        at,
+                        host,
+                        kind: HistoryEventKind::AgentReset,
+                    });
                 }
             }
         }
@@ -98,9 +119,16 @@ impl NemesisRun<'_> {
     /// Returns the differences between each host's expected and current decision.
     fn check_decisions(&self) -> Vec<String> {
         let history = self.record();
-        let answers: Vec<_> = self.nodes.iter().map(|node| poll_agent(&node.socket())).collect();
+        let answers: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|node| poll_agent(&node.socket()))
+            .collect();
         let silent = |host: usize| {
-            answers[host].as_ref().err().map(|error| format!("host {host} does not answer: {error}"))
+            answers[host]
+                .as_ref()
+                .err()
+                .map(|error| format!("host {host} does not answer: {error}"))
         };
         let silent: Vec<String> = (0..answers.len()).filter_map(silent).collect();
         let status: Vec<&PolledStatus> = answers.iter().flatten().collect();
@@ -118,7 +146,9 @@ impl NemesisRun<'_> {
         truths
             .iter()
             .zip(&status)
-            .filter_map(|(truth, status)| check_expected_state(truth, &initial_config, status).err())
+            .filter_map(|(truth, status)| {
+                check_expected_state(truth, &initial_config, status).err()
+            })
             .collect()
     }
 
@@ -134,7 +164,9 @@ impl NemesisRun<'_> {
             // Only an agent that has accepted a configuration has a limit as low as 2N - 1 here.
             let limit = format!("the total is at most {}:", 2 * founders - 1);
             let mut reasons = status.iter().flat_map(|status| &status.reasons);
-            if !reasons.any(|(code, message)| code == "too_many_servers" && message.contains(&limit)) {
+            if !reasons
+                .any(|(code, message)| code == "too_many_servers" && message.contains(&limit))
+            {
                 return vec![format!(
                     "no cluster was bootstrapped, though {} of {ids} node ids can vote",
                     status.len()
@@ -145,7 +177,9 @@ impl NemesisRun<'_> {
             status.decision == "wait" && (has_quorum || status.has_reason("too_many_servers"))
         };
         let host = status.iter().position(|status| !is_waiting(status));
-        host.map(|host| format!("host {host}: expected wait, too_many_servers")).into_iter().collect()
+        host.map(|host| format!("host {host}: expected wait, too_many_servers"))
+            .into_iter()
+            .collect()
     }
 
     fn ground_truths(
@@ -161,7 +195,8 @@ impl NemesisRun<'_> {
             let is_started = matches!(status.decision.as_str(), "bootstrap" | "resume");
             is_started && (initial_config.founders.contains(&status.id) || node.disks.holds_data())
         };
-        let has_quorum = founders.iter().filter(is_here).count() > initial_config.founders.len() / 2;
+        let has_quorum =
+            founders.iter().filter(is_here).count() > initial_config.founders.len() / 2;
         let truth = |node: &NemesisHost| {
             let (host, holds_data) = (node.host, node.disks.holds_data());
             let last = node.disks.last_start();
@@ -170,9 +205,14 @@ impl NemesisRun<'_> {
                 host,
                 is_founder: founders.contains(&host),
                 holds_data,
-                is_stale: last.as_ref().is_some_and(|last| self.record().has_later_start(last)),
-                may_be_stale: last.as_ref().is_some_and(|last| self.record().may_have_later_start(last)),
-                is_owner_known: last.is_some_and(|last| self.record().is_start_gossiped(host, &last.server)),
+                is_stale: last
+                    .as_ref()
+                    .is_some_and(|last| self.record().has_later_start(last)),
+                may_be_stale: last
+                    .as_ref()
+                    .is_some_and(|last| self.record().may_have_later_start(last)),
+                is_owner_known: last
+                    .is_some_and(|last| self.record().is_start_gossiped(host, &last.server)),
                 disk_faults: &self.disk_faults,
                 all_empty,
                 has_quorum,
@@ -185,14 +225,21 @@ impl NemesisRun<'_> {
     pub(crate) fn check_writes(&mut self, writes: &[AcknowledgedWrite]) -> Vec<String> {
         let mut findings = self.record().find_split_brain(writes);
         let (asked, mut last) = (now(), "no server was queried".to_owned());
-        let timeout = if self.record().should_answer() { ELECTION_TIMEOUT } else { Duration::from_secs(3) };
+        let timeout = if self.record().should_answer() {
+            ELECTION_TIMEOUT
+        } else {
+            Duration::from_secs(3)
+        };
         while asked.elapsed() < timeout {
             self.wait_until(self.at() + 200);
             for host in 0..self.nodes.len() {
                 match writes::read(host) {
                     Ok((cluster, keys)) => {
-                        let of_cluster: Vec<_> =
-                            writes.iter().filter(|write| write.cluster == cluster).cloned().collect();
+                        let of_cluster: Vec<_> = writes
+                            .iter()
+                            .filter(|write| write.cluster == cluster)
+                            .cloned()
+                            .collect();
                         findings.extend(self.record().lost_writes(&of_cluster, &keys));
                         return findings;
                     }
@@ -201,7 +248,9 @@ impl NemesisRun<'_> {
             }
         }
         if self.record().should_answer() {
-            findings.push(format!("no etcd answers though a majority has its data: {last}"));
+            findings.push(format!(
+                "no etcd answers though a majority has its data: {last}"
+            ));
         }
         findings
     }
@@ -221,6 +270,8 @@ impl NemesisRun<'_> {
         let mut events: Vec<&HistoryEvent> = self.events.iter().collect();
         events.sort_by_key(|event| event.at);
         events.iter().for_each(|event| println!("{event}"));
-        self.nodes.iter().for_each(|node| println!("{}", node.logs()));
+        self.nodes
+            .iter()
+            .for_each(|node| println!("{}", node.logs()));
     }
 }

@@ -16,7 +16,9 @@ use crate::{
     obedient_operator::ObedientOperator,
     repair_times,
     run::NemesisRun,
-    unattended_scenario::{HostFault, Interruption, UnattendedPhase, UnattendedScenario, VictimRole},
+    unattended_scenario::{
+        HostFault, Interruption, UnattendedPhase, UnattendedScenario, VictimRole,
+    },
     writes::{self, AcknowledgedWrite},
 };
 
@@ -37,9 +39,12 @@ pub(crate) fn run_scenario(scenario: &UnattendedScenario, place: &Path) {
     let threads = BackgroundThreads::start(&cluster.run, &events, Pace::SLOW);
     let outcome = cluster.run_phases(scenario);
     let writes = threads.stop();
-    let mut findings = outcome.map_or_else(|finding| vec![finding], |()| cluster.check_writes(&writes));
+    let mut findings =
+        outcome.map_or_else(|finding| vec![finding], |()| cluster.check_writes(&writes));
     findings.extend(cluster.run.record().find_split_brain(&writes));
-    cluster.run.finish(scenario, "0 commands", writes.len(), findings);
+    cluster
+        .run
+        .finish(scenario, "0 commands", writes.len(), findings);
 }
 
 pub(crate) struct UnattendedCluster<'a> {
@@ -70,9 +75,18 @@ pub(crate) struct MemberHosts {
 
 impl<'a> UnattendedCluster<'a> {
     pub(crate) fn new(mut run: NemesisRun<'a>) -> Self {
-        run.nodes.iter_mut().for_each(|node| node.hold(FaultTarget::Both));
+        run.nodes
+            .iter_mut()
+            .for_each(|node| node.hold(FaultTarget::Both));
         let rng = StdRng::seed_from_u64(run.schedule.seed);
-        Self { run, live_hosts: BTreeSet::new(), used_hosts: 0, faults: Vec::new(), operator: None, rng }
+        Self {
+            run,
+            live_hosts: BTreeSet::new(),
+            used_hosts: 0,
+            faults: Vec::new(),
+            operator: None,
+            rng,
+        }
     }
 
     /// Bootstraps the cluster and runs the phases, up to the first from which it does not recover.
@@ -86,11 +100,19 @@ impl<'a> UnattendedCluster<'a> {
         for phase in &scenario.phases {
             let (begin, has_spare) = (self.run.at(), !members.learners.is_empty());
             let loses_host = matches!(phase.faults[0], HostFault::Replace | HostFault::Return(_));
-            let timeout = PHASE_TIMEOUT_MS + if loses_host && !has_spare { REPLACE_FAILED_MS } else { 0 };
+            let timeout = PHASE_TIMEOUT_MS
+                + if loses_host && !has_spare {
+                    REPLACE_FAILED_MS
+                } else {
+                    0
+                };
             self.schedule_faults(phase, &members);
             let repaired_at;
             (members, repaired_at) = self.await_recovery(timeout, STABLE_MS)?;
-            println!("{}", repair_times::line(phase, has_spare, repaired_at - begin));
+            println!(
+                "{}",
+                repair_times::line(phase, has_spare, repaired_at - begin)
+            );
         }
         Ok(())
     }
@@ -113,16 +135,32 @@ impl<'a> UnattendedCluster<'a> {
             VictimRole::Follower => None,
             VictimRole::Spare => members.learners.first().copied(),
         };
-        let peer = |host| *leader.iter().chain(&members.voters).find(|other| **other != host).unwrap();
+        let peer = |host| {
+            *leader
+                .iter()
+                .chain(&members.voters)
+                .find(|other| **other != host)
+                .unwrap()
+        };
         for fault in &phase.faults {
             let is_follower = |host: &usize| members.voters.contains(host) && Some(*host) != leader;
             let followers: Vec<usize> = unaffected.iter().copied().filter(is_follower).collect();
-            let host = preferred.take().unwrap_or(*followers.choose(&mut self.rng).unwrap());
+            let host = preferred
+                .take()
+                .unwrap_or(*followers.choose(&mut self.rng).unwrap());
             unaffected.retain(|other| *other != host);
             if let Some(leader) = leader.filter(|_| phase.kills_leader_agent) {
                 unaffected.retain(|other| *other != leader);
-                let fault = NemesisFault::Down { host: leader, part: FaultTarget::Agent, term: false };
-                let step = ScheduledFault { at_ms: at, for_ms: 0, fault };
+                let fault = NemesisFault::Down {
+                    host: leader,
+                    part: FaultTarget::Agent,
+                    term: false,
+                };
+                let step = ScheduledFault {
+                    at_ms: at,
+                    for_ms: 0,
+                    fault,
+                };
                 self.faults.push(PendingFault {
                     host: leader,
                     step,
@@ -131,12 +169,17 @@ impl<'a> UnattendedCluster<'a> {
                 });
             }
             match *fault {
-                HostFault::Outage { how: Interruption::LateMount, for_ms }
-                    if !self.run.nodes[host].disks.is_volume_recorded() =>
-                {
+                HostFault::Outage {
+                    how: Interruption::LateMount,
+                    for_ms,
+                } if !self.run.nodes[host].disks.is_volume_recorded() => {
                     self.schedule(
                         host,
-                        NemesisFault::Down { host, part: FaultTarget::Both, term: false },
+                        NemesisFault::Down {
+                            host,
+                            part: FaultTarget::Both,
+                            term: false,
+                        },
                         at,
                         Some(for_ms),
                     );
@@ -149,7 +192,14 @@ impl<'a> UnattendedCluster<'a> {
                 }
                 HostFault::Replace => {
                     let fault = Interruption::Crash(FaultTarget::Both).on(host, peer(host), hosts);
-                    self.run.begin_step(host, &ScheduledFault { at_ms: at, for_ms: 0, fault });
+                    self.run.begin_step(
+                        host,
+                        &ScheduledFault {
+                            at_ms: at,
+                            for_ms: 0,
+                            fault,
+                        },
+                    );
                     self.live_hosts.remove(&host);
                     self.start_new_host();
                 }
@@ -164,13 +214,28 @@ impl<'a> UnattendedCluster<'a> {
         for disturbance in &phase.disturbances {
             let host = *unaffected.choose(&mut self.rng).unwrap();
             let fault = disturbance.how.on(host, peer(host), hosts);
-            self.schedule(host, fault, at + disturbance.at_ms, Some(disturbance.for_ms));
+            self.schedule(
+                host,
+                fault,
+                at + disturbance.at_ms,
+                Some(disturbance.for_ms),
+            );
         }
     }
 
     /// Schedules a fault. Without a duration, it lasts until the host has been removed.
-    pub(crate) fn schedule(&mut self, host: usize, fault: NemesisFault, at_ms: u64, for_ms: Option<u64>) {
-        let step = ScheduledFault { at_ms, for_ms: for_ms.unwrap_or(0), fault };
+    pub(crate) fn schedule(
+        &mut self,
+        host: usize,
+        fault: NemesisFault,
+        at_ms: u64,
+        for_ms: Option<u64>,
+    ) {
+        let step = ScheduledFault {
+            at_ms,
+            for_ms: for_ms.unwrap_or(0),
+            fault,
+        };
         self.faults.push(PendingFault {
             host,
             step,
@@ -190,7 +255,8 @@ impl<'a> UnattendedCluster<'a> {
                     run.begin_step(fault.host, &fault.step);
                     return true;
                 }
-                let is_over = fault.awaits_removal.is_none() && at >= fault.step.at_ms + fault.step.for_ms;
+                let is_over =
+                    fault.awaits_removal.is_none() && at >= fault.step.at_ms + fault.step.for_ms;
                 if is_over {
                     run.end_step(fault.host, &fault.step);
                 }
@@ -213,11 +279,15 @@ impl<'a> UnattendedCluster<'a> {
         loop {
             self.advance();
             if let Some(operator) = &mut self.operator {
-                let host = *Vec::from_iter(&self.live_hosts).choose(&mut self.rng).copied().unwrap();
+                let host = *Vec::from_iter(&self.live_hosts)
+                    .choose(&mut self.rng)
+                    .copied()
+                    .unwrap();
                 operator.act(&mut self.run, host)?;
             }
             let checked = self.members().and_then(|members| {
-                let is_member = |host| members.voters.contains(&host) || members.learners.contains(&host);
+                let is_member =
+                    |host| members.voters.contains(&host) || members.learners.contains(&host);
                 for fault in &mut self.faults {
                     fault.awaits_removal.take_if(|host| !is_member(*host));
                 }
@@ -230,11 +300,15 @@ impl<'a> UnattendedCluster<'a> {
             healthy_since = checked.is_ok().then(|| healthy_since.unwrap_or(at));
             match checked {
                 Ok(recovered) if healthy_since.is_some_and(|since| at >= since + stable_ms) => {
-                    self.run.note(0, format!("the cluster has recovered: {:?}", recovered.0));
+                    self.run
+                        .note(0, format!("the cluster has recovered: {:?}", recovered.0));
                     return Ok(recovered);
                 }
                 Err(problem) if at > deadline => {
-                    return Err(format!("no recovery within {} s: {problem}", timeout_ms / 1_000));
+                    return Err(format!(
+                        "no recovery within {} s: {problem}",
+                        timeout_ms / 1_000
+                    ));
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -242,21 +316,31 @@ impl<'a> UnattendedCluster<'a> {
     }
 
     fn is_interrupted(&self, host: usize) -> bool {
-        self.faults.iter().any(|fault| fault.host == host && fault.has_begun)
+        self.faults
+            .iter()
+            .any(|fault| fault.host == host && fault.has_begun)
     }
 
     /// Reads etcd's current member list through any server that has a leader.
     fn members(&self) -> Result<MemberHosts, String> {
-        let mut hosts = self.live_hosts.iter().filter(|host| !self.is_interrupted(**host));
+        let mut hosts = self
+            .live_hosts
+            .iter()
+            .filter(|host| !self.is_interrupted(**host));
         let list = hosts
-            .find_map(|host| ask_etcd(*host, "/v3/cluster/member/list", r#"{"linearizable":true}"#).ok())
+            .find_map(|host| {
+                ask_etcd(*host, "/v3/cluster/member/list", r#"{"linearizable":true}"#).ok()
+            })
             .ok_or("no server returns the member list")?;
         let host_of = |member: &Value| {
             let has_url = |host: &usize| member["peerURLs"][0] == NemesisHost::peer_url(*host);
-            (0..self.used_hosts).find(has_url).unwrap_or_else(|| panic!("unknown member: {member}"))
+            (0..self.used_hosts)
+                .find(has_url)
+                .unwrap_or_else(|| panic!("unknown member: {member}"))
         };
         let members = list["members"].as_array().unwrap();
-        let (learners, voters): (Vec<_>, Vec<_>) = members.iter().partition(|it| it["isLearner"] == true);
+        let (learners, voters): (Vec<_>, Vec<_>) =
+            members.iter().partition(|it| it["isLearner"] == true);
         Ok(MemberHosts {
             voters: voters.into_iter().map(host_of).collect(),
             learners: learners.into_iter().map(host_of).collect(),
@@ -269,9 +353,12 @@ impl<'a> UnattendedCluster<'a> {
         if members.voters.len() != target {
             return Err(format!("expected {target} voters: {members:?}"));
         }
-        let is_away = |host: &&usize| !self.live_hosts.contains(host) || self.is_interrupted(**host);
+        let is_away =
+            |host: &&usize| !self.live_hosts.contains(host) || self.is_interrupted(**host);
         if let Some(host) = members.voters.iter().find(is_away) {
-            return Err(format!("host {host} is down but still a voter: {members:?}"));
+            return Err(format!(
+                "host {host} is down but still a voter: {members:?}"
+            ));
         }
         for host in &members.voters {
             // The key does not exist, but a linearizable read needs a server that is in step with the leader.
@@ -302,7 +389,9 @@ impl<'a> UnattendedCluster<'a> {
         for host in spares {
             let status = ask_etcd(host, "/v3/maintenance/status", "{}")?;
             if status["isLearner"] != true || status["leader"].is_null() {
-                return Err(format!("the spare on host {host} is not following a leader: {status}"));
+                return Err(format!(
+                    "the spare on host {host} is not following a leader: {status}"
+                ));
             }
         }
         Ok(())
@@ -326,13 +415,16 @@ impl<'a> UnattendedCluster<'a> {
 }
 
 fn is_leader(host: usize) -> bool {
-    ask_etcd(host, "/v3/maintenance/status", "{}").is_ok_and(|it| it["leader"] == it["header"]["member_id"])
+    ask_etcd(host, "/v3/maintenance/status", "{}")
+        .is_ok_and(|it| it["leader"] == it["header"]["member_id"])
 }
 
 /// Returns the body of a successful response from a host's etcd.
 fn ask_etcd(host: usize, path: &str, body: &str) -> Result<Value, String> {
     match request_etcd(NemesisHost::client_addr(host), path, body) {
         Ok((200, answer)) => Ok(answer),
-        other => Err(format!("the etcd of host {host} answers {path} with {other:?}")),
+        other => Err(format!(
+            "the etcd of host {host} answers {path} with {other:?}"
+        )),
     }
 }

@@ -99,8 +99,9 @@ impl UnattendedScenario {
         let is_slow = Self::is_slow(seed);
         let voters = if rng.random_bool(0.15) { 5 } else { 3 };
         let has_spare = !is_slow && rng.random_bool(0.6);
-        let mut phases: Vec<_> =
-            (0..PHASES).map(|_| UnattendedPhase::random(voters, has_spare, &mut rng)).collect();
+        let mut phases: Vec<_> = (0..PHASES)
+            .map(|_| UnattendedPhase::random(voters, has_spare, &mut rng))
+            .collect();
         if is_slow {
             phases[0].faults = vec![HostFault::random_removal(&mut rng)];
         }
@@ -112,22 +113,39 @@ impl UnattendedScenario {
             }
         }
         let mode = AgentMode::Unattended;
-        let schedule =
-            FaultSchedule { seed, hosts, expect: voters, keyed: true, mode, starts, steps: vec![] };
-        Self { schedule, has_spare, phases }
+        let schedule = FaultSchedule {
+            seed,
+            hosts,
+            expect: voters,
+            keyed: true,
+            mode,
+            starts,
+            steps: vec![],
+        };
+        Self {
+            schedule,
+            has_spare,
+            phases,
+        }
     }
 }
 
 impl UnattendedPhase {
     fn random(voters: usize, has_spare: bool, rng: &mut StdRng) -> Self {
-        let mut victim = if rng.random() { VictimRole::Leader } else { VictimRole::Follower };
+        let mut victim = if rng.random() {
+            VictimRole::Leader
+        } else {
+            VictimRole::Follower
+        };
         let faults = if has_spare && rng.random() {
             vec![HostFault::random_removal(rng)]
         } else {
             if has_spare && rng.random_bool(0.15) {
                 victim = VictimRole::Spare;
             }
-            (0..voters / 2).map(|_| HostFault::random_in_place(rng)).collect()
+            (0..voters / 2)
+                .map(|_| HostFault::random_in_place(rng))
+                .collect()
         };
         let disturbances = (0..rng.random_range(0..3))
             .map(|_| Disturbance {
@@ -136,7 +154,12 @@ impl UnattendedPhase {
                 how: Interruption::random(rng),
             })
             .collect();
-        Self { faults, victim, disturbances, kills_leader_agent: false }
+        Self {
+            faults,
+            victim,
+            disturbances,
+            kills_leader_agent: false,
+        }
     }
 
     /// Changes the first fault into one in which a part of a host keeps working.
@@ -149,11 +172,22 @@ impl UnattendedPhase {
             }
             return;
         }
-        let partition = Interruption::PartialPartition { both_ways: rng.random() };
+        let partition = Interruption::PartialPartition {
+            both_ways: rng.random(),
+        };
         let dead_agent = Interruption::Crash(FaultTarget::Agent);
-        let how =
-            *[Interruption::HungDisk, Interruption::LateMount, partition, dead_agent].choose(rng).unwrap();
-        self.faults[0] = HostFault::Outage { how, for_ms: rng.random_range(5_000..MAX_PARTIAL_FAULT_MS) };
+        let how = *[
+            Interruption::HungDisk,
+            Interruption::LateMount,
+            partition,
+            dead_agent,
+        ]
+        .choose(rng)
+        .unwrap();
+        self.faults[0] = HostFault::Outage {
+            how,
+            for_ms: rng.random_range(5_000..MAX_PARTIAL_FAULT_MS),
+        };
     }
 }
 
@@ -161,15 +195,25 @@ impl HostFault {
     /// Returns a fault after which the same host can continue.
     fn random_in_place(rng: &mut StdRng) -> Self {
         if rng.random_bool(0.4) {
-            Self::Outage { how: Interruption::random(rng), for_ms: rng.random_range(1_000..MAX_OUTAGE_MS) }
+            Self::Outage {
+                how: Interruption::random(rng),
+                for_ms: rng.random_range(1_000..MAX_OUTAGE_MS),
+            }
         } else {
-            Self::Lose { part: *PARTS.choose(rng).unwrap(), for_ms: rng.random_range(300..8_000) }
+            Self::Lose {
+                part: *PARTS.choose(rng).unwrap(),
+                for_ms: rng.random_range(300..8_000),
+            }
         }
     }
 
     /// Returns a fault that lasts until another host has taken the voter's place.
     fn random_removal(rng: &mut StdRng) -> Self {
-        let server_only = if rng.random() { Interruption::Crash } else { Interruption::Pause };
+        let server_only = if rng.random() {
+            Interruption::Crash
+        } else {
+            Interruption::Pause
+        };
         let faults = [
             Self::Replace,
             Self::Replace,
@@ -186,25 +230,51 @@ impl HostFault {
 impl Interruption {
     fn random(rng: &mut StdRng) -> Self {
         let part = *PARTS.choose(rng).unwrap();
-        let partition = Self::Partition { both_ways: rng.random() };
-        *[Self::Crash(part), Self::Restart(part), Self::Pause(part), partition].choose(rng).unwrap()
+        let partition = Self::Partition {
+            both_ways: rng.random(),
+        };
+        *[
+            Self::Crash(part),
+            Self::Restart(part),
+            Self::Pause(part),
+            partition,
+        ]
+        .choose(rng)
+        .unwrap()
     }
 
     /// Returns the fault that interrupts `host`, which is one of `hosts`. A partial partition separates it from `peer`.
     pub(crate) fn on(self, host: usize, peer: usize, hosts: usize) -> NemesisFault {
         match self {
-            Self::Crash(part) => NemesisFault::Down { host, part, term: false },
-            Self::Restart(part) => NemesisFault::Down { host, part, term: true },
+            Self::Crash(part) => NemesisFault::Down {
+                host,
+                part,
+                term: false,
+            },
+            Self::Restart(part) => NemesisFault::Down {
+                host,
+                part,
+                term: true,
+            },
             Self::Pause(part) => NemesisFault::Pause { host, part },
             Self::HungDisk => NemesisFault::HungDisk { host },
             Self::LateMount => NemesisFault::LateMount { host },
             Self::PartialPartition { both_ways } => NemesisFault::Cut {
-                cut: OneWayPartition { from: [host].into(), to: [peer].into() },
+                cut: OneWayPartition {
+                    from: [host].into(),
+                    to: [peer].into(),
+                },
                 both_ways,
             },
             Self::Partition { both_ways } => {
                 let to = (0..hosts).filter(|other| *other != host).collect();
-                NemesisFault::Cut { cut: OneWayPartition { from: BTreeSet::from([host]), to }, both_ways }
+                NemesisFault::Cut {
+                    cut: OneWayPartition {
+                        from: BTreeSet::from([host]),
+                        to,
+                    },
+                    both_ways,
+                }
             }
         }
     }
@@ -212,14 +282,28 @@ impl Interruption {
 
 impl fmt::Display for UnattendedScenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let spare = if self.has_spare { "a spare" } else { "no spare" };
+        let spare = if self.has_spare {
+            "a spare"
+        } else {
+            "no spare"
+        };
         writeln!(
             f,
             "unattended scenario {}: {} voters and {spare}",
             self.schedule.seed, self.schedule.expect
         )?;
-        for UnattendedPhase { faults, victim, disturbances, kills_leader_agent } in &self.phases {
-            let agent = if *kills_leader_agent { ", while the leader's agent is dead" } else { "" };
+        for UnattendedPhase {
+            faults,
+            victim,
+            disturbances,
+            kills_leader_agent,
+        } in &self.phases
+        {
+            let agent = if *kills_leader_agent {
+                ", while the leader's agent is dead"
+            } else {
+                ""
+            };
             writeln!(f, "  {victim:?}: {faults:?}{agent}")?;
             for Disturbance { at_ms, for_ms, how } in disturbances {
                 writeln!(f, "    {at_ms:>6} ms, for {for_ms:>4} ms: {how:?}")?;

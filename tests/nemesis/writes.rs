@@ -15,7 +15,8 @@ use crate::{
     support::wait::now,
 };
 
-const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+const BASE64_ALPHABET: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 /// A write that etcd has acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,11 +40,21 @@ pub(crate) fn write(
     while stop.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
         let key = format!("w/{host}/{}", millis_since(begin));
         let body = json!({ "key": base64(&key), "value": base64(&key) });
-        if let Ok((200, answer)) =
-            request_etcd(NemesisHost::client_addr(host), "/v3/kv/put", &body.to_string())
-        {
-            let cluster = answer["header"]["cluster_id"].as_str().unwrap_or_default().to_owned();
-            written.push(AcknowledgedWrite { at: millis_since(begin), host, key, cluster });
+        if let Ok((200, answer)) = request_etcd(
+            NemesisHost::client_addr(host),
+            "/v3/kv/put",
+            &body.to_string(),
+        ) {
+            let cluster = answer["header"]["cluster_id"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned();
+            written.push(AcknowledgedWrite {
+                at: millis_since(begin),
+                host,
+                key,
+                cluster,
+            });
         }
     }
     written
@@ -52,13 +63,26 @@ pub(crate) fn write(
 /// Returns etcd's cluster id and the existing keys, using a read that needs a leader.
 pub(crate) fn read(host: usize) -> Result<(String, BTreeSet<String>), String> {
     let body = json!({ "key": base64("w/"), "range_end": base64("w0"), "keys_only": true });
-    let (status, answer) = request_etcd(NemesisHost::client_addr(host), "/v3/kv/range", &body.to_string())?;
+    let (status, answer) = request_etcd(
+        NemesisHost::client_addr(host),
+        "/v3/kv/range",
+        &body.to_string(),
+    )?;
     if status != 200 {
         return Err(format!("{status}: {answer}"));
     }
     let pairs = answer["kvs"].as_array().cloned().unwrap_or_default();
-    let keys = pairs.iter().map(|pair| decode_base64(&pair["key"])).collect();
-    Ok((answer["header"]["cluster_id"].as_str().unwrap_or_default().to_owned(), keys))
+    let keys = pairs
+        .iter()
+        .map(|pair| decode_base64(&pair["key"]))
+        .collect();
+    Ok((
+        answer["header"]["cluster_id"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned(),
+        keys,
+    ))
 }
 
 /// Expects the writes up to the time `lost_at` in the cluster that a recovery has since made on `hosts`.
@@ -81,10 +105,14 @@ pub(crate) fn find_lost(
     cluster: &str,
     keys: &BTreeSet<String>,
 ) -> Option<String> {
-    let lost: Vec<_> =
-        writes.iter().filter(|write| write.cluster != cluster || !keys.contains(&write.key)).collect();
+    let lost: Vec<_> = writes
+        .iter()
+        .filter(|write| write.cluster != cluster || !keys.contains(&write.key))
+        .collect();
     let (first, lost, all) = (lost.first()?, lost.len(), writes.len());
-    Some(format!("host {host} lacks {lost} of {all} acknowledged writes, the first of them {first:?}"))
+    Some(format!(
+        "host {host} lacks {lost} of {all} acknowledged writes, the first of them {first:?}"
+    ))
 }
 
 /// Describes the voters of one cluster that hold different data, if any. Call it once the writers have stopped.
@@ -108,27 +136,45 @@ fn fingerprint(host: usize) -> Option<(String, String)> {
     // The gateway of 3.4 has no route for this hash.
     let (code, hash) = request((client.ip(), 2380).into(), "GET", "/members/hashkv", "{}").ok()?;
     assert_eq!(code, 200, "the etcd of host {host} gives no hash: {hash}");
-    let data = format!("revision {}, hash {}", hash["header"]["revision"], hash["hash"]);
+    let data = format!(
+        "revision {}, hash {}",
+        hash["header"]["revision"], hash["hash"]
+    );
     Some((format!("{cluster} under {}", status["leader"]), data))
 }
 
 fn describe_divergence(copies: &[(usize, (String, String))]) -> Option<String> {
     let mut clusters = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
     for (host, (cluster, data)) in copies {
-        clusters.entry(cluster).or_default().entry(data).or_default().push(host);
+        clusters
+            .entry(cluster)
+            .or_default()
+            .entry(data)
+            .or_default()
+            .push(host);
     }
-    let (cluster, hosts) = clusters.into_iter().find(|(_, versions)| versions.len() > 1)?;
-    Some(format!("the voters of cluster {cluster} hold different data: {hosts:?}"))
+    let (cluster, hosts) = clusters
+        .into_iter()
+        .find(|(_, versions)| versions.len() > 1)?;
+    Some(format!(
+        "the voters of cluster {cluster} hold different data: {hosts:?}"
+    ))
 }
 
 fn base64(text: &str) -> String {
     let mut out = String::new();
     for three in text.as_bytes().chunks(3) {
-        let bits =
-            three.iter().fold(0_u32, |bits, byte| (bits << 8) | u32::from(*byte)) << (8 * (3 - three.len()));
+        let bits = three
+            .iter()
+            .fold(0_u32, |bits, byte| (bits << 8) | u32::from(*byte))
+            << (8 * (3 - three.len()));
         for digit in 0..4 {
             let index = (bits >> (18 - 6 * digit)) & 63;
-            out.push(if digit > three.len() { '=' } else { char::from(BASE64_ALPHABET[index as usize]) });
+            out.push(if digit > three.len() {
+                '='
+            } else {
+                char::from(BASE64_ALPHABET[index as usize])
+            });
         }
     }
     out
@@ -138,7 +184,9 @@ fn decode_base64(value: &Value) -> String {
     let mut bytes = Vec::new();
     let (mut bits, mut count) = (0_u32, 0);
     for digit in value.as_str().unwrap_or_default().bytes() {
-        let Some(index) = BASE64_ALPHABET.iter().position(|known| *known == digit) else { break };
+        let Some(index) = BASE64_ALPHABET.iter().position(|known| *known == digit) else {
+            break;
+        };
         (bits, count) = ((bits << 6) | u32::try_from(index).unwrap(), count + 6);
         if count >= 8 {
             count -= 8;
@@ -154,20 +202,35 @@ mod tests {
 
     #[test]
     fn finds_missing_writes_and_writes_of_another_cluster() {
-        let write =
-            |key: &str| AcknowledgedWrite { at: 1, host: 0, key: key.to_owned(), cluster: "1".to_owned() };
+        let write = |key: &str| AcknowledgedWrite {
+            at: 1,
+            host: 0,
+            key: key.to_owned(),
+            cluster: "1".to_owned(),
+        };
         let keys = BTreeSet::from(["a".to_owned()]);
         assert_eq!(find_lost(2, &[write("a")], "1", &keys), None);
         assert!(
-            find_lost(2, &[write("a"), write("b")], "1", &keys).unwrap().starts_with("host 2 lacks 1 of 2 ")
+            find_lost(2, &[write("a"), write("b")], "1", &keys)
+                .unwrap()
+                .starts_with("host 2 lacks 1 of 2 ")
         );
-        assert!(find_lost(2, &[write("a")], "2", &keys).unwrap().starts_with("host 2 lacks 1 of 1 "));
+        assert!(
+            find_lost(2, &[write("a")], "2", &keys)
+                .unwrap()
+                .starts_with("host 2 lacks 1 of 1 ")
+        );
     }
 
     #[test]
     fn finds_different_data_only_within_a_cluster() {
         let copy = |host, cluster: &str, data: &str| (host, (cluster.to_owned(), data.to_owned()));
-        let copies = [copy(0, "1", "a"), copy(1, "2", "b"), copy(2, "1", "a"), copy(3, "1", "b")];
+        let copies = [
+            copy(0, "1", "a"),
+            copy(1, "2", "b"),
+            copy(2, "1", "a"),
+            copy(3, "1", "b"),
+        ];
         assert_eq!(describe_divergence(&copies[..3]), None);
         let expected = r#"the voters of cluster 1 hold different data: {"a": [0, 2], "b": [3]}"#;
         assert_eq!(describe_divergence(&copies).unwrap(), expected);
@@ -175,9 +238,13 @@ mod tests {
 
     #[test]
     fn base64_matches_etcd_encoding() {
-        for (text, coded) in
-            [("", ""), ("w", "dw=="), ("w/", "dy8="), ("w/1", "dy8x"), ("w/1/22", "dy8xLzIy")]
-        {
+        for (text, coded) in [
+            ("", ""),
+            ("w", "dw=="),
+            ("w/", "dy8="),
+            ("w/1", "dy8x"),
+            ("w/1/22", "dy8xLzIy"),
+        ] {
             assert_eq!(base64(text), coded);
             assert_eq!(decode_base64(&Value::from(coded)), text);
         }

@@ -32,7 +32,11 @@ impl Simulation {
 
     /// Ends the anomaly: sends the held output, then delivers the held input.
     pub(crate) fn unblock(&mut self, node: HostIndex) {
-        let BlockedIo { received, transmits, dials } = self.hosts[node].blocked.take().unwrap();
+        let BlockedIo {
+            received,
+            transmits,
+            dials,
+        } = self.hosts[node].blocked.take().unwrap();
         for Transmit { to, payload } in transmits {
             self.send_datagram(node, to, payload);
         }
@@ -46,7 +50,9 @@ impl Simulation {
 
     /// Holds input for a blocked member; returns the input if it should be delivered now.
     pub(super) fn hold_back(&mut self, node: HostIndex, event: SimEvent) -> Option<SimEvent> {
-        let Some(blocked) = &mut self.hosts[node].blocked else { return Some(event) };
+        let Some(blocked) = &mut self.hosts[node].blocked else {
+            return Some(event);
+        };
         match event {
             SimEvent::Wake(_) | SimEvent::Heartbeat(..) => Some(event),
             SimEvent::Datagram { .. } | SimEvent::Request { .. } | SimEvent::Reply { .. } => {
@@ -59,14 +65,22 @@ impl Simulation {
     }
 
     /// Adds and starts `count` hosts that run only the SWIM engine and already know each other.
-    pub(crate) fn add_plain_foca_hosts(&mut self, count: usize, config: foca::Config) -> Vec<HostIndex> {
+    pub(crate) fn add_plain_foca_hosts(
+        &mut self,
+        count: usize,
+        config: foca::Config,
+    ) -> Vec<HostIndex> {
         self.plain_foca_config = Some(config);
         let nodes = self.add_hosts(count, "bare");
         nodes.iter().for_each(|node| self.start(*node));
         let peers: Vec<_> = nodes.iter().map(|node| self.peer(*node)).collect();
         let now = self.now;
         for node in &nodes {
-            let bare = self.hosts[*node].process.as_mut().and_then(SimProcess::plain_foca_mut).unwrap();
+            let bare = self.hosts[*node]
+                .process
+                .as_mut()
+                .and_then(SimProcess::plain_foca_mut)
+                .unwrap();
             bare.add_members(peers.iter().copied(), now);
             self.drain(*node);
         }

@@ -162,7 +162,11 @@ impl ServerKind {
         };
         let (can_swap, admits_beside_the_dead) = (self == Self::ZooKeeper, self != Self::Etcd);
         Abilities {
-            changes: Some(ReconfigCapabilities { learner_room, can_swap, admits_beside_the_dead }),
+            changes: Some(ReconfigCapabilities {
+                learner_room,
+                can_swap,
+                admits_beside_the_dead,
+            }),
             has_comparable_index: self != Self::WithoutProgress,
             can_move_learner: self != Self::Etcd,
             is_status_optional: self == Self::WithoutProgress,
@@ -218,24 +222,36 @@ impl Deployment {
         world.keyring = Some(Keyring::single(Key::new([1; 32].into())));
         world.history.is_paused = true;
         // Fewer probes make a run cheaper, and failure detection a second slower.
-        world.timing = Timing { probe_period: Duration::from_secs(1), ..Timing::LAN };
+        world.timing = Timing {
+            probe_period: Duration::from_secs(1),
+            ..Timing::LAN
+        };
         let recovers = setup.recovery != Recovery::Off;
         let count = setup.voters + setup.spares + if recovers { 2 * RESERVE } else { RESERVE };
         for host in 0..count + setup.bystanders {
             let settings = SimBootstrapSettings {
                 zone: Some(ZONES[host % setup.zones]),
                 join_method: ServerJoinMethod::Admitted,
-                directive_scope: if recovers { DirectiveScope::Everywhere } else { DirectiveScope::Here },
+                directive_scope: if recovers {
+                    DirectiveScope::Everywhere
+                } else {
+                    DirectiveScope::Here
+                },
                 ..SimBootstrapSettings::expect(setup.voters.try_into().unwrap())
             };
             // As from a provider, a new host learns of all that were there before it.
             world.add_server(
                 settings,
-                (0..host.clamp(setup.voters, count)).map(Simulation::addr_of).collect(),
+                (0..host.clamp(setup.voters, count))
+                    .map(Simulation::addr_of)
+                    .collect(),
             );
         }
         Self {
-            setup: Setup { restarts_at_each_step: false, ..setup.clone() },
+            setup: Setup {
+                restarts_at_each_step: false,
+                ..setup.clone()
+            },
             world,
             raft: Raft::new(
                 count,
@@ -257,11 +273,19 @@ impl Deployment {
     }
 
     fn form_cluster(&mut self) {
-        let Setup { kind, voters, spares, bystanders, .. } = self.setup;
+        let Setup {
+            kind,
+            voters,
+            spares,
+            bystanders,
+            ..
+        } = self.setup;
         let members = voters + spares.min(kind.abilities().changes.unwrap().learner_room);
         (0..voters).for_each(|_| self.add_host());
         self.wait_for(|it| it.working_voters().len() == voters);
-        self.raft.move_leadership(0, raft::member_at(self.raft.configuration(), 0).unwrap()).unwrap();
+        self.raft
+            .move_leadership(0, raft::member_at(self.raft.configuration(), 0).unwrap())
+            .unwrap();
         for host in voters..voters + spares {
             self.add_host();
             self.wait_for(|it| host >= members || it.raft.configuration().len() > host);
@@ -277,11 +301,17 @@ impl Deployment {
     }
 
     fn wait_for(&mut self, done: impl Fn(&mut Self) -> bool) {
-        assert!(self.run_until(CONVERGENCE_LIMIT, done).is_some(), "no cluster formed\n{}", self.describe());
+        assert!(
+            self.run_until(CONVERGENCE_LIMIT, done).is_some(),
+            "no cluster formed\n{}",
+            self.describe()
+        );
     }
 
     pub(crate) fn next_host(&self) -> Option<HostIndex> {
-        self.hosts.iter().position(|host| host.lifecycle == Lifecycle::Unused)
+        self.hosts
+            .iter()
+            .position(|host| host.lifecycle == Lifecycle::Unused)
     }
 
     /// Launches the next unused host.
@@ -313,13 +343,20 @@ impl Deployment {
     /// That is required only while a majority of the voters has its data.
     pub(crate) fn converge(&mut self) {
         let is_over = |it: &mut Self| {
-            if (0..it.hosts.len()).filter(|host| it.is_usable(*host)).count() < it.setup.voters {
+            if (0..it.hosts.len())
+                .filter(|host| it.is_usable(*host))
+                .count()
+                < it.setup.voters
+            {
                 it.add_host();
             }
             it.has_converged() || !it.has_majority_of_data()
         };
         if self.run_until(CONVERGENCE_LIMIT, is_over).is_none() {
-            self.violate(oracle::Property::Convergence, "the cluster has not converged");
+            self.violate(
+                oracle::Property::Convergence,
+                "the cluster has not converged",
+            );
         }
     }
 
@@ -385,12 +422,17 @@ impl Deployment {
 
     /// Returns the hosts of the voters, in ascending order.
     pub(crate) fn voters(&self) -> Vec<HostIndex> {
-        (0..self.hosts.len()).filter(|host| self.raft.voters().any(|(_, it)| it == *host)).collect()
+        (0..self.hosts.len())
+            .filter(|host| self.raft.voters().any(|(_, it)| it == *host))
+            .collect()
     }
 
     /// Returns the hosts of the voters that replicate, in ascending order.
     pub(crate) fn working_voters(&self) -> Vec<HostIndex> {
-        let working = self.raft.voters().filter(|(id, host)| self.raft.works(*id, *host));
+        let working = self
+            .raft
+            .voters()
+            .filter(|(id, host)| self.raft.works(*id, *host));
         let mut hosts: Vec<_> = working.map(|(_, host)| host).collect();
         hosts.sort_unstable();
         hosts
@@ -402,10 +444,19 @@ impl Deployment {
         for host in 0..self.hosts.len() {
             if self.has_agent(host) {
                 let status = self.status(host);
-                let (decision, reasons) = (self.world.decision_name(host), self.world.reasons(host));
-                let step = self.hosts[host].recovery.controller.as_ref().map(|it| &it.state().waiting);
+                let (decision, reasons) =
+                    (self.world.decision_name(host), self.world.reasons(host));
+                let step = self.hosts[host]
+                    .recovery
+                    .controller
+                    .as_ref()
+                    .map(|it| &it.state().waiting);
                 let obstacle = self.obstacle(host);
-                writeln!(text, "n{host}: {decision} {reasons:?} {obstacle:?} {step:?} {status:?}").unwrap();
+                writeln!(
+                    text,
+                    "n{host}: {decision} {reasons:?} {obstacle:?} {step:?} {status:?}"
+                )
+                .unwrap();
             }
         }
         text

@@ -20,8 +20,11 @@ use super::{HostIndex, SimHost, Simulation, process::SimProcess};
 
 const SPEC: &str = "provider=aws tag_key=chronik tag_value=server";
 /// The cadence of `provider=aws`.
-const INTERVALS: PollIntervals =
-    PollIntervals { floor: Duration::from_secs(15), settled: Duration::from_secs(300), is_rationed: true };
+const INTERVALS: PollIntervals = PollIntervals {
+    floor: Duration::from_secs(15),
+    settled: Duration::from_secs(300),
+    is_rationed: true,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PollMutant {
@@ -51,7 +54,10 @@ impl SimDiscovery {
     }
 
     fn is_due(&self, now: Instant) -> bool {
-        self.schedule.as_ref().and_then(PollSchedule::next_poll).is_none_or(|at| at <= now)
+        self.schedule
+            .as_ref()
+            .and_then(PollSchedule::next_poll)
+            .is_none_or(|at| at <= now)
     }
 }
 
@@ -106,10 +112,17 @@ impl Simulation {
         exchange: ExchangeId,
         to: SocketAddr,
     ) -> Option<HostIndex> {
-        let Some(balancer) = self.balancers.get_mut(&to) else { return self.by_addr.get(&to).copied() };
+        let Some(balancer) = self.balancers.get_mut(&to) else {
+            return self.by_addr.get(&to).copied();
+        };
 
         let next = balancer.backends[balancer.connections.len() % balancer.backends.len()];
-        Some(*balancer.connections.entry((from, self.hosts[from].boot, exchange)).or_insert(next))
+        Some(
+            *balancer
+                .connections
+                .entry((from, self.hosts[from].boot, exchange))
+                .or_insert(next),
+        )
     }
 
     /// Polls the host's provider if that is due, and shows the schedule the current members.
@@ -122,9 +135,16 @@ impl Simulation {
         }
 
         let now = self.now;
-        let SimHost { discovery, process, .. } = &mut self.hosts[host];
-        let (schedule, process) = (discovery.schedule.as_mut().unwrap(), process.as_mut().unwrap());
-        let is_far = schedule.next_poll().is_some_and(|at| at > now + Duration::from_secs(60));
+        let SimHost {
+            discovery, process, ..
+        } = &mut self.hosts[host];
+        let (schedule, process) = (
+            discovery.schedule.as_mut().unwrap(),
+            process.as_mut().unwrap(),
+        );
+        let is_far = schedule
+            .next_poll()
+            .is_some_and(|at| at > now + Duration::from_secs(60));
         if is_far && self.poll_mutant == Some(PollMutant::NoTakeover) {
             return;
         }
@@ -134,13 +154,31 @@ impl Simulation {
             SimProcess::Machine(machine) => {
                 let has_cluster = machine.founding().cluster.is_some();
                 let (membership, quorum) = (machine.membership(), machine.quorum());
-                schedule.handle_view(&PollView { me, membership, quorum, has_cluster, seeds }, now);
+                schedule.handle_view(
+                    &PollView {
+                        me,
+                        membership,
+                        quorum,
+                        has_cluster,
+                        seeds,
+                    },
+                    now,
+                );
                 machine.take_poll_request()
             }
             SimProcess::Gossip(gossip) => {
                 let membership = &gossip.membership();
                 let quorum = &Quorum::forming(membership, None);
-                schedule.handle_view(&PollView { me, membership, quorum, has_cluster: false, seeds }, now);
+                schedule.handle_view(
+                    &PollView {
+                        me,
+                        membership,
+                        quorum,
+                        has_cluster: false,
+                        seeds,
+                    },
+                    now,
+                );
                 gossip.take_poll_request()
             }
             SimProcess::PlainFoca(_) => false,
@@ -152,17 +190,30 @@ impl Simulation {
 
     fn call_provider(&mut self, host: HostIndex) {
         let now = self.now;
-        let SimHost { discovery, process, .. } = &mut self.hosts[host];
+        let SimHost {
+            discovery, process, ..
+        } = &mut self.hosts[host];
         let process = process.as_mut().unwrap();
         self.provider_calls += 1;
 
-        let outcome =
-            if discovery.is_down { PollOutcome::Failed } else { PollOutcome::Listed { valid_for: None } };
-        let schedule = discovery.schedule.get_or_insert_with(|| PollSchedule::new(SPEC, self.rng.random()));
-        schedule.handle_poll(Poll { intervals: INTERVALS, outcome, began: now, ended: now });
+        let outcome = if discovery.is_down {
+            PollOutcome::Failed
+        } else {
+            PollOutcome::Listed { valid_for: None }
+        };
+        let schedule = discovery
+            .schedule
+            .get_or_insert_with(|| PollSchedule::new(SPEC, self.rng.random()));
+        schedule.handle_poll(Poll {
+            intervals: INTERVALS,
+            outcome,
+            began: now,
+            ended: now,
+        });
 
         if let Some(machine) = process.machine_mut() {
-            let is_failing = discovery.is_down && self.poll_mutant != Some(PollMutant::HidesFailures);
+            let is_failing =
+                discovery.is_down && self.poll_mutant != Some(PollMutant::HidesFailures);
             let announcement = poll_schedule::announcement([(SPEC, is_failing)].into_iter());
             machine.set_tag(ReservedTag::Seeds, announcement.as_deref(), now);
         }
@@ -173,8 +224,14 @@ impl Simulation {
         discovery.seeds = discovery.listed.clone().unwrap();
         let seeds = discovery.seeds.iter().copied();
         // The result is later than an answer in the same instant.
-        let listed_at = seeds.clone().map(|addr| (addr, now + Duration::from_nanos(1))).collect();
-        let listings = SeedListings { listed_at, finds_all_hosts: true };
+        let listed_at = seeds
+            .clone()
+            .map(|addr| (addr, now + Duration::from_nanos(1)))
+            .collect();
+        let listings = SeedListings {
+            listed_at,
+            finds_all_hosts: true,
+        };
         if let Some(machine) = process.machine_mut() {
             machine.set_seed_listings(listings, now);
             machine.set_seeds(seeds, now);

@@ -51,6 +51,8 @@ impl MembershipHistory {
 
     /// Returns the changes to `Failed`.
     pub(crate) fn failures(&self) -> impl Iterator<Item = &ObservedStatusChange> {
-        self.changes.iter().filter(|change| change.status == MemberStatus::Failed)
+        self.changes
+            .iter()
+            .filter(|change| change.status == MemberStatus::Failed)
     }
 }

@@ -21,7 +21,10 @@ impl Simulation {
         let passed = i64::try_from(self.now.duration_since(self.start).as_millis()).unwrap();
         let secret = Zeroizing::new(self.rng.random());
         let host = &mut self.hosts[node];
-        let unix_ms = self.unix_ms.checked_add_signed(passed + host.skew_ms).unwrap();
+        let unix_ms = self
+            .unix_ms
+            .checked_add_signed(passed + host.skew_ms)
+            .unwrap();
         let former = host.disk.as_ref().map(|disk| disk.epoch);
         let epoch = Epoch::next(former, unix_ms);
         let founding = host.disk.take().map(|disk| disk.founding);
@@ -39,15 +42,33 @@ impl Simulation {
             host.process = Some(SimProcess::PlainFoca(Box::new(bare)));
             return;
         }
-        let zone = host.bootstrap_settings.as_ref().map_or(Some("a"), |plan| plan.zone);
-        let site = self.network.datacenters.get(&node).map(|number| (datacenter::TAG, format!("dc{number}")));
-        let tags = zone.map(|zone| ("zone", zone.to_owned())).into_iter().chain(site);
+        let zone = host
+            .bootstrap_settings
+            .as_ref()
+            .map_or(Some("a"), |plan| plan.zone);
+        let site = self
+            .network
+            .datacenters
+            .get(&node)
+            .map(|number| (datacenter::TAG, format!("dc{number}")));
+        let tags = zone
+            .map(|zone| ("zone", zone.to_owned()))
+            .into_iter()
+            .chain(site);
         let metadata = Metadata {
             name: host.name.parse().unwrap(),
-            role: host.bootstrap_settings.as_ref().map_or(Role::Server, |plan| plan.role),
-            expect: host.bootstrap_settings.as_ref().map_or(NonZeroU16::new(3), |plan| plan.expect),
+            role: host
+                .bootstrap_settings
+                .as_ref()
+                .map_or(Role::Server, |plan| plan.role),
+            expect: host
+                .bootstrap_settings
+                .as_ref()
+                .map_or(NonZeroU16::new(3), |plan| plan.expect),
             endpoints: [("raft".parse().unwrap(), host.addr.to_string())].into(),
-            tags: tags.map(|(key, value)| (key.parse().unwrap(), value)).collect(),
+            tags: tags
+                .map(|(key, value)| (key.parse().unwrap(), value))
+                .collect(),
             founding: BootstrapSummary::default(),
         };
         let settings = Settings {
@@ -59,8 +80,15 @@ impl Simulation {
             former,
             metadata,
             cached: host.discovery.cached.keys().copied().collect(),
-            encryption: self.keyring.clone().map(|keyring| Encryption { keyring, boot: self.rng.random() }),
-            read_record: if self.verifies_every_record { Record::read } else { record_cache::decode_cached },
+            encryption: self.keyring.clone().map(|keyring| Encryption {
+                keyring,
+                boot: self.rng.random(),
+            }),
+            read_record: if self.verifies_every_record {
+                Record::read
+            } else {
+                record_cache::decode_cached
+            },
             seed: self.rng.random(),
         };
         let mut gossip = Gossip::new(settings, self.now).unwrap();
@@ -84,7 +112,10 @@ impl Simulation {
 
     /// Starts all `nodes` within the next 50 ms, in random order.
     pub(crate) fn start_all(&mut self, nodes: &[HostIndex]) {
-        let mut order: Vec<_> = nodes.iter().map(|node| (self.rng.random_range(0..50), *node)).collect();
+        let mut order: Vec<_> = nodes
+            .iter()
+            .map(|node| (self.rng.random_range(0..50), *node))
+            .collect();
         order.sort_unstable();
         let begin = self.now;
         for (after, node) in order {
@@ -97,9 +128,23 @@ impl Simulation {
     pub(crate) fn crash(&mut self, node: HostIndex) {
         self.hosts[node].process = None;
         for event in self.hosts[node].paused.take().unwrap_or_default() {
-            if let SimEvent::Request { from, boot, exchange, .. } = event {
+            if let SimEvent::Request {
+                from,
+                boot,
+                exchange,
+                ..
+            } = event
+            {
                 let answer = Err(DialError::Failed("connection reset".to_owned()));
-                self.push(self.now, SimEvent::Reply { to: from, boot, exchange, answer });
+                self.push(
+                    self.now,
+                    SimEvent::Reply {
+                        to: from,
+                        boot,
+                        exchange,
+                        answer,
+                    },
+                );
             }
         }
     }

@@ -27,16 +27,22 @@ impl InvariantChecker {
         match decision {
             Decision::Wait { reasons } => {
                 let is_lost = |reason: &Reason| {
-                    matches!(reason, Reason::ServerStateLost { .. } | Reason::StateLostUnseen { .. })
-                        || reason.cause() == "endpoint_in_use"
+                    matches!(
+                        reason,
+                        Reason::ServerStateLost { .. } | Reason::StateLostUnseen { .. }
+                    ) || reason.cause() == "endpoint_in_use"
                 };
                 // The rollback guard delays the decision after a restart, but the agent must still know the same
                 // cluster.
                 let is_delayed = (is_guarded(reasons) || *reasons == [Reason::Saving])
-                    && status.cluster.as_ref().is_some_and(|cluster| self.clusters.contains(&cluster.id));
+                    && status
+                        .cluster
+                        .as_ref()
+                        .is_some_and(|cluster| self.clusters.contains(&cluster.id));
                 let is_withdrawn = !is_delayed && !reasons.iter().any(is_lost);
                 if is_withdrawn && self.decided.contains(&who) {
-                    self.violations.push(format!("the decision of {who} was withdrawn: {reasons:?}"));
+                    self.violations
+                        .push(format!("the decision of {who} was withdrawn: {reasons:?}"));
                 }
                 return;
             }
@@ -47,12 +53,19 @@ impl InvariantChecker {
         }
         self.decided.insert(who);
         if self.clusters.len() > 1 {
-            self.violations.push(format!("split brain: {:?}", self.clusters));
+            self.violations
+                .push(format!("split brain: {:?}", self.clusters));
         }
-        if let Decision::Bootstrap(group) | Decision::Resume(group) | Decision::Join(group) = decision {
-            let first_seen = self.founders.entry(group.cluster_id).or_insert_with(|| group.founders.clone());
+        if let Decision::Bootstrap(group) | Decision::Resume(group) | Decision::Join(group) =
+            decision
+        {
+            let first_seen = self
+                .founders
+                .entry(group.cluster_id)
+                .or_insert_with(|| group.founders.clone());
             if *first_seen != group.founders {
-                self.violations.push(format!("the founders in the decision of {who} changed"));
+                self.violations
+                    .push(format!("the founders in the decision of {who} changed"));
             }
         }
     }
@@ -60,8 +73,13 @@ impl InvariantChecker {
     pub(super) fn check_record(&mut self, before: &NodeRecord, after: &NodeRecord) {
         let (was, is) = (&before.founding, &after.founding);
         let knows = |id| is.knowledge.foundings.contains_key(id);
-        let own =
-            |record: &BootstrapRecord| record.knowledge.reports.get(&record.node_id()).map(|own| own.number);
+        let own = |record: &BootstrapRecord| {
+            record
+                .knowledge
+                .reports
+                .get(&record.node_id())
+                .map(|own| own.number)
+        };
         let went_back = [
             ("its epoch", before.epoch > after.epoch),
             ("its id", was.node_id() != is.node_id()),
@@ -71,13 +89,26 @@ impl InvariantChecker {
                 was.accepted.as_ref().map(|accepted| accepted.ballot)
                     > is.accepted.as_ref().map(|accepted| accepted.ballot),
             ),
-            ("an initial configuration", !was.knowledge.foundings.keys().all(knows)),
+            (
+                "an initial configuration",
+                !was.knowledge.foundings.keys().all(knows),
+            ),
             ("its latest report", own(was) > own(is)),
-            ("a retired node", !was.knowledge.retired.keys().all(|id| is.knowledge.retired.contains_key(id))),
-            ("the decision given to its server", was.notes.is_some() && is.notes.is_none()),
+            (
+                "a retired node",
+                !was.knowledge
+                    .retired
+                    .keys()
+                    .all(|id| is.knowledge.retired.contains_key(id)),
+            ),
+            (
+                "the decision given to its server",
+                was.notes.is_some() && is.notes.is_none(),
+            ),
         ];
         for (what, _) in went_back.into_iter().filter(|(_, went_back)| *went_back) {
-            self.violations.push(format!("{} forgot {what}", was.node_id()));
+            self.violations
+                .push(format!("{} forgot {what}", was.node_id()));
         }
     }
 }

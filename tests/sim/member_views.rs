@@ -17,8 +17,12 @@ impl Simulation {
         let host = &mut self.hosts[node];
         if let Some(bare) = host.process.as_mut().and_then(SimProcess::plain_foca_mut) {
             for (addr, status) in bare.changes.drain(..) {
-                let change =
-                    ObservedStatusChange { at, observer: node, subject: self.by_addr[&addr], status };
+                let change = ObservedStatusChange {
+                    at,
+                    observer: node,
+                    subject: self.by_addr[&addr],
+                    status,
+                };
                 self.history.add_change(change);
                 self.history.version += 1;
             }
@@ -29,7 +33,11 @@ impl Simulation {
             return;
         }
         host.seen_index = process.gossip().index();
-        assert_eq!(process.gossip().counters().overlooked, 0, "n{node} published a stale member entry");
+        assert_eq!(
+            process.gossip().counters().overlooked,
+            0,
+            "n{node} published a stale member entry"
+        );
         self.history.version += 1;
         if self.history.is_paused {
             return;
@@ -62,7 +70,11 @@ impl Simulation {
     }
 
     pub(crate) fn status(&self, observer: HostIndex, subject: HostIndex) -> Option<MemberStatus> {
-        if let Some(bare) = self.hosts[observer].process.as_ref().and_then(SimProcess::plain_foca) {
+        if let Some(bare) = self.hosts[observer]
+            .process
+            .as_ref()
+            .and_then(SimProcess::plain_foca)
+        {
             return bare.status(self.id(subject));
         }
         self.gossip(observer).status(self.id(subject))
@@ -82,14 +94,22 @@ impl Simulation {
     /// True if each of `nodes` lists exactly `nodes` as alive, with their metadata.
     pub(crate) fn all_agree(&self, nodes: &[HostIndex]) -> bool {
         nodes.iter().all(|observer| {
-            let alive = self.gossip(*observer).statuses().filter(|status| *status == MemberStatus::Alive);
-            alive.count() == nodes.len() && nodes.iter().all(|subject| self.has_name(*observer, *subject))
+            let alive = self
+                .gossip(*observer)
+                .statuses()
+                .filter(|status| *status == MemberStatus::Alive);
+            alive.count() == nodes.len()
+                && nodes
+                    .iter()
+                    .all(|subject| self.has_name(*observer, *subject))
         })
     }
 
     /// True if each of `nodes` lists all of them, with their metadata, as alive or at worst suspected.
     pub(crate) fn all_know_each_other(&self, nodes: &[HostIndex]) -> bool {
-        nodes.iter().all(|observer| self.knows_all(*observer, nodes))
+        nodes
+            .iter()
+            .all(|observer| self.knows_all(*observer, nodes))
     }
 
     fn knows_all(&self, observer: HostIndex, nodes: &[HostIndex]) -> bool {
@@ -108,7 +128,9 @@ impl Simulation {
         subject: HostIndex,
         status: MemberStatus,
     ) -> bool {
-        observers.iter().all(|observer| self.status(*observer, subject) == Some(status))
+        observers
+            .iter()
+            .all(|observer| self.status(*observer, subject) == Some(status))
     }
 }
 
@@ -118,7 +140,12 @@ pub(crate) fn come_to_know_each_other(nodes: &[HostIndex]) -> impl Fn(&Simulatio
     let doubtful = Cell::new(0);
     move |world| {
         let from_here = nodes[doubtful.get()..].iter();
-        doubtful.set(doubtful.get() + from_here.take_while(|node| world.knows_all(**node, nodes)).count());
+        doubtful.set(
+            doubtful.get()
+                + from_here
+                    .take_while(|node| world.knows_all(**node, nodes))
+                    .count(),
+        );
         if doubtful.get() < nodes.len() {
             return false;
         }

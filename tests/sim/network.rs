@@ -196,7 +196,9 @@ impl Simulation {
     /// Returns the one-way delay: the host's own, plus the distance if the hosts have positions.
     fn latency(&mut self, from: HostIndex, to: Option<HostIndex>) -> Duration {
         let own = Duration::from_micros(self.rng.random_range(200..1_000));
-        let mut way = to.and_then(|to| self.network.distance(from, to)).unwrap_or_default();
+        let mut way = to
+            .and_then(|to| self.network.distance(from, to))
+            .unwrap_or_default();
         if to.is_some_and(|to| self.network.crosses_sites(from, to)) {
             way = way.mul_f64(1.0 + self.network.link_jitter * self.rng.random_range(-1.0..1.0));
         }
@@ -205,7 +207,11 @@ impl Simulation {
 
     /// Returns the payload, with its trailing coordinate replaced by the next false one if `from` is the lying host.
     pub(super) fn forge_coordinate(&self, from: HostIndex, payload: Bytes) -> Bytes {
-        let Some(CoordinateForger { node, false_coordinates: lies }) = &self.network.liar else {
+        let Some(CoordinateForger {
+            node,
+            false_coordinates: lies,
+        }) = &self.network.liar
+        else {
             return payload;
         };
         let cluster = &self.hosts[from].cluster;
@@ -234,8 +240,8 @@ impl Simulation {
         self.traffic.bytes += payload.len() as u64;
         self.hash_packet(SentPacketKind::Datagram, from, to, &payload);
         self.record_datagram(from, to, &payload);
-        let mut lost =
-            self.rng.random_bool(self.network.loss_from(from)) || self.network.count_and_should_drop();
+        let mut lost = self.rng.random_bool(self.network.loss_from(from))
+            || self.network.count_and_should_drop();
         if let Some(count) = &mut self.traffic.coordinates {
             let opened = wire::open(&self.hosts[from].cluster, &payload);
             *count += u64::from(opened.is_ok_and(|(_, message)| is_coordinate(message)));
@@ -252,40 +258,85 @@ impl Simulation {
         let payload = self.forge_coordinate(from, payload);
         if !lost && !self.network.is_cut(from, to) && !self.network.udp_cuts.contains(&(from, to)) {
             let from = self.hosts[from].addr;
-            if let Some(DatagramDuplication { fraction: share, max_delay: latest }) =
-                &self.network.duplication
+            if let Some(DatagramDuplication {
+                fraction: share,
+                max_delay: latest,
+            }) = &self.network.duplication
                 && self.rng.random_bool(*share)
             {
                 let late = latest.mul_f64(self.rng.random());
-                self.push(at + late, SimEvent::Datagram { from, to, payload: payload.clone() });
+                self.push(
+                    at + late,
+                    SimEvent::Datagram {
+                        from,
+                        to,
+                        payload: payload.clone(),
+                    },
+                );
             }
             self.push(at, SimEvent::Datagram { from, to, payload });
         }
     }
 
     pub(super) fn open_stream(&mut self, from: HostIndex, dial: Dial) {
-        let Dial { exchange, to, frame, connect_within, .. } = dial;
+        let Dial {
+            exchange,
+            to,
+            frame,
+            connect_within,
+            ..
+        } = dial;
         let boot = self.hosts[from].boot;
         self.hash_packet(SentPacketKind::Dial, from, to, &frame);
         self.record_request(from, to, &frame);
         let answer = Err(DialError::Unreached(connect_within));
-        let unreached = SimEvent::Reply { to: from, boot, exchange, answer };
+        let unreached = SimEvent::Reply {
+            to: from,
+            boot,
+            exchange,
+            answer,
+        };
         let Some(to) = self.route_stream(from, exchange, to) else {
             return self.push(self.now + connect_within, unreached);
         };
         // `Request::Bootstrap` is a CBOR pair that begins with the variant number 2.
         if let Some(loss) = self.network.bootstrap_loss
-            && matches!(wire::open(&self.hosts[from].cluster, &frame), Ok((Kind::Request, [0x82, 2, ..])))
+            && matches!(
+                wire::open(&self.hosts[from].cluster, &frame),
+                Ok((Kind::Request, [0x82, 2, ..]))
+            )
         {
-            self.push(self.now, SimEvent::Reply { to: from, boot, exchange, answer: Err(DialError::Closed) });
+            self.push(
+                self.now,
+                SimEvent::Reply {
+                    to: from,
+                    boot,
+                    exchange,
+                    answer: Err(DialError::Closed),
+                },
+            );
             return self.send_unreliably(from, to, exchange, &frame, loss);
         }
-        let shakes_hands = (1.0 - self.network.loss_from(from)) * (1.0 - self.network.loss_from(to));
+        let shakes_hands =
+            (1.0 - self.network.loss_from(from)) * (1.0 - self.network.loss_from(to));
         let is_late = connect_within < HANDSHAKE_RETRY && !self.rng.random_bool(shakes_hands);
-        if self.network.is_cut_either_way(from, to) || self.network.count_and_should_drop() || is_late {
+        if self.network.is_cut_either_way(from, to)
+            || self.network.count_and_should_drop()
+            || is_late
+        {
             return self.push(self.now + connect_within, unreached);
         }
-        self.send_stream(from, to, SimEvent::Request { from, boot, exchange, to, frame });
+        self.send_stream(
+            from,
+            to,
+            SimEvent::Request {
+                from,
+                boot,
+                exchange,
+                to,
+                frame,
+            },
+        );
     }
 
     /// Delivers up to two copies of a request, one in twenty of them late. Unlike TCP, this needs no return path.
@@ -300,10 +351,23 @@ impl Simulation {
         self.network.bootstrap_messages += 1;
         for _ in 0..self.rng.random_range(1..=2) {
             if !self.network.is_cut(from, to) && !self.rng.random_bool(loss) {
-                let max_delay = if self.rng.random_ratio(1, 20) { 3_000 } else { 30 };
+                let max_delay = if self.rng.random_ratio(1, 20) {
+                    3_000
+                } else {
+                    30
+                };
                 let at = self.now + Duration::from_millis(self.rng.random_range(1..max_delay));
                 // No process has the number 0, so the reply is discarded.
-                self.push(at, SimEvent::Request { from, boot: 0, exchange, to, frame: frame.clone() });
+                self.push(
+                    at,
+                    SimEvent::Request {
+                        from,
+                        boot: 0,
+                        exchange,
+                        to,
+                        frame: frame.clone(),
+                    },
+                );
             }
         }
     }
@@ -327,14 +391,26 @@ impl Simulation {
         let at = self.now + self.latency(from, Some(to)) * 2 + late.min(2 * STREAM_TIMEOUT);
         let broken = late > STREAM_TIMEOUT || self.network.is_cut_either_way(from, to);
         let dialler = match &event {
-            SimEvent::Request { from, boot, exchange, .. } => Some((*from, *boot, *exchange)),
-            SimEvent::Reply { to, boot, exchange, .. } => Some((*to, *boot, *exchange)),
+            SimEvent::Request {
+                from,
+                boot,
+                exchange,
+                ..
+            } => Some((*from, *boot, *exchange)),
+            SimEvent::Reply {
+                to, boot, exchange, ..
+            } => Some((*to, *boot, *exchange)),
             SimEvent::Datagram { .. } | SimEvent::Wake(_) | SimEvent::Heartbeat(..) => None,
         };
         match dialler {
             Some((to, boot, exchange)) if broken => {
                 let answer = Err(DialError::Failed("timed out".to_owned()));
-                let reply = SimEvent::Reply { to, boot, exchange, answer };
+                let reply = SimEvent::Reply {
+                    to,
+                    boot,
+                    exchange,
+                    answer,
+                };
                 self.push(self.now + STREAM_TIMEOUT, reply);
             }
             _ => self.push(at, event),

@@ -14,8 +14,8 @@ use chronik_core::{
     node::{Epoch, NodeId},
 };
 use foca::{
-    AccumulatingRuntime, Config, Foca, Header, Member, Message, NoCustomBroadcast, OwnedNotification, State,
-    Timer,
+    AccumulatingRuntime, Config, Foca, Header, Member, Message, NoCustomBroadcast,
+    OwnedNotification, State, Timer,
 };
 use rand::{SeedableRng as _, rngs::StdRng};
 
@@ -46,7 +46,9 @@ impl PlainFoca {
     pub(super) fn add_members(&mut self, members: impl Iterator<Item = Peer>, now: Instant) {
         let me = self.foca.identity().id;
         let members = members.filter(|peer| peer.id != me).map(Member::alive);
-        self.call(now, |foca, runtime| foca.apply_many(members, false, runtime));
+        self.call(now, |foca, runtime| {
+            foca.apply_many(members, false, runtime)
+        });
         self.changes.clear();
     }
 
@@ -59,7 +61,12 @@ impl PlainFoca {
             && entry.key().0 <= now
         {
             let timer = entry.remove();
-            if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer {
+            if let Timer::ChangeSuspectToDown {
+                member_id,
+                incarnation,
+                ..
+            } = &timer
+            {
                 let suspect = |member: &&Member<Peer>| {
                     member.id() == member_id
                         && member.incarnation() == *incarnation
@@ -79,7 +86,10 @@ impl PlainFoca {
 
     /// Returns a member's status as this node sees it.
     pub(super) fn status(&self, id: NodeId) -> Option<MemberStatus> {
-        let member = self.foca.iter_membership_state().find(|member| member.id().id == id)?;
+        let member = self
+            .foca
+            .iter_membership_state()
+            .find(|member| member.id().id == id)?;
         Some(match member.state() {
             State::Alive => MemberStatus::Alive,
             State::Suspect => MemberStatus::Suspect,
@@ -107,12 +117,19 @@ impl PlainFoca {
             self.timers.insert((now + after, rank, self.armed), timer);
         }
         while let Some((peer, payload)) = self.runtime.to_send() {
-            self.transmits.push_back(Transmit { to: peer.addr(), payload });
+            self.transmits.push_back(Transmit {
+                to: peer.addr(),
+                payload,
+            });
         }
         while let Some(notification) = self.runtime.to_notify() {
             match notification {
-                OwnedNotification::MemberUp(peer) => self.changes.push((peer.addr(), MemberStatus::Alive)),
-                OwnedNotification::MemberDown(peer) => self.changes.push((peer.addr(), MemberStatus::Failed)),
+                OwnedNotification::MemberUp(peer) => {
+                    self.changes.push((peer.addr(), MemberStatus::Alive))
+                }
+                OwnedNotification::MemberDown(peer) => {
+                    self.changes.push((peer.addr(), MemberStatus::Failed))
+                }
                 OwnedNotification::Rename(..)
                 | OwnedNotification::Active
                 | OwnedNotification::Idle
@@ -140,7 +157,9 @@ struct PlainFocaCodecError;
 const PEER_LEN: usize = 16 + 4 + 2 + 8 + 2;
 
 fn encode_peer(peer: &Peer, out: &mut impl BufMut) {
-    let SocketAddr::V4(addr) = peer.addr() else { panic!("the simulated network is IPv4") };
+    let SocketAddr::V4(addr) = peer.addr() else {
+        panic!("the simulated network is IPv4")
+    };
     out.put_slice(peer.id.as_bytes());
     out.put_slice(&addr.ip().octets());
     out.put_u16(addr.port());
@@ -175,10 +194,22 @@ impl foca::Codec<Peer> for PlainFocaCodec {
         let (tag, number, peer) = match &header.message {
             Message::Ping(number) => (1, *number, None),
             Message::Ack(number) => (2, *number, None),
-            Message::PingReq { target, probe_number } => (3, *probe_number, Some(target)),
-            Message::IndirectPing { origin, probe_number } => (4, *probe_number, Some(origin)),
-            Message::IndirectAck { target, probe_number } => (5, *probe_number, Some(target)),
-            Message::ForwardedAck { origin, probe_number } => (6, *probe_number, Some(origin)),
+            Message::PingReq {
+                target,
+                probe_number,
+            } => (3, *probe_number, Some(target)),
+            Message::IndirectPing {
+                origin,
+                probe_number,
+            } => (4, *probe_number, Some(origin)),
+            Message::IndirectAck {
+                target,
+                probe_number,
+            } => (5, *probe_number, Some(target)),
+            Message::ForwardedAck {
+                origin,
+                probe_number,
+            } => (6, *probe_number, Some(origin)),
             Message::Announce => (7, 0, None),
             Message::Feed => (8, 0, None),
             Message::Gossip => (9, 0, None),
@@ -201,10 +232,22 @@ impl foca::Codec<Peer> for PlainFocaCodec {
         let message = match tag {
             1 => Message::Ping(probe_number),
             2 => Message::Ack(probe_number),
-            3 => Message::PingReq { target: decode_peer(&mut bytes)?, probe_number },
-            4 => Message::IndirectPing { origin: decode_peer(&mut bytes)?, probe_number },
-            5 => Message::IndirectAck { target: decode_peer(&mut bytes)?, probe_number },
-            6 => Message::ForwardedAck { origin: decode_peer(&mut bytes)?, probe_number },
+            3 => Message::PingReq {
+                target: decode_peer(&mut bytes)?,
+                probe_number,
+            },
+            4 => Message::IndirectPing {
+                origin: decode_peer(&mut bytes)?,
+                probe_number,
+            },
+            5 => Message::IndirectAck {
+                target: decode_peer(&mut bytes)?,
+                probe_number,
+            },
+            6 => Message::ForwardedAck {
+                origin: decode_peer(&mut bytes)?,
+                probe_number,
+            },
             7 => Message::Announce,
             8 => Message::Feed,
             9 => Message::Gossip,
@@ -212,7 +255,12 @@ impl foca::Codec<Peer> for PlainFocaCodec {
             11 => Message::TurnUndead,
             _ => return Err(PlainFocaCodecError),
         };
-        Ok(Header { src, src_incarnation, dst, message })
+        Ok(Header {
+            src,
+            src_incarnation,
+            dst,
+            message,
+        })
     }
 
     fn encode_member(

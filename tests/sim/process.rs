@@ -37,7 +37,9 @@ impl SimProcess {
         match self {
             Self::Gossip(gossip) => {
                 let ids = std::iter::from_fn(|| gossip.poll_change()).collect::<Vec<_>>();
-                let kept = ids.into_iter().filter(|id| gossip.status(*id).is_some_and(&is_kept));
+                let kept = ids
+                    .into_iter()
+                    .filter(|id| gossip.status(*id).is_some_and(&is_kept));
                 kept.filter_map(|id| gossip.member(id)).collect()
             }
             Self::Machine(machine) => machine.membership().members.values().cloned().collect(),
@@ -89,7 +91,12 @@ impl SimProcess {
         }
     }
 
-    pub(super) fn handle_request(&mut self, from: SocketAddr, frame: &[u8], now: Instant) -> Option<Bytes> {
+    pub(super) fn handle_request(
+        &mut self,
+        from: SocketAddr,
+        frame: &[u8],
+        now: Instant,
+    ) -> Option<Bytes> {
         match self {
             Self::Gossip(gossip) => gossip.handle_request(from, &mut frame.to_vec(), now),
             Self::Machine(machine) => machine.handle_request(from, &mut frame.to_vec(), now),
@@ -135,7 +142,11 @@ impl SimProcess {
             Self::Gossip(gossip) => gossip.poll_timeout(),
             Self::Machine(machine) => {
                 let refresh = now + Duration::from_secs(1);
-                Some(machine.poll_timeout().map_or(refresh, |due| due.min(refresh)))
+                Some(
+                    machine
+                        .poll_timeout()
+                        .map_or(refresh, |due| due.min(refresh)),
+                )
             }
             Self::PlainFoca(bare) => bare.poll_timeout(),
         }
@@ -151,7 +162,9 @@ impl SimProcess {
 
     /// Applies a gossip key change requested by a member, as the real agent does to its key file.
     pub(super) fn change_keys(&mut self, change: &KeyChange) {
-        let Some(gossip) = self.gossip_mut() else { return };
+        let Some(gossip) = self.gossip_mut() else {
+            return;
+        };
         let mut keyring = gossip.keyring().unwrap().clone();
         match change.apply(&mut keyring) {
             Ok(()) => gossip.set_keyring(keyring),

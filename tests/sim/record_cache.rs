@@ -8,7 +8,8 @@ use chronik_core::{
     signing::SignatureWithKey,
 };
 
-type SharedRecordCache = BTreeMap<(NodeId, Stamp), BTreeMap<(SignatureWithKey, Box<[u8]>), Arc<Record>>>;
+type SharedRecordCache =
+    BTreeMap<(NodeId, Stamp), BTreeMap<(SignatureWithKey, Box<[u8]>), Arc<Record>>>;
 
 thread_local! {
     static RECORDS: RefCell<SharedRecordCache> = RefCell::default();

@@ -47,17 +47,29 @@ impl Simulation {
         self.record_packet(PacketTransport::Stream, from, to, bytes);
     }
 
-    fn record_packet(&mut self, carrier: PacketTransport, from: HostIndex, to: SocketAddr, bytes: &Bytes) {
+    fn record_packet(
+        &mut self,
+        carrier: PacketTransport,
+        from: HostIndex,
+        to: SocketAddr,
+        bytes: &Bytes,
+    ) {
         let from = self.hosts[from].addr;
         if let Some(tape) = &mut self.traffic.recording {
-            tape.push(RecordedPacket { from, to, bytes: bytes.clone(), transport: carrier });
+            tape.push(RecordedPacket {
+                from,
+                to,
+                bytes: bytes.clone(),
+                transport: carrier,
+            });
         }
     }
 
     /// Returns the destinations of the recorded TCP connections.
     pub(crate) fn dialled(&self) -> impl Iterator<Item = SocketAddr> {
         let tape = self.traffic.recording.iter().flatten();
-        tape.filter(|packet| packet.transport == PacketTransport::Stream).map(|packet| packet.to)
+        tape.filter(|packet| packet.transport == PacketTransport::Stream)
+            .map(|packet| packet.to)
     }
 
     /// Sends each packet again, at once, to its addressee and to every other host. Returns how many requests were
@@ -67,7 +79,9 @@ impl Simulation {
         for packet in tape {
             for node in 0..self.hosts.len() {
                 let (here, now) = (self.hosts[node].addr, self.now);
-                let Some(process) = self.hosts[node].process.as_mut() else { continue };
+                let Some(process) = self.hosts[node].process.as_mut() else {
+                    continue;
+                };
                 if packet.transport == PacketTransport::Stream {
                     let answer = process.handle_request(packet.from, &packet.bytes, now);
                     answered += usize::from(answer.is_some_and(|answer| answer.len() > 64));
@@ -85,15 +99,30 @@ impl Simulation {
 
     /// Replaces a running process's gossip keys.
     pub(crate) fn set_keyring(&mut self, node: HostIndex, keyring: &Keyring) {
-        let gossip = self.hosts[node].process.as_mut().and_then(SimProcess::gossip_mut);
-        gossip.expect("the host runs only gossip").set_keyring(keyring.clone());
+        let gossip = self.hosts[node]
+            .process
+            .as_mut()
+            .and_then(SimProcess::gossip_mut);
+        gossip
+            .expect("the host runs only gossip")
+            .set_keyring(keyring.clone());
     }
 
     /// Makes a running process ask all members for their keys, and waits for the answers.
-    pub(crate) fn query_keys(&mut self, node: HostIndex, change: Option<KeyChange>) -> Vec<MemberKeys> {
+    pub(crate) fn query_keys(
+        &mut self,
+        node: HostIndex,
+        change: Option<KeyChange>,
+    ) -> Vec<MemberKeys> {
         let now = self.now;
-        let gossip = self.hosts[node].process.as_mut().and_then(SimProcess::gossip_mut);
-        let asked = gossip.expect("the host runs only gossip").ask_keys(change, now).expect("it has keys");
+        let gossip = self.hosts[node]
+            .process
+            .as_mut()
+            .and_then(SimProcess::gossip_mut);
+        let asked = gossip
+            .expect("the host runs only gossip")
+            .ask_keys(change, now)
+            .expect("it has keys");
         self.drain(node);
         let answered = |world: &Self| {
             world.history.events.iter().find_map(|(_, event)| {

@@ -9,8 +9,9 @@ use std::{
 
 use chronik_core::{
     bootstrap::{
-        self, BallotTiming, BootstrapPolicy, ClusterId, Decision, DirectiveScope, EstablishedReport,
-        FounderExpectation, NodeRecord, Reason, SeedGate, ServerJoinMethod, ServerReport, VoterRef,
+        self, BallotTiming, BootstrapPolicy, ClusterId, Decision, DirectiveScope,
+        EstablishedReport, FounderExpectation, NodeRecord, Reason, SeedGate, ServerJoinMethod,
+        ServerReport, VoterRef,
     },
     gossip::Gossip,
     machine::Machine,
@@ -70,7 +71,10 @@ pub(crate) struct SimDiskFaults {
 impl SimDiskFaults {
     /// The usual share of writes that end in a crash: 2 % before, 2 % after.
     pub(crate) fn failing() -> Self {
-        Self { crashes: 20, ..Self::default() }
+        Self {
+            crashes: 20,
+            ..Self::default()
+        }
     }
 }
 
@@ -92,7 +96,11 @@ impl SimServer {
 
 impl Simulation {
     /// Adds a host with the full state machine, without starting it.
-    pub(crate) fn add_server(&mut self, plan: SimBootstrapSettings, seeds: Vec<SocketAddr>) -> HostIndex {
+    pub(crate) fn add_server(
+        &mut self,
+        plan: SimBootstrapSettings,
+        seeds: Vec<SocketAddr>,
+    ) -> HostIndex {
         let node = self.add_host("chronik", seeds);
         self.hosts[node].bootstrap_settings = Some(plan);
         node
@@ -102,14 +110,17 @@ impl Simulation {
     pub(crate) fn add_servers(&mut self, count: usize, expect: u16) -> Vec<HostIndex> {
         let first = self.hosts.len();
         let seeds: Vec<_> = (first..first + count).map(Self::addr_of).collect();
-        (0..count).map(|_| self.add_server(SimBootstrapSettings::expect(expect), seeds.clone())).collect()
+        (0..count)
+            .map(|_| self.add_server(SimBootstrapSettings::expect(expect), seeds.clone()))
+            .collect()
     }
 
     /// Starts new servers, and waits until they have bootstrapped a cluster and settled.
     pub(crate) fn bootstrap(&mut self, nodes: &[HostIndex], limit: Duration) {
         self.start_all(nodes);
         let took = self.run_until(limit, |world| {
-            let decided = |node: &HostIndex| !matches!(world.decision(*node), Decision::Wait { .. });
+            let decided =
+                |node: &HostIndex| !matches!(world.decision(*node), Decision::Wait { .. });
             nodes.iter().all(decided) && world.all_agree(nodes)
         });
         assert!(took.is_some(), "not bootstrapped\n{}", self.describe());
@@ -118,7 +129,10 @@ impl Simulation {
 
     /// Attaches a local server that sends heartbeats to an agent that is not yet running.
     pub(crate) fn attach_server(&mut self, node: HostIndex) {
-        self.hosts[node].server = Some(SimServer { number: 1, cluster: None });
+        self.hosts[node].server = Some(SimServer {
+            number: 1,
+            cluster: None,
+        });
     }
 
     /// Destroys the local server's data. The agent keeps its state.
@@ -134,9 +148,12 @@ impl Simulation {
     /// Reports to the agent that its state cannot be written to disk.
     pub(crate) fn fail_disk(&mut self, node: HostIndex) {
         let now = self.now;
-        self.machine_mut(node)
-            .unwrap()
-            .handle_fault(Reason::Fault { why: "no space left on device".to_owned() }, now);
+        self.machine_mut(node).unwrap().handle_fault(
+            Reason::Fault {
+                why: "no space left on device".to_owned(),
+            },
+            now,
+        );
         self.drain(node);
     }
 
@@ -170,8 +187,10 @@ impl Simulation {
         self.wipe(node);
         if self.disk.keeps_id {
             let record = bootstrap::BootstrapRecord::blank(key);
-            self.hosts[node].disk =
-                Some(NodeRecord { epoch: chronik_core::node::Epoch(0), founding: record });
+            self.hosts[node].disk = Some(NodeRecord {
+                epoch: chronik_core::node::Epoch(0),
+                founding: record,
+            });
         }
     }
 
@@ -201,7 +220,11 @@ impl Simulation {
     }
 
     pub(crate) fn machine(&self, node: HostIndex) -> &Machine {
-        self.hosts[node].process.as_ref().and_then(SimProcess::machine).unwrap()
+        self.hosts[node]
+            .process
+            .as_ref()
+            .and_then(SimProcess::machine)
+            .unwrap()
     }
 
     /// Calls `input` with the state machine of a running node, and saves and sends what follows from it.
@@ -217,7 +240,10 @@ impl Simulation {
     }
 
     pub(crate) fn machine_mut(&mut self, node: HostIndex) -> Option<&mut Machine> {
-        self.hosts[node].process.as_mut().and_then(SimProcess::machine_mut)
+        self.hosts[node]
+            .process
+            .as_mut()
+            .and_then(SimProcess::machine_mut)
     }
 
     /// Gives an agent the zone that a provider reports for it.
@@ -252,17 +278,23 @@ impl Simulation {
     pub(crate) fn reasons(&self, node: HostIndex) -> &[Reason] {
         match self.decision(node) {
             Decision::Wait { reasons } => reasons,
-            Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) | Decision::Conflict(_) => &[],
+            Decision::Bootstrap(_)
+            | Decision::Resume(_)
+            | Decision::Join(_)
+            | Decision::Conflict(_) => &[],
         }
     }
 
     /// True if the rollback guard holds this server back, and no majority of the voters' agents is running.
     pub(crate) fn lacks_majority(&self, node: HostIndex) -> bool {
-        let Some(cluster) = &self.machine(node).founding().cluster else { return false };
+        let Some(cluster) = &self.machine(node).founding().cluster else {
+            return false;
+        };
         let running = (0..self.hosts.len()).filter(|other| {
             self.is_running(*other) && cluster.has_voter(self.record(*other).founding.node_id())
         });
-        super::invariants::is_guarded(self.reasons(node)) && 2 * running.count() <= cluster.voters.len()
+        super::invariants::is_guarded(self.reasons(node))
+            && 2 * running.count() <= cluster.voters.len()
     }
 
     /// The codes of the reasons to wait.
@@ -274,7 +306,11 @@ impl Simulation {
     pub(crate) fn describe(&self) -> String {
         let line = |node: HostIndex| {
             let host = &self.hosts[node];
-            let why = if self.is_running(node) { self.reason_codes(node).join(",") } else { String::new() };
+            let why = if self.is_running(node) {
+                self.reason_codes(node).join(",")
+            } else {
+                String::new()
+            };
             format!(
                 "  {} {} {} {why}",
                 host.name,
@@ -316,7 +352,10 @@ impl Simulation {
         let boot = host.boot;
         if host.server.is_some() {
             let after = self.rng.random_range(10..500);
-            self.push(self.now + Duration::from_millis(after), SimEvent::Heartbeat(node, boot));
+            self.push(
+                self.now + Duration::from_millis(after),
+                SimEvent::Heartbeat(node, boot),
+            );
         }
     }
 
@@ -327,8 +366,12 @@ impl Simulation {
 
     fn save_succession(&mut self, node: HostIndex) {
         let host = &mut self.hosts[node];
-        let Some((_, stored)) = &mut host.succession else { return };
-        let Some(machine) = host.process.as_mut().and_then(SimProcess::machine_mut) else { return };
+        let Some((_, stored)) = &mut host.succession else {
+            return;
+        };
+        let Some(machine) = host.process.as_mut().and_then(SimProcess::machine_mut) else {
+            return;
+        };
 
         while let Some(record) = machine.poll_succession_save() {
             *stored = Some(record.clone());
@@ -364,7 +407,10 @@ impl Simulation {
     }
 
     pub(super) fn check_decision(&mut self, node: HostIndex) {
-        let id = self.hosts[node].disk.as_ref().map(|disk| disk.founding.node_id());
+        let id = self.hosts[node]
+            .disk
+            .as_ref()
+            .map(|disk| disk.founding.node_id());
         if let (Some(SimProcess::Machine(machine)), Some(id)) = (&self.hosts[node].process, id) {
             let index = machine.founding().index + machine.quorum().index;
             self.invariants.check_decision(id, machine.founding());
@@ -378,13 +424,17 @@ impl Simulation {
     pub(super) fn send_heartbeat(&mut self, node: HostIndex, boot: u32) {
         let now = self.now;
         let host = &mut self.hosts[node];
-        let (Some(SimProcess::Machine(machine)), Some(server)) = (&mut host.process, &mut host.server) else {
+        let (Some(SimProcess::Machine(machine)), Some(server)) =
+            (&mut host.process, &mut host.server)
+        else {
             return;
         };
         if host.boot != boot {
             return;
         }
-        let server_id = format!("{}-{}", host.name, server.number).try_into().unwrap();
+        let server_id = format!("{}-{}", host.name, server.number)
+            .try_into()
+            .unwrap();
         let report = ServerReport {
             has_state: server.cluster.is_some(),
             cluster_id: server.cluster,
@@ -396,14 +446,17 @@ impl Simulation {
         machine.server_asks(Some(&server_id), now);
         self.drain(node);
         let host = &mut self.hosts[node];
-        let (Some(SimProcess::Machine(machine)), Some(server)) = (&mut host.process, &mut host.server) else {
+        let (Some(SimProcess::Machine(machine)), Some(server)) =
+            (&mut host.process, &mut host.server)
+        else {
             return;
         };
         match machine.founding().decision.clone() {
             Decision::Bootstrap(group) => {
                 server.cluster = Some(group.cluster_id);
-                let voters =
-                    (1_u16..).zip(&group.founders).map(|(ordinal, _)| VoterRef::Ordinal(ordinal).into());
+                let voters = (1_u16..)
+                    .zip(&group.founders)
+                    .map(|(ordinal, _)| VoterRef::Ordinal(ordinal).into());
                 let report = EstablishedReport {
                     cluster_id: group.cluster_id,
                     config_index: Some(1),
@@ -414,7 +467,9 @@ impl Simulation {
                 machine.bootstrap().established(&report, now).unwrap();
                 self.drain(node);
             }
-            Decision::Resume(group) | Decision::Join(group) => server.cluster = Some(group.cluster_id),
+            Decision::Resume(group) | Decision::Join(group) => {
+                server.cluster = Some(group.cluster_id)
+            }
             Decision::Wait { .. } | Decision::Conflict(_) => {}
         }
         self.retry_heartbeat(SimEvent::Heartbeat(node, boot));

@@ -33,7 +33,12 @@ impl Deployments {
             world.list_in_provider(hosts, addrs(&world, hosts));
             world.start_all(hosts);
         }
-        let mut both = Self { world, production, staging, seed };
+        let mut both = Self {
+            world,
+            production,
+            staging,
+            seed,
+        };
         both.assert_apart_after(20 * SECOND);
         (0..6).for_each(|host| both.world.save_peers(host));
         both
@@ -43,23 +48,40 @@ impl Deployments {
     fn reuse_address(&mut self) -> HostIndex {
         let terminated = self.production.pop().unwrap();
         self.world.crash(terminated);
-        self.world.list_in_provider(&self.production, addrs(&self.world, &self.production));
+        self.world
+            .list_in_provider(&self.production, addrs(&self.world, &self.production));
         let newcomer = self.world.add_host("chronik", vec![]);
-        self.world.move_to_address(newcomer, Simulation::addr_of(terminated));
+        self.world
+            .move_to_address(newcomer, Simulation::addr_of(terminated));
         self.staging.push(newcomer);
-        self.world.list_in_provider(&self.staging, addrs(&self.world, &self.staging));
+        self.world
+            .list_in_provider(&self.staging, addrs(&self.world, &self.staging));
         newcomer
     }
 
     #[track_caller]
     fn assert_apart_after(&mut self, time: Duration) {
         self.world.run_for(time);
-        for (own, other) in [(&self.production, &self.staging), (&self.staging, &self.production)] {
-            for (observer, subject) in own.iter().flat_map(|one| other.iter().map(move |two| (*one, *two))) {
+        for (own, other) in [
+            (&self.production, &self.staging),
+            (&self.staging, &self.production),
+        ] {
+            for (observer, subject) in own
+                .iter()
+                .flat_map(|one| other.iter().map(move |two| (*one, *two)))
+            {
                 let known = self.world.gossip(observer).metadata(self.world.id(subject));
-                assert!(known.is_none(), "seed {}: n{observer} has learnt of n{subject}", self.seed);
+                assert!(
+                    known.is_none(),
+                    "seed {}: n{observer} has learnt of n{subject}",
+                    self.seed
+                );
             }
-            assert!(self.world.all_agree(own), "seed {}: {own:?} have not converged", self.seed);
+            assert!(
+                self.world.all_agree(own),
+                "seed {}: {own:?} have not converged",
+                self.seed
+            );
         }
     }
 }
@@ -92,7 +114,13 @@ fn stale_static_list_merges_deployments() {
         both.world.list_in_provider(&both.production, stale);
         both.world.start(newcomer);
         let all = [&both.production[..], &both.staging].concat();
-        assert!(both.world.run_until(MINUTE, |world| world.all_agree(&all)).is_some(), "seed {}", both.seed);
+        assert!(
+            both.world
+                .run_until(MINUTE, |world| world.all_agree(&all))
+                .is_some(),
+            "seed {}",
+            both.seed
+        );
     });
 }
 
@@ -100,11 +128,15 @@ fn stale_static_list_merges_deployments() {
 #[test]
 fn address_of_member_that_is_still_listed_alive_does_not_merge_deployments() {
     each_seed(|both| {
-        both.production.iter().for_each(|host| both.world.pause(*host));
+        both.production
+            .iter()
+            .for_each(|host| both.world.pause(*host));
         let newcomer = both.reuse_address();
         both.world.start(newcomer);
         both.world.run_for(MINUTE);
-        both.production.iter().for_each(|host| both.world.resume(*host));
+        both.production
+            .iter()
+            .for_each(|host| both.world.resume(*host));
         both.assert_apart_after(MINUTE);
     });
 }
@@ -112,7 +144,9 @@ fn address_of_member_that_is_still_listed_alive_does_not_merge_deployments() {
 #[test]
 fn outdated_seed_introduces_nobody_while_the_provider_is_down() {
     each_seed(|both| {
-        both.production.iter().for_each(|host| both.world.set_provider_down(*host, true));
+        both.production
+            .iter()
+            .for_each(|host| both.world.set_provider_down(*host, true));
         let newcomer = both.reuse_address();
         both.world.start(newcomer);
         both.assert_apart_after(2 * MINUTE);
@@ -122,7 +156,9 @@ fn outdated_seed_introduces_nobody_while_the_provider_is_down() {
 #[test]
 fn full_restart_without_a_provider_finds_only_the_remembered_members() {
     each_seed(|both| {
-        both.production.iter().for_each(|host| both.world.crash(*host));
+        both.production
+            .iter()
+            .for_each(|host| both.world.crash(*host));
         let newcomer = both.reuse_address();
         both.world.start(newcomer);
         for host in &both.production {
@@ -139,7 +175,9 @@ fn operator_vouches_only_for_the_first_agent_at_an_address() {
     each_seed(|both| {
         let joined = both.world.add_host("chronik", vec![]);
         both.world.start(joined);
-        both.world.drive_gossip(0, |gossip, now| gossip.join([Simulation::addr_of(joined)], now));
+        both.world.drive_gossip(0, |gossip, now| {
+            gossip.join([Simulation::addr_of(joined)], now)
+        });
         both.production.push(joined);
         both.assert_apart_after(10 * SECOND);
         let newcomer = both.reuse_address();
@@ -154,7 +192,8 @@ fn members_that_swap_addresses_in_a_full_restart_find_each_other() {
         for host in &both.production {
             both.world.crash(*host);
             both.world.set_provider_down(*host, true);
-            both.world.move_to_address(*host, Simulation::addr_of((host + 1) % 3));
+            both.world
+                .move_to_address(*host, Simulation::addr_of((host + 1) % 3));
         }
         both.world.start_all(&both.production);
         both.assert_apart_after(20 * SECOND);
@@ -179,7 +218,9 @@ fn replacement_at_the_same_address_is_found_by_the_others() {
 #[test]
 fn partition_heals_while_the_provider_is_down() {
     each_seed(|both| {
-        both.production.iter().for_each(|host| both.world.set_provider_down(*host, true));
+        both.production
+            .iter()
+            .for_each(|host| both.world.set_provider_down(*host, true));
         both.world.cut(&[0, 1], &[2]);
         both.world.run_for(MINUTE);
         assert_eq!(both.world.status(0, 2), Some(MemberStatus::Failed));

@@ -48,14 +48,19 @@ impl BootstrapFaultRun {
         let count = rng.random_range(usize::from(expect).max(3)..=max.min(7));
         // A seed that never answers counts as a server, as it does for the agents.
         let dead = rng.random_range(0..=(max - count).min(2));
-        let addrs: Vec<_> = (0..count).chain(200..200 + dead).map(Simulation::addr_of).collect();
+        let addrs: Vec<_> = (0..count)
+            .chain(200..200 + dead)
+            .map(Simulation::addr_of)
+            .collect();
         let listed_everywhere = rng.random_bool(0.5);
         let mut nodes = Vec::new();
         for number in 0..count {
             let mut seeds = addrs.clone();
             if !listed_everywhere {
                 // Each server lists an earlier one, so that the graph of seeds is connected, and few others.
-                let earlier = number.checked_sub(1).map(|last| addrs[rng.random_range(0..=last)]);
+                let earlier = number
+                    .checked_sub(1)
+                    .map(|last| addrs[rng.random_range(0..=last)]);
                 seeds.retain(|addr| Some(*addr) == earlier || rng.random_bool(0.2));
             }
             nodes.push(world.add_server(SimBootstrapSettings::expect(expect), seeds));
@@ -67,20 +72,45 @@ impl BootstrapFaultRun {
             }
         }
         if count > usize::from(expect) && rng.random_bool(0.3) {
-            world.change_settings(nodes[0], |plan| *plan = SimBootstrapSettings::expect(expect + 1));
+            world.change_settings(nodes[0], |plan| {
+                *plan = SimBootstrapSettings::expect(expect + 1)
+            });
         }
         world.network.loss = rng.random_range(0.0..0.3);
         world.disk = disk;
-        let log =
-            format!("expect {expect}, {count} servers, {dead} dead seeds, {:.2} lost\n", world.network.loss);
+        let log = format!(
+            "expect {expect}, {count} servers, {dead} dead seeds, {:.2} lost\n",
+            world.network.loss
+        );
         // A wiped server that keeps its id does not count as another node.
-        let spare = if world.disk.keeps_id { usize::MAX } else { max - count - dead };
-        Self { world, rng, expect, nodes, spare, log }
+        let spare = if world.disk.keeps_id {
+            usize::MAX
+        } else {
+            max - count - dead
+        };
+        Self {
+            world,
+            rng,
+            expect,
+            nodes,
+            spare,
+            log,
+        }
     }
 
     fn note(&mut self, what: &str) {
-        let words: Vec<_> = self.nodes.iter().map(|node| self.world.decision_name(*node)).collect();
-        writeln!(self.log, "{:?} {what}: {}", self.world.elapsed(), words.join(" ")).unwrap();
+        let words: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|node| self.world.decision_name(*node))
+            .collect();
+        writeln!(
+            self.log,
+            "{:?} {what}: {}",
+            self.world.elapsed(),
+            words.join(" ")
+        )
+        .unwrap();
     }
 
     fn pick(&mut self) -> HostIndex {
@@ -120,7 +150,12 @@ impl BootstrapFaultRun {
             5 => {
                 let mut side = self.nodes.clone();
                 side.retain(|_| self.rng.random_bool(0.5));
-                let rest: Vec<_> = self.nodes.iter().copied().filter(|node| !side.contains(node)).collect();
+                let rest: Vec<_> = self
+                    .nodes
+                    .iter()
+                    .copied()
+                    .filter(|node| !side.contains(node))
+                    .collect();
                 self.world.cut(&side, &rest);
                 "cut"
             }
@@ -133,11 +168,15 @@ impl BootstrapFaultRun {
                 "heal"
             }
             9 if self.rng.random_bool(0.2) => {
-                self.nodes.clone().into_iter().for_each(|node| self.world.crash(node));
+                self.nodes
+                    .clone()
+                    .into_iter()
+                    .for_each(|node| self.world.crash(node));
                 "all crash"
             }
             10 => {
-                self.world.set_skew(node, self.rng.random_range(-86_400_000..86_400_000));
+                self.world
+                    .set_skew(node, self.rng.random_range(-86_400_000..86_400_000));
                 "clock"
             }
             11 if self.world.has_server(node) && self.rng.random_bool(0.2) => {
@@ -187,14 +226,21 @@ impl BootstrapFaultRun {
         self.world.disk.crashes = 0;
         let mut gone = self.nodes.len() - usize::from(self.expect);
         for node in self.nodes.clone() {
-            let odd =
-                self.world.record(node).founding.knowledge.foundings.is_empty() && node == self.nodes[0];
+            let odd = self
+                .world
+                .record(node)
+                .founding
+                .knowledge
+                .foundings
+                .is_empty()
+                && node == self.nodes[0];
             if odd || (gone > 0 && self.rng.random_bool(0.3)) {
                 self.world.crash(node);
             }
             if odd {
                 let expect = self.expect;
-                self.world.change_settings(node, |plan| *plan = SimBootstrapSettings::expect(expect));
+                self.world
+                    .change_settings(node, |plan| *plan = SimBootstrapSettings::expect(expect));
             } else if !self.world.is_running(node) && gone > 0 && self.rng.random_bool(0.5) {
                 gone -= 1;
                 continue;
@@ -205,8 +251,14 @@ impl BootstrapFaultRun {
             self.start(node);
         }
         // A server that knew the others only through one that is gone needs the provider to find them.
-        let addrs: Vec<_> = self.nodes.iter().map(|node| Simulation::addr_of(*node)).collect();
-        self.nodes.iter().for_each(|node| self.world.set_seeds(*node, addrs.clone()));
+        let addrs: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|node| Simulation::addr_of(*node))
+            .collect();
+        self.nodes
+            .iter()
+            .for_each(|node| self.world.set_seeds(*node, addrs.clone()));
         self.note("faults end");
         self.run(Duration::from_secs(30))?;
         let waiting = |node: &HostIndex| {
@@ -217,9 +269,14 @@ impl BootstrapFaultRun {
                 && !self.world.lacks_majority(*node)
         };
         if self.nodes.iter().any(waiting) {
-            let problem = format!("undecided 30 s after the last fault:\n{}", self.world.describe());
+            let problem = format!(
+                "undecided 30 s after the last fault:\n{}",
+                self.world.describe()
+            );
             let late = self.world.run_until(Duration::from_secs(300), |world| {
-                self.nodes.iter().all(|node| world.decision_name(*node) != "wait")
+                self.nodes
+                    .iter()
+                    .all(|node| world.decision_name(*node) != "wait")
             });
             return Err(format!("{problem}\n{late:?} later all are decided"));
         }
@@ -230,25 +287,41 @@ impl BootstrapFaultRun {
 /// Runs one seed. On failure, returns the run's history followed by the violation.
 fn run_seed(seed: u64, disk: SimDiskFaults) -> Result<(), String> {
     let mut campaign = BootstrapFaultRun::new(seed, disk);
-    let ran = campaign.run_with_faults().and_then(|()| campaign.run_without_faults());
+    let ran = campaign
+        .run_with_faults()
+        .and_then(|()| campaign.run_without_faults());
     ran.map_err(|problem| format!("seed {seed}: {}{problem}", campaign.log))
 }
 
 #[test]
 fn random_faults_bootstrap_once_lose_nothing_and_reach_decision() {
-    let failed: Vec<_> = seeds().filter_map(|seed| run_seed(seed, SimDiskFaults::failing()).err()).collect();
-    let names: Vec<_> = failed.iter().filter_map(|report| report.split(':').next()).collect();
-    assert!(failed.is_empty(), "failed: {names:?}; the first:\n{}", failed[0]);
+    let failed: Vec<_> = seeds()
+        .filter_map(|seed| run_seed(seed, SimDiskFaults::failing()).err())
+        .collect();
+    let names: Vec<_> = failed
+        .iter()
+        .filter_map(|report| report.split(':').next())
+        .collect();
+    assert!(
+        failed.is_empty(),
+        "failed: {names:?}; the first:\n{}",
+        failed[0]
+    );
 }
 
 /// Returns how many of the first `seeds` seeds fail with the given disk model.
 fn count_failing(seeds: u64, disk: impl Fn() -> SimDiskFaults) -> usize {
-    (0..seeds).filter(|seed| run_seed(*seed, disk()).is_err()).count()
+    (0..seeds)
+        .filter(|seed| run_seed(*seed, disk()).is_err())
+        .count()
 }
 
 #[test]
 fn simulation_catches_wiped_disk_that_keeps_id() {
-    let caught = count_failing(100, || SimDiskFaults { keeps_id: true, ..SimDiskFaults::failing() });
+    let caught = count_failing(100, || SimDiskFaults {
+        keeps_id: true,
+        ..SimDiskFaults::failing()
+    });
     assert!(caught >= 15, "{caught} of 100");
 }
 

@@ -17,10 +17,14 @@ fn run_seeds(seeds: u64, scenario: impl Fn(&mut Simulation, &mut StdRng)) {
     for seed in 0..seed_count::scaled(seeds) {
         let (mut world, mut rng) = (Simulation::new(seed), StdRng::seed_from_u64(!seed));
         world.network.bootstrap_loss = Some(0.1);
-        let outcome =
-            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| scenario(&mut world, &mut rng)));
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            scenario(&mut world, &mut rng)
+        }));
         assert!(outcome.is_ok(), "seed {seed}\n{}", world.describe());
-        assert!(world.network.bootstrap_messages > 0, "no bootstrap message was recognised");
+        assert!(
+            world.network.bootstrap_messages > 0,
+            "no bootstrap message was recognised"
+        );
     }
 }
 
@@ -45,13 +49,17 @@ fn start(world: &mut Simulation, expects: &[u16]) -> Vec<HostIndex> {
 fn partition(world: &mut Simulation, side: &[bool], mute: &[bool]) {
     world.heal();
     for (from, is_mute) in mute.iter().enumerate() {
-        let unreachable = (0..side.len()).filter(|to| *to != from && (*is_mute || side[from] != side[*to]));
+        let unreachable =
+            (0..side.len()).filter(|to| *to != from && (*is_mute || side[from] != side[*to]));
         unreachable.for_each(|to| world.cut_one_way(from, to));
     }
 }
 
 fn decisions(world: &Simulation, nodes: &[HostIndex]) -> BTreeSet<&'static str> {
-    nodes.iter().map(|node| world.decision_name(*node)).collect()
+    nodes
+        .iter()
+        .map(|node| world.decision_name(*node))
+        .collect()
 }
 
 /// Asserts that exactly one cluster was bootstrapped and that no running server is still waiting.
@@ -79,8 +87,16 @@ fn surplus_servers_join_single_bootstrapped_cluster() {
         assert_bootstrapped(world, &nodes);
         assert_eq!(decisions(world, &nodes), ["bootstrap", "join"].into());
         let founders = world.invariants.founders.values().next().unwrap();
-        let zones = |zone| founders.iter().filter(|f| f.name.as_str().ends_with(zone)).count();
-        assert!(zones("1") + zones("3") >= 1, "founders are spread over the zones");
+        let zones = |zone| {
+            founders
+                .iter()
+                .filter(|f| f.name.as_str().ends_with(zone))
+                .count()
+        };
+        assert!(
+            zones("1") + zones("3") >= 1,
+            "founders are spread over the zones"
+        );
     });
 }
 
@@ -195,10 +211,23 @@ fn isolated_halves_bootstrap_twice_and_report_split_brain() {
         world.run_for(seconds(20));
         let clusters: Vec<_> = world.invariants.founders.values().collect();
         assert_eq!(clusters.len(), 2);
-        assert!(clusters[0].iter().all(|founder| !clusters[1].contains(founder)));
-        nodes.iter().for_each(|node| world.set_seeds(*node, (0..6).map(Simulation::addr_of).collect()));
+        assert!(
+            clusters[0]
+                .iter()
+                .all(|founder| !clusters[1].contains(founder))
+        );
+        nodes
+            .iter()
+            .for_each(|node| world.set_seeds(*node, (0..6).map(Simulation::addr_of).collect()));
         world.run_for(seconds(10));
         assert_eq!(decisions(world, &nodes), ["conflict"].into());
-        assert_eq!(world.invariants.violations.iter().find(|it| !it.starts_with("split brain")), None);
+        assert_eq!(
+            world
+                .invariants
+                .violations
+                .iter()
+                .find(|it| !it.starts_with("split brain")),
+            None
+        );
     });
 }

@@ -18,11 +18,17 @@ pub(crate) fn cluster(seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
 }
 
 /// Starts `count` members in `world` and waits until they converge. `seed` is only used in the failure message.
-pub(crate) fn form_cluster(mut world: Simulation, seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
+pub(crate) fn form_cluster(
+    mut world: Simulation,
+    seed: u64,
+    count: usize,
+) -> (Simulation, Vec<HostIndex>) {
     let nodes = world.add_hosts(count, "chronik");
     world.start_all(&nodes);
     assert!(
-        world.run_until(30 * SECOND, |world| world.all_agree(&nodes)).is_some(),
+        world
+            .run_until(30 * SECOND, |world| world.all_agree(&nodes))
+            .is_some(),
         "seed {seed}: did not form"
     );
     (world, nodes)
@@ -39,7 +45,11 @@ fn clusters_of_any_size_form_via_one_seed_despite_loss() {
                 world.start_all(&nodes);
                 // While packets are lost, some member is under suspicion at almost every moment.
                 let formed = world.run_until(limit * SECOND, |world| {
-                    if loss > 0.0 { world.all_know_each_other(&nodes) } else { world.all_agree(&nodes) }
+                    if loss > 0.0 {
+                        world.all_know_each_other(&nodes)
+                    } else {
+                        world.all_agree(&nodes)
+                    }
                 });
                 assert!(
                     formed.is_some(),
@@ -59,10 +69,17 @@ fn thirty_sequential_joins_converge_in_three_gossip_rounds() {
         let nodes = world.add_hosts(30, "chronik");
         for node in &nodes {
             world.start_all(&[*node]);
-            world.run_for(if *node == nodes[0] { SECOND / 10 } else { SECOND / 200 });
+            world.run_for(if *node == nodes[0] {
+                SECOND / 10
+            } else {
+                SECOND / 200
+            });
         }
         let known = world.run_until(timeout, |world| world.all_know_each_other(&nodes));
-        assert!(known.is_some(), "seed {seed}: some don't know each other after {timeout:?}");
+        assert!(
+            known.is_some(),
+            "seed {seed}: some don't know each other after {timeout:?}"
+        );
     }
 }
 
@@ -77,7 +94,10 @@ fn cluster_forms_if_any_early_packet_is_lost() {
             // Each lost packet may cost a 3 s connection timeout and up to 8 s of backoff.
             let limit = (5 + 11 * u32::try_from(many).unwrap()) * SECOND;
             let formed = world.run_until(limit, |world| world.all_agree(&nodes));
-            assert!(formed.is_some(), "{many} lost from number {first} on: not formed within {limit:?}");
+            assert!(
+                formed.is_some(),
+                "{many} lost from number {first} on: not formed within {limit:?}"
+            );
         }
     }
 }
@@ -92,7 +112,11 @@ fn same_seed_reproduces_run_exactly() {
         world.run_for(10 * SECOND);
         world.crash(3);
         world.run_for(10 * SECOND);
-        (world.traffic_hash, world.traffic.datagrams, world.history.changes)
+        (
+            world.traffic_hash,
+            world.traffic.datagrams,
+            world.history.changes,
+        )
     };
     assert_eq!(run(7), run(7));
     assert_ne!(run(7).0, run(8).0);
@@ -105,7 +129,11 @@ fn node_started_before_its_seed_joins_later() {
     world.start(1);
     world.run_for(600 * SECOND);
     world.start(0);
-    assert!(world.run_until(9 * SECOND, |world| world.all_agree(&nodes)).is_some());
+    assert!(
+        world
+            .run_until(9 * SECOND, |world| world.all_agree(&nodes))
+            .is_some()
+    );
 }
 
 fn crash_and_restart(seed: u64) {
@@ -113,8 +141,13 @@ fn crash_and_restart(seed: u64) {
     world.run_for(5 * SECOND);
     let others = &nodes[..2];
     world.crash(2);
-    let known = world.run_until(5 * SECOND, |world| world.all_report_status(others, 2, Failed));
-    assert!(known.is_some_and(|after| after < 3 * SECOND), "seed {seed}: {known:?}");
+    let known = world.run_until(5 * SECOND, |world| {
+        world.all_report_status(others, 2, Failed)
+    });
+    assert!(
+        known.is_some_and(|after| after < 3 * SECOND),
+        "seed {seed}: {known:?}"
+    );
     let id = world.id(2);
     world.start(2);
     let back = world.run_until(SECOND, |world| world.all_agree(&nodes));
@@ -133,17 +166,28 @@ fn check_leave(seed: u64) {
     let (mut world, nodes) = cluster(seed, 10);
     world.network.loss = 0.1;
     world.leave(9);
-    let left = world.run_until(SECOND, |world| world.all_report_status(&nodes[..9], 9, Left));
+    let left = world.run_until(SECOND, |world| {
+        world.all_report_status(&nodes[..9], 9, Left)
+    });
     assert!(left.is_some(), "seed {seed}");
     world.run_for(60 * SECOND);
-    assert!(world.all_report_status(&nodes[..9], 9, Left), "seed {seed}: the member must stay left");
     assert!(
-        !world.history.changes.iter().any(|change| change.subject == 9 && change.status == Failed),
+        world.all_report_status(&nodes[..9], 9, Left),
+        "seed {seed}: the member must stay left"
+    );
+    assert!(
+        !world
+            .history
+            .changes
+            .iter()
+            .any(|change| change.subject == 9 && change.status == Failed),
         "seed {seed}"
     );
     world.start(9);
     assert!(
-        world.run_until(2 * SECOND, |world| world.all_agree(&nodes)).is_some(),
+        world
+            .run_until(2 * SECOND, |world| world.all_agree(&nodes))
+            .is_some(),
         "seed {seed}: the member did not rejoin"
     );
 }
@@ -161,7 +205,10 @@ fn two_nodes_reconnect_after_one_hour_partition() {
         let (mut world, nodes) = cluster(seed, 2);
         world.cut(&[0], &[1]);
         world.run_for(3_600 * SECOND);
-        assert_eq!((world.status(0, 1), world.status(1, 0)), (Some(Failed), Some(Failed)));
+        assert_eq!(
+            (world.status(0, 1), world.status(1, 0)),
+            (Some(Failed), Some(Failed))
+        );
         world.heal();
         let healed = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
         assert!(healed.is_some(), "seed {seed}: not healed within 15 s");
@@ -178,20 +225,29 @@ fn partitions_heal_without_same_side_failures() {
             world.run_for(90 * SECOND);
             for (side, lost) in [(one, other), (other, one)] {
                 assert!(
-                    lost.iter().all(|subject| world.all_report_status(side, *subject, Failed)),
+                    lost.iter()
+                        .all(|subject| world.all_report_status(side, *subject, Failed)),
                     "seed {seed}"
                 );
                 assert!(
-                    side.iter().all(|subject| world.all_report_status(side, *subject, Alive)),
+                    side.iter()
+                        .all(|subject| world.all_report_status(side, *subject, Alive)),
                     "seed {seed}"
                 );
             }
             let same_side = |a: HostIndex, b: HostIndex| one.contains(&a) == one.contains(&b);
-            let wrong = world.history.failures().find(|change| same_side(change.observer, change.subject));
+            let wrong = world
+                .history
+                .failures()
+                .find(|change| same_side(change.observer, change.subject));
             assert_eq!(wrong, None, "seed {seed}: failed on its own side");
             world.heal();
             let healed = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
-            assert!(healed.is_some(), "{split} against {}, seed {seed}: not healed", count - split);
+            assert!(
+                healed.is_some(),
+                "{split} against {}, seed {seed}: not healed",
+                count - split
+            );
         }
     }
 }
@@ -201,7 +257,11 @@ fn check_one_way_loss(seed: u64) {
     world.network.udp_cuts.insert((0, 1));
     world.run_for(120 * SECOND);
     assert!(
-        !world.history.changes.iter().any(|change| change.status == Failed),
+        !world
+            .history
+            .changes
+            .iter()
+            .any(|change| change.status == Failed),
         "{:?}",
         world.history.changes
     );
@@ -218,9 +278,21 @@ fn check_total_egress_loss(seed: u64) {
     for other in 1..5 {
         world.cut_one_way(0, other);
     }
-    assert!(world.run_until(10 * SECOND, |world| world.all_report_status(&nodes[1..], 0, Failed)).is_some());
+    assert!(
+        world
+            .run_until(10 * SECOND, |world| world.all_report_status(
+                &nodes[1..],
+                0,
+                Failed
+            ))
+            .is_some()
+    );
     world.heal();
-    assert!(world.run_until(15 * SECOND, |world| world.all_agree(&nodes)).is_some());
+    assert!(
+        world
+            .run_until(15 * SECOND, |world| world.all_agree(&nodes))
+            .is_some()
+    );
 }
 
 #[test]
@@ -230,21 +302,38 @@ fn node_with_total_egress_loss_fails_and_recovers() {
 
 fn two_clusters(seed: u64) {
     let mut world = Simulation::new(seed);
-    let a: Vec<HostIndex> =
-        (0..3).map(|_| world.add_host("a", (0..6).map(Simulation::addr_of).collect())).collect();
-    let b: Vec<HostIndex> =
-        (0..3).map(|_| world.add_host("b", (0..6).map(Simulation::addr_of).collect())).collect();
+    let a: Vec<HostIndex> = (0..3)
+        .map(|_| world.add_host("a", (0..6).map(Simulation::addr_of).collect()))
+        .collect();
+    let b: Vec<HostIndex> = (0..3)
+        .map(|_| world.add_host("b", (0..6).map(Simulation::addr_of).collect()))
+        .collect();
     world.start_all(&[a.clone(), b.clone()].concat());
-    assert!(world.run_until(5 * SECOND, |world| world.all_agree(&a) && world.all_agree(&b)).is_some());
+    assert!(
+        world
+            .run_until(5 * SECOND, |world| world.all_agree(&a)
+                && world.all_agree(&b))
+            .is_some()
+    );
     world.run_for(300 * SECOND);
-    assert!(world.all_agree(&a) && world.all_agree(&b), "each cluster must list only its own members");
-    assert!(world.gossip(0).counters().foreign > 0, "the clusters never exchanged a packet");
+    assert!(
+        world.all_agree(&a) && world.all_agree(&b),
+        "each cluster must list only its own members"
+    );
+    assert!(
+        world.gossip(0).counters().foreign > 0,
+        "the clusters never exchanged a packet"
+    );
     // Two hosts are down, and the others go on dialling them: the members stay listed.
     world.crash(2);
     world.crash(5);
     world.run_for(60 * SECOND);
     for nodes in [&a, &b] {
-        assert!(nodes[..2].iter().all(|node| world.gossip(*node).membership().members.len() == 3));
+        assert!(
+            nodes[..2]
+                .iter()
+                .all(|node| world.gossip(*node).membership().members.len() == 3)
+        );
     }
 }
 
@@ -264,7 +353,10 @@ fn check_oversized_metadata(seed: u64) {
     let id = world.id(0);
     let everywhere = world.run_until(15 * SECOND, |world| {
         nodes.iter().all(|node| {
-            world.gossip(*node).membership().members[&id].tags.values().any(|value| *value == long)
+            world.gossip(*node).membership().members[&id]
+                .tags
+                .values()
+                .any(|value| *value == long)
         })
     });
     assert!(everywhere.is_some());
@@ -279,10 +371,16 @@ fn dead_seeds(seed: u64) {
     let mut world = Simulation::new(seed);
     let live = world.add_host("chronik", vec![]);
     // Half of the dead hosts refuse, half are silent.
-    let refusing: Vec<_> =
-        (0..25).map(|_| world.add_host("chronik", vec![])).map(Simulation::addr_of).collect();
+    let refusing: Vec<_> = (0..25)
+        .map(|_| world.add_host("chronik", vec![]))
+        .map(Simulation::addr_of)
+        .collect();
     let silent = (1..26_u8).map(|last| ([192, 0, 2, last], 7946).into());
-    let seeds = refusing.into_iter().chain(silent).chain([Simulation::addr_of(live)]).collect();
+    let seeds = refusing
+        .into_iter()
+        .chain(silent)
+        .chain([Simulation::addr_of(live)])
+        .collect();
     let joiner = world.add_host("chronik", seeds);
     world.start(live);
     world.start(joiner);

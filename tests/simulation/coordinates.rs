@@ -19,7 +19,10 @@ fn cluster_on_plane(seed: u64) -> (Simulation, Vec<HostIndex>) {
     let mut places: Vec<[f64; 2]> = Vec::new();
     while places.len() < nodes.len() {
         let place = [rng.random_range(0.0..56.0), rng.random_range(0.0..56.0)];
-        if places.iter().all(|[x, y]| (x - place[0]).hypot(y - place[1]) >= 1.0) {
+        if places
+            .iter()
+            .all(|[x, y]| (x - place[0]).hypot(y - place[1]) >= 1.0)
+        {
             places.push(place);
         }
     }
@@ -32,12 +35,18 @@ fn cluster_on_plane(seed: u64) -> (Simulation, Vec<HostIndex>) {
 fn errors(world: &mut Simulation, nodes: &[HostIndex]) -> Vec<f64> {
     let mut errors = Vec::new();
     for observer in nodes {
-        let seen: Vec<_> =
-            nodes.iter().map(|node| world.member(*observer, *node).unwrap().coordinate).collect();
+        let seen: Vec<_> = nodes
+            .iter()
+            .map(|node| world.member(*observer, *node).unwrap().coordinate)
+            .collect();
         for (at, one) in nodes.iter().enumerate() {
             for (to, other) in nodes.iter().enumerate().skip(at + 1) {
-                let truth = world.network.distance(*one, *other).unwrap().as_secs_f64() + HOST_DELAY_S;
-                let estimate = seen[at].unwrap().round_trip(&seen[to].unwrap()).as_secs_f64();
+                let truth =
+                    world.network.distance(*one, *other).unwrap().as_secs_f64() + HOST_DELAY_S;
+                let estimate = seen[at]
+                    .unwrap()
+                    .round_trip(&seen[to].unwrap())
+                    .as_secs_f64();
                 errors.push((estimate - truth).abs() / truth);
             }
         }
@@ -61,14 +70,21 @@ fn rtt_estimates_converge_within_one_minute() {
 
 #[test]
 fn false_coordinates_do_not_distort_other_nodes() {
-    let far = Coordinate::new([1.9, 1.9, -1.9], 0.6, 0.0).unwrap().to_bytes();
-    let elsewhere = Coordinate::new([-1.9, 0.0, 1.9], 0.0, 0.0).unwrap().to_bytes();
+    let far = Coordinate::new([1.9, 1.9, -1.9], 0.6, 0.0)
+        .unwrap()
+        .to_bytes();
+    let elsewhere = Coordinate::new([-1.9, 0.0, 1.9], 0.0, 0.0)
+        .unwrap()
+        .to_bytes();
     // A coordinate outside the space, which is refused.
     let nowhere = [0x7f; 12];
     for lies in [vec![far], vec![far, elsewhere], vec![nowhere]] {
         for seed in 0..3 {
             let (mut world, mut nodes) = cluster_on_plane(seed);
-            world.network.liar = Some(CoordinateForger { node: 19, false_coordinates: lies.clone() });
+            world.network.liar = Some(CoordinateForger {
+                node: 19,
+                false_coordinates: lies.clone(),
+            });
             world.run_for(60 * SECOND);
             let received = world.member(0, 19).unwrap().coordinate;
             assert_eq!(
@@ -76,11 +92,17 @@ fn false_coordinates_do_not_distort_other_nodes() {
                 lies == [nowhere],
                 "seed {seed}: only invalid coordinates are rejected"
             );
-            assert!(world.all_agree(&nodes), "seed {seed}: false coordinates must not cause failures");
+            assert!(
+                world.all_agree(&nodes),
+                "seed {seed}: false coordinates must not cause failures"
+            );
             nodes.truncate(19);
             let errors = errors(&mut world, &nodes);
             let median = errors[errors.len() / 2];
-            println!("seed {seed}, {} false coordinates: median {median:.3}", lies.len());
+            println!(
+                "seed {seed}, {} false coordinates: median {median:.3}",
+                lies.len()
+            );
             assert!(median < 0.2, "seed {seed}: the median is {median}");
         }
     }

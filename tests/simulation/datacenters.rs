@@ -10,7 +10,9 @@ use chronik_core::{
 use serde_json::json;
 
 use crate::{
-    sim::{HostIndex, Simulation, member_views::come_to_know_each_other, servers::SimBootstrapSettings},
+    sim::{
+        HostIndex, Simulation, member_views::come_to_know_each_other, servers::SimBootstrapSettings,
+    },
     simulation::detector_experiments::print_result,
     support::seed_count,
 };
@@ -47,22 +49,41 @@ fn settled(count: usize, size: usize, seed: u64) -> (Simulation, Vec<Vec<HostInd
     world.history.only_failures = nodes.len() > 100;
     let sites = spread(&mut world, &nodes, size);
     world.start_all(&nodes);
-    world.run_until(60 * SECOND, come_to_know_each_other(&nodes)).expect("the members join");
+    world
+        .run_until(60 * SECOND, come_to_know_each_other(&nodes))
+        .expect("the members join");
     world.run_for(20 * SECOND);
     (world, sites)
 }
 
 fn failures(world: &Simulation) -> usize {
-    world.history.changes.iter().filter(|change| change.status == Failed).count()
+    world
+        .history
+        .changes
+        .iter()
+        .filter(|change| change.status == Failed)
+        .count()
 }
 
 /// Returns the times until the victim's own datacenter and until all members know that it has failed.
-fn time_failure(world: &mut Simulation, sites: &[Vec<HostIndex>], victim: HostIndex) -> [Duration; 2] {
+fn time_failure(
+    world: &mut Simulation,
+    sites: &[Vec<HostIndex>],
+    victim: HostIndex,
+) -> [Duration; 2] {
     let begin = world.elapsed();
-    let own = sites.iter().find(|site| site.contains(&victim)).unwrap().clone();
+    let own = sites
+        .iter()
+        .find(|site| site.contains(&victim))
+        .unwrap()
+        .clone();
     [own, sites.concat()].map(|mut observers| {
         observers.retain(|node| *node != victim);
-        world.run_until(60 * SECOND, |world| world.all_report_status(&observers, victim, Failed)).unwrap();
+        world
+            .run_until(60 * SECOND, |world| {
+                world.all_report_status(&observers, victim, Failed)
+            })
+            .unwrap();
         world.elapsed() - begin
     })
 }
@@ -97,7 +118,10 @@ fn failure_is_known_locally_at_lan_speed_and_everywhere_within_two_seconds() {
         let (local, all): (Vec<_>, Vec<_>) = (0..15).map(|seed| measure(3, 3, seed).into()).unzip();
         let (local, all) = (median(local), median(all));
         eprintln!("host down: {is_host_down}; LAN {lan:?}, locally {local:?}, everywhere {all:?}");
-        assert!(local <= lan * 3 / 2 && all <= 2 * SECOND, "{lan:?}, {local:?}, {all:?}");
+        assert!(
+            local <= lan * 3 / 2 && all <= 2 * SECOND,
+            "{lan:?}, {local:?}, {all:?}"
+        );
     }
 }
 
@@ -114,10 +138,18 @@ fn crash_of_a_datacenters_only_member_is_known_within_two_seconds() {
 
 #[test]
 fn lossy_links_cause_no_false_failure_in_half_an_hour() {
-    for (size, seed) in [1, 3, 8].into_iter().flat_map(|size| (0..2).map(move |seed| (size, seed))) {
+    for (size, seed) in [1, 3, 8]
+        .into_iter()
+        .flat_map(|size| (0..2).map(move |seed| (size, seed)))
+    {
         let (mut world, _) = settled(3, size, seed);
         world.run_for(1_800 * SECOND);
-        let suspicions = world.history.changes.iter().filter(|change| change.status == Suspect).count();
+        let suspicions = world
+            .history
+            .changes
+            .iter()
+            .filter(|change| change.status == Suspect)
+            .count();
         eprintln!("{size} per datacenter: {suspicions} suspicions");
         assert_eq!(failures(&world), 0, "{size} per datacenter, seed {seed}");
     }
@@ -135,42 +167,78 @@ fn one_broken_link_causes_no_failure_while_a_third_datacenter_reaches_both() {
 
 #[test]
 fn datacenter_outage_is_detected_together_and_heals_within_five_seconds() {
-    for (size, seed) in [3, 20].into_iter().flat_map(|size| (0..4).map(move |seed| (size, seed))) {
+    for (size, seed) in [3, 20]
+        .into_iter()
+        .flat_map(|size| (0..4).map(move |seed| (size, seed)))
+    {
         let (mut world, mut sites) = settled(3, size, seed);
         let nodes = sites.concat();
-        let (lost, rest) = (sites.remove(usize::try_from(seed).unwrap() % 3), sites.concat());
+        let (lost, rest) = (
+            sites.remove(usize::try_from(seed).unwrap() % 3),
+            sites.concat(),
+        );
         world.cut(&lost, &rest);
-        let are_failed =
-            |world: &Simulation| lost.iter().all(|node| world.all_report_status(&rest, *node, Failed));
-        let detected = world.run_until(30 * SECOND, are_failed).expect("the outage is detected");
+        let are_failed = |world: &Simulation| {
+            lost.iter()
+                .all(|node| world.all_report_status(&rest, *node, Failed))
+        };
+        let detected = world
+            .run_until(30 * SECOND, are_failed)
+            .expect("the outage is detected");
         world.run_for(20 * SECOND);
         let is_wrong = |subject, observer| lost.contains(subject) == lost.contains(observer);
-        let mut failed = world.history.changes.iter().filter(|change| change.status == Failed);
-        assert_eq!(failed.find(|change| is_wrong(&change.subject, &change.observer)), None);
+        let mut failed = world
+            .history
+            .changes
+            .iter()
+            .filter(|change| change.status == Failed);
+        assert_eq!(
+            failed.find(|change| is_wrong(&change.subject, &change.observer)),
+            None
+        );
         world.heal();
-        let healed =
-            world.run_until(60 * SECOND, |world| world.all_agree(&nodes)).expect("the partition heals");
-        eprintln!("{size} per datacenter, seed {seed}: detected after {detected:?}, healed after {healed:?}");
-        assert!(detected <= 10 * SECOND && healed <= 5 * SECOND, "seed {seed}: {detected:?}, {healed:?}");
+        let healed = world
+            .run_until(60 * SECOND, |world| world.all_agree(&nodes))
+            .expect("the partition heals");
+        eprintln!(
+            "{size} per datacenter, seed {seed}: detected after {detected:?}, healed after {healed:?}"
+        );
+        assert!(
+            detected <= 10 * SECOND && healed <= 5 * SECOND,
+            "seed {seed}: {detected:?}, {healed:?}"
+        );
     }
 }
 
 #[test]
 fn bootstrap_takes_under_five_seconds_and_puts_a_founder_in_each_datacenter() {
-    for (size, seed) in [1, 3].into_iter().flat_map(|size| (0..10).map(move |seed| (size, seed))) {
+    for (size, seed) in [1, 3]
+        .into_iter()
+        .flat_map(|size| (0..10).map(move |seed| (size, seed)))
+    {
         let mut world = Simulation::new(seed);
         let seeds: Vec<_> = (0..3 * size).map(Simulation::addr_of).collect();
-        let nodes: Vec<_> =
-            seeds.iter().map(|_| world.add_server(SimBootstrapSettings::expect(3), seeds.clone())).collect();
+        let nodes: Vec<_> = seeds
+            .iter()
+            .map(|_| world.add_server(SimBootstrapSettings::expect(3), seeds.clone()))
+            .collect();
         let sites = spread(&mut world, &nodes, size);
         world.start_all(&nodes);
-        let founds =
-            |world: &Simulation, node: &HostIndex| matches!(world.decision(*node), Decision::Bootstrap(_));
-        let has_founders =
-            |world: &Simulation| sites.iter().all(|site| site.iter().any(|node| founds(world, node)));
+        let founds = |world: &Simulation, node: &HostIndex| {
+            matches!(world.decision(*node), Decision::Bootstrap(_))
+        };
+        let has_founders = |world: &Simulation| {
+            sites
+                .iter()
+                .all(|site| site.iter().any(|node| founds(world, node)))
+        };
         let took = world.run_until(30 * SECOND, has_founders);
         eprintln!("{size} per datacenter, seed {seed}: {took:?}");
-        assert!(took.is_some_and(|took| took <= 5 * SECOND), "seed {seed}: {took:?}\n{}", world.describe());
+        assert!(
+            took.is_some_and(|took| took <= 5 * SECOND),
+            "seed {seed}: {took:?}\n{}",
+            world.describe()
+        );
     }
 }
 
@@ -192,7 +260,11 @@ fn rumours_end_soon_after_a_mass_join() {
     world.run_for(10 * SECOND);
     assert!(world.all_know_each_other(&nodes));
     assert_eq!(failures(&world), 0);
-    assert!(nodes.iter().all(|node| world.gossip(*node).backlog() == Backlog::default()));
+    assert!(
+        nodes
+            .iter()
+            .all(|node| world.gossip(*node).backlog() == Backlog::default())
+    );
 }
 
 #[test]

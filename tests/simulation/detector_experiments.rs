@@ -18,7 +18,11 @@ const SECOND: Duration = Duration::from_secs(1);
 pub(crate) fn print_result(line: &Value) {
     eprintln!("{line}");
     if let Some(file) = environment::text("SIM_RESULTS") {
-        let mut file = OpenOptions::new().create(true).append(true).open(file).unwrap();
+        let mut file = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(file)
+            .unwrap();
         writeln!(file, "{line}").unwrap();
     }
 }

@@ -17,7 +17,9 @@ fn key(number: u8) -> Key {
 
 fn keyring(sends: u8, others: &[u8]) -> Keyring {
     let mut keyring = Keyring::single(key(sends));
-    others.iter().for_each(|other| keyring.install(key(*other)).unwrap());
+    others
+        .iter()
+        .for_each(|other| keyring.install(key(*other)).unwrap());
     keyring
 }
 
@@ -27,7 +29,10 @@ fn cluster(seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
     let nodes = world.add_hosts(count, "chronik");
     world.start_all(&nodes);
     let formed = world.run_until(10 * SECOND, |world| world.all_agree(&nodes));
-    assert!(formed.is_some(), "{count} nodes, seed {seed}: did not form within 10 s");
+    assert!(
+        formed.is_some(),
+        "{count} nodes, seed {seed}: did not form within 10 s"
+    );
     (world, nodes)
 }
 
@@ -41,9 +46,16 @@ fn encrypted_clusters_form_despite_loss() {
                 let nodes = world.add_hosts(count, "chronik");
                 world.start_all(&nodes);
                 let formed = world.run_until(limit * SECOND, |world| {
-                    if loss > 0.0 { world.all_know_each_other(&nodes) } else { world.all_agree(&nodes) }
+                    if loss > 0.0 {
+                        world.all_know_each_other(&nodes)
+                    } else {
+                        world.all_agree(&nodes)
+                    }
                 });
-                assert!(formed.is_some(), "{count} nodes, {loss} lost, seed {seed}: not within {limit} s");
+                assert!(
+                    formed.is_some(),
+                    "{count} nodes, {loss} lost, seed {seed}: not within {limit} s"
+                );
             }
         }
     }
@@ -55,7 +67,11 @@ fn missing_proof_causes_no_suspicion_in_healthy_cluster() {
     world.run_for(60 * SECOND);
     assert!(world.all_agree(&nodes));
     assert!(
-        !world.history.changes.iter().any(|change| change.status == Failed),
+        !world
+            .history
+            .changes
+            .iter()
+            .any(|change| change.status == Failed),
         "a member was declared failed"
     );
 }
@@ -63,11 +79,20 @@ fn missing_proof_causes_no_suspicion_in_healthy_cluster() {
 fn crash_and_restart(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     world.crash(4);
-    let failed = |world: &Simulation| nodes[..4].iter().all(|node| world.status(*node, 4) == Some(Failed));
-    assert!(world.run_until(20 * SECOND, failed).is_some(), "the crash is not noticed");
+    let failed = |world: &Simulation| {
+        nodes[..4]
+            .iter()
+            .all(|node| world.status(*node, 4) == Some(Failed))
+    };
+    assert!(
+        world.run_until(20 * SECOND, failed).is_some(),
+        "the crash is not noticed"
+    );
     world.start(4);
     assert!(
-        world.run_until(10 * SECOND, |world| world.all_agree(&nodes)).is_some(),
+        world
+            .run_until(10 * SECOND, |world| world.all_agree(&nodes))
+            .is_some(),
         "the member did not rejoin"
     );
 }
@@ -84,7 +109,9 @@ fn check_partition_heals(seed: u64) {
     assert_eq!(world.status(0, 5), Some(Failed));
     world.heal();
     assert!(
-        world.run_until(30 * SECOND, |world| world.all_agree(&nodes)).is_some(),
+        world
+            .run_until(30 * SECOND, |world| world.all_agree(&nodes))
+            .is_some(),
         "the partition did not heal"
     );
 }
@@ -101,10 +128,22 @@ fn check_foreign_key(seed: u64, theirs: Option<u8>) {
     let outsider = world.add_host("chronik", vec![Simulation::addr_of(0)]);
     world.start(outsider);
     world.run_for(60 * SECOND);
-    assert!(world.all_agree(&nodes), "the members must list only each other");
-    assert!(nodes.iter().all(|node| world.status(*node, outsider).is_none()));
+    assert!(
+        world.all_agree(&nodes),
+        "the members must list only each other"
+    );
+    assert!(
+        nodes
+            .iter()
+            .all(|node| world.status(*node, outsider).is_none())
+    );
     assert_eq!(world.gossip(outsider).membership().members.len(), 1);
-    let seen = world.gossip(0).stranger().expect("a rejected peer is recorded").why.to_string();
+    let seen = world
+        .gossip(0)
+        .stranger()
+        .expect("a rejected peer is recorded")
+        .why
+        .to_string();
     match theirs {
         Some(keys) => assert!(seen.contains(&keys.sending().id().to_string()), "{seen}"),
         None => assert!(seen.starts_with("it is not encrypted"), "{seen}"),
@@ -131,7 +170,10 @@ fn check_down_during_rotation(seed: u64) {
         }
     }
     world.run_for(100 * SECOND);
-    assert!(world.all_agree(&nodes[..7]), "the rotation split the running members");
+    assert!(
+        world.all_agree(&nodes[..7]),
+        "the rotation split the running members"
+    );
     world.keyring = Some(keyring(1, &[]));
     world.start(7);
     let back = world.run_until(10 * SECOND, |world| world.all_agree(&nodes));
@@ -140,7 +182,9 @@ fn check_down_during_rotation(seed: u64) {
     world.run_for(60 * SECOND);
     assert!(world.all_agree(&nodes), "seed {seed}");
     assert!(
-        !world.history.changes[changes..].iter().any(|change| change.status == Failed),
+        !world.history.changes[changes..]
+            .iter()
+            .any(|change| change.status == Failed),
         "seed {seed}: a member was declared failed"
     );
     let keys = world.gossip(7).keyring().unwrap().ids().count();
@@ -148,11 +192,23 @@ fn check_down_during_rotation(seed: u64) {
     for node in 0..7 {
         world.set_keyring(node, &keyring(2, &[]));
     }
-    assert!(world.run_until(30 * SECOND, |world| world.status(0, 7) == Some(Failed)).is_some());
+    assert!(
+        world
+            .run_until(30 * SECOND, |world| world.status(0, 7) == Some(Failed))
+            .is_some()
+    );
     let why = |node, key: u8| {
-        let why = world.gossip(node).stranger().expect("a rejected peer is recorded").why.to_string();
+        let why = world
+            .gossip(node)
+            .stranger()
+            .expect("a rejected peer is recorded")
+            .why
+            .to_string();
         assert!(
-            why.starts_with(&format!("wrong key: it is encrypted under key {}", self::key(key).id())),
+            why.starts_with(&format!(
+                "wrong key: it is encrypted under key {}",
+                self::key(key).id()
+            )),
             "{why}"
         );
     };
@@ -160,7 +216,9 @@ fn check_down_during_rotation(seed: u64) {
     why(7, 2);
     world.set_keyring(7, &keyring(2, &[]));
     assert!(
-        world.run_until(60 * SECOND, |world| world.all_agree(&nodes)).is_some(),
+        world
+            .run_until(60 * SECOND, |world| world.all_agree(&nodes))
+            .is_some(),
         "seed {seed}: the member did not rejoin with the new key"
     );
 }
@@ -186,13 +244,23 @@ fn replay(seed: u64, restarted: bool) {
         world.start(0);
         world.crash(1);
         world.start(1);
-        assert!(world.run_until(10 * SECOND, |world| world.all_agree(&nodes[..3])).is_some());
+        assert!(
+            world
+                .run_until(10 * SECOND, |world| world.all_agree(&nodes[..3]))
+                .is_some()
+        );
     }
-    let before: Vec<_> = (0..3).map(|node| world.gossip(node).membership().index).collect();
+    let before: Vec<_> = (0..3)
+        .map(|node| world.gossip(node).membership().index)
+        .collect();
     assert_eq!(world.replay(&tape), 0, "old requests were answered");
-    let after: Vec<_> = (0..3).map(|node| world.gossip(node).membership().index).collect();
+    let after: Vec<_> = (0..3)
+        .map(|node| world.gossip(node).membership().index)
+        .collect();
     assert_eq!(before, after, "restarted: {restarted}");
-    let replayed: u64 = (0..3).map(|node| world.gossip(node).counters().replayed).sum();
+    let replayed: u64 = (0..3)
+        .map(|node| world.gossip(node).counters().replayed)
+        .sum();
     assert!(replayed > 100, "only {replayed} were recognised");
 }
 
@@ -225,16 +293,31 @@ fn check_key_rotation(seed: u64) {
     let (new, old) = (key(2), key(1).id());
     world.run_for(30 * SECOND);
     let answers = world.query_keys(0, Some(KeyChange::Install(new.clone())));
-    let missing: Vec<_> = answers.iter().filter(|answer| answer.state.is_err()).collect();
+    let missing: Vec<_> = answers
+        .iter()
+        .filter(|answer| answer.state.is_err())
+        .collect();
     assert_eq!(missing.len(), 1, "{missing:?}");
     world.keyring = Some(keyring(1, &[]));
     world.start(9);
-    assert!(world.run_until(20 * SECOND, |world| world.all_know_each_other(&nodes)).is_some());
-    for change in [KeyChange::Install(new.clone()), KeyChange::Use(new.id()), KeyChange::Remove(old)] {
+    assert!(
+        world
+            .run_until(20 * SECOND, |world| world.all_know_each_other(&nodes))
+            .is_some()
+    );
+    for change in [
+        KeyChange::Install(new.clone()),
+        KeyChange::Use(new.id()),
+        KeyChange::Remove(old),
+    ] {
         settle(&mut world, Some(&change));
     }
     world.network.loss = 0.0;
-    assert!(world.run_until(30 * SECOND, |world| world.all_agree(&nodes)).is_some());
+    assert!(
+        world
+            .run_until(30 * SECOND, |world| world.all_agree(&nodes))
+            .is_some()
+    );
     for node in nodes {
         assert_eq!(world.gossip(node).key_state().unwrap().keys, [new.id()]);
     }

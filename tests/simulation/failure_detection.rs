@@ -35,8 +35,14 @@ struct DurationSummary {
 
 fn summarize(what: &str, mut took: Vec<Duration>) -> DurationSummary {
     took.sort_unstable();
-    let (median, worst) = (took[took.len() / 2].as_secs_f64(), took[took.len() - 1].as_secs_f64());
-    eprintln!("{what}: median {median:.2} s, worst {worst:.2} s of {}", took.len());
+    let (median, worst) = (
+        took[took.len() / 2].as_secs_f64(),
+        took[took.len() - 1].as_secs_f64(),
+    );
+    eprintln!(
+        "{what}: median {median:.2} s, worst {worst:.2} s of {}",
+        took.len()
+    );
     DurationSummary { median, worst }
 }
 
@@ -52,7 +58,9 @@ fn detection_times(
         world.run_for(Duration::from_millis(seed * 37));
         let (gone, others) = nodes.split_last().unwrap();
         end(&mut world, others, *gone);
-        let known = world.run_until(20 * SECOND, |world| world.all_report_status(others, *gone, Failed));
+        let known = world.run_until(20 * SECOND, |world| {
+            world.all_report_status(others, *gone, Failed)
+        });
         known.unwrap_or_else(|| panic!("seed {seed}: not detected after 20 s"))
     };
     (0..seeds).map(one).collect()
@@ -65,21 +73,33 @@ fn failures(world: &Simulation) -> Vec<ObservedStatusChange> {
 
 #[test]
 fn crash_is_detected_within_target_time() {
-    for (count, seeds, median, worst) in
-        [(2, 20, 1.0, 1.6), (3, 20, 1.0, 1.6), (10, 20, 0.45, 0.8), (60, 9, 0.4, 0.9)]
-    {
+    for (count, seeds, median, worst) in [
+        (2, 20, 1.0, 1.6),
+        (3, 20, 1.0, 1.6),
+        (10, 20, 0.45, 0.8),
+        (60, 9, 0.4, 0.9),
+    ] {
         let took = detection_times(count, seeds, |world, _, gone| world.crash(gone));
         let measured = summarize(&format!("a crash, {count} members"), took);
-        assert!(measured.median <= median && measured.worst <= worst, "{measured:?}");
+        assert!(
+            measured.median <= median && measured.worst <= worst,
+            "{measured:?}"
+        );
     }
 }
 
 #[test]
 fn unreachable_host_is_detected_within_target_time() {
-    for (count, seeds, median, worst) in [(3, 20, 1.0, 1.6), (10, 20, 1.0, 1.6), (60, 6, 1.3, 2.0)] {
-        let took = detection_times(count, seeds, |world, others, gone| world.cut(others, &[gone]));
+    for (count, seeds, median, worst) in [(3, 20, 1.0, 1.6), (10, 20, 1.0, 1.6), (60, 6, 1.3, 2.0)]
+    {
+        let took = detection_times(count, seeds, |world, others, gone| {
+            world.cut(others, &[gone])
+        });
         let measured = summarize(&format!("an unreachable host, {count} members"), took);
-        assert!(measured.median <= median && measured.worst <= worst, "{measured:?}");
+        assert!(
+            measured.median <= median && measured.worst <= worst,
+            "{measured:?}"
+        );
     }
 }
 
@@ -89,7 +109,9 @@ fn unreachable_host_is_detected_within_target_time() {
 fn detection_time_recovers_soon_after_overload() {
     let took = detection_times(10, 10, |world, others, gone| {
         for distance in [40.0, 80.0] {
-            world.network.positions = (0..=gone).map(|node| (node, [distance * node as f64, 0.0])).collect();
+            world.network.positions = (0..=gone)
+                .map(|node| (node, [distance * node as f64, 0.0]))
+                .collect();
             world.run_for(15 * SECOND);
         }
         world.network.positions.clear();
@@ -98,7 +120,10 @@ fn detection_time_recovers_soon_after_overload() {
         world.cut(others, &[gone]);
     });
     let measured = summarize("an unreachable host after an overload", took);
-    assert!(measured.median <= 1.1 && measured.worst <= 1.6, "{measured:?}");
+    assert!(
+        measured.median <= 1.1 && measured.worst <= 1.6,
+        "{measured:?}"
+    );
 }
 
 /// Disconnects the last member for `lasts`, reconnects it, and runs for another 5 s.
@@ -112,16 +137,26 @@ pub(crate) fn outage(world: &mut Simulation, nodes: &[HostIndex], lasts: Duratio
 
 #[test]
 fn short_outage_is_tolerated_and_longer_under_packet_loss() {
-    for (count, seed) in [3, 10].into_iter().flat_map(|count| (0..20).map(move |seed| (count, seed))) {
+    for (count, seed) in [3, 10]
+        .into_iter()
+        .flat_map(|count| (0..20).map(move |seed| (count, seed)))
+    {
         let (mut world, nodes) = settled(seed, count);
         world.run_for(Duration::from_millis(seed * 37));
         outage(&mut world, &nodes, SECOND / 2);
         assert_eq!(failures(&world), [], "{count} members, seed {seed}");
-        world.network.udp_cuts.extend(nodes.iter().map(|node| (*node, (node + 1) % count)));
+        world
+            .network
+            .udp_cuts
+            .extend(nodes.iter().map(|node| (*node, (node + 1) % count)));
         world.run_for(5 * SECOND);
         world.heal();
         outage(&mut world, &nodes, SECOND * 8 / 10);
-        assert_eq!(failures(&world), [], "after loss, {count} members, seed {seed}");
+        assert_eq!(
+            failures(&world),
+            [],
+            "after loss, {count} members, seed {seed}"
+        );
     }
 }
 
@@ -137,7 +172,10 @@ fn sudden_packet_loss_causes_no_failures() {
             !failures(&world).is_empty()
         };
         let failing: Vec<_> = (0..100).filter(fails).collect();
-        assert!(failing.is_empty(), "{count} members, {loss} lost: seeds {failing:?}");
+        assert!(
+            failing.is_empty(),
+            "{count} members, {loss} lost: seeds {failing:?}"
+        );
     }
 }
 
@@ -150,7 +188,10 @@ fn packet_loss_causes_no_failures() {
             world.run_for(180 * SECOND);
             let failed = failures(&world);
             eprintln!("{loss} lost, seed {seed}: {} false failures", failed.len());
-            assert!(failed.len() <= allowed, "{loss} lost, seed {seed}: {failed:?}");
+            assert!(
+                failed.len() <= allowed,
+                "{loss} lost, seed {seed}: {failed:?}"
+            );
         }
     }
 }
@@ -163,11 +204,24 @@ fn assert_tolerates_loss(count: usize, loss: f64, seeds: u64, time: Duration) {
         world.network.loss = loss;
         world.run_for(time);
         world.network.loss = 0.0;
-        assert_eq!(failures(&world), [], "{loss} lost, {count} members, seed {seed}");
-        let renewals: u64 = nodes.iter().map(|node| world.gossip(*node).counters().renewals).sum();
-        assert_eq!(renewals, 0, "{loss} lost, {count} members, seed {seed}: renewed without cause");
+        assert_eq!(
+            failures(&world),
+            [],
+            "{loss} lost, {count} members, seed {seed}"
+        );
+        let renewals: u64 = nodes
+            .iter()
+            .map(|node| world.gossip(*node).counters().renewals)
+            .sum();
+        assert_eq!(
+            renewals, 0,
+            "{loss} lost, {count} members, seed {seed}: renewed without cause"
+        );
         let calm = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
-        assert!(calm.is_some(), "{loss} lost, {count} members, seed {seed}: did not converge");
+        assert!(
+            calm.is_some(),
+            "{loss} lost, {count} members, seed {seed}: did not converge"
+        );
     }
 }
 
@@ -202,8 +256,15 @@ fn pause_fails_no_peer_and_short_pause_is_tolerated() {
             world.run_for(10 * SECOND);
             let failed = failures(&world);
             let wrong = |failure: &&ObservedStatusChange| failure.subject != 3 || pause_ms <= 1_000;
-            assert_eq!(failed.iter().find(wrong), None, "{pause_ms} ms, seed {seed}");
-            assert!(world.all_agree(&nodes), "{pause_ms} ms, seed {seed}: did not converge again");
+            assert_eq!(
+                failed.iter().find(wrong),
+                None,
+                "{pause_ms} ms, seed {seed}"
+            );
+            assert!(
+                world.all_agree(&nodes),
+                "{pause_ms} ms, seed {seed}: did not converge again"
+            );
         }
     }
 }
@@ -221,19 +282,33 @@ fn repeatedly_stalling_member_is_degraded_without_flapping() {
             world.run_for(2 * SECOND);
             world.resume(4);
             world.run_for(SECOND / 4);
-            let all = healthy.iter().all(|node| world.member(*node, 4).is_some_and(|member| member.degraded));
+            let all = healthy
+                .iter()
+                .all(|node| world.member(*node, 4).is_some_and(|member| member.degraded));
             if all && marked.is_none() {
                 marked = Some(world.elapsed() - begin);
             }
         }
         let failed = failures(&world);
-        assert!(marked.is_some_and(|after| after <= 10 * SECOND), "seed {seed}: {marked:?}");
-        assert!(failed.iter().all(|failure| failure.subject == 4), "seed {seed}: {failed:?}");
+        assert!(
+            marked.is_some_and(|after| after <= 10 * SECOND),
+            "seed {seed}: {marked:?}"
+        );
+        assert!(
+            failed.iter().all(|failure| failure.subject == 4),
+            "seed {seed}: {failed:?}"
+        );
         // It may be declared failed once, before the others learn that it is flapping.
-        let late = failed.iter().filter(|failure| failure.at > begin + 10 * SECOND).count();
+        let late = failed
+            .iter()
+            .filter(|failure| failure.at > begin + 10 * SECOND)
+            .count();
         assert_eq!(late, 0, "seed {seed}: it flaps: {failed:?}");
         world.run_for(30 * SECOND);
-        assert!(!world.member(0, 4).unwrap().degraded, "seed {seed}: the degraded flag was never cleared");
+        assert!(
+            !world.member(0, 4).unwrap().degraded,
+            "seed {seed}: the degraded flag was never cleared"
+        );
     }
 }
 
@@ -253,8 +328,15 @@ fn extended_suspicion_timeout_expires_after_one_minute() {
             world.run_for(5 * SECOND);
             failures(world).len() - before
         };
-        assert!(outage(&mut world, 6) > 0 && outage(&mut world, 6) > 0, "seed {seed}: no member noticed");
-        assert_eq!(outage(&mut world, 15), 0, "seed {seed}: the third pause must be tolerated");
+        assert!(
+            outage(&mut world, 6) > 0 && outage(&mut world, 6) > 0,
+            "seed {seed}: no member noticed"
+        );
+        assert_eq!(
+            outage(&mut world, 15),
+            0,
+            "seed {seed}: the third pause must be tolerated"
+        );
         world.network.loss = 0.2;
         world.run_for(60 * SECOND);
         world.network.loss = 0.0;
@@ -267,9 +349,14 @@ fn extended_suspicion_timeout_expires_after_one_minute() {
         let late = suspected.is_some_and(|change| world.elapsed() - change.at < 50 * SECOND);
         world.run_for(2 * SECOND);
         world.cut(others, &[*gone]);
-        let known = world.run_until(30 * SECOND, |world| world.all_report_status(others, *gone, Failed));
+        let known = world.run_until(30 * SECOND, |world| {
+            world.all_report_status(others, *gone, Failed)
+        });
         eprintln!("seed {seed}: known after {known:?}, suspected meanwhile: {late}");
-        assert!(known.is_some_and(|after| after <= 3 * SECOND), "seed {seed}: {known:?}");
+        assert!(
+            known.is_some_and(|after| after <= 3 * SECOND),
+            "seed {seed}: {known:?}"
+        );
     }
 }
 
@@ -278,7 +365,9 @@ fn single_faulty_prober_causes_no_failures() {
     for seed in 0..10 {
         let (mut world, nodes) = settled(seed, 10);
         // Node 0 can send but receives nothing.
-        nodes[1..].iter().for_each(|node| world.cut_one_way(*node, 0));
+        nodes[1..]
+            .iter()
+            .for_each(|node| world.cut_one_way(*node, 0));
         world.run_for(30 * SECOND);
         let wrong = |failure: &&ObservedStatusChange| failure.observer != 0 && failure.subject != 0;
         assert_eq!(failures(&world).iter().find(wrong), None, "seed {seed}");
@@ -312,7 +401,10 @@ fn round_trip_times_are_measured() {
     let (world, _) = settled(1, 5);
     for node in 1..5 {
         let rtt = world.member(0, node).unwrap().rtt.unwrap();
-        assert!((Duration::from_micros(400)..Duration::from_millis(3)).contains(&rtt), "{rtt:?}");
+        assert!(
+            (Duration::from_micros(400)..Duration::from_millis(3)).contains(&rtt),
+            "{rtt:?}"
+        );
     }
 }
 
@@ -324,9 +416,14 @@ fn degraded_percent(count: usize, loss: f64) -> f64 {
         world.network.loss = loss;
         for _ in 0..60 {
             world.run_for(SECOND);
-            for (by, of) in nodes.iter().flat_map(|by| nodes.iter().map(move |of| (*by, *of))) {
+            for (by, of) in nodes
+                .iter()
+                .flat_map(|by| nodes.iter().map(move |of| (*by, *of)))
+            {
                 samples += f64::from(by != of);
-                marks += f64::from(by != of && world.member(by, of).is_some_and(|member| member.degraded));
+                marks += f64::from(
+                    by != of && world.member(by, of).is_some_and(|member| member.degraded),
+                );
             }
         }
     }
@@ -339,7 +436,12 @@ fn degraded_percent(count: usize, loss: f64) -> f64 {
 /// half of the reports about a member.
 #[test]
 fn uniform_loss_rarely_marks_members_degraded() {
-    for (count, loss, max) in [(10, 0.1, 0.0), (40, 0.1, 0.0), (10, 0.25, 6.0), (40, 0.25, 7.0)] {
+    for (count, loss, max) in [
+        (10, 0.1, 0.0),
+        (40, 0.1, 0.0),
+        (10, 0.25, 6.0),
+        (40, 0.25, 7.0),
+    ] {
         let percent = degraded_percent(count, loss);
         assert!(percent <= max, "{count} members, {loss} lost: {percent} %");
     }
@@ -352,7 +454,9 @@ fn idle_node_wakes_about_twice_per_probe_period() {
     for (count, clocks_differ_ms) in [(3, 0), (10, 0), (60, 0), (10, 100)] {
         let mut world = Simulation::new(1);
         let nodes = world.add_hosts(count, "chronik");
-        nodes.iter().for_each(|node| world.set_skew(*node, clocks_differ_ms * i64::from(node % 2 == 0)));
+        nodes
+            .iter()
+            .for_each(|node| world.set_skew(*node, clocks_differ_ms * i64::from(node % 2 == 0)));
         world.start_all(&nodes);
         world.run_for(30 * SECOND);
         let before = world.traffic.wakes;
@@ -361,6 +465,9 @@ fn idle_node_wakes_about_twice_per_probe_period() {
         let wakes = f64::from(u32::try_from(world.traffic.wakes - before).unwrap());
         let each = wakes / periods / f64::from(u32::try_from(count).unwrap());
         eprintln!("{count} nodes, clocks {clocks_differ_ms} ms apart: {each:.2} times");
-        assert!(each < 2.8, "{count} nodes, clocks {clocks_differ_ms} ms apart: {each:.2} times");
+        assert!(
+            each < 2.8,
+            "{count} nodes, clocks {clocks_differ_ms} ms apart: {each:.2} times"
+        );
     }
 }

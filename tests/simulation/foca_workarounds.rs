@@ -63,9 +63,22 @@ fn refuted_suspicion_causes_no_renewal() {
     let (mut suspicions, mut renewals) = (0, 0);
     for seed in 0..seed_count::scaled(10) {
         let (mut world, nodes) = run_lossy_cluster(seed);
-        suspicions += world.history.changes.iter().filter(|change| change.status == Suspect).count();
-        let failures = world.history.changes.iter().filter(|change| change.status == Failed).count();
-        let renewed: u64 = nodes.iter().map(|node| world.gossip(*node).counters().renewals).sum();
+        suspicions += world
+            .history
+            .changes
+            .iter()
+            .filter(|change| change.status == Suspect)
+            .count();
+        let failures = world
+            .history
+            .changes
+            .iter()
+            .filter(|change| change.status == Failed)
+            .count();
+        let renewed: u64 = nodes
+            .iter()
+            .map(|node| world.gossip(*node).counters().renewals)
+            .sum();
         // A member that was declared failed must renew its identity; no other member may.
         if failures == 0 {
             renewals += renewed;
@@ -73,8 +86,14 @@ fn refuted_suspicion_causes_no_renewal() {
         let calm = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
         assert!(calm.is_some(), "seed {seed}: did not converge");
     }
-    assert!(suspicions > 5, "too little packet loss to test anything: {suspicions} suspicions");
-    assert_eq!(renewals, 0, "renewals without any failure, after {suspicions} suspicions");
+    assert!(
+        suspicions > 5,
+        "too little packet loss to test anything: {suspicions} suspicions"
+    );
+    assert_eq!(
+        renewals, 0,
+        "renewals without any failure, after {suspicions} suspicions"
+    );
 }
 
 /// Checks that isolated nodes rejoin. Without the core's join loop, the SWIM engine stays idle for ever once it has no
@@ -82,12 +101,20 @@ fn refuted_suspicion_causes_no_renewal() {
 fn check_isolated_nodes_rejoin(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     for node in &nodes {
-        let others: Vec<_> = nodes.iter().copied().filter(|other| other != node).collect();
+        let others: Vec<_> = nodes
+            .iter()
+            .copied()
+            .filter(|other| other != node)
+            .collect();
         world.cut(&[*node], &others);
     }
     world.run_for(120 * SECOND);
     world.heal();
-    assert!(world.run_until(15 * SECOND, |world| world.all_agree(&nodes)).is_some());
+    assert!(
+        world
+            .run_until(15 * SECOND, |world| world.all_agree(&nodes))
+            .is_some()
+    );
 }
 
 #[test]
@@ -101,10 +128,14 @@ fn check_crash_rumour_spreads(seed: u64) {
     let (mut world, nodes) = cluster(seed, 20);
     world.crash(19);
     let first = world.run_until(10 * SECOND, |world| {
-        nodes[..19].iter().any(|node| world.status(*node, 19) == Some(Failed))
+        nodes[..19]
+            .iter()
+            .any(|node| world.status(*node, 19) == Some(Failed))
     });
     assert!(first.is_some(), "seed {seed}: no member noticed");
-    let all = world.run_until(SECOND, |world| world.all_report_status(&nodes[..19], 19, Failed));
+    let all = world.run_until(SECOND, |world| {
+        world.all_report_status(&nodes[..19], 19, Failed)
+    });
     assert!(all.is_some(), "seed {seed}: a member missed the failure");
 }
 
@@ -123,8 +154,16 @@ fn older_clock(seed: u64) {
     world.unix_ms -= 86_400_000;
     let before = world.traffic.datagrams;
     world.start(2);
-    assert!(world.run_until(SECOND, |world| world.all_agree(&nodes)).is_some());
-    assert!(world.traffic.datagrams - before < 80, "{} datagrams: a storm", world.traffic.datagrams - before);
+    assert!(
+        world
+            .run_until(SECOND, |world| world.all_agree(&nodes))
+            .is_some()
+    );
+    assert!(
+        world.traffic.datagrams - before < 80,
+        "{} datagrams: a storm",
+        world.traffic.datagrams - before
+    );
 }
 
 #[test]
@@ -140,16 +179,31 @@ fn older_disk(seed: u64) {
     world.run_for(3_600 * SECOND);
     world.crash(2);
     world.start(2);
-    assert!(world.run_until(2 * SECOND, |world| world.all_agree(&nodes)).is_some());
+    assert!(
+        world
+            .run_until(2 * SECOND, |world| world.all_agree(&nodes))
+            .is_some()
+    );
     world.crash(2);
     world.set_epoch_on_disk(2, before);
     world.unix_ms -= 86_400_000;
     let sent = world.traffic.datagrams;
     world.start(2);
-    assert!(world.run_until(2 * SECOND, |world| world.all_agree(&nodes)).is_some());
-    assert!(world.traffic.datagrams - sent < 150, "{} datagrams: a storm", world.traffic.datagrams - sent);
+    assert!(
+        world
+            .run_until(2 * SECOND, |world| world.all_agree(&nodes))
+            .is_some()
+    );
+    assert!(
+        world.traffic.datagrams - sent < 150,
+        "{} datagrams: a storm",
+        world.traffic.datagrams - sent
+    );
     assert!(world.gossip(2).counters().renewals <= 3);
-    assert!(world.epoch_on_disk(2) > Epoch(before.0 + 3_500_000), "the new epoch must be saved");
+    assert!(
+        world.epoch_on_disk(2) > Epoch(before.0 + 3_500_000),
+        "the new epoch must be saved"
+    );
 }
 
 #[test]
@@ -161,14 +215,23 @@ fn node_with_rolled_back_disk_skips_past_later_epoch() {
 /// earlier one.
 fn copied_disk(seed: u64) {
     let (mut world, nodes) = cluster(seed, 3);
-    let copy = world.add_host("chronik", nodes.iter().map(|node| Simulation::addr_of(*node)).collect());
+    let copy = world.add_host(
+        "chronik",
+        nodes
+            .iter()
+            .map(|node| Simulation::addr_of(*node))
+            .collect(),
+    );
     world.clone_disk(2, copy);
     world.run_for(SECOND);
     world.start(copy);
     let stopped = world.run_until(30 * SECOND, |world| world.gossip(copy).is_duplicate());
     assert!(stopped.is_some(), "the copy did not stop");
     world.run_for(30 * SECOND);
-    assert!(world.all_agree(&nodes), "the original members must be unaffected");
+    assert!(
+        world.all_agree(&nodes),
+        "the original members must be unaffected"
+    );
     let reported = |node| {
         world
             .history
@@ -176,7 +239,10 @@ fn copied_disk(seed: u64) {
             .iter()
             .any(|(at, event)| *at == node && matches!(event, Event::DuplicateId { .. }))
     };
-    assert!(reported(2) && reported(copy), "both nodes must report the duplicate id");
+    assert!(
+        reported(2) && reported(copy),
+        "both nodes must report the duplicate id"
+    );
 }
 
 #[test]
@@ -189,7 +255,9 @@ fn long_metadata(seed: u64, length: usize) -> Simulation {
     let (mut world, _) = cluster(seed, 5);
     world.drive_gossip(0, |gossip, now| {
         let mut metadata = gossip.own_metadata().clone();
-        metadata.tags.insert("long".parse().unwrap(), "v".repeat(length));
+        metadata
+            .tags
+            .insert("long".parse().unwrap(), "v".repeat(length));
         gossip.set_metadata(metadata, now).unwrap();
     });
     world.run_for(60 * SECOND);
@@ -205,7 +273,10 @@ fn idle_cluster_sends_no_rumours() {
         world.run_for(60 * SECOND);
         // One probe and its answer each period: 5 nodes × 200 periods × 2, and nothing else.
         let sent = world.traffic.datagrams - before;
-        assert!(sent <= 2_010, "{length} bytes of metadata: {sent} datagrams in an idle minute");
+        assert!(
+            sent <= 2_010,
+            "{length} bytes of metadata: {sent} datagrams in an idle minute"
+        );
     }
 }
 
@@ -213,7 +284,9 @@ fn idle_cluster_sends_no_rumours() {
 fn set_version(world: &mut Simulation, version: u32) {
     world.drive_gossip(0, |gossip, now| {
         let mut metadata = gossip.own_metadata().clone();
-        metadata.tags.insert("v".parse().unwrap(), version.to_string());
+        metadata
+            .tags
+            .insert("v".parse().unwrap(), version.to_string());
         gossip.set_metadata(metadata, now).unwrap();
     });
 }
@@ -229,7 +302,10 @@ fn version_at(world: &Simulation, node: HostIndex) -> u32 {
 /// partitioned meanwhile, and brings back stale metadata of the first node when it returns.
 fn old_rumours(seed: u64) {
     let (mut world, nodes) = cluster(seed, 6);
-    world.network.duplication = Some(DatagramDuplication { fraction: 0.3, max_delay: 10 * SECOND });
+    world.network.duplication = Some(DatagramDuplication {
+        fraction: 0.3,
+        max_delay: 10 * SECOND,
+    });
     let from = world.history.changes.len();
     let mut read = vec![0; nodes.len()];
     let mut observe = |world: &mut Simulation, time: Duration| {
@@ -238,7 +314,10 @@ fn old_rumours(seed: u64) {
             world.run_for(Duration::from_millis(10));
             for (node, last) in nodes.iter().zip(&mut read) {
                 let now = version_at(world, *node);
-                assert!(now >= *last, "seed {seed}: n{node} went back from {last} to {now}");
+                assert!(
+                    now >= *last,
+                    "seed {seed}: n{node} went back from {last} to {now}"
+                );
                 *last = now;
             }
         }
@@ -274,7 +353,10 @@ fn old_rumours(seed: u64) {
     world.run_for(60 * SECOND);
     // Only probes and acks, as in an idle cluster.
     let sent = world.traffic.datagrams - before;
-    assert!(sent <= 2_412, "seed {seed}: stale rumours keep circulating, {sent} datagrams in a minute");
+    assert!(
+        sent <= 2_412,
+        "seed {seed}: stale rumours keep circulating, {sent} datagrams in a minute"
+    );
 }
 
 #[test]
@@ -292,13 +374,19 @@ fn own_seed(seed: u64) {
     world.add_alias(alone, alias);
     world.start(alone);
     world.run_for(10 * SECOND);
-    assert!(world.gossip(alone).is_own(Simulation::addr_of(0)) && world.gossip(alone).is_own(alias));
+    assert!(
+        world.gossip(alone).is_own(Simulation::addr_of(0)) && world.gossip(alone).is_own(alias)
+    );
     let exchanges = world.gossip(alone).counters().exchanges_out;
     world.run_for(600 * SECOND);
     // The alias may be a load balancer, so it is dialled about once a second.
     let dials = world.gossip(alone).counters().exchanges_out - exchanges;
     assert!((400..=700).contains(&dials), "{dials}");
-    assert_eq!(world.gossip(alone).membership().members.len(), 1, "the node must list only itself");
+    assert_eq!(
+        world.gossip(alone).membership().members.len(),
+        1,
+        "the node must list only itself"
+    );
     assert!(
         !world.gossip(alone).is_duplicate() && world.history.events.is_empty(),
         "{:?}",
@@ -306,11 +394,21 @@ fn own_seed(seed: u64) {
     );
     assert_eq!(world.traffic.datagrams, 0, "it probes itself");
     let addrs: Vec<_> = (0..3).map(Simulation::addr_of).collect();
-    let others = [world.add_host("chronik", addrs.clone()), world.add_host("chronik", addrs)];
+    let others = [
+        world.add_host("chronik", addrs.clone()),
+        world.add_host("chronik", addrs),
+    ];
     world.start_all(&others);
-    assert!(world.run_until(5 * SECOND, |world| world.all_agree(&[0, 1, 2])).is_some());
+    assert!(
+        world
+            .run_until(5 * SECOND, |world| world.all_agree(&[0, 1, 2]))
+            .is_some()
+    );
     world.run_for(60 * SECOND);
-    assert!(world.all_agree(&[0, 1, 2]), "the cluster must stay converged");
+    assert!(
+        world.all_agree(&[0, 1, 2]),
+        "the cluster must stay converged"
+    );
     assert!((0..3).all(|node| world.gossip(node).counters().renewals == 0));
 }
 
@@ -327,20 +425,38 @@ fn check_discarded_timers(seed: u64) {
         world.cut(&nodes[..2], &nodes[2..]);
         world.run_for(30 * SECOND);
         world.heal();
-        assert!(world.run_until(15 * SECOND, |world| world.all_agree(&nodes)).is_some(), "seed {seed}");
+        assert!(
+            world
+                .run_until(15 * SECOND, |world| world.all_agree(&nodes))
+                .is_some(),
+            "seed {seed}"
+        );
     }
     assert!(
-        nodes.iter().any(|node| world.gossip(*node).counters().renewals >= 3),
+        nodes
+            .iter()
+            .any(|node| world.gossip(*node).counters().renewals >= 3),
         "no node renewed after each partition"
     );
     world.run_for(30 * SECOND);
-    let refused =
-        |world: &Simulation| nodes.iter().map(|node| world.gossip(*node).counters().refused).sum::<u64>();
+    let refused = |world: &Simulation| {
+        nodes
+            .iter()
+            .map(|node| world.gossip(*node).counters().refused)
+            .sum::<u64>()
+    };
     let (sent, odd) = (world.traffic.datagrams, refused(&world));
     world.run_for(60 * SECOND);
     let sent = world.traffic.datagrams - sent;
-    assert!(sent <= 2_010, "seed {seed}: {sent} datagrams in an idle minute");
-    assert_eq!(refused(&world), odd, "seed {seed}: the engine refused a timer");
+    assert!(
+        sent <= 2_010,
+        "seed {seed}: {sent} datagrams in an idle minute"
+    );
+    assert_eq!(
+        refused(&world),
+        odd,
+        "seed {seed}: the engine refused a timer"
+    );
 }
 
 #[test]
@@ -356,13 +472,22 @@ fn check_late_failure_rumour(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     world.pause(4);
     // The others have declared it failed, and those packets are still in its socket buffer when it leaves.
-    assert!(world.run_until(10 * SECOND, |world| world.all_report_status(&nodes[..4], 4, Failed)).is_some());
+    assert!(
+        world
+            .run_until(10 * SECOND, |world| world.all_report_status(
+                &nodes[..4],
+                4,
+                Failed
+            ))
+            .is_some()
+    );
     let before = world.history.changes.len();
     world.drive_gossip(4, |gossip, now| gossip.leave(now));
     world.resume(4);
     world.run_for(30 * SECOND);
-    let rejoined =
-        world.history.changes[before..].iter().any(|change| change.subject == 4 && change.status == Alive);
+    let rejoined = world.history.changes[before..]
+        .iter()
+        .any(|change| change.subject == 4 && change.status == Alive);
     assert!(!rejoined, "{:?}", &world.history.changes[before..]);
     assert!(world.all_report_status(&nodes[..4], 4, Left));
 }
@@ -390,7 +515,9 @@ fn pause(seed: u64, seconds: u32) {
     assert!(accused.is_empty(), "{seconds} s, seed {seed}: {accused:?}");
     world.network.loss = 0.0;
     assert!(
-        world.run_until(15 * SECOND, |world| world.all_agree(&nodes)).is_some(),
+        world
+            .run_until(15 * SECOND, |world| world.all_agree(&nodes))
+            .is_some(),
         "{seconds} s, seed {seed}"
     );
 }
@@ -409,8 +536,15 @@ fn paused_node_does_not_declare_peers_failed() {
 fn pause_under_suspicion(seed: u64) {
     let (mut world, nodes) = cluster(seed, 5);
     world.network.loss = 0.4;
-    let suspects = |world: &Simulation| nodes.iter().any(|node| world.status(4, *node) == Some(Suspect));
-    assert!(world.run_until(60 * SECOND, suspects).is_some(), "seed {seed}: no member under suspicion");
+    let suspects = |world: &Simulation| {
+        nodes
+            .iter()
+            .any(|node| world.status(4, *node) == Some(Suspect))
+    };
+    assert!(
+        world.run_until(60 * SECOND, suspects).is_some(),
+        "seed {seed}: no member under suspicion"
+    );
     world.network.loss = 0.0;
     world.pause(4);
     for other in 0..4 {
@@ -421,8 +555,9 @@ fn pause_under_suspicion(seed: u64) {
     let before = world.history.changes.len();
     world.resume(4);
     world.run_for(10 * SECOND);
-    let accused =
-        world.history.changes[before..].iter().find(|change| change.subject != 4 && change.status == Failed);
+    let accused = world.history.changes[before..]
+        .iter()
+        .find(|change| change.subject != 4 && change.status == Failed);
     assert_eq!(accused, None, "seed {seed}");
 }
 
@@ -442,9 +577,17 @@ fn quick_restart(seed: u64) {
     world.crash(2);
     world.run_for(Duration::from_millis(100));
     world.start(2);
-    let shown = world.run_until(SECOND, |world| epoch(world) > before && world.all_agree(&nodes));
+    let shown = world.run_until(SECOND, |world| {
+        epoch(world) > before && world.all_agree(&nodes)
+    });
     assert!(shown.is_some());
-    assert!(!world.history.changes.iter().any(|change| change.status == Failed));
+    assert!(
+        !world
+            .history
+            .changes
+            .iter()
+            .any(|change| change.status == Failed)
+    );
 }
 
 #[test]
@@ -463,7 +606,10 @@ fn reused_address(seed: u64) {
     let settled = world.run_until(5 * SECOND, |world| {
         world.all_agree(&nodes) && world.gossip(0).membership().members[&dead].status == Failed
     });
-    assert!(settled.is_some(), "the new one is alive, the dead one failed");
+    assert!(
+        settled.is_some(),
+        "the new one is alive, the dead one failed"
+    );
 }
 
 #[test]
@@ -473,14 +619,25 @@ fn new_node_at_reused_address_is_separate_member() {
 
 #[test]
 fn additional_tests_listed_for_each_workaround_exist() {
-    let list = include_str!("foca_workarounds.rs").lines().map_while(|line| line.strip_prefix("//!"));
-    let further: Vec<_> = list.filter_map(|line| line.trim_start().strip_prefix("- ")).collect();
+    let list = include_str!("foca_workarounds.rs")
+        .lines()
+        .map_while(|line| line.strip_prefix("//!"));
+    let further: Vec<_> = list
+        .filter_map(|line| line.trim_start().strip_prefix("- "))
+        .collect();
     assert_eq!(further.len(), 20);
     for name in further {
         let (file, test) = name.rsplit_once("::").unwrap();
-        let folder = if file.starts_with("agent::") { "" } else { "simulation/" };
+        let folder = if file.starts_with("agent::") {
+            ""
+        } else {
+            "simulation/"
+        };
         let path = format!("../../tests/{folder}{}.rs", file.replace("::", "/"));
         let text = std::fs::read_to_string(path).unwrap();
-        assert!(text.contains(&format!("#[test]\nfn {test}() {{")), "{name} is no test");
+        assert!(
+            text.contains(&format!("#[test]\nfn {test}() {{")),
+            "{name} is no test"
+        );
     }
 }

@@ -23,7 +23,10 @@ fn thousands_of_unresponsive_seeds_are_all_dialled_and_retried() {
         world.run_for(Duration::from_secs(if round == 0 { 160 } else { 320 }));
         let dialled: BTreeSet<_> = world.dialled().collect();
         let missed = seeds.iter().filter(|seed| !dialled.contains(seed)).count();
-        assert_eq!(missed, 0, "seeds not dialled in round {round}, out of 4,000");
+        assert_eq!(
+            missed, 0,
+            "seeds not dialled in round {round}, out of 4,000"
+        );
         world.traffic.recording = Some(Vec::new());
     }
 }
@@ -38,7 +41,12 @@ fn new_live_seed_is_found_promptly_among_unresponsive_ones() {
     world.start(alone);
     world.run_for(Duration::from_secs(10));
     world.drive_gossip(alone, |gossip, now| {
-        gossip.set_seeds((0..4_000).map(unresponsive_addr).chain([Simulation::addr_of(there)]), now);
+        gossip.set_seeds(
+            (0..4_000)
+                .map(unresponsive_addr)
+                .chain([Simulation::addr_of(there)]),
+            now,
+        );
     });
     // The dials under way have to end first.
     let joined = world.run_until(Duration::from_secs(2), |world| world.all_agree(&nodes));
@@ -53,7 +61,9 @@ fn dial_rate_stays_bounded_as_seeds_are_added() {
     let alone = hosts[200];
     world.start(alone);
     for seed in &hosts[..200] {
-        world.drive_gossip(alone, |gossip, now| gossip.set_seeds([Simulation::addr_of(*seed)], now));
+        world.drive_gossip(alone, |gossip, now| {
+            gossip.set_seeds([Simulation::addr_of(*seed)], now)
+        });
         world.run_for(Duration::from_secs(1));
     }
     world.traffic.recording = Some(Vec::new());

@@ -85,27 +85,49 @@ impl SoakRun {
         let nodes = world.add_servers(count, u16::try_from(expect).unwrap());
         for node in &nodes {
             if wide {
-                world
-                    .network
-                    .positions
-                    .insert(*node, [rng.random_range(0.0..80.0), rng.random_range(0.0..80.0)]);
+                world.network.positions.insert(
+                    *node,
+                    [rng.random_range(0.0..80.0), rng.random_range(0.0..80.0)],
+                );
             }
             if seed.is_multiple_of(2) {
                 world.attach_server(*node);
             }
             world.set_skew(*node, rng.random_range(-60_000..60_000));
         }
-        let agrees = if wide { WAN_CONVERGENCE_TIMEOUT } else { LAN_CONVERGENCE_TIMEOUT };
+        let agrees = if wide {
+            WAN_CONVERGENCE_TIMEOUT
+        } else {
+            LAN_CONVERGENCE_TIMEOUT
+        };
         world.bootstrap(&nodes, agrees);
-        let log = format!("{count} members, {expect} expected, {:?}\n", world.timing.probe_period);
+        let log = format!(
+            "{count} members, {expect} expected, {:?}\n",
+            world.timing.probe_period
+        );
         let voters = BTreeSet::new();
-        let mut soak =
-            Self { world, rng, nodes, voters, convergence_timeout: agrees, stats: SoakStats::default(), log };
+        let mut soak = Self {
+            world,
+            rng,
+            nodes,
+            voters,
+            convergence_timeout: agrees,
+            stats: SoakStats::default(),
+            log,
+        };
         let cluster = soak.world.machine(0).founding().cluster.clone().unwrap();
-        let is_voter =
-            |node: &HostIndex| cluster.voters.iter().any(|voter| voter.id == Some(soak.world.id(*node)));
+        let is_voter = |node: &HostIndex| {
+            cluster
+                .voters
+                .iter()
+                .any(|voter| voter.id == Some(soak.world.id(*node)))
+        };
         soak.voters = soak.nodes.iter().copied().filter(is_voter).collect();
-        assert!(soak.voters.len() * 2 > count, "too few voters: {:?}", soak.voters);
+        assert!(
+            soak.voters.len() * 2 > count,
+            "too few voters: {:?}",
+            soak.voters
+        );
         soak
     }
 
@@ -129,8 +151,12 @@ impl SoakRun {
     }
 
     fn begin(&mut self, fault: &SoakFault) {
-        let others: Vec<_> =
-            self.nodes.iter().copied().filter(|node| !fault.faulty().contains(node)).collect();
+        let others: Vec<_> = self
+            .nodes
+            .iter()
+            .copied()
+            .filter(|node| !fault.faulty().contains(node))
+            .collect();
         match fault {
             SoakFault::Loss(share) => self.world.network.loss = *share,
             SoakFault::Pause(node) => self.world.pause(*node),
@@ -140,10 +166,12 @@ impl SoakRun {
                 self.world.start(*node);
             }
             SoakFault::Partition(side) => self.world.cut(side, &others),
-            SoakFault::EgressLoss(node) => others.iter().for_each(|to| self.world.cut_one_way(*node, *to)),
-            SoakFault::IngressLoss(node) => {
-                others.iter().for_each(|from| self.world.cut_one_way(*from, *node))
-            }
+            SoakFault::EgressLoss(node) => others
+                .iter()
+                .for_each(|to| self.world.cut_one_way(*node, *to)),
+            SoakFault::IngressLoss(node) => others
+                .iter()
+                .for_each(|from| self.world.cut_one_way(*from, *node)),
             SoakFault::Leave(node) => self.world.leave(*node),
             SoakFault::Blackout => self.nodes.iter().for_each(|node| self.world.crash(*node)),
         }
@@ -158,15 +186,31 @@ impl SoakRun {
                 self.world.resume(node);
             }
         }
-        let leaving = |fault: &SoakFault| if let SoakFault::Leave(node) = fault { Some(*node) } else { None };
+        let leaving = |fault: &SoakFault| {
+            if let SoakFault::Leave(node) = fault {
+                Some(*node)
+            } else {
+                None
+            }
+        };
         let leaving: Vec<_> = faults.iter().filter_map(leaving).collect();
         // A graceful leave takes a few seconds.
         let all_left = |world: &Simulation| leaving.iter().all(|node| !world.is_running(*node));
         if !all_left(&self.world) {
-            self.world.run_until(10 * SECOND, all_left).expect("the graceful leaves complete");
+            self.world
+                .run_until(10 * SECOND, all_left)
+                .expect("the graceful leaves complete");
         }
-        let gone: Vec<_> = self.nodes.iter().copied().filter(|node| !self.world.is_running(*node)).collect();
-        if faults.iter().any(|fault| matches!(fault, SoakFault::Blackout)) {
+        let gone: Vec<_> = self
+            .nodes
+            .iter()
+            .copied()
+            .filter(|node| !self.world.is_running(*node))
+            .collect();
+        if faults
+            .iter()
+            .any(|fault| matches!(fault, SoakFault::Blackout))
+        {
             self.world.start_all(&gone);
         } else {
             gone.iter().for_each(|node| self.world.start(*node));
@@ -176,7 +220,10 @@ impl SoakRun {
     /// Checks that all members agree within the time limit, stay in agreement, and report quorum.
     fn check_converged(&mut self) -> Result<(), String> {
         let (world, nodes) = (&mut self.world, &self.nodes);
-        if world.run_until(self.convergence_timeout, |world| world.all_agree(nodes)).is_none() {
+        if world
+            .run_until(self.convergence_timeout, |world| world.all_agree(nodes))
+            .is_none()
+        {
             return Err(format!(
                 "{}\nnot converged {:?} after the fault",
                 world.describe(),
@@ -188,27 +235,47 @@ impl SoakRun {
             return Err("the cluster did not stay converged".to_owned());
         }
         let without = nodes.iter().find(|node| !world.quorum(**node).has_quorum());
-        let silent =
-            |node: &HostIndex| format!("n{node} has no quorum afterwards: {:?}", world.quorum(*node));
+        let silent = |node: &HostIndex| {
+            format!(
+                "n{node} has no quorum afterwards: {:?}",
+                world.quorum(*node)
+            )
+        };
         without.map_or(Ok(()), |node| Err(silent(node)))
     }
 
     /// Checks that no bootstrap decision was reversed.
     fn check_decisions(&self) -> Result<(), String> {
-        self.world.invariants.violations.first().map_or(Ok(()), |violation| Err(violation.clone()))
+        self.world
+            .invariants
+            .violations
+            .first()
+            .map_or(Ok(()), |violation| Err(violation.clone()))
     }
 
     /// Returns one counter for each of `nodes`. Counters start at zero with each process.
-    fn counts(&self, nodes: &[HostIndex], counter: impl Fn(Counters) -> u64) -> Vec<(HostIndex, u64)> {
-        nodes.iter().map(|node| (*node, counter(self.world.gossip(*node).counters()))).collect()
+    fn counts(
+        &self,
+        nodes: &[HostIndex],
+        counter: impl Fn(Counters) -> u64,
+    ) -> Vec<(HostIndex, u64)> {
+        nodes
+            .iter()
+            .map(|node| (*node, counter(self.world.gossip(*node).counters())))
+            .collect()
     }
 
     /// Returns the majority side, if any. The fault must not affect these members, except that they see others fail.
     fn undisturbed(&self, fault: &SoakFault) -> Vec<HostIndex> {
         let faulty = fault.faulty();
-        let (gone, healthy): (Vec<_>, Vec<_>) = self.nodes.iter().partition(|node| faulty.contains(node));
+        let (gone, healthy): (Vec<_>, Vec<_>) =
+            self.nodes.iter().partition(|node| faulty.contains(node));
         let is_majority = |side: &Vec<HostIndex>| {
-            side.iter().filter(|node| self.voters.contains(node)).count() * 2 > self.voters.len()
+            side.iter()
+                .filter(|node| self.voters.contains(node))
+                .count()
+                * 2
+                > self.voters.len()
         };
         let sides = match fault {
             SoakFault::Blackout => vec![],
@@ -239,26 +306,39 @@ impl SoakRun {
         self.world.run_for(lasts);
         // By then the missing members have been detected.
         if lasts > 20 * SECOND && !matches!(fault, SoakFault::Loss(_)) {
-            let silent = undisturbed.iter().find(|node| !self.world.quorum(**node).has_quorum());
+            let silent = undisturbed
+                .iter()
+                .find(|node| !self.world.quorum(**node).has_quorum());
             if let Some(node) = silent {
-                return Err(format!("n{node} has no quorum: {:?}", self.world.quorum(*node)));
+                return Err(format!(
+                    "n{node} has no quorum: {:?}",
+                    self.world.quorum(*node)
+                ));
             }
         }
         // If a partition heals before the larger side has declared the smaller one failed, the smaller side may have
         // done so first, and the member that it declared failed renews its identity.
         let all_declared = undisturbed.iter().all(|node| {
-            let gone = |of: &&HostIndex| fault.faulty().contains(of) != fault.faulty().contains(node);
-            self.nodes.iter().filter(gone).all(|of| self.world.status(*node, *of) == Some(Failed))
+            let gone =
+                |of: &&HostIndex| fault.faulty().contains(of) != fault.faulty().contains(node);
+            self.nodes
+                .iter()
+                .filter(gone)
+                .all(|of| self.world.status(*node, *of) == Some(Failed))
         });
         self.end(std::slice::from_ref(&fault));
         self.check_converged()?;
         let after = renewals(self);
         if renewed != after && (all_declared || !matches!(fault, SoakFault::Partition(_))) {
-            return Err(format!("a member of the majority renewed its identity: {renewed:?}, {after:?}"));
+            return Err(format!(
+                "a member of the majority renewed its identity: {renewed:?}, {after:?}"
+            ));
         }
         let after = stalls(self);
         if stalled != after {
-            return Err(format!("an undisturbed member detected a stall: {stalled:?}, {after:?}"));
+            return Err(format!(
+                "an undisturbed member detected a stall: {stalled:?}, {after:?}"
+            ));
         }
         self.check_changes(&fault, &undisturbed, from)
     }
@@ -271,17 +351,37 @@ impl SoakRun {
         from: usize,
     ) -> Result<(), String> {
         let recent = &self.world.history.changes[from..];
-        self.stats.suspicions += recent.iter().filter(|change| change.status == Suspect).count();
-        self.stats.failures += recent.iter().filter(|change| change.status == Failed).count();
+        self.stats.suspicions += recent
+            .iter()
+            .filter(|change| change.status == Suspect)
+            .count();
+        self.stats.failures += recent
+            .iter()
+            .filter(|change| change.status == Failed)
+            .count();
         // Each side declares the other failed, and after a short partition the smaller side receives those declarations
         // about itself.
         let is_undisturbed = |node: HostIndex| undisturbed.contains(&node);
-        let wrong = recent.iter().filter(|change| change.status == Failed).find(|change| {
-            let ObservedStatusChange { observer, subject, .. } = **change;
-            !fault.explains(observer, subject) || (is_undisturbed(observer) && is_undisturbed(subject))
-        });
-        if let Some(ObservedStatusChange { at, observer, subject, .. }) = wrong {
-            return Err(format!("at {at:?} n{observer} declared n{subject} failed without cause"));
+        let wrong = recent
+            .iter()
+            .filter(|change| change.status == Failed)
+            .find(|change| {
+                let ObservedStatusChange {
+                    observer, subject, ..
+                } = **change;
+                !fault.explains(observer, subject)
+                    || (is_undisturbed(observer) && is_undisturbed(subject))
+            });
+        if let Some(ObservedStatusChange {
+            at,
+            observer,
+            subject,
+            ..
+        }) = wrong
+        {
+            return Err(format!(
+                "at {at:?} n{observer} declared n{subject} failed without cause"
+            ));
         }
         self.check_decisions()
     }
@@ -289,10 +389,16 @@ impl SoakRun {
     /// Runs for a while without faults; no member may be declared failed.
     fn run_without_faults(&mut self) -> Result<(), String> {
         let from = self.world.history.changes.len();
-        self.world.run_for(Duration::from_millis(self.rng.random_range(5_000..180_000)));
-        let recent = self.world.history.changes[from..].iter().find(|change| change.status == Failed);
-        recent
-            .map_or(Ok(()), |recent| Err(format!("a member was declared failed without a fault: {recent:?}")))
+        self.world
+            .run_for(Duration::from_millis(self.rng.random_range(5_000..180_000)));
+        let recent = self.world.history.changes[from..]
+            .iter()
+            .find(|change| change.status == Failed);
+        recent.map_or(Ok(()), |recent| {
+            Err(format!(
+                "a member was declared failed without a fault: {recent:?}"
+            ))
+        })
     }
 
     fn run_with_faults(&mut self, time: Duration) -> Result<(), String> {
@@ -300,7 +406,9 @@ impl SoakRun {
             self.run_without_faults()?;
             let from = self.world.history.changes.len();
             let result = self.inject_fault();
-            result.map_err(|problem| format!("{:?}\n{problem}", &self.world.history.changes[from..]))?;
+            result.map_err(|problem| {
+                format!("{:?}\n{problem}", &self.world.history.changes[from..])
+            })?;
         }
         self.stats.node_time = self.nodes.iter().map(|_| self.world.elapsed()).sum();
         Ok(())
@@ -343,14 +451,19 @@ fn run_seeds(seeds: Range<u64>, workload: SoakWorkload, time: Duration) -> SoakS
     };
     let done: Vec<_> = thread::scope(|scope| {
         let workers: Vec<_> = (0..cores).map(|_| scope.spawn(worker)).collect();
-        workers.into_iter().map(|worker| worker.join().unwrap()).collect()
+        workers
+            .into_iter()
+            .map(|worker| worker.join().unwrap())
+            .collect()
     });
     let (mut sum, mut failed) = (SoakStats::default(), Vec::new());
     for (tally, problems) in done {
         sum.add(tally);
         failed.extend(problems);
     }
-    let ends = failed.iter().map(|problem| (problem.lines().next(), problem.lines().last()));
+    let ends = failed
+        .iter()
+        .map(|problem| (problem.lines().next(), problem.lines().last()));
     assert!(
         failed.is_empty(),
         "{} seeds fail, the first:\n{}\n{:#?}",
@@ -377,7 +490,10 @@ fn sample_of_node_year_holds_invariants() {
     let tally = run_seeds(seeds.clone(), SoakRun::run_with_faults, HOUR / 12);
     eprintln!("{tally:?}");
     let least = 3 * usize::try_from(seeds.end).unwrap();
-    assert!(tally.suspicions > least && tally.failures > least, "nothing happened: {tally:?}");
+    assert!(
+        tally.suspicions > least && tally.failures > least,
+        "nothing happened: {tally:?}"
+    );
 }
 
 #[test]
@@ -385,7 +501,10 @@ fn cluster_converges_after_fault_storms() {
     let seeds = environment::range("NODE_YEAR_SEEDS", 0..seed_count::scaled(100));
     let tally = run_seeds(seeds.clone(), SoakRun::run_with_storms, HOUR / 12);
     tally.print("storms", &seeds);
-    assert!(tally.failures as u64 > seeds.end - seeds.start, "nothing happened: {tally:?}");
+    assert!(
+        tally.failures as u64 > seeds.end - seeds.start,
+        "nothing happened: {tally:?}"
+    );
 }
 
 #[test]

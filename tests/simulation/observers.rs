@@ -18,8 +18,14 @@ pub(super) fn cluster(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>) {
     world.history.only_failures = true;
     let mut nodes = world.add_servers(3, 3);
     nodes.iter().for_each(|node| world.attach_server(*node));
-    let seeds: Vec<_> = nodes.iter().map(|node| Simulation::addr_of(*node)).collect();
-    let observer = SimBootstrapSettings { role: Role::Observer, ..SimBootstrapSettings::expect(0) };
+    let seeds: Vec<_> = nodes
+        .iter()
+        .map(|node| Simulation::addr_of(*node))
+        .collect();
+    let observer = SimBootstrapSettings {
+        role: Role::Observer,
+        ..SimBootstrapSettings::expect(0)
+    };
     nodes.extend((3..count).map(|_| world.add_server(observer.clone(), seeds.clone())));
     (world, nodes)
 }
@@ -36,8 +42,11 @@ fn established(world: &Simulation, node: HostIndex) -> Option<ClusterId> {
 
 fn bootstrap(world: &mut Simulation, nodes: &[HostIndex]) -> ClusterId {
     world.start_all(nodes);
-    let all_know = |world: &Simulation| nodes.iter().all(|node| established(world, *node).is_some());
-    world.run_until(20 * SECOND, all_know).expect("every member learns of the cluster");
+    let all_know =
+        |world: &Simulation| nodes.iter().all(|node| established(world, *node).is_some());
+    world
+        .run_until(20 * SECOND, all_know)
+        .expect("every member learns of the cluster");
     established(world, 0).unwrap()
 }
 
@@ -50,32 +59,57 @@ fn observers_follow_the_servers_and_announce_the_cluster_only_without_them() {
     for node in &nodes[3..] {
         let summary = announced(&world, node);
         assert_eq!((summary.cluster_id, summary.knowledge), (None, None));
-        assert_eq!(world.record(*node).founding.knowledge, world.record(0).founding.knowledge);
+        assert_eq!(
+            world.record(*node).founding.knowledge,
+            world.record(0).founding.knowledge
+        );
     }
     nodes[..3].iter().for_each(|server| world.crash(*server));
     world.run_for(5 * SECOND);
     for summary in nodes[3..].iter().map(|node| announced(&world, node)) {
-        assert!(summary.cluster_id == Some(id) && summary.knowledge.is_some(), "{summary:?}");
+        assert!(
+            summary.cluster_id == Some(id) && summary.knowledge.is_some(),
+            "{summary:?}"
+        );
     }
 }
 
 /// The observers are the only record of the cluster, and have not announced it yet. One of them is a seed.
 #[test]
 fn observers_stop_a_second_bootstrap_after_all_servers_are_wiped() {
-    for (wait, seed) in [0, 30].into_iter().flat_map(|wait| (0..10).map(move |seed| (wait, seed))) {
+    for (wait, seed) in [0, 30]
+        .into_iter()
+        .flat_map(|wait| (0..10).map(move |seed| (wait, seed)))
+    {
         let (mut world, nodes) = cluster(20, seed);
         let id = bootstrap(&mut world, &nodes);
         world.run_for(wait * SECOND);
         for server in &nodes[..3] {
             world.crash(*server);
             world.wipe(*server);
-            world.set_seeds(*server, nodes[..4].iter().map(|node| Simulation::addr_of(*node)).collect());
+            world.set_seeds(
+                *server,
+                nodes[..4]
+                    .iter()
+                    .map(|node| Simulation::addr_of(*node))
+                    .collect(),
+            );
         }
         world.start_all(&nodes[..3]);
         world.run_for(60 * SECOND);
         for server in &nodes[..3] {
-            let known = world.machine(*server).founding().cluster.as_ref().map(|cluster| cluster.id);
-            assert_eq!(known, Some(id), "seed {seed}, after {wait} s\n{}", world.describe());
+            let known = world
+                .machine(*server)
+                .founding()
+                .cluster
+                .as_ref()
+                .map(|cluster| cluster.id);
+            assert_eq!(
+                known,
+                Some(id),
+                "seed {seed}, after {wait} s\n{}",
+                world.describe()
+            );
         }
     }
 }

@@ -23,32 +23,46 @@ fn world(seed: u64) -> Simulation {
 
 /// True if none of `observers` lists `subject`.
 fn is_gone(world: &Simulation, observers: &[HostIndex], subject: HostIndex) -> bool {
-    observers.iter().all(|observer| world.status(*observer, subject).is_none())
+    observers
+        .iter()
+        .all(|observer| world.status(*observer, subject).is_none())
 }
 
 #[test]
 fn long_absent_member_is_reaped_everywhere_permanently() {
     for seed in 0..10 {
         let (mut world, nodes) = form_cluster(world(seed), seed, 6);
-        let [others @ .., left, failed] = &nodes[..] else { unreachable!() };
+        let [others @ .., left, failed] = &nodes[..] else {
+            unreachable!()
+        };
         let (left, failed) = (*left, *failed);
         world.leave(left);
         world.crash(failed);
         let is_seen = |world: &Simulation| {
-            world.all_report_status(others, left, Left) && world.all_report_status(others, failed, Failed)
+            world.all_report_status(others, left, Left)
+                && world.all_report_status(others, failed, Failed)
         };
-        assert!(world.run_until(10 * SECOND, is_seen).is_some(), "seed {seed}");
+        assert!(
+            world.run_until(10 * SECOND, is_seen).is_some(),
+            "seed {seed}"
+        );
         // A host that joins now learns of both members from its peers, including how long they have been gone.
         world.run_for(REAP_LEFT_AFTER - 10 * SECOND);
         let late = world.add_host("chronik", vec![Simulation::addr_of(others[0])]);
         world.start(late);
         let all = [others, &[late]].concat();
         assert!(
-            world.run_until(5 * SECOND, |world| world.all_report_status(&all, failed, Failed)).is_some(),
+            world
+                .run_until(5 * SECOND, |world| world
+                    .all_report_status(&all, failed, Failed))
+                .is_some(),
             "seed {seed}"
         );
         let took = world.run_until(REAP_LEFT_AFTER, |world| is_gone(world, &all, left));
-        assert!(took.is_some_and(|took| took < 15 * SECOND), "seed {seed}: {took:?}");
+        assert!(
+            took.is_some_and(|took| took < 15 * SECOND),
+            "seed {seed}: {took:?}"
+        );
         assert!(
             world.all_report_status(&all, failed, Failed),
             "seed {seed}: the failed member was reaped too early"
@@ -68,7 +82,10 @@ fn long_absent_member_is_reaped_everywhere_permanently() {
         }
         world.start(failed);
         assert!(
-            world.run_until(10 * SECOND, |world| world.all_report_status(&all, failed, Alive)).is_some(),
+            world
+                .run_until(10 * SECOND, |world| world
+                    .all_report_status(&all, failed, Alive))
+                .is_some(),
             "seed {seed}"
         );
     }
@@ -81,7 +98,10 @@ fn sides_that_reaped_each_other_rejoin_via_seeds() {
         let (one, other) = nodes.split_at(2);
         world.cut(one, other);
         world.run_for(REAP_FAILED_AFTER * 3);
-        assert!(other.iter().all(|gone| is_gone(&world, one, *gone)), "seed {seed}");
+        assert!(
+            other.iter().all(|gone| is_gone(&world, one, *gone)),
+            "seed {seed}"
+        );
         world.heal();
         let healed = world.run_until(60 * SECOND, |world| world.all_agree(&nodes));
         assert!(healed.is_some(), "seed {seed}: the sides did not reconnect");
@@ -94,9 +114,14 @@ fn failed_voter_is_not_reaped() {
         let mut world = world(seed);
         let voters = world.add_servers(3, 3);
         world.bootstrap(&voters, 60 * SECOND);
-        let surplus = world.add_server(SimBootstrapSettings::expect(3), vec![Simulation::addr_of(voters[0])]);
+        let surplus = world.add_server(
+            SimBootstrapSettings::expect(3),
+            vec![Simulation::addr_of(voters[0])],
+        );
         world.start(surplus);
-        let is_there = world.run_until(10 * SECOND, |world| world.all_report_status(&voters, surplus, Alive));
+        let is_there = world.run_until(10 * SECOND, |world| {
+            world.all_report_status(&voters, surplus, Alive)
+        });
         assert!(is_there.is_some(), "seed {seed}");
         let failed = voters[2];
         world.crash(failed);

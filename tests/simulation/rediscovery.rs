@@ -17,7 +17,10 @@ const SECOND: Duration = Duration::from_secs(1);
 const PROMISE: Duration = Duration::from_secs(60);
 
 fn settings(role: Role) -> SimBootstrapSettings {
-    SimBootstrapSettings { role, ..SimBootstrapSettings::expect(0) }
+    SimBootstrapSettings {
+        role,
+        ..SimBootstrapSettings::expect(0)
+    }
 }
 
 /// Three servers, which the provider lists, and observers, which it does not.
@@ -34,11 +37,20 @@ impl Fleet {
     fn start(seed: u64, observers: usize, mutant: Option<PollMutant>) -> Self {
         let mut world = Simulation::new(seed);
         world.poll_mutant = mutant;
-        let servers = (0..3).map(|_| world.add_server(settings(Role::Server), vec![])).collect();
-        let observers = (0..observers).map(|_| world.add_server(settings(Role::Observer), vec![])).collect();
+        let servers = (0..3)
+            .map(|_| world.add_server(settings(Role::Server), vec![]))
+            .collect();
+        let observers = (0..observers)
+            .map(|_| world.add_server(settings(Role::Observer), vec![]))
+            .collect();
 
-        let mut fleet =
-            Self { world, rng: StdRng::seed_from_u64(seed), servers, observers, locked_out: vec![] };
+        let mut fleet = Self {
+            world,
+            rng: StdRng::seed_from_u64(seed),
+            servers,
+            observers,
+            locked_out: vec![],
+        };
         fleet.list_servers();
         fleet.world.start_all(&fleet.all());
         assert!(fleet.meets(), "seed {seed}");
@@ -50,7 +62,10 @@ impl Fleet {
     }
 
     fn listed(&self) -> Vec<SocketAddr> {
-        self.servers.iter().map(|host| self.world.current_addr(*host)).collect()
+        self.servers
+            .iter()
+            .map(|host| self.world.current_addr(*host))
+            .collect()
     }
 
     fn list_servers(&mut self) {
@@ -59,24 +74,33 @@ impl Fleet {
 
     fn set_outage(&mut self, is_down: bool) {
         for host in self.all() {
-            self.world.set_provider_down(host, is_down || self.locked_out.contains(&host));
+            self.world
+                .set_provider_down(host, is_down || self.locked_out.contains(&host));
         }
     }
 
     fn meets(&mut self) -> bool {
         let all = self.all();
-        self.world.run_until(PROMISE, |world| world.all_know_each_other(&all)).is_some()
+        self.world
+            .run_until(PROMISE, |world| world.all_know_each_other(&all))
+            .is_some()
     }
 
     fn wait_up_to(&mut self, seconds: u64) {
-        self.world.run_for(Duration::from_millis(self.rng.random_range(0..seconds * 1_000)));
+        self.world.run_for(Duration::from_millis(
+            self.rng.random_range(0..seconds * 1_000),
+        ));
     }
 
     /// Ends all servers, and starts new ones, of which some get the old addresses. The provider still lists the old.
     fn replace_servers(&mut self, is_provider_down: bool) {
         let stale = self.listed();
         for host in std::mem::take(&mut self.servers) {
-            if self.rng.random() { self.world.leave(host) } else { self.world.crash(host) }
+            if self.rng.random() {
+                self.world.leave(host)
+            } else {
+                self.world.crash(host)
+            }
         }
         self.world.run_for(5 * SECOND);
         self.wait_up_to(90);
@@ -98,7 +122,8 @@ impl Fleet {
     fn recovers_from_random_faults(&mut self) -> bool {
         self.wait_up_to(120);
         if self.locked_out.len() < self.observers.len() / 2 {
-            self.locked_out.push(*self.observers.choose(&mut self.rng).unwrap());
+            self.locked_out
+                .push(*self.observers.choose(&mut self.rng).unwrap());
         }
 
         let has_outage = self.rng.random();
@@ -172,12 +197,19 @@ fn seed_that_only_one_member_knows_is_dialled() {
     let mut world = Simulation::new(1);
     let large = world.add_hosts(60, "chronik");
     let late = world.add_hosts(1, "chronik")[0];
-    world.list_in_provider(&[large[1]], vec![Simulation::addr_of(0), Simulation::addr_of(late)]);
+    world.list_in_provider(
+        &[large[1]],
+        vec![Simulation::addr_of(0), Simulation::addr_of(late)],
+    );
     world.start_all(&large);
     world.run_for(20 * SECOND);
 
     world.start(late);
-    assert!(world.run_until(35 * SECOND, |world| world.status(late, large[1]).is_some()).is_some());
+    assert!(
+        world
+            .run_until(35 * SECOND, |world| world.status(late, large[1]).is_some())
+            .is_some()
+    );
 }
 
 fn world_with_balancer(seed: u64) -> (Simulation, SocketAddr) {
@@ -198,7 +230,12 @@ fn round_robin_balancer_lets_a_waiting_agent_in() {
         world.start(client);
         world.run_for(Duration::from_secs(100 + 7 * seed));
         world.start_all(servers);
-        assert!(world.run_until(20 * SECOND, |world| world.all_agree(&all)).is_some(), "seed {seed}");
+        assert!(
+            world
+                .run_until(20 * SECOND, |world| world.all_agree(&all))
+                .is_some(),
+            "seed {seed}"
+        );
     }
 }
 
@@ -207,7 +244,9 @@ fn round_robin_balancer_lets_a_waiting_agent_in() {
 fn balancer_in_front_of_the_agents_themselves_unites_them() {
     for seed in 0..seed_count::scaled(16) {
         let (mut world, balancer) = world_with_balancer(seed);
-        let all: Vec<_> = (0..4).map(|_| world.add_host("chronik", vec![balancer])).collect();
+        let all: Vec<_> = (0..4)
+            .map(|_| world.add_host("chronik", vec![balancer]))
+            .collect();
 
         for host in &all {
             world.add_balancer(balancer, &[*host]);
@@ -215,6 +254,11 @@ fn balancer_in_front_of_the_agents_themselves_unites_them() {
             world.run_for(Duration::from_millis(200));
         }
         world.add_balancer(balancer, &all);
-        assert!(world.run_until(PROMISE, |world| world.all_agree(&all)).is_some(), "seed {seed}");
+        assert!(
+            world
+                .run_until(PROMISE, |world| world.all_agree(&all))
+                .is_some(),
+            "seed {seed}"
+        );
     }
 }

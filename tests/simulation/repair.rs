@@ -70,15 +70,28 @@ fn random_faults_are_repaired_without_harm() {
             .collect::<Vec<_>>()
     };
     let results: Vec<_> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..jobs).map(|job| scope.spawn(move || run_share(job))).collect();
-        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+        let threads: Vec<_> = (0..jobs)
+            .map(|job| scope.spawn(move || run_share(job)))
+            .collect();
+        threads
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect()
     });
     let mut counts = BTreeMap::<_, u32>::new();
     for outcome in results.iter().flatten().flat_map(|(outcomes, _)| outcomes) {
         *counts.entry(outcome).or_default() += 1;
     }
-    let delay = results.iter().flatten().map(|(_, delay)| *delay).max().unwrap_or_default();
-    eprintln!("{} seeds: {counts:?}, longest detection delay {delay:?}", results.len());
+    let delay = results
+        .iter()
+        .flatten()
+        .map(|(_, delay)| *delay)
+        .max()
+        .unwrap_or_default();
+    eprintln!(
+        "{} seeds: {counts:?}, longest detection delay {delay:?}",
+        results.len()
+    );
     let failed: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
@@ -98,12 +111,30 @@ fn each_cause_of_quorum_loss_only_with_repair_is_recognised() {
         at: Duration::from_secs(at),
         lasts: Duration::from_secs(lasts),
     };
-    let broken = |host, lasts| Fault { kind: FaultKind::BrokenServer, ..cut(host, 0, lasts) };
-    let without_learners = Setup { kind: ServerKind::WithoutLearners, ..Setup::etcd(3, 1) };
+    let broken = |host, lasts| Fault {
+        kind: FaultKind::BrokenServer,
+        ..cut(host, 0, lasts)
+    };
+    let without_learners = Setup {
+        kind: ServerKind::WithoutLearners,
+        ..Setup::etcd(3, 1)
+    };
     for (cause, setup, faults) in [
-        (Outcome::FaultDuringVacancy, Setup::etcd(3, 0), vec![broken(1, 110), cut(2, 105, 30)]),
-        (Outcome::FaultDuringJoin, without_learners, vec![broken(3, 135), cut(1, 0, 110), cut(2, 105, 30)]),
-        (Outcome::FaultsOnNewVoters, Setup::etcd(3, 1), vec![cut(1, 0, 30), cut(2, 25, 30), cut(3, 25, 30)]),
+        (
+            Outcome::FaultDuringVacancy,
+            Setup::etcd(3, 0),
+            vec![broken(1, 110), cut(2, 105, 30)],
+        ),
+        (
+            Outcome::FaultDuringJoin,
+            without_learners,
+            vec![broken(3, 135), cut(1, 0, 110), cut(2, 105, 30)],
+        ),
+        (
+            Outcome::FaultsOnNewVoters,
+            Setup::etcd(3, 1),
+            vec![cut(1, 0, 30), cut(2, 25, 30), cut(3, 25, 30)],
+        ),
     ] {
         let (outcomes, _) = run_case(1, (setup, faults), false).unwrap();
         assert_eq!(outcomes.last(), Some(&cause));
@@ -117,22 +148,40 @@ fn run_case(
     is_verbose: bool,
 ) -> Option<(Vec<Outcome>, Duration)> {
     let [mut on, off] = [true, false].map(|repairs| {
-        let mut run = Deployment::new(seed, &Setup { repairs, ..setup.clone() });
+        let mut run = Deployment::new(
+            seed,
+            &Setup {
+                repairs,
+                ..setup.clone()
+            },
+        );
         run.run_schedule(&faults);
         run.run_for(MIN_OUTAGE);
         run.run_until(MIN_OUTAGE, |run| !run.working_voters().is_empty());
         run
     });
     on.converge();
-    let result =
-        compare(seed, &setup, &on, &off).inspect_err(|problem| eprintln!("seed {seed} fails: {problem}"));
+    let result = compare(seed, &setup, &on, &off)
+        .inspect_err(|problem| eprintln!("seed {seed} fails: {problem}"));
     if is_verbose || result.is_err() {
-        eprintln!("{setup:?}\nrepair off:\n{}repair on:\n{}", off.log, on.describe());
+        eprintln!(
+            "{setup:?}\nrepair off:\n{}repair on:\n{}",
+            off.log,
+            on.describe()
+        );
     }
-    Some((result.ok()?, on.oracle.longest_delay.max(off.oracle.longest_delay)))
+    Some((
+        result.ok()?,
+        on.oracle.longest_delay.max(off.oracle.longest_delay),
+    ))
 }
 
-fn compare(seed: u64, setup: &Setup, on: &Deployment, off: &Deployment) -> Result<Vec<Outcome>, String> {
+fn compare(
+    seed: u64,
+    setup: &Setup,
+    on: &Deployment,
+    off: &Deployment,
+) -> Result<Vec<Outcome>, String> {
     for (name, run) in [("on", on), ("off", off)] {
         if let Some(problem) = run.oracle.violations.values().next() {
             return Err(format!("with repair {name}, {problem}"));
@@ -146,45 +195,65 @@ fn compare(seed: u64, setup: &Setup, on: &Deployment, off: &Deployment) -> Resul
         (Outcome::QuorumLostOff, outage(off, None).is_some()),
         (Outcome::QuorumLostOnlyOff, outage(off, Some(on)).is_some()),
         (Outcome::DataMajorityLostOn, !on.has_majority_of_data()),
-        (Outcome::DataMajorityLostOnlyOn, !on.has_majority_of_data() && off.has_majority_of_data()),
+        (
+            Outcome::DataMajorityLostOnlyOn,
+            !on.has_majority_of_data() && off.has_majority_of_data(),
+        ),
         (Outcome::DataMajorityLostOff, !off.has_majority_of_data()),
         (Outcome::WritesLostOn, on.has_lost_writes()),
         (Outcome::WritesLostOff, off.has_lost_writes()),
     ];
-    let cause = outage(on, Some(off)).map(|start| explain(setup, on, start)).transpose()?;
+    let cause = outage(on, Some(off))
+        .map(|start| explain(setup, on, start))
+        .transpose()?;
     cause.inspect(|cause| {
-        eprintln!("seed {seed} loses quorum only with repair on: {:?}: {cause:?}", setup.kind)
+        eprintln!(
+            "seed {seed} loses quorum only with repair on: {:?}: {cause:?}",
+            setup.kind
+        )
     });
-    Ok(counted.into_iter().filter_map(|(outcome, holds)| holds.then_some(outcome)).chain(cause).collect())
+    Ok(counted
+        .into_iter()
+        .filter_map(|(outcome, holds)| holds.then_some(outcome))
+        .chain(cause)
+        .collect())
 }
 
 /// Returns the start of the first outage of `run` that lasted for [`MIN_OUTAGE`] while `other` had a quorum.
 fn outage(run: &Deployment, other: Option<&Deployment>) -> Option<Duration> {
     let (mut start, mut length) = (Duration::ZERO, Duration::ZERO);
-    run.oracle.had_quorum.iter().enumerate().find_map(|(tick, (at, has_quorum))| {
-        // A run that has ended stays as it is.
-        let works = |it: &Deployment| it.oracle.had_quorum[tick.min(it.oracle.had_quorum.len() - 1)].1;
-        if *has_quorum {
-            (start, length) = (*at, Duration::ZERO);
-        } else if other.is_none_or(works) {
-            length += TICK;
-        }
-        (length >= MIN_OUTAGE).then_some(start)
-    })
+    run.oracle
+        .had_quorum
+        .iter()
+        .enumerate()
+        .find_map(|(tick, (at, has_quorum))| {
+            // A run that has ended stays as it is.
+            let works =
+                |it: &Deployment| it.oracle.had_quorum[tick.min(it.oracle.had_quorum.len() - 1)].1;
+            if *has_quorum {
+                (start, length) = (*at, Duration::ZERO);
+            } else if other.is_none_or(works) {
+                length += TICK;
+            }
+            (length >= MIN_OUTAGE).then_some(start)
+        })
 }
 
 /// Classifies an outage. It is excused only by a fault that the last change of the voters could not have known about.
 fn explain(setup: &Setup, run: &Deployment, start: Duration) -> Result<Outcome, String> {
     let last = run.oracle.changes.iter().rfind(|change| change.at <= start);
-    let last = last
-        .filter(|change| run.faults.iter().any(|it| it.at <= start && it.at + EVIDENCE_DELAY >= change.at));
+    let last = last.filter(|change| {
+        run.faults
+            .iter()
+            .any(|it| it.at <= start && it.at + EVIDENCE_DELAY >= change.at)
+    });
     match last {
         Some(change) if change.voters < setup.voters => Ok(Outcome::FaultDuringVacancy),
         Some(change) if change.is_unproven => Ok(Outcome::FaultDuringJoin),
         Some(_) => Ok(Outcome::FaultsOnNewVoters),
-        None => {
-            Err(format!("the quorum is lost at {start:?} only with repair on, and no new fault explains it"))
-        }
+        None => Err(format!(
+            "the quorum is lost at {start:?} only with repair on, and no new fault explains it"
+        )),
     }
 }
 
@@ -193,24 +262,39 @@ fn random_case(seed: u64) -> (Setup, Vec<Fault>) {
     let rng = &mut StdRng::seed_from_u64(seed);
     let others = [ServerKind::ZooKeeper, ServerKind::WithoutLearners];
     let setup = Setup {
-        kind: if rng.random_bool(0.7) { ServerKind::Etcd } else { *others.choose(rng).unwrap() },
+        kind: if rng.random_bool(0.7) {
+            ServerKind::Etcd
+        } else {
+            *others.choose(rng).unwrap()
+        },
         zones: *[1, 1, 2, 3, 3].choose(rng).unwrap(),
         snapshot_time: Duration::from_secs(*[0, 1, 5, 20].choose(rng).unwrap()),
         is_idle: rng.random_bool(0.3),
         restarts_at_each_step: rng.random_bool(0.2),
-        ..Setup::etcd(if rng.random_bool(0.75) { 3 } else { 5 }, rng.random_range(0..=2))
+        ..Setup::etcd(
+            if rng.random_bool(0.75) { 3 } else { 5 },
+            rng.random_range(0..=2),
+        )
     };
     let hosts = setup.voters + setup.spares;
     let (mut faults, mut at) = (Vec::new(), TICK * rng.random_range(0..8));
     if rng.random_bool(0.1) {
         let host = rng.random_range(setup.voters..=hosts);
-        faults.push(Fault { kind: FaultKind::BrokenServer, host, at, lasts: Duration::from_secs(300) });
+        faults.push(Fault {
+            kind: FaultKind::BrokenServer,
+            host,
+            at,
+            lasts: Duration::from_secs(300),
+        });
     }
     for _ in 0..rng.random_range(2..=3) {
         let kind = random_fault(rng, hosts);
         let longest = *[20, 80, 160].choose(rng).unwrap();
-        let seconds =
-            if kind == FaultKind::SpotNotice { 120 } else { rng.random_range(longest / 4..longest) };
+        let seconds = if kind == FaultKind::SpotNotice {
+            120
+        } else {
+            rng.random_range(longest / 4..longest)
+        };
         faults.push(Fault {
             kind,
             host: rng.random_range(0..hosts),

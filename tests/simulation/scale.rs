@@ -7,7 +7,9 @@ use chronik_core::{gossip::Backlog, membership::MemberStatus::Failed};
 use serde_json::json;
 
 use crate::{
-    sim::{HostIndex, Simulation, history::ObservedStatusChange, member_views::come_to_know_each_other},
+    sim::{
+        HostIndex, Simulation, history::ObservedStatusChange, member_views::come_to_know_each_other,
+    },
     simulation::detector_experiments,
     support::{memory::peak_kb, seed_count},
 };
@@ -36,7 +38,10 @@ struct SimulationCost {
 
 /// The cost so far, as the kernel counts it.
 fn cost() -> SimulationCost {
-    SimulationCost { cpu_s: cpu_time().as_secs(), peak_mb: peak_kb(process::id()) / 1_000 }
+    SimulationCost {
+        cpu_s: cpu_time().as_secs(),
+        peak_mb: peak_kb(process::id()) / 1_000,
+    }
 }
 
 /// Returns the processor time that this thread has used.
@@ -52,7 +57,10 @@ fn join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) {
     let nodes = world.add_hosts(count, "chronik");
     let begin = world.elapsed();
     world.start_all(&nodes);
-    while world.run_until(SECOND / 4, come_to_know_each_other(&nodes)).is_none() {
+    while world
+        .run_until(SECOND / 4, come_to_know_each_other(&nodes))
+        .is_none()
+    {
         // Progress is shown, since ten thousand take an hour.
         eprintln!(
             "{:?} after the start: {:?}, {} bytes",
@@ -60,7 +68,10 @@ fn join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) {
             cost(),
             world.traffic.bytes
         );
-        assert!(world.elapsed() - begin < 60 * SECOND, "{count} nodes, seed {seed}: did not converge");
+        assert!(
+            world.elapsed() - begin < 60 * SECOND,
+            "{count} nodes, seed {seed}: did not converge"
+        );
     }
     let took = world.elapsed() - begin;
     print_result("join", count, seed, took, &world);
@@ -69,7 +80,10 @@ fn join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) {
     // Without the signature, which adds 104 bytes to each record, 200 clusters of 100 nodes used at most 541 bytes, and
     // larger ones fewer. Exchanging full state to fetch missing metadata took 809 for 100 nodes, and more for larger
     // clusters.
-    assert!(count < 100 || each <= MAX_BYTES_PER_MEMBER, "{count} nodes, seed {seed}: {each} bytes");
+    assert!(
+        count < 100 || each <= MAX_BYTES_PER_MEMBER,
+        "{count} nodes, seed {seed}: {each} bytes"
+    );
     (world, nodes, took)
 }
 
@@ -77,24 +91,43 @@ fn join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) {
 fn crash(world: &mut Simulation, nodes: &[HostIndex], seed: u64) -> Duration {
     let (gone, others) = nodes.split_last().unwrap();
     world.crash(*gone);
-    let known = world.run_until(60 * SECOND, |world| world.all_report_status(others, *gone, Failed));
+    let known = world.run_until(60 * SECOND, |world| {
+        world.all_report_status(others, *gone, Failed)
+    });
     let known = known.unwrap_or_else(|| panic!("seed {seed}: not detected after a minute"));
     print_result("crash", nodes.len(), seed, known, world);
     known
 }
 
 /// Measures the time until no node has a rumour left to pass on, which is 10 s at most.
-fn wait_for_quiet(world: &mut Simulation, nodes: &[HostIndex], count: usize, seed: u64, after: &str) {
+fn wait_for_quiet(
+    world: &mut Simulation,
+    nodes: &[HostIndex],
+    count: usize,
+    seed: u64,
+    after: &str,
+) {
     let begin = world.elapsed();
     while !is_quiet(world, nodes) {
-        assert!(world.elapsed() < begin + 10 * SECOND, "seed {seed}: rumours are still circulating");
+        assert!(
+            world.elapsed() < begin + 10 * SECOND,
+            "seed {seed}: rumours are still circulating"
+        );
         world.run_for(SECOND / 4);
     }
-    print_result(&format!("quiet after a {after}"), count, seed, world.elapsed() - begin, world);
+    print_result(
+        &format!("quiet after a {after}"),
+        count,
+        seed,
+        world.elapsed() - begin,
+        world,
+    );
 }
 
 fn is_quiet(world: &Simulation, nodes: &[HostIndex]) -> bool {
-    nodes.iter().all(|node| world.gossip(*node).backlog() == Backlog::default())
+    nodes
+        .iter()
+        .all(|node| world.gossip(*node).backlog() == Backlog::default())
 }
 
 /// Leaves a settled cluster idle, asserts that no rumours restart, and prints each member's final send rate (payload
@@ -109,7 +142,10 @@ fn measure_idle_traffic(
     world.run_for(if count <= 2_000 { 27 * SECOND } else { SECOND });
     let (sent, lasts) = (world.traffic.bytes, 3 * SECOND);
     world.run_for(lasts);
-    assert!(is_quiet(world, nodes), "seed {seed}: rumours restarted in an idle cluster");
+    assert!(
+        is_quiet(world, nodes),
+        "seed {seed}: rumours restarted in an idle cluster"
+    );
     let bytes_per_s = (world.traffic.bytes - sent) / nodes.len() as u64 / lasts.as_secs();
     detector_experiments::print_result(&json!({
         "suite": "sim", "scenario": scenario, "n": count, "seed": seed, "bytes_per_s": bytes_per_s,
@@ -120,14 +156,27 @@ fn measure_idle_traffic(
 fn join_and_crash_one(count: usize, seeds: u64, joins_within: Duration, knows_within: Duration) {
     for seed in 0..seed_count::scaled(seeds) {
         let (mut world, nodes, joined) = join(count, seed);
-        assert!(joined <= joins_within, "seed {seed}: {count} joined after {joined:?}");
+        assert!(
+            joined <= joins_within,
+            "seed {seed}: {count} joined after {joined:?}"
+        );
         wait_for_quiet(&mut world, &nodes, count, seed, "join");
         measure_idle_traffic(&mut world, &nodes, count, seed, "rest");
         let known = crash(&mut world, &nodes, seed);
-        assert!(known <= knows_within, "seed {seed}: a crash among {count} known after {known:?}");
+        assert!(
+            known <= knows_within,
+            "seed {seed}: a crash among {count} known after {known:?}"
+        );
         wait_for_quiet(&mut world, &nodes[..count - 1], count, seed, "crash");
-        measure_idle_traffic(&mut world, &nodes[..count - 1], count, seed, "rest after a crash");
-        let failed = |change: &&ObservedStatusChange| change.status == Failed && change.subject != count - 1;
+        measure_idle_traffic(
+            &mut world,
+            &nodes[..count - 1],
+            count,
+            seed,
+            "rest after a crash",
+        );
+        let failed =
+            |change: &&ObservedStatusChange| change.status == Failed && change.subject != count - 1;
         assert_eq!(
             world.history.changes.iter().find(failed),
             None,
@@ -151,16 +200,30 @@ fn suspicion_confirmations_are_forwarded_up_to_limit() {
     let (others, silent) = nodes.split_at(90);
     world.cut(others, silent);
     let (begin, sent) = (world.elapsed(), world.traffic.bytes);
-    let all_know =
-        |world: &Simulation| silent.iter().all(|node| world.all_report_status(others, *node, Failed));
-    world.run_until(60 * SECOND, all_know).expect("all ten are declared failed");
+    let all_know = |world: &Simulation| {
+        silent
+            .iter()
+            .all(|node| world.all_report_status(others, *node, Failed))
+    };
+    world
+        .run_until(60 * SECOND, all_know)
+        .expect("all ten are declared failed");
     let known = world.elapsed() - begin;
-    let is_quiet = |world: &Simulation| others.iter().all(|node| world.gossip(*node).backlog().items == 0);
-    world.run_until(60 * SECOND, is_quiet).expect("the rumours stop");
+    let is_quiet = |world: &Simulation| {
+        others
+            .iter()
+            .all(|node| world.gossip(*node).backlog().items == 0)
+    };
+    world
+        .run_until(60 * SECOND, is_quiet)
+        .expect("the rumours stop");
     let (quiet, each) = (world.elapsed() - begin, (world.traffic.bytes - sent) / 100);
     eprintln!("known after {known:?}, quiet after {quiet:?}, {each} bytes a node");
     // Over eight seeds all know after 2.8 to 4.3 s, 3.2 in the median.
-    assert!(quiet < 5 * SECOND && each < 60_000, "quiet after {quiet:?}, {each} bytes a node");
+    assert!(
+        quiet < 5 * SECOND && each < 60_000,
+        "quiet after {quiet:?}, {each} bytes a node"
+    );
 }
 
 /// When many nodes join at once, most metadata arrives over TCP, and need not be gossiped again.
@@ -168,7 +231,10 @@ fn suspicion_confirmations_are_forwarded_up_to_limit() {
 fn metadata_received_over_tcp_is_not_gossiped_again() {
     let (mut world, nodes, _) = join(300, 4);
     world.run_for(5 * SECOND);
-    let waiting = nodes.iter().filter(|node| world.gossip(**node).backlog() != Backlog::default()).count();
+    let waiting = nodes
+        .iter()
+        .filter(|node| world.gossip(**node).backlog() != Backlog::default())
+        .count();
     assert_eq!(waiting, 0, "nodes with queued rumours after convergence");
 }
 
@@ -210,7 +276,12 @@ fn join_and_crash_2000_members() {
 #[test]
 #[ignore = "benchmark; takes an hour and 18 GB"]
 fn join_and_crash_10000_members() {
-    join_and_crash_one(10_000, 1, Duration::from_millis(2_720), Duration::from_millis(1_350));
+    join_and_crash_one(
+        10_000,
+        1,
+        Duration::from_millis(2_720),
+        Duration::from_millis(1_350),
+    );
 }
 
 /// Adds ten members to a settled cluster of 50, one at a time. Returns the slowest join and the bytes that one costs a member.
@@ -218,14 +289,20 @@ fn join_one_by_one(seed: u64, loss: f64, is_older: impl Fn(&HostIndex) -> bool) 
     let mut world = Simulation::new(seed);
     world.history.only_failures = true;
     let nodes = world.add_hosts(60, "chronik");
-    nodes.iter().copied().filter(is_older).for_each(|node| world.use_older_gossip(node));
+    nodes
+        .iter()
+        .copied()
+        .filter(is_older)
+        .for_each(|node| world.use_older_gossip(node));
     world.start_all(&nodes[..50]);
     world.network.loss = loss;
     world.run_for(30 * SECOND);
     let sent = world.traffic.bytes;
     let times = (50..60).map(|node| {
         world.start(node);
-        let took = world.run_until(60 * SECOND, come_to_know_each_other(&nodes[..=node])).unwrap();
+        let took = world
+            .run_until(60 * SECOND, come_to_know_each_other(&nodes[..=node]))
+            .unwrap();
         world.run_for((SECOND / 2).saturating_sub(took));
         took
     });
@@ -237,8 +314,10 @@ fn join_one_by_one(seed: u64, loss: f64, is_older: impl Fn(&HostIndex) -> bool) 
 #[test]
 fn relayed_joins_reach_everyone_at_less_than_half_the_cost() {
     for seed in 0..seed_count::scaled(4) {
-        let (relayed, gossiped) =
-            (join_one_by_one(seed, 0.0, |_| false), join_one_by_one(seed, 0.0, |_| true));
+        let (relayed, gossiped) = (
+            join_one_by_one(seed, 0.0, |_| false),
+            join_one_by_one(seed, 0.0, |_| true),
+        );
         assert!(relayed.0 < SECOND / 2 && relayed.1 * 2 < gossiped.1);
         assert!(join_one_by_one(seed, 0.0, |node| node % 3 == 0).0 < SECOND);
         assert!(join_one_by_one(seed, 0.02, |_| false).0 < 2 * SECOND);

@@ -29,7 +29,12 @@ fn all_decided(world: &Simulation, nodes: &[HostIndex], word: &str) -> bool {
 
 /// Asserts that at most one cluster was bootstrapped and that no decision was reversed.
 fn assert_invariants(world: &Simulation) {
-    assert_eq!(world.invariants.violations, [""; 0], "\n{}", world.describe());
+    assert_eq!(
+        world.invariants.violations,
+        [""; 0],
+        "\n{}",
+        world.describe()
+    );
 }
 
 /// How the agents' local servers behave.
@@ -62,7 +67,11 @@ fn bootstrapped_cluster(
         };
         nodes.iter().all(done)
     });
-    assert!(settled.is_some(), "seed {seed}: not bootstrapped\n{}", world.describe());
+    assert!(
+        settled.is_some(),
+        "seed {seed}: not bootstrapped\n{}",
+        world.describe()
+    );
     (world, nodes)
 }
 

@@ -35,12 +35,23 @@ impl Cluster {
         }
 
         world.bootstrap(&hosts, 30 * SECOND);
-        Self { world, hosts, participation, seed }
+        Self {
+            world,
+            hosts,
+            participation,
+            seed,
+        }
     }
 
     fn add_host(&mut self) -> HostIndex {
-        let seeds = self.hosts.iter().map(|host| Simulation::addr_of(*host)).collect();
-        let host = self.world.add_server(SimBootstrapSettings::expect(3), seeds);
+        let seeds = self
+            .hosts
+            .iter()
+            .map(|host| Simulation::addr_of(*host))
+            .collect();
+        let host = self
+            .world
+            .add_server(SimBootstrapSettings::expect(3), seeds);
         self.world.set_participation(host, self.participation);
         self.world.start(host);
         self.hosts.push(host);
@@ -49,7 +60,10 @@ impl Cluster {
 
     fn voters_of(&self, host: HostIndex) -> BTreeSet<NodeId> {
         let cluster = self.world.machine(host).founding().cluster.iter();
-        cluster.flat_map(|cluster| &cluster.voters).filter_map(|voter| voter.id).collect()
+        cluster
+            .flat_map(|cluster| &cluster.voters)
+            .filter_map(|voter| voter.id)
+            .collect()
     }
 
     /// Waits until all hosts count the same three voters, all of them alive.
@@ -61,8 +75,10 @@ impl Cluster {
                 self.world.quorum(*host).voters_alive == 3
                     && self.voters_of(*host) == self.voters_of(self.hosts[0])
             };
-            let are_running =
-                |host: &HostIndex| self.voters_of(self.hosts[0]).contains(&self.world.id(*host));
+            let are_running = |host: &HostIndex| {
+                self.voters_of(self.hosts[0])
+                    .contains(&self.world.id(*host))
+            };
             if self.hosts.iter().all(is_full)
                 && self.hosts.iter().filter(|host| are_running(host)).count() == 3
             {
@@ -94,7 +110,9 @@ fn quorum_outlives_all_initial_hosts_despite_loss_and_restarts() {
             let new = cluster.add_host();
 
             // The restart may interrupt a ballot at any point.
-            cluster.world.run_for(Duration::from_millis(rng.random_range(900..1_200)));
+            cluster
+                .world
+                .run_for(Duration::from_millis(rng.random_range(900..1_200)));
             let restarted = cluster.hosts[rng.random_range(0..cluster.hosts.len())];
             cluster.world.crash(restarted);
             cluster.world.start(restarted);
@@ -125,8 +143,16 @@ fn minority_cannot_replace_the_majority() {
     let (minority, majority) = ([2, spares[0], spares[1]], [0, 1, spares[2]]);
     cluster.world.cut(&minority, &majority);
     cluster.world.run_for(60 * SECOND);
-    assert!(minority.iter().all(|host| !cluster.world.quorum(*host).has_quorum()));
-    assert!(majority.iter().all(|host| cluster.world.quorum(*host).voters_alive == 3));
+    assert!(
+        minority
+            .iter()
+            .all(|host| !cluster.world.quorum(*host).has_quorum())
+    );
+    assert!(
+        majority
+            .iter()
+            .all(|host| cluster.world.quorum(*host).voters_alive == 3)
+    );
 
     cluster.world.heal();
     cluster.assert_full_quorum();
@@ -143,16 +169,35 @@ fn list_from_a_server_wins() {
 
         let listed = BTreeSet::from([cluster.world.id(reporter)]);
         let report = EstablishedReport {
-            cluster_id: cluster.world.machine(0).founding().cluster.as_ref().unwrap().id,
+            cluster_id: cluster
+                .world
+                .machine(0)
+                .founding()
+                .cluster
+                .as_ref()
+                .unwrap()
+                .id,
             config_index: Some(0),
             voters: listed.iter().map(|id| VoterRef::Id(*id).into()).collect(),
             highest_number: None,
             adopt: false,
         };
         let now = cluster.world.now;
-        cluster.world.machine_mut(reporter).unwrap().bootstrap().established(&report, now).unwrap();
+        cluster
+            .world
+            .machine_mut(reporter)
+            .unwrap()
+            .bootstrap()
+            .established(&report, now)
+            .unwrap();
 
         cluster.world.run_for(30 * SECOND);
-        assert!(cluster.hosts.iter().all(|host| cluster.voters_of(*host) == listed), "reporter {reporter}");
+        assert!(
+            cluster
+                .hosts
+                .iter()
+                .all(|host| cluster.voters_of(*host) == listed),
+            "reporter {reporter}"
+        );
     }
 }

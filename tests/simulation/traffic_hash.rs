@@ -31,7 +31,11 @@ fn traffic_for_fixed_seeds_is_unchanged() {
         ];
         for (name, world) in runs {
             let (datagrams, hash) = (world.traffic.datagrams, world.traffic_hash.hash());
-            writeln!(actual, "{name}, seed {seed}: {datagrams} datagrams, hash {hash:016x}").unwrap();
+            writeln!(
+                actual,
+                "{name}, seed {seed}: {datagrams} datagrams, hash {hash:016x}"
+            )
+            .unwrap();
         }
     }
     let path = Path::new("../..").join(GOLDEN);
@@ -78,7 +82,11 @@ fn gossip(seed: u64, keyring: Option<Keyring>) -> Simulation {
     world.leave(6);
     await_status(&mut world, &nodes[..6], 6, MemberStatus::Left);
     world.run_for(10 * SECOND);
-    assert_eq!(world.gossip(0).statuses().count(), 6, "the member that left was not reaped");
+    assert_eq!(
+        world.gossip(0).statuses().count(),
+        6,
+        "the member that left was not reaped"
+    );
     world
 }
 
@@ -98,7 +106,14 @@ fn converge(world: &mut Simulation, nodes: &[HostIndex]) {
 }
 
 #[track_caller]
-fn await_status(world: &mut Simulation, observers: &[HostIndex], subject: HostIndex, status: MemberStatus) {
-    let took = world.run_until(60 * SECOND, |world| world.all_report_status(observers, subject, status));
+fn await_status(
+    world: &mut Simulation,
+    observers: &[HostIndex],
+    subject: HostIndex,
+    status: MemberStatus,
+) {
+    let took = world.run_until(60 * SECOND, |world| {
+        world.all_report_status(observers, subject, status)
+    });
     assert!(took.is_some(), "node {subject} did not become {status:?}");
 }

@@ -34,7 +34,10 @@ pub(crate) fn addrs(count: usize) -> (Vec<String>, String) {
 
 /// Starts an agent of this name that gossips at `bind`.
 pub(crate) fn start(name: &str, bind: &str, flags: &[&str]) -> AgentProcess {
-    AgentProcess::launch(TestDir::new(), &[&["--node-name", name, "--bind", bind], flags].concat())
+    AgentProcess::launch(
+        TestDir::new(),
+        &[&["--node-name", name, "--bind", bind], flags].concat(),
+    )
 }
 
 /// Starts `a`, `b` and `c` with the same static seeds and `flags`, and waits until each lists all three as alive.
@@ -54,7 +57,9 @@ pub(crate) fn statuses(agent: &AgentProcess) -> BTreeMap<String, String> {
     let members = agent.get("/v1/members").json();
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let listed = members["members"].as_array().unwrap().iter();
-    let mut listed: Vec<_> = listed.map(|member| (text(&member["name"]), text(&member["status"]))).collect();
+    let mut listed: Vec<_> = listed
+        .map(|member| (text(&member["name"]), text(&member["status"])))
+        .collect();
     // If several members share a name, prefer the alive one: it sorts last and overwrites the others.
     listed.sort_by_key(|(_, status)| status == "alive");
     listed.into_iter().collect()
@@ -65,8 +70,10 @@ pub(crate) fn all_list_members<'a>(
     agents: impl IntoIterator<Item = &'a AgentProcess>,
     wanted: &[(&str, &str)],
 ) -> Result<(), String> {
-    let wanted: BTreeMap<_, _> =
-        wanted.iter().map(|(name, status)| ((*name).to_owned(), (*status).to_owned())).collect();
+    let wanted: BTreeMap<_, _> = wanted
+        .iter()
+        .map(|(name, status)| ((*name).to_owned(), (*status).to_owned()))
+        .collect();
     for agent in agents {
         let found = statuses(agent);
         if found != wanted {
@@ -78,7 +85,8 @@ pub(crate) fn all_list_members<'a>(
 
 /// Returns whether the agent has ever logged this status for the named member.
 pub(crate) fn ever_logged_status(agent: &AgentProcess, name: &str, status: &str) -> bool {
-    let has_status =
-        |line: &&str| line.contains(&format!("name={name} ")) && line.contains(&format!(" status={status}"));
+    let has_status = |line: &&str| {
+        line.contains(&format!("name={name} ")) && line.contains(&format!(" status={status}"))
+    };
     agent.log().lines().any(|line| has_status(&line))
 }

@@ -3,7 +3,10 @@
 use std::ops::Range;
 
 /// Returns the variable's value, if it is set.
-#[expect(clippy::disallowed_methods, reason = "test runs are configured through the environment")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "test runs are configured through the environment"
+)]
 pub(crate) fn text(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
@@ -15,7 +18,9 @@ pub(crate) fn number(name: &str, fallback: u64) -> u64 {
 
 /// Returns the variable as a range written `from..to`, or `usual` if it is not set.
 pub(crate) fn range(name: &str, fallback: Range<u64>) -> Range<u64> {
-    let Some(text) = text(name) else { return fallback };
+    let Some(text) = text(name) else {
+        return fallback;
+    };
     let (from, to) = text.split_once("..").unwrap();
     from.parse().unwrap()..to.parse().unwrap()
 }

@@ -27,7 +27,10 @@ pub(crate) struct EtcdStub {
 impl EtcdStub {
     pub(crate) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (dir, url) = (TestDir::new(), format!("http://{}", listener.local_addr().unwrap()));
+        let (dir, url) = (
+            TestDir::new(),
+            format!("http://{}", listener.local_addr().unwrap()),
+        );
         let place = dir.0.clone();
         // It ends with the test's process.
         thread::spawn(move || {
@@ -52,7 +55,10 @@ impl EtcdStub {
             .map(|(id, addr)| json!({"ID": id.to_string(), "name": format!("m{id}"), "peerURLs": [format!("http://{addr}")]}))
             .collect();
         let status = json!({"header": header, "version": "3.4.99", "leader": "1", "raftAppliedIndex": index.to_string()});
-        self.set_response(LIST, &ok(&json!({"header": header, "members": listed}).to_string()));
+        self.set_response(
+            LIST,
+            &ok(&json!({"header": header, "members": listed}).to_string()),
+        );
         self.set_response(STATUS, &ok(&status.to_string()));
     }
 
@@ -75,7 +81,10 @@ impl EtcdStub {
 
 /// Returns a 200 response with the given body.
 pub(crate) fn ok(body: &str) -> String {
-    format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+    format!(
+        "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
 }
 
 fn serve_request(mut stream: std::net::TcpStream, place: &Path) {
@@ -86,7 +95,12 @@ fn serve_request(mut stream: std::net::TcpStream, place: &Path) {
     if !head.starts_with("POST ") {
         return;
     }
-    let path = head.split(' ').nth(1).unwrap_or("/").trim_start_matches('/').replace('/', "-");
+    let path = head
+        .split(' ')
+        .nth(1)
+        .unwrap_or("/")
+        .trim_start_matches('/')
+        .replace('/', "-");
     match fs::read(place.join(path)) {
         Ok(response) => _ = stream.write_all(&response),
         // Held open until the client gives up.

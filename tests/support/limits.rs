@@ -21,5 +21,9 @@ pub(crate) fn check(is_within_limit: bool, measured: &str) {
 
 /// Returns the timeout for a condition that must always be met, and on an idle machine within `limit`.
 pub(crate) fn timeout(limit: Duration) -> Duration {
-    if enforced() { limit } else { limit.max(UNTIMED_WAIT) }
+    if enforced() {
+        limit
+    } else {
+        limit.max(UNTIMED_WAIT)
+    }
 }

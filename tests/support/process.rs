@@ -27,7 +27,10 @@ impl TestDir {
     pub(crate) fn new() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("chronik-agent-test-{}-{number}", std::process::id()));
+        let path = std::env::temp_dir().join(format!(
+            "chronik-agent-test-{}-{number}",
+            std::process::id()
+        ));
         fs::create_dir_all(&path).unwrap();
         Self(path)
     }
@@ -65,8 +68,8 @@ pub(crate) fn agent_command() -> Command {
 /// Returns a command that runs the binary through a wrapper, which must exec it.
 pub(crate) fn wrapped_agent_command(wrapper: &[String]) -> Command {
     // `benches/measure` selects the release build.
-    let ours =
-        std::env::var_os("CHRONIK_AGENT").unwrap_or_else(|| env!("CARGO_BIN_EXE_chronik-agent").into());
+    let ours = std::env::var_os("CHRONIK_AGENT")
+        .unwrap_or_else(|| env!("CARGO_BIN_EXE_chronik-agent").into());
     let mut command = match wrapper {
         [] => Command::new(ours),
         [first, rest @ ..] => {
@@ -98,30 +101,53 @@ pub(crate) struct CliOutput {
 impl CliOutput {
     /// Returns a successful result with empty standard error.
     pub(crate) fn succeeded(out: impl Into<String>) -> Self {
-        Self { code: 0, stdout: out.into(), stderr: String::new() }
+        Self {
+            code: 0,
+            stdout: out.into(),
+            stderr: String::new(),
+        }
     }
 
     /// Returns a failed result with empty standard output.
     pub(crate) fn failed(code: i32, error: impl Into<String>) -> Self {
-        Self { code, stdout: String::new(), stderr: error.into() }
+        Self {
+            code,
+            stdout: String::new(),
+            stderr: error.into(),
+        }
     }
 }
 
 impl From<Output> for CliOutput {
     fn from(output: Output) -> Self {
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        Self { code: output.status.code().unwrap(), stdout: text(output.stdout), stderr: text(output.stderr) }
+        Self {
+            code: output.status.code().unwrap(),
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
+        }
     }
 }
 
 /// Runs a command to completion.
 pub(crate) fn run<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> CliOutput {
-    agent_command().args(args).stdin(Stdio::null()).output().unwrap().into()
+    agent_command()
+        .args(args)
+        .stdin(Stdio::null())
+        .output()
+        .unwrap()
+        .into()
 }
 
 /// Sends a signal, such as `TERM`, through the shell: a minimal system has no `kill` program.
 pub(crate) fn send_signal(pid: u32, name: &str) {
-    assert!(Command::new("sh").args(["-c", &format!("kill -s {name} {pid}")]).status().unwrap().success());
+    assert!(
+        Command::new("sh")
+            .args(["-c", &format!("kill -s {name} {pid}")])
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 /// A running agent, or one that has been killed and can be started again.
@@ -147,16 +173,39 @@ impl AgentProcess {
 
     /// Starts an agent through a wrapper that execs it, such as `env` or `unshare`. `DIR` is also replaced in the
     /// wrapper.
-    pub(crate) fn launch_wrapped(wrapper: &[&str], dir: impl Into<Rc<TestDir>>, flags: &[&str]) -> Self {
+    pub(crate) fn launch_wrapped(
+        wrapper: &[&str],
+        dir: impl Into<Rc<TestDir>>,
+        flags: &[&str],
+    ) -> Self {
         let dir = dir.into();
         let place = dir.0.to_str().unwrap();
-        let placed = flags.windows(2).any(|pair| pair[0] == "--http" && !pair[1].starts_with("unix:"));
-        let http: &[&str] = if placed { &[] } else { &["--http", "127.0.0.1:0"] };
+        let placed = flags
+            .windows(2)
+            .any(|pair| pair[0] == "--http" && !pair[1].starts_with("unix:"));
+        let http: &[&str] = if placed {
+            &[]
+        } else {
+            &["--http", "127.0.0.1:0"]
+        };
         let own = [http, &["--state-dir", "DIR/state"]].concat();
-        let args: Vec<_> = own.iter().chain(flags).map(|flag| flag.replace("DIR", place)).collect();
-        let wrapper: Vec<_> = wrapper.iter().map(|word| word.replace("DIR", place)).collect();
+        let args: Vec<_> = own
+            .iter()
+            .chain(flags)
+            .map(|flag| flag.replace("DIR", place))
+            .collect();
+        let wrapper: Vec<_> = wrapper
+            .iter()
+            .map(|word| word.replace("DIR", place))
+            .collect();
         let (child, http) = spawn(&dir, &wrapper, &args);
-        Self { child, wrapper, args, http, dir }
+        Self {
+            child,
+            wrapper,
+            args,
+            http,
+            dir,
+        }
     }
 
     /// Kills the agent with SIGKILL, and waits until it is gone.
@@ -191,14 +240,18 @@ impl AgentProcess {
 
     pub(crate) fn post(&self, path: &str, body: &str) -> RawHttpResponse {
         self.send(
-            &format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"),
+            &format!(
+                "POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+            ),
             body,
         )
     }
 
     pub(crate) fn put(&self, path: &str, body: &str) -> RawHttpResponse {
         self.send(
-            &format!("PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"),
+            &format!(
+                "PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+            ),
             body,
         )
     }
@@ -212,9 +265,16 @@ impl AgentProcess {
 
     /// Waits for the agent to exit, and returns its exit code.
     pub(crate) fn wait_for_exit(&mut self) -> i32 {
-        let ended = || self.child.try_wait().unwrap().ok_or_else(|| "the agent is still running".to_owned());
+        let ended = || {
+            self.child
+                .try_wait()
+                .unwrap()
+                .ok_or_else(|| "the agent is still running".to_owned())
+        };
         let (status, _) = poll_until(STEP_TIMEOUT, ended);
-        status.code().unwrap_or_else(|| panic!("the agent was killed by a signal:\n{}", read_log(&self.dir)))
+        status
+            .code()
+            .unwrap_or_else(|| panic!("the agent was killed by a signal:\n{}", read_log(&self.dir)))
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -234,11 +294,23 @@ impl Drop for AgentProcess {
 
 fn spawn(dir: &TestDir, wrapper: &[String], args: &[String]) -> (Child, SocketAddr) {
     let before = read_log(dir).len();
-    let log = fs::OpenOptions::new().create(true).append(true).open(dir.0.join("log")).unwrap();
+    let log = fs::OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(dir.0.join("log"))
+        .unwrap();
     let mut command = wrapped_agent_command(wrapper);
     // A flag overrides this.
-    command.env("CHRONIK_AGENT_LOG_LEVEL", "info,chronik_agent::members=debug");
-    let mut child = command.args(args).stdin(Stdio::null()).stderr(log).spawn().unwrap();
+    command.env(
+        "CHRONIK_AGENT_LOG_LEVEL",
+        "info,chronik_agent::members=debug",
+    );
+    let mut child = command
+        .args(args)
+        .stdin(Stdio::null())
+        .stderr(log)
+        .spawn()
+        .unwrap();
     let (http, _) = poll_until(STEP_TIMEOUT, || {
         let ended = child.try_wait().unwrap();
         let log = read_log(dir).split_off(before);
@@ -258,7 +330,9 @@ fn spawn(dir: &TestDir, wrapper: &[String], args: &[String]) -> (Child, SocketAd
 }
 
 fn read_log(dir: &TestDir) -> String {
-    fs::read(dir.0.join("log")).map(|log| String::from_utf8_lossy(&log).into_owned()).unwrap_or_default()
+    fs::read(dir.0.join("log"))
+        .map(|log| String::from_utf8_lossy(&log).into_owned())
+        .unwrap_or_default()
 }
 
 /// Sends a request over a connection.
@@ -275,12 +349,19 @@ pub(crate) fn request_over_unix(path: &str, head: &str) -> RawHttpResponse {
 }
 
 fn exchange(stream: &mut (impl Read + Write), head: &str, body: &str) -> RawHttpResponse {
-    let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
+    let length = if body.is_empty() {
+        String::new()
+    } else {
+        format!("Content-Length: {}\r\n", body.len())
+    };
     write!(stream, "{head}{length}Connection: close\r\n\r\n{body}").unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
-    RawHttpResponse { head: head.to_owned(), body: body.to_owned() }
+    RawHttpResponse {
+        head: head.to_owned(),
+        body: body.to_owned(),
+    }
 }
 
 /// A raw HTTP response.
@@ -296,7 +377,9 @@ impl RawHttpResponse {
 
     pub(crate) fn header(&self, name: &str) -> &str {
         let mut headers = self.head.lines().filter_map(|line| line.split_once(": "));
-        headers.find_map(|(found, value)| found.eq_ignore_ascii_case(name).then_some(value)).unwrap_or("")
+        headers
+            .find_map(|(found, value)| found.eq_ignore_ascii_case(name).then_some(value))
+            .unwrap_or("")
     }
 
     pub(crate) fn json(&self) -> Value {
@@ -311,6 +394,9 @@ impl RawHttpResponse {
         assert_eq!(keys, ["type", "title", "status", "detail"]);
         assert_eq!(document["status"], self.status());
         assert_eq!(document["type"], "about:blank");
-        (self.status(), document["detail"].as_str().unwrap().to_owned())
+        (
+            self.status(),
+            document["detail"].as_str().unwrap().to_owned(),
+        )
     }
 }

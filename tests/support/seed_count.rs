@@ -7,7 +7,11 @@ const QUICK_RUN_DIVISOR: u64 = 16;
 
 /// Returns how many of `all` seeds to run: a fraction (at least one) if `FEW_SEEDS` is set, and otherwise all.
 pub(crate) fn scaled(all: u64) -> u64 {
-    if environment::text("FEW_SEEDS").is_some() { all.div_ceil(QUICK_RUN_DIVISOR) } else { all }
+    if environment::text("FEW_SEEDS").is_some() {
+        all.div_ceil(QUICK_RUN_DIVISOR)
+    } else {
+        all
+    }
 }
 
 /// Returns the leading elements of a list, scaled down in the same way as seed counts.

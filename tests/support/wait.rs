@@ -21,15 +21,23 @@ pub(crate) fn poll_until<T>(
     loop {
         match check() {
             Ok(found) => return (found, begin.elapsed()),
-            Err(missing) if begin.elapsed() > timeout => panic!("not within {timeout:?}: {missing}"),
-            #[expect(clippy::disallowed_methods, reason = "pause between polls of another process")]
+            Err(missing) if begin.elapsed() > timeout => {
+                panic!("not within {timeout:?}: {missing}")
+            }
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "pause between polls of another process"
+            )]
             Err(_) => thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
 /// Returns the real time, for timing real processes and as an arbitrary start time for simulations.
-#[expect(clippy::disallowed_methods, reason = "the agents under test use the real clock")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the agents under test use the real clock"
+)]
 pub(crate) fn now() -> Instant {
     Instant::now()
 }

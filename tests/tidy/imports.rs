@@ -17,33 +17,68 @@ type ImportGraph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 /// ignored if `files` excludes test modules.
 pub(super) fn find_cycles(folder: &str, files: &[(String, String)]) -> Vec<String> {
     let imports = graph(folder, files);
-    let reached: BTreeMap<_, _> = imports.keys().map(|file| (*file, reachable(file, &imports))).collect();
+    let reached: BTreeMap<_, _> = imports
+        .keys()
+        .map(|file| (*file, reachable(file, &imports)))
+        .collect();
     let circle = |file: &str| -> BTreeSet<&str> {
-        reached[file].iter().filter(|other| reached[**other].contains(file)).copied().collect()
+        reached[file]
+            .iter()
+            .filter(|other| reached[**other].contains(file))
+            .copied()
+            .collect()
     };
-    let found: BTreeSet<_> =
-        imports.keys().map(|file| circle(file)).filter(|found| !found.is_empty()).collect();
-    found.iter().map(|circle| describe_cycle(circle, &imports)).collect()
+    let found: BTreeSet<_> = imports
+        .keys()
+        .map(|file| circle(file))
+        .filter(|found| !found.is_empty())
+        .collect();
+    found
+        .iter()
+        .map(|circle| describe_cycle(circle, &imports))
+        .collect()
 }
 
 pub(super) fn graph<'a>(folder: &str, files: &'a [(String, String)]) -> ImportGraph<'a> {
     let below = |path: &str, folder: &str| path.starts_with(&format!("{folder}/"));
-    let files: Vec<_> = files.iter().filter(|(path, _)| below(path, folder)).collect();
+    let files: Vec<_> = files
+        .iter()
+        .filter(|(path, _)| below(path, folder))
+        .collect();
     // A directory with its own `lib.rs` is a different crate.
-    let roots = files.iter().filter_map(|(path, _)| path.strip_suffix("/lib.rs"));
-    let others: Vec<_> = roots.filter(|root| *root != folder).map(str::to_owned).collect();
-    let files: Vec<_> =
-        files.into_iter().filter(|(path, _)| !others.iter().any(|other| below(path, other))).collect();
-    let modules = files.iter().map(|(path, _)| (module(folder, path), path.as_str())).collect();
+    let roots = files
+        .iter()
+        .filter_map(|(path, _)| path.strip_suffix("/lib.rs"));
+    let others: Vec<_> = roots
+        .filter(|root| *root != folder)
+        .map(str::to_owned)
+        .collect();
+    let files: Vec<_> = files
+        .into_iter()
+        .filter(|(path, _)| !others.iter().any(|other| below(path, other)))
+        .collect();
+    let modules = files
+        .iter()
+        .map(|(path, _)| (module(folder, path), path.as_str()))
+        .collect();
     files
         .iter()
-        .map(|(path, text)| (path.as_str(), imported(&module(folder, path), text, &modules)))
+        .map(|(path, text)| {
+            (
+                path.as_str(),
+                imported(&module(folder, path), text, &modules),
+            )
+        })
         .collect()
 }
 
 fn module(folder: &str, path: &str) -> String {
     let path = path[folder.len() + 1..].trim_end_matches(".rs");
-    if path == "lib" { String::new() } else { path.replace('/', "::") }
+    if path == "lib" {
+        String::new()
+    } else {
+        path.replace('/', "::")
+    }
 }
 
 fn parent(module: &str) -> &str {
@@ -51,7 +86,11 @@ fn parent(module: &str) -> &str {
 }
 
 fn child(parent: &str, name: &str) -> String {
-    if parent.is_empty() { name.to_owned() } else { format!("{parent}::{name}") }
+    if parent.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{parent}::{name}")
+    }
 }
 
 /// Returns the other files that a module imports from.
@@ -63,7 +102,9 @@ fn imported<'a>(here: &str, text: &str, modules: &ModuleFiles<'a>) -> BTreeSet<&
     // The first round finds the modules that are imported by name, the second the paths that begin with such a name.
     for _ in 0..2 {
         for path in &paths {
-            let Some((module, rest)) = resolve(path, here, modules, &names) else { continue };
+            let Some((module, rest)) = resolve(path, here, modules, &names) else {
+                continue;
+            };
             found.extend(modules.get(&module));
             if let (Some(name), []) = (module.rsplit("::").next(), rest) {
                 names.insert(name.to_owned(), module);
@@ -149,7 +190,11 @@ fn paths<'a>(tokens: &[&'a str]) -> Vec<Vec<&'a str>> {
         let is_path = is_name(tokens[at]) && tokens.get(at + 1) == Some(&"::");
         // The path of a visibility, `pub(in crate::a)`, imports nothing.
         let is_first = at == 0 || !["::", "in"].contains(&tokens[at - 1]);
-        at = if is_path && is_first { add_tree(tokens, at, Vec::new(), &mut found) } else { at + 1 };
+        at = if is_path && is_first {
+            add_tree(tokens, at, Vec::new(), &mut found)
+        } else {
+            at + 1
+        };
     }
     found
 }
@@ -166,7 +211,11 @@ fn add_tree<'a>(
         Some(&"{") => {
             at += 1;
             while tokens.get(at).is_some_and(|token| *token != "}") {
-                at = if tokens[at] == "," { at + 1 } else { add_tree(tokens, at, prefix.clone(), found) };
+                at = if tokens[at] == "," {
+                    at + 1
+                } else {
+                    add_tree(tokens, at, prefix.clone(), found)
+                };
             }
             return at + 1;
         }
@@ -177,12 +226,18 @@ fn add_tree<'a>(
     if tokens.get(at + 1) == Some(&"::") && tokens.get(at + 2) == Some(&"$") {
         return at + 4;
     }
-    let next = tokens.get(at + 2).is_some_and(|next| is_name(next) || ["{", "*"].contains(next));
+    let next = tokens
+        .get(at + 2)
+        .is_some_and(|next| is_name(next) || ["{", "*"].contains(next));
     if tokens.get(at + 1) == Some(&"::") && next {
         return add_tree(tokens, at + 2, prefix, found);
     }
     found.push(prefix);
-    if tokens.get(at + 1) == Some(&"as") { at + 3 } else { at + 1 }
+    if tokens.get(at + 1) == Some(&"as") {
+        at + 3
+    } else {
+        at + 1
+    }
 }
 
 fn is_name(token: &str) -> bool {
@@ -193,7 +248,12 @@ fn reachable<'a>(from: &'a str, imports: &ImportGraph<'a>) -> BTreeSet<&'a str> 
     let mut found = BTreeSet::new();
     let mut waiting = vec![from];
     while let Some(file) = waiting.pop() {
-        waiting.extend(imports[file].iter().filter(|next| found.insert(**next)).copied());
+        waiting.extend(
+            imports[file]
+                .iter()
+                .filter(|next| found.insert(**next))
+                .copied(),
+        );
     }
     found
 }
@@ -211,30 +271,82 @@ fn detects_mutual_imports() {
     let both = "x/a.rs imports x/b.rs; x/b.rs imports x/a.rs";
     for (a, b) in [
         ("use crate::b::B;", "use crate::a::A;"),
-        ("use crate::{c::C, b::{self as other, B}};", "fn f() -> crate::a::A {}"),
+        (
+            "use crate::{c::C, b::{self as other, B}};",
+            "fn f() -> crate::a::A {}",
+        ),
         ("use super::b;", "pub(super) use super::{super::x, a::*};"),
-        ("fn f() { crate::b::f::<u8>() }", "use crate::c; fn f() { g(self::super::a::f); }"),
+        (
+            "fn f() { crate::b::f::<u8>() }",
+            "use crate::c; fn f() { g(self::super::a::f); }",
+        ),
     ] {
-        assert_eq!(cycles_of(&[("a.rs", a), ("b.rs", b), ("c.rs", ""), ("lib.rs", "mod a;")]), [both]);
+        assert_eq!(
+            cycles_of(&[("a.rs", a), ("b.rs", b), ("c.rs", ""), ("lib.rs", "mod a;")]),
+            [both]
+        );
     }
-    let three = [("a.rs", "use crate::b::B;"), ("b.rs", "use crate::c::C;"), ("c.rs", "use crate::a::A;")];
-    assert_eq!(cycles_of(&three), ["x/a.rs imports x/b.rs; x/b.rs imports x/c.rs; x/c.rs imports x/a.rs"]);
+    let three = [
+        ("a.rs", "use crate::b::B;"),
+        ("b.rs", "use crate::c::C;"),
+        ("c.rs", "use crate::a::A;"),
+    ];
+    assert_eq!(
+        cycles_of(&three),
+        ["x/a.rs imports x/b.rs; x/b.rs imports x/c.rs; x/c.rs imports x/a.rs"]
+    );
 }
 
 #[test]
 fn detects_cycle_between_parent_and_child_modules() {
     let lib = ("lib.rs", "mod a; mod d;");
     let both = ["x/a.rs imports x/a/c.rs; x/a/c.rs imports x/a.rs"];
-    assert_eq!(cycles_of(&[lib, ("a.rs", "mod c; use c::C;"), ("a/c.rs", "use super::A;")]), both);
-    assert_eq!(cycles_of(&[lib, ("a.rs", "fn f() { c::f() }"), ("a/c.rs", "type T = super::A;")]), both);
-    assert_eq!(cycles_of(&[lib, ("a.rs", "mod c;"), ("a/c.rs", "use super::A;")]), [""; 0]);
-    assert_eq!(cycles_of(&[lib, ("a.rs", "use c::C;"), ("a/c.rs", "use super::$sibling::B;")]), [""; 0]);
     assert_eq!(
-        cycles_of(&[lib, ("a.rs", "use c::C;"), ("a/c.rs", "use super::d;"), ("a/d.rs", "")]),
+        cycles_of(&[
+            lib,
+            ("a.rs", "mod c; use c::C;"),
+            ("a/c.rs", "use super::A;")
+        ]),
+        both
+    );
+    assert_eq!(
+        cycles_of(&[
+            lib,
+            ("a.rs", "fn f() { c::f() }"),
+            ("a/c.rs", "type T = super::A;")
+        ]),
+        both
+    );
+    assert_eq!(
+        cycles_of(&[lib, ("a.rs", "mod c;"), ("a/c.rs", "use super::A;")]),
         [""; 0]
     );
-    let by_name = [("a.rs", "use crate::d; fn f() { d::e::f() }"), ("d.rs", ""), ("d/e.rs", "use crate::a;")];
-    assert_eq!(cycles_of(&by_name), ["x/a.rs imports x/d/e.rs; x/d/e.rs imports x/a.rs"]);
+    assert_eq!(
+        cycles_of(&[
+            lib,
+            ("a.rs", "use c::C;"),
+            ("a/c.rs", "use super::$sibling::B;")
+        ]),
+        [""; 0]
+    );
+    assert_eq!(
+        cycles_of(&[
+            lib,
+            ("a.rs", "use c::C;"),
+            ("a/c.rs", "use super::d;"),
+            ("a/d.rs", "")
+        ]),
+        [""; 0]
+    );
+    let by_name = [
+        ("a.rs", "use crate::d; fn f() { d::e::f() }"),
+        ("d.rs", ""),
+        ("d/e.rs", "use crate::a;"),
+    ];
+    assert_eq!(
+        cycles_of(&by_name),
+        ["x/a.rs imports x/d/e.rs; x/d/e.rs imports x/a.rs"]
+    );
 }
 
 #[test]
@@ -253,6 +365,9 @@ fn ignores_tests_comments_and_other_crates() {
 
 /// Returns the import cycles of a crate with the given files.
 fn cycles_of(files: &[(&str, &str)]) -> Vec<String> {
-    let files: Vec<_> = files.iter().map(|(path, text)| (format!("x/{path}"), (*text).to_owned())).collect();
+    let files: Vec<_> = files
+        .iter()
+        .map(|(path, text)| (format!("x/{path}"), (*text).to_owned()))
+        .collect();
     find_cycles("x", &files)
 }

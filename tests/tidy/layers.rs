@@ -6,14 +6,23 @@ use super::{code, operator::ENTRY_FILES, without_tests};
 
 /// The modules of each layer in the first code block after `heading`, from the top.
 pub(super) fn parse<'a>(page: &'a str, heading: &str) -> Vec<Vec<&'a str>> {
-    let block = page.split(heading).nth(1).and_then(|rest| rest.split("```").nth(1)).unwrap_or("");
+    let block = page
+        .split(heading)
+        .nth(1)
+        .and_then(|rest| rest.split("```").nth(1))
+        .unwrap_or("");
     let lines = block.lines().skip(1).filter(|line| !line.starts_with('-'));
-    lines.map(|line| line.split_whitespace().collect()).collect()
+    lines
+        .map(|line| line.split_whitespace().collect())
+        .collect()
 }
 
 /// Finds imports from the same layer, a higher layer, or a module in no layer. A file belongs to the module of its
 /// folder.
-pub(super) fn find_layer_violations(layers: &[Vec<&str>], files: &[(String, String)]) -> Vec<String> {
+pub(super) fn find_layer_violations(
+    layers: &[Vec<&str>],
+    files: &[(String, String)],
+) -> Vec<String> {
     let layer = |module: &str| layers.iter().position(|layer| layer.contains(&module));
     let mut found = Vec::new();
     for (path, text) in files {
@@ -22,10 +31,15 @@ pub(super) fn find_layer_violations(layers: &[Vec<&str>], files: &[(String, Stri
             found.push(format!("{path}: {module} is in no layer"));
             continue;
         };
-        for imported in imported(text).into_iter().filter(|imported| *imported != module) {
+        for imported in imported(text)
+            .into_iter()
+            .filter(|imported| *imported != module)
+        {
             let is_entry = imported == "operator" && ENTRY_FILES.contains(&path.as_str());
             if !is_entry && layer(&imported).is_none_or(|there| there <= here) {
-                found.push(format!("{path} imports {imported}, which is not below {module}"));
+                found.push(format!(
+                    "{path} imports {imported}, which is not below {module}"
+                ));
             }
         }
     }
@@ -54,8 +68,10 @@ pub(super) fn imported(text: &str) -> BTreeSet<String> {
                 _ if is_start && (letter.is_alphanumeric() || letter == '_') => name.push(letter),
                 _ => {}
             }
-            let ends_name =
-                !(letter.is_alphanumeric() || letter == '_' || letter.is_whitespace() || letter == '{');
+            let ends_name = !(letter.is_alphanumeric()
+                || letter == '_'
+                || letter.is_whitespace()
+                || letter == '{');
             if ends_name && is_start && !name.is_empty() {
                 found.insert(std::mem::take(&mut name));
                 is_start = false;

@@ -50,11 +50,26 @@ pub(super) struct AutoScaling {
 }
 
 impl AutoScaling {
-    pub(super) async fn open(credentials: &Credentials, region: Option<&str>) -> Result<Self, AwsPollError> {
-        let resolved = Box::pin(sdk_config::resolve(Service::AutoScaling, credentials, region, None)).await?;
+    pub(super) async fn open(
+        credentials: &Credentials,
+        region: Option<&str>,
+    ) -> Result<Self, AwsPollError> {
+        let resolved = Box::pin(sdk_config::resolve(
+            Service::AutoScaling,
+            credentials,
+            region,
+            None,
+        ))
+        .await?;
         let config = aws_sdk_autoscaling::config::Builder::from(&resolved.sdk);
-        let config = resolved.endpoint.iter().fold(config, |it, url| it.endpoint_url(url));
-        Ok(Self { client: Client::from_conf(config.build()), endpoint: resolved.endpoint_info })
+        let config = resolved
+            .endpoint
+            .iter()
+            .fold(config, |it, url| it.endpoint_url(url));
+        Ok(Self {
+            client: Client::from_conf(config.build()),
+            endpoint: resolved.endpoint_info,
+        })
     }
 
     /// Looks up at most 50 instances by id, or with `None` those of all groups in the region.
@@ -62,56 +77,92 @@ impl AutoScaling {
         &self,
         ids: Option<Vec<String>>,
     ) -> Result<BTreeMap<String, GroupInstance>, AwsPollError> {
-        let mut pages =
-            self.client.describe_auto_scaling_instances().set_instance_ids(ids).into_paginator().send();
+        let mut pages = self
+            .client
+            .describe_auto_scaling_instances()
+            .set_instance_ids(ids)
+            .into_paginator()
+            .send();
         let mut found = BTreeMap::new();
         for _ in 0..MAX_PAGES {
-            let Some(page) = pages.next().await else { return Ok(found) };
+            let Some(page) = pages.next().await else {
+                return Ok(found);
+            };
             let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))?;
-            found.extend(page.auto_scaling_instances.into_iter().flatten().filter_map(|it| {
-                let instance = GroupInstance {
-                    is_unhealthy: has_health(it.health_status(), "Unhealthy"),
-                    group: it.auto_scaling_group_name?,
-                    zone: it.availability_zone.unwrap_or_default(),
-                    state: it.lifecycle_state.unwrap_or_default(),
-                };
-                Some((it.instance_id?, instance))
-            }));
+            found.extend(
+                page.auto_scaling_instances
+                    .into_iter()
+                    .flatten()
+                    .filter_map(|it| {
+                        let instance = GroupInstance {
+                            is_unhealthy: has_health(it.health_status(), "Unhealthy"),
+                            group: it.auto_scaling_group_name?,
+                            zone: it.availability_zone.unwrap_or_default(),
+                            state: it.lifecycle_state.unwrap_or_default(),
+                        };
+                        Some((it.instance_id?, instance))
+                    }),
+            );
         }
         let message = format!("Auto Scaling returned too many pages: stopped after {MAX_PAGES}");
         Err(AwsPollError::new(FailureKind::Unavailable, &message))
     }
 
-    pub(super) async fn state(&self, group: &str, instance: &str) -> Result<GroupState, AwsPollError> {
-        let request = self.client.describe_auto_scaling_groups().auto_scaling_group_names(group);
+    pub(super) async fn state(
+        &self,
+        group: &str,
+        instance: &str,
+    ) -> Result<GroupState, AwsPollError> {
+        let request = self
+            .client
+            .describe_auto_scaling_groups()
+            .auto_scaling_group_names(group);
         let found = Box::pin(request.send()).await;
         let found = found.map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))?;
-        let Some(group) = found.auto_scaling_groups().first() else { return Ok(GroupState::Changing) };
+        let Some(group) = found.auto_scaling_groups().first() else {
+            return Ok(GroupState::Changing);
+        };
         let serves = |it: &Instance| {
-            it.lifecycle_state().is_some_and(|state| state.as_str() == "InService")
+            it.lifecycle_state()
+                .is_some_and(|state| state.as_str() == "InService")
                 && has_health(it.health_status(), "Healthy")
         };
         let is_settled = group.desired_capacity() == group.instances().len().try_into().ok()
             && group.instances().iter().all(serves)
-            && group.instances().iter().any(|it| it.instance_id() == Some(instance));
-        let mut suspended = group.suspended_processes().iter().filter_map(|it| it.process_name());
+            && group
+                .instances()
+                .iter()
+                .any(|it| it.instance_id() == Some(instance));
+        let mut suspended = group
+            .suspended_processes()
+            .iter()
+            .filter_map(|it| it.process_name());
         let zones = group.availability_zone_impairment_policy();
-        Ok(if zones.is_some_and(|policy| policy.zonal_shift_enabled() != Some(false)) {
-            GroupState::MayBeShifted
-        } else if suspended
-            .any(|name| ["Launch", "Terminate", "HealthCheck", "ReplaceUnhealthy"].contains(&name))
-        {
-            GroupState::Suspended
-        } else if is_settled {
-            GroupState::Settled
-        } else {
-            GroupState::Changing
-        })
+        Ok(
+            if zones.is_some_and(|policy| policy.zonal_shift_enabled() != Some(false)) {
+                GroupState::MayBeShifted
+            } else if suspended.any(|name| {
+                ["Launch", "Terminate", "HealthCheck", "ReplaceUnhealthy"].contains(&name)
+            }) {
+                GroupState::Suspended
+            } else if is_settled {
+                GroupState::Settled
+            } else {
+                GroupState::Changing
+            },
+        )
     }
 
     pub(super) async fn set_unhealthy(&self, instance: &str) -> Result<(), AwsPollError> {
-        let request = self.client.set_instance_health().instance_id(instance).health_status("Unhealthy");
-        Box::pin(request.send()).await.map(drop).map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))
+        let request = self
+            .client
+            .set_instance_health()
+            .instance_id(instance)
+            .health_status("Unhealthy");
+        Box::pin(request.send())
+            .await
+            .map(drop)
+            .map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))
     }
 
     pub(super) async fn complete_hook(
@@ -120,10 +171,18 @@ impl AutoScaling {
         hook: &str,
         instance: &str,
     ) -> Result<(), AwsPollError> {
-        let request = self.client.complete_lifecycle_action().auto_scaling_group_name(group);
-        let request =
-            request.lifecycle_hook_name(hook).instance_id(instance).lifecycle_action_result("CONTINUE");
-        Box::pin(request.send()).await.map(drop).map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))
+        let request = self
+            .client
+            .complete_lifecycle_action()
+            .auto_scaling_group_name(group);
+        let request = request
+            .lifecycle_hook_name(hook)
+            .instance_id(instance)
+            .lifecycle_action_result("CONTINUE");
+        Box::pin(request.send())
+            .await
+            .map(drop)
+            .map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))
     }
 }
 

@@ -22,25 +22,42 @@ pub(crate) struct AwsCaBundle {
 impl AwsCaBundle {
     /// Reads and validates the custom CA bundle, if one is configured.
     pub(crate) fn read(settings: &Settings) -> Result<Self, AwsPollError> {
-        let from_profile = || Some(("ca_bundle of the profile", settings.value("ca_bundle")?.to_owned()));
-        let named = env_var("AWS_CA_BUNDLE").map(|path| ("AWS_CA_BUNDLE", path)).or_else(from_profile);
-        let Some((name, path)) = named else {
-            return Ok(Self { client: None, location: "/etc/ssl/certs/ca-certificates.crt".to_owned() });
+        let from_profile = || {
+            Some((
+                "ca_bundle of the profile",
+                settings.value("ca_bundle")?.to_owned(),
+            ))
         };
-        let fault =
-            |message: String| AwsPollError::new(FailureKind::Rejected, &format!("{name}: {path} {message}"));
+        let named = env_var("AWS_CA_BUNDLE")
+            .map(|path| ("AWS_CA_BUNDLE", path))
+            .or_else(from_profile);
+        let Some((name, path)) = named else {
+            return Ok(Self {
+                client: None,
+                location: "/etc/ssl/certs/ca-certificates.crt".to_owned(),
+            });
+        };
+        let fault = |message: String| {
+            AwsPollError::new(FailureKind::Rejected, &format!("{name}: {path} {message}"))
+        };
         let pem = crate::text::read_bytes(std::path::Path::new(&path), crate::text::PEM_LIMIT);
         let pem = pem.map_err(|e| fault(format!("cannot be read: {e}")))?;
         let certificates = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
         let certificates =
             certificates.map_err(|e| fault(format!("is not a valid certificate bundle: {e}")))?;
-        let bad = certificates.iter().position(|der| webpki::anchor_from_trusted_cert(der).is_err());
+        let bad = certificates
+            .iter()
+            .position(|der| webpki::anchor_from_trusted_cert(der).is_err());
         match bad {
-            Some(position) => {
-                Err(fault(format!("has an unreadable certificate at position {}", position + 1)))
-            }
+            Some(position) => Err(fault(format!(
+                "has an unreadable certificate at position {}",
+                position + 1
+            ))),
             None if certificates.is_empty() => Err(fault("has no certificate in it".to_owned())),
-            None => Ok(Self { client: Some(client(pem)?), location: format!("{name}={path}") }),
+            None => Ok(Self {
+                client: Some(client(pem)?),
+                location: format!("{name}={path}"),
+            }),
         }
     }
 
@@ -66,5 +83,8 @@ fn client(pem: Vec<u8>) -> Result<SharedHttpClient, AwsPollError> {
     let context = TlsContext::builder().with_trust_store(store).build();
     let context = context.map_err(|e| AwsPollError::new(FailureKind::Rejected, &e.to_string()))?;
     let provider = Provider::Rustls(CryptoMode::AwsLc);
-    Ok(Builder::new().tls_provider(provider).tls_context(context).build_https())
+    Ok(Builder::new()
+        .tls_provider(provider)
+        .tls_context(context)
+        .build_https())
 }

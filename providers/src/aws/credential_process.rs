@@ -30,12 +30,18 @@ pub(crate) async fn run(command: &str) -> Result<Credentials, String> {
 }
 
 async fn run_with_timeout(command: &str, time: Duration) -> Result<Credentials, String> {
-    let mut group =
-        ShellProcessGroup::start(command, Stdio::null()).map_err(|e| format!("cannot be started: {e}"))?;
+    let mut group = ShellProcessGroup::start(command, Stdio::null())
+        .map_err(|e| format!("cannot be started: {e}"))?;
     let output = group.0.stdout.take();
     let outcome = timeout(time, async {
-        let output = read(output).await.map_err(|e| format!("cannot be read: {e}"))?;
-        let status = group.0.wait().await.map_err(|e| format!("cannot be waited for: {e}"))?;
+        let output = read(output)
+            .await
+            .map_err(|e| format!("cannot be read: {e}"))?;
+        let status = group
+            .0
+            .wait()
+            .await
+            .map_err(|e| format!("cannot be waited for: {e}"))?;
         if status.success() {
             parse(&output)
         } else {
@@ -44,7 +50,11 @@ async fn run_with_timeout(command: &str, time: Duration) -> Result<Credentials, 
             ))
         }
     });
-    outcome.await.unwrap_or_else(|_| Err(format!("printed no credentials within {time:?} and was killed")))
+    outcome.await.unwrap_or_else(|_| {
+        Err(format!(
+            "printed no credentials within {time:?} and was killed"
+        ))
+    })
 }
 
 async fn read(output: Option<impl AsyncRead + Unpin>) -> std::io::Result<Vec<u8>> {
@@ -57,8 +67,13 @@ async fn read(output: Option<impl AsyncRead + Unpin>) -> std::io::Result<Vec<u8>
 
 /// Parses `{"Version": 1, "AccessKeyId": …, "SecretAccessKey": …, "SessionToken": …, "Expiration": …}`.
 fn parse(output: &[u8]) -> Result<Credentials, String> {
-    let printed: serde_json::Value = serde_json::from_slice(output)
-        .map_err(|e| format!("printed invalid JSON: line {}, column {}", e.line(), e.column()))?;
+    let printed: serde_json::Value = serde_json::from_slice(output).map_err(|e| {
+        format!(
+            "printed invalid JSON: line {}, column {}",
+            e.line(),
+            e.column()
+        )
+    })?;
     if printed["Version"] != 1 {
         return Err("printed no `\"Version\": 1`".to_owned());
     }
@@ -67,13 +82,21 @@ fn parse(output: &[u8]) -> Result<Credentials, String> {
     let expiry = match text("Expiration") {
         Some(text) => {
             let time = DateTime::from_str(text, DateTimeFormat::DateTimeWithOffset);
-            let time = time.ok().and_then(|time| std::time::SystemTime::try_from(time).ok());
+            let time = time
+                .ok()
+                .and_then(|time| std::time::SystemTime::try_from(time).ok());
             Some(time.ok_or("printed an invalid `Expiration` time")?)
         }
         None => None,
     };
     let token = text("SessionToken").map(str::to_owned);
-    Ok(Credentials::new(need("AccessKeyId")?, need("SecretAccessKey")?, token, expiry, "credential_process"))
+    Ok(Credentials::new(
+        need("AccessKeyId")?,
+        need("SecretAccessKey")?,
+        token,
+        expiry,
+        "credential_process",
+    ))
 }
 
 #[cfg(test)]
@@ -89,10 +112,19 @@ mod tests {
     #[tokio::test]
     async fn parses_printed_credentials() {
         let printed = r#"{"Version":1,"AccessKeyId":"a","SecretAccessKey":"b","SessionToken":"c","Expiration":"2030-01-02T03:04:05Z"}"#;
-        let credentials = run_with_timeout(&format!("echo '{printed}'"), LONG_TIMEOUT).await.unwrap();
-        assert_eq!((credentials.access_key_id(), credentials.secret_access_key()), ("a", "b"));
+        let credentials = run_with_timeout(&format!("echo '{printed}'"), LONG_TIMEOUT)
+            .await
+            .unwrap();
+        assert_eq!(
+            (credentials.access_key_id(), credentials.secret_access_key()),
+            ("a", "b")
+        );
         assert_eq!(credentials.session_token(), Some("c"));
-        let expiry = credentials.expiry().unwrap().duration_since(std::time::UNIX_EPOCH).unwrap();
+        let expiry = credentials
+            .expiry()
+            .unwrap()
+            .duration_since(std::time::UNIX_EPOCH)
+            .unwrap();
         assert_eq!(expiry.as_secs(), 1_893_553_445);
     }
 
@@ -123,7 +155,9 @@ mod tests {
     fn count_processes(mark: &str) -> usize {
         let entries = std::fs::read_dir("/proc").unwrap().map_while(Result::ok);
         let lines = entries.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
-        lines.filter(|line| String::from_utf8_lossy(line).contains(mark)).count()
+        lines
+            .filter(|line| String::from_utf8_lossy(line).contains(mark))
+            .count()
     }
 
     /// Waits until no process has `mark` in its command line. A killed process disappears only when its parent reaps
@@ -134,14 +168,18 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(LONG_TIMEOUT, gone).await.unwrap_or_else(|_| panic!("{} are left", count_processes(mark)));
+        timeout(LONG_TIMEOUT, gone)
+            .await
+            .unwrap_or_else(|_| panic!("{} are left", count_processes(mark)));
     }
 
     #[tokio::test]
     async fn timeout_kills_command_and_its_children() {
         let mark = format!("86{}", std::process::id());
         let command = format!("sleep {mark} & sleep {mark}; true");
-        let error = run_with_timeout(&command, Duration::from_millis(200)).await.unwrap_err();
+        let error = run_with_timeout(&command, Duration::from_millis(200))
+            .await
+            .unwrap_err();
         assert_eq!(error, "printed no credentials within 200ms and was killed");
         wait_for_processes_to_exit(&mark).await;
     }

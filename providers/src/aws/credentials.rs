@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use aws_config::{
-    BehaviorVersion, Region, ecs::EcsCredentialsProvider, imds::credentials::ImdsCredentialsProvider,
-    profile::ProfileFileCredentialsProvider, provider_config::ProviderConfig, sts::AssumeRoleProvider,
+    BehaviorVersion, Region, ecs::EcsCredentialsProvider,
+    imds::credentials::ImdsCredentialsProvider, profile::ProfileFileCredentialsProvider,
+    provider_config::ProviderConfig, sts::AssumeRoleProvider,
     web_identity_token::WebIdentityTokenCredentialsProvider,
 };
 use aws_credential_types::provider::{ProvideCredentials, error::CredentialsError};
@@ -81,14 +82,25 @@ pub(crate) async fn find(
 pub(crate) fn read(keys: &AccessKeys) -> Result<Credentials, SpecError> {
     let id = keys.id.read("access_key_id")?;
     let secret = keys.secret.read("secret_access_key")?;
-    let token = keys.token.as_ref().map(|token| token.read("session_token")).transpose()?;
+    let token = keys
+        .token
+        .as_ref()
+        .map(|token| token.read("session_token"))
+        .transpose()?;
     let token = token.map(|token| token.expose().to_owned());
-    Ok(Credentials::new(id.expose(), secret.expose(), token, None, "retry-join spec"))
+    Ok(Credentials::new(
+        id.expose(),
+        secret.expose(),
+        token,
+        None,
+        "retry-join spec",
+    ))
 }
 
 fn profile_error(name: &str, reason: &str) -> AwsPollError {
-    let message =
-        format!("the profile `{name}` provides no credentials: check the AWS configuration files ({reason})");
+    let message = format!(
+        "the profile `{name}` provides no credentials: check the AWS configuration files ({reason})"
+    );
     AwsPollError::new(FailureKind::Rejected, &message)
 }
 
@@ -109,9 +121,14 @@ impl CredentialSources<'_> {
         if let Some(credentials) = self.container().await? {
             return Ok(credentials);
         }
-        let client = self.metadata.clone().map_err(|it| AwsPollError::new(FailureKind::Rejected, &it))?;
-        let provider =
-            ImdsCredentialsProvider::builder().configure(&self.config()).imds_client(client).build();
+        let client = self
+            .metadata
+            .clone()
+            .map_err(|it| AwsPollError::new(FailureKind::Rejected, &it))?;
+        let provider = ImdsCredentialsProvider::builder()
+            .configure(&self.config())
+            .imds_client(client)
+            .build();
         let metadata = match query_source("instance metadata", &provider).await? {
             Ok(credentials) => return Ok(credentials),
             Err(reason) => reason,
@@ -122,7 +139,12 @@ impl CredentialSources<'_> {
     /// Builds the error for when no source has AWS credentials. The message quotes the failure of the source that the
     /// user apparently meant to use: a partly set access key (`half`) or a named profile. Otherwise it quotes the
     /// failure of instance metadata, which is tried last.
-    fn no_credentials_error(&self, half: Option<String>, profile: String, metadata: &str) -> AwsPollError {
+    fn no_credentials_error(
+        &self,
+        half: Option<String>,
+        profile: String,
+        metadata: &str,
+    ) -> AwsPollError {
         if let Some(half) = half {
             return AwsPollError::new(
                 FailureKind::Rejected,
@@ -150,7 +172,11 @@ impl CredentialSources<'_> {
             return Err(AwsPollError::new(FailureKind::Rejected, &message));
         }
         match self.settings.credential_source() {
-            Some(ProfileCredentialSource::Process { command, profile, roles }) => {
+            Some(ProfileCredentialSource::Process {
+                command,
+                profile,
+                roles,
+            }) => {
                 let source_name = format!("the credential_process of the profile `{profile}`");
                 let printed = credential_process::run(&command).await;
                 let printed = printed.map_err(|e| {
@@ -191,10 +217,13 @@ impl CredentialSources<'_> {
         roles: &[Role],
     ) -> Result<Credentials, AwsPollError> {
         for role in roles {
-            let loader =
-                aws_config::defaults(BehaviorVersion::latest()).region(self.region.clone()).no_credentials();
+            let loader = aws_config::defaults(BehaviorVersion::latest())
+                .region(self.region.clone())
+                .no_credentials();
             let variant = self.settings.sts_variant();
-            let loader = loader.use_dual_stack(variant.dual_stack).use_fips(variant.fips);
+            let loader = loader
+                .use_dual_stack(variant.dual_stack)
+                .use_fips(variant.fips);
             let config = self.trust.apply(loader).load().await;
             let mut provider = AssumeRoleProvider::builder(&role.arn).configure(&config);
             if let Some(name) = &role.session_name {
@@ -203,8 +232,11 @@ impl CredentialSources<'_> {
             if let Some(id) = &role.external_id {
                 provider = provider.external_id(id);
             }
-            let source_name =
-                format!("{}, called to assume the role {},", self.settings.describe_sts(), role.arn);
+            let source_name = format!(
+                "{}, called to assume the role {},",
+                self.settings.describe_sts(),
+                role.arn
+            );
             let provider = provider.build_from_provider(credentials).await;
             credentials = query_source(&source_name, &provider)
                 .await?
@@ -215,13 +247,18 @@ impl CredentialSources<'_> {
 
     /// Loads credentials for a role through a web identity token file, such as EKS gives to a service account.
     async fn web_identity(&self) -> Result<Option<Credentials>, AwsPollError> {
-        let Some(path) = env_var("AWS_WEB_IDENTITY_TOKEN_FILE") else { return Ok(None) };
+        let Some(path) = env_var("AWS_WEB_IDENTITY_TOKEN_FILE") else {
+            return Ok(None);
+        };
         if env_var("AWS_ROLE_ARN").is_none() {
-            let message = format!("AWS_WEB_IDENTITY_TOKEN_FILE={path} also needs a role: set AWS_ROLE_ARN");
+            let message =
+                format!("AWS_WEB_IDENTITY_TOKEN_FILE={path} also needs a role: set AWS_ROLE_ARN");
             return Err(AwsPollError::new(FailureKind::Rejected, &message));
         }
         check_file("AWS_WEB_IDENTITY_TOKEN_FILE", &path)?;
-        let provider = WebIdentityTokenCredentialsProvider::builder().configure(&self.config()).build();
+        let provider = WebIdentityTokenCredentialsProvider::builder()
+            .configure(&self.config())
+            .build();
         let source_name = format!(
             "{}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE,",
             self.settings.describe_sts()
@@ -247,14 +284,22 @@ impl CredentialSources<'_> {
             config.with_http_client(proxy::client_without_proxy())
         };
         let provider = EcsCredentialsProvider::builder().configure(&config).build();
-        query_source(&format!("the container's credential service at {url}"), &provider).await.map(Result::ok)
+        query_source(
+            &format!("the container's credential service at {url}"),
+            &provider,
+        )
+        .await
+        .map(Result::ok)
     }
 
     fn config(&self) -> ProviderConfig {
         let variant = self.settings.sts_variant();
         let config = ProviderConfig::without_region().with_region(Some(self.region.clone()));
-        self.trust
-            .configure(config.with_use_dual_stack(Some(variant.dual_stack)).with_use_fips(Some(variant.fips)))
+        self.trust.configure(
+            config
+                .with_use_dual_stack(Some(variant.dual_stack))
+                .with_use_fips(Some(variant.fips)),
+        )
     }
 }
 
@@ -264,7 +309,9 @@ fn read_env_credentials() -> Result<Credentials, Option<String>> {
     let secret = env_var("AWS_SECRET_ACCESS_KEY").or_else(|| env_var("SECRET_ACCESS_KEY"));
     let token = env_var("AWS_SESSION_TOKEN");
     let half = |set, missing| {
-        Err(Some(format!("{set} is set, but the credentials are incomplete: set {missing} too")))
+        Err(Some(format!(
+            "{set} is set, but the credentials are incomplete: set {missing} too"
+        )))
     };
     match (id, secret, &token) {
         (Some(id), Some(secret), _) => {
@@ -274,19 +321,26 @@ fn read_env_credentials() -> Result<Credentials, Option<String>> {
         }
         (Some(_), None, _) => half("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
         (None, Some(_), _) => half("AWS_SECRET_ACCESS_KEY", "AWS_ACCESS_KEY_ID"),
-        (None, None, Some(_)) => half("AWS_SESSION_TOKEN", "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+        (None, None, Some(_)) => half(
+            "AWS_SESSION_TOKEN",
+            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        ),
         (None, None, None) => Err(None),
     }
 }
 
 /// Queries one credential source. Fails if the source is configured but does not supply credentials.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the SDK may add kinds of failure")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the SDK may add kinds of failure"
+)]
 async fn query_source(
     source_name: &str,
     provider: &impl ProvideCredentials,
 ) -> Result<CredentialLookup, AwsPollError> {
     use FailureKind::{Rejected, Unavailable};
-    let fail = |kind, message: &str| Err(AwsPollError::new(kind, &format!("{source_name} {message}")));
+    let fail =
+        |kind, message: &str| Err(AwsPollError::new(kind, &format!("{source_name} {message}")));
     let Ok(answer) = timeout(SOURCE_TIMEOUT, provider.provide_credentials()).await else {
         return fail(
             Unavailable,
@@ -299,8 +353,12 @@ async fn query_source(
     };
     let text = format_error_chain(&error);
     match error {
-        CredentialsError::CredentialsNotLoaded(_) => Ok(Err(text.trim_start_matches(NOT_ENABLED).to_owned())),
-        CredentialsError::InvalidConfiguration(_) => fail(Rejected, &format!("is misconfigured ({text})")),
+        CredentialsError::CredentialsNotLoaded(_) => {
+            Ok(Err(text.trim_start_matches(NOT_ENABLED).to_owned()))
+        }
+        CredentialsError::InvalidConfiguration(_) => {
+            fail(Rejected, &format!("is misconfigured ({text})"))
+        }
         _ if REJECTION_CODES.iter().any(|code| text.contains(code)) => {
             fail(Rejected, &format!("refused the request ({text})"))
         }
@@ -321,8 +379,12 @@ pub(crate) fn add_hop_limit_hint(reason: &str) -> String {
 
 /// Checks that the file named by an environment variable is readable.
 fn check_file(variable: &str, path: &str) -> Result<(), AwsPollError> {
-    let unreadable =
-        |e| AwsPollError::new(FailureKind::Rejected, &format!("{variable}={path} cannot be read: {e}"));
+    let unreadable = |e| {
+        AwsPollError::new(
+            FailureKind::Rejected,
+            &format!("{variable}={path} cannot be read: {e}"),
+        )
+    };
     crate::text::read_bytes(std::path::Path::new(path), crate::text::SECRET_LIMIT)
         .map(drop)
         .map_err(unreadable)

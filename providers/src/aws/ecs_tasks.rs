@@ -48,7 +48,12 @@ pub(crate) async fn list(
     port: u16,
     way: &AwsEndpointInfo,
 ) -> Result<Seeds, AwsPollError> {
-    let mut poll = EcsTaskPoll { client, filter, way, calls: 0 };
+    let mut poll = EcsTaskPoll {
+        client,
+        filter,
+        way,
+        calls: 0,
+    };
     let clusters = match &filter.cluster {
         Some(cluster) => vec![cluster.clone()],
         None => poll.clusters().await?,
@@ -83,7 +88,12 @@ impl EcsTaskPoll<'_> {
     async fn clusters(&mut self) -> Result<Vec<String>, AwsPollError> {
         let mut clusters = Vec::new();
         // A repeated token runs into the limit, instead of ending the list early.
-        let mut pages = self.client.list_clusters().into_paginator().stop_on_duplicate_token(false).send();
+        let mut pages = self
+            .client
+            .list_clusters()
+            .into_paginator()
+            .stop_on_duplicate_token(false)
+            .send();
         while let Some(page) = pages.next().await {
             let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?;
             self.count_call(page.next_token())?;
@@ -94,9 +104,16 @@ impl EcsTaskPoll<'_> {
 
     async fn list_task_arns(&mut self, cluster: &str) -> Result<Vec<String>, AwsPollError> {
         let mut arns = BTreeSet::new();
-        let request = self.client.list_tasks().cluster(cluster).desired_status(DesiredStatus::Running);
+        let request = self
+            .client
+            .list_tasks()
+            .cluster(cluster)
+            .desired_status(DesiredStatus::Running);
         let request = request.set_family(self.filter.family.clone());
-        let mut pages = request.into_paginator().stop_on_duplicate_token(false).send();
+        let mut pages = request
+            .into_paginator()
+            .stop_on_duplicate_token(false)
+            .send();
         while let Some(page) = pages.next().await {
             let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?;
             self.count_call(page.next_token())?;
@@ -105,18 +122,31 @@ impl EcsTaskPoll<'_> {
         Ok(arns.into_iter().collect())
     }
 
-    async fn describe(&mut self, cluster: &str, arns: &[String]) -> Result<Vec<Task>, AwsPollError> {
+    async fn describe(
+        &mut self,
+        cluster: &str,
+        arns: &[String],
+    ) -> Result<Vec<Task>, AwsPollError> {
         self.count_call(None)?;
-        let request = self.client.describe_tasks().cluster(cluster).set_tasks(Some(arns.to_vec()));
+        let request = self
+            .client
+            .describe_tasks()
+            .cluster(cluster)
+            .set_tasks(Some(arns.to_vec()));
         let response = request.include(TaskField::Tags).send().await;
-        Ok(response.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?.tasks.unwrap_or_default())
+        Ok(response
+            .map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?
+            .tasks
+            .unwrap_or_default())
     }
 }
 
 impl EcsTaskListing {
     fn add(&mut self, task: &Task, filter: &EcsTaskFilter, port: u16) {
         let has = |(key, value): (&String, &String)| {
-            task.tags().iter().any(|tag| tag.key() == Some(key) && tag.value() == Some(value))
+            task.tags()
+                .iter()
+                .any(|tag| tag.key() == Some(key) && tag.value() == Some(value))
         };
         let addrs = addrs(task);
         // A task stays pending while its server's container waits for the agent, so it counts once it has an address.
@@ -130,13 +160,20 @@ impl EcsTaskListing {
         }
         self.tasks += 1;
         match addrs.iter().find(|ip| filter.addr_type.matches(**ip)) {
-            Some(ip) => drop(self.instances.insert((*ip, port).into(), describe_task(task))),
+            Some(ip) => drop(
+                self.instances
+                    .insert((*ip, port).into(), describe_task(task)),
+            ),
             None => self.with_other_address += usize::from(!addrs.is_empty()),
         }
     }
 
     fn into_seeds(self) -> Seeds {
-        let Self { instances, tasks, with_other_address } = self;
+        let Self {
+            instances,
+            tasks,
+            with_other_address,
+        } = self;
         let without_address = tasks.saturating_sub(instances.len() + with_other_address);
         let mut warnings = Vec::new();
         if without_address > 0 {
@@ -152,25 +189,45 @@ impl EcsTaskListing {
             ));
         }
         let addrs = instances.keys().copied().collect();
-        Seeds { addrs, valid_for: None, warnings, instances }
+        Seeds {
+            addrs,
+            valid_for: None,
+            warnings,
+            instances,
+        }
     }
 }
 
 /// Returns the addresses of a task's own network interface.
 fn addrs(task: &Task) -> Vec<IpAddr> {
-    let details = task.attachments().iter().flat_map(|attachment| attachment.details());
-    let attached = details.filter(|it| matches!(it.name(), Some("privateIPv4Address" | "ipv6Address")));
-    let interfaces = task.containers().iter().flat_map(|container| container.network_interfaces());
-    let texts = attached.filter_map(|it| it.value()).chain(interfaces.filter_map(|it| it.ipv6_address()));
+    let details = task
+        .attachments()
+        .iter()
+        .flat_map(|attachment| attachment.details());
+    let attached =
+        details.filter(|it| matches!(it.name(), Some("privateIPv4Address" | "ipv6Address")));
+    let interfaces = task
+        .containers()
+        .iter()
+        .flat_map(|container| container.network_interfaces());
+    let texts = attached
+        .filter_map(|it| it.value())
+        .chain(interfaces.filter_map(|it| it.ipv6_address()));
     texts.filter_map(|text| text.parse().ok()).collect()
 }
 
 /// Returns the id, state and availability zone of a task.
 fn describe_task(task: &Task) -> Facts {
-    let id = task.task_arn().and_then(|arn| arn.rsplit('/').next()).unwrap_or_default();
+    let id = task
+        .task_arn()
+        .and_then(|arn| arn.rsplit('/').next())
+        .unwrap_or_default();
     Facts {
         id: one_line_excerpt(id),
         state: one_line_excerpt(&task.last_status().unwrap_or_default().to_lowercase()),
-        zone: task.availability_zone().filter(|zone| !zone.is_empty()).map(one_line_excerpt),
+        zone: task
+            .availability_zone()
+            .filter(|zone| !zone.is_empty())
+            .map(one_line_excerpt),
     }
 }

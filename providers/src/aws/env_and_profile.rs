@@ -18,7 +18,10 @@ const DEFAULT_PROFILE: &str = "default";
 const MAX_SOURCES: usize = 8;
 
 /// Returns true if a variable is set but is empty or only whitespace.
-#[expect(clippy::disallowed_methods, reason = "standard AWS variables, not agent settings")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "standard AWS variables, not agent settings"
+)]
 fn is_blank(name: &str) -> bool {
     std::env::var(name).is_ok_and(|value| value.trim().is_empty())
 }
@@ -107,24 +110,35 @@ impl Settings {
             }
             Err(e) => Err(format_error_chain(&e)),
         };
-        Self { profile, files, profiles }
+        Self {
+            profile,
+            files,
+            profiles,
+        }
     }
 
     /// Returns a setting of the selected profile, unless it is missing or empty.
     pub(crate) fn value(&self, key: &str) -> Option<&str> {
-        self.get(self.profile.as_str())?.get(key).filter(|value| !value.trim().is_empty())
+        self.get(self.profile.as_str())?
+            .get(key)
+            .filter(|value| !value.trim().is_empty())
     }
 
     /// Returns the value of the variable `AWS_NAME`, or else of the profile's setting `name`.
     pub(crate) fn setting(&self, variable: &str) -> Option<String> {
-        env_var(variable)
-            .or_else(|| self.value(&variable.trim_start_matches("AWS_").to_lowercase()).map(str::to_owned))
+        env_var(variable).or_else(|| {
+            self.value(&variable.trim_start_matches("AWS_").to_lowercase())
+                .map(str::to_owned)
+        })
     }
 
     /// Returns a service's endpoint from the `AWS_ENDPOINT_URL*` variables. The SDK reads the same variables, but
     /// mistakes an empty one for an endpoint.
     pub(crate) fn endpoint_variable(service: &str) -> Option<String> {
-        let own = format!("AWS_ENDPOINT_URL_{}", service.to_uppercase().replace(' ', "_"));
+        let own = format!(
+            "AWS_ENDPOINT_URL_{}",
+            service.to_uppercase().replace(' ', "_")
+        );
         env_var(&own).or_else(|| env_var("AWS_ENDPOINT_URL"))
     }
 
@@ -132,8 +146,12 @@ impl Settings {
     /// if it were given both.
     pub(crate) fn endpoint_variant(&self, is_custom: bool) -> EndpointVariant {
         let is_standard = !is_custom && self.value("endpoint_url").is_none();
-        let is_on =
-            |name| is_standard && self.setting(name).is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
+        let is_on = |name| {
+            is_standard
+                && self
+                    .setting(name)
+                    .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
+        };
         EndpointVariant {
             dual_stack: is_on("AWS_USE_DUALSTACK_ENDPOINT"),
             fips: is_on("AWS_USE_FIPS_ENDPOINT"),
@@ -147,7 +165,8 @@ impl Settings {
 
     /// Returns the name of the Security Token Service for error messages, with its endpoint if one is configured.
     pub(crate) fn describe_sts(&self) -> String {
-        Self::endpoint_variable("STS").map_or_else(|| "STS".to_owned(), |url| format!("STS at {url}"))
+        Self::endpoint_variable("STS")
+            .map_or_else(|| "STS".to_owned(), |url| format!("STS at {url}"))
     }
 
     /// Returns true if the profile assumes a role through STS.
@@ -163,11 +182,17 @@ impl Settings {
         for _ in 0..MAX_SOURCES {
             let profile = self.get(name)?;
             let role = profile.get("role_arn");
-            let source = profile.get("source_profile").filter(|source| *source != name);
+            let source = profile
+                .get("source_profile")
+                .filter(|source| *source != name);
             if let (Some(arn), Some(source)) = (role, source) {
                 let get = |key| profile.get(key).map(str::to_owned);
                 let (session_name, external_id) = (get("role_session_name"), get("external_id"));
-                roles.push(Role { arn: arn.to_owned(), session_name, external_id });
+                roles.push(Role {
+                    arn: arn.to_owned(),
+                    session_name,
+                    external_id,
+                });
                 name = source;
                 continue;
             }
@@ -176,12 +201,21 @@ impl Settings {
             if has("web_identity_token_file") || has("credential_source") {
                 return None;
             }
-            if ["sso_start_url", "sso_session", "login_session"].into_iter().any(has) {
-                return Some(ProfileCredentialSource::Login { profile: profile_name });
+            if ["sso_start_url", "sso_session", "login_session"]
+                .into_iter()
+                .any(has)
+            {
+                return Some(ProfileCredentialSource::Login {
+                    profile: profile_name,
+                });
             }
             let command = profile.get("credential_process")?.to_owned();
             roles.reverse();
-            return Some(ProfileCredentialSource::Process { command, profile: profile_name, roles });
+            return Some(ProfileCredentialSource::Process {
+                command,
+                profile: profile_name,
+                roles,
+            });
         }
         None
     }
@@ -196,7 +230,11 @@ fn files() -> EnvConfigFiles {
     let mut files = EnvConfigFiles::builder();
     for (variable, file, kind) in [
         ("AWS_CONFIG_FILE", "config", EnvConfigFileKind::Config),
-        ("AWS_SHARED_CREDENTIALS_FILE", "credentials", EnvConfigFileKind::Credentials),
+        (
+            "AWS_SHARED_CREDENTIALS_FILE",
+            "credentials",
+            EnvConfigFileKind::Credentials,
+        ),
     ] {
         if !is_blank(variable) {
             files = match kind {
@@ -219,16 +257,28 @@ mod tests {
     use super::*;
 
     fn settings(config: &str, profile: &str) -> Settings {
-        let files = EnvConfigFiles::builder().with_contents(EnvConfigFileKind::Config, config).build();
+        let files = EnvConfigFiles::builder()
+            .with_contents(EnvConfigFileKind::Config, config)
+            .build();
         let (env, fs) = (Env::from_slice(&[]), Fs::from_slice(&[]));
         let loaded = source::load(&env, &fs, &files);
-        let source = futures_util::FutureExt::now_or_never(loaded).unwrap().unwrap();
+        let source = futures_util::FutureExt::now_or_never(loaded)
+            .unwrap()
+            .unwrap();
         let profiles = EnvConfigSections::parse(source).map_err(|e| format_error_chain(&e));
-        Settings { profile: ProfileName::Named(profile.to_owned()), files, profiles }
+        Settings {
+            profile: ProfileName::Named(profile.to_owned()),
+            files,
+            profiles,
+        }
     }
 
     fn process(command: &str, profile: &str, arns: &[&str]) -> Option<ProfileCredentialSource> {
-        let role = |arn: &&str| Role { arn: String::from(*arn), session_name: None, external_id: None };
+        let role = |arn: &&str| Role {
+            arn: String::from(*arn),
+            session_name: None,
+            external_id: None,
+        };
         let roles = arns.iter().map(role).collect();
         Some(ProfileCredentialSource::Process {
             command: command.to_owned(),
@@ -253,7 +303,12 @@ mod tests {
             process("cmd a", "p", &["arn:r", "arn:q"]),
             "roles are assumed outwards from the command"
         );
-        assert_eq!(origin("s"), Some(ProfileCredentialSource::Login { profile: "s".to_owned() }));
+        assert_eq!(
+            origin("s"),
+            Some(ProfileCredentialSource::Login {
+                profile: "s".to_owned()
+            })
+        );
         for other in ["l", "c", "k", "nope"] {
             assert_eq!(origin(other), None, "{other}");
         }

@@ -13,7 +13,9 @@ use aws_sdk_ec2::{
 };
 
 use super::{proxy, spec::Service};
-use crate::{error_chain::format_error_chain, provider_trait::FailureKind, redact::mask, sanitize::one_line};
+use crate::{
+    error_chain::format_error_chain, provider_trait::FailureKind, redact::mask, sanitize::one_line,
+};
 
 /// Maximum message length, in characters. An access denial includes about a thousand characters of encoded text that
 /// only AWS can decode.
@@ -68,7 +70,12 @@ impl AwsPollError {
             message.truncate(end);
             message.push('…');
         }
-        Self { kind, message, session: AwsSessionAction::Keep, is_outage: false }
+        Self {
+            kind,
+            message,
+            session: AwsSessionAction::Keep,
+            is_outage: false,
+        }
     }
 
     /// Creates a failure from the SDK error of an API call.
@@ -113,7 +120,10 @@ impl AwsPollError {
                 (Rejected, "the request cannot be made".to_owned())
             }
             SdkError::DispatchFailure(_) => (Unavailable, format!("the request to {name} failed")),
-            SdkError::ResponseError(_) => (Unavailable, format!("the response from {name} was interrupted")),
+            SdkError::ResponseError(_) => (
+                Unavailable,
+                format!("the response from {name} was interrupted"),
+            ),
             SdkError::ConstructionFailure(_) => (Rejected, "the request cannot be made".to_owned()),
             _ => (Unavailable, format!("the request to {name} failed")),
         };
@@ -141,8 +151,14 @@ impl Skew {
 
     fn between(ours: SystemTime, theirs: SystemTime) -> Self {
         match theirs.duration_since(ours) {
-            Ok(by) => Self { amount: by, is_behind: true },
-            Err(e) => Self { amount: e.duration(), is_behind: false },
+            Ok(by) => Self {
+                amount: by,
+                is_behind: true,
+            },
+            Err(e) => Self {
+                amount: e.duration(),
+                is_behind: false,
+            },
         }
     }
 
@@ -151,12 +167,18 @@ impl Skew {
         let minutes = self.amount.as_secs() / 60;
         let direction = if self.is_behind { "behind" } else { "ahead of" };
         (self.amount > MAX_SKEW).then(|| {
-            format!("this host's clock is {minutes} min {direction} {}'s: set it with NTP", service.name())
+            format!(
+                "this host's clock is {minutes} min {direction} {}'s: set it with NTP",
+                service.name()
+            )
         })
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "AWS compares its clock with this host's")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "AWS compares its clock with this host's"
+)]
 fn now() -> SystemTime {
     SystemTime::now()
 }
@@ -181,15 +203,33 @@ fn from_error_response<E: ProvideErrorMetadata + Error + 'static>(
     let message = error.message().unwrap_or("no message");
     let (kind, session, sentence) = match classify_error_code(code, status, message, service) {
         // A rejection caused by clock skew rarely says so, but the response's `Date` header reveals it.
-        AwsErrorClass { kind: Rejected, session, message: sentence } if sentence.contains("credentials") => {
+        AwsErrorClass {
+            kind: Rejected,
+            session,
+            message: sentence,
+        } if sentence.contains("credentials") => {
             let clock = skew.and_then(|skew| skew.error_message(service));
-            (Rejected, session, clock.unwrap_or_else(|| sentence.into_owned()))
+            (
+                Rejected,
+                session,
+                clock.unwrap_or_else(|| sentence.into_owned()),
+            )
         }
-        AwsErrorClass { kind, session, message: sentence } => (kind, session, sentence.into_owned()),
+        AwsErrorClass {
+            kind,
+            session,
+            message: sentence,
+        } => (kind, session, sentence.into_owned()),
     };
-    let id = request_id.map(|id| format!(", request {id}")).unwrap_or_default();
+    let id = request_id
+        .map(|id| format!(", request {id}"))
+        .unwrap_or_default();
     let text = format!("{sentence} ({code}: {message}, HTTP {status}{id})");
-    AwsPollError { session, is_outage: kind == Unavailable, ..AwsPollError::new(kind, &text) }
+    AwsPollError {
+        session,
+        is_outage: kind == Unavailable,
+        ..AwsPollError::new(kind, &text)
+    }
 }
 
 /// The interpretation of an AWS error code.
@@ -202,40 +242,67 @@ struct AwsErrorClass {
 fn classify_error_code(code: &str, status: u16, message: &str, service: Service) -> AwsErrorClass {
     use AwsSessionAction::{Keep, Renew};
     use FailureKind::{Rejected, Throttled, Unavailable};
-    let is_clock_error = ["Signature expired", "not yet current"].iter().any(|words| message.contains(words));
+    let is_clock_error = ["Signature expired", "not yet current"]
+        .iter()
+        .any(|words| message.contains(words));
     let (kind, session, text) = match code {
         "UnauthorizedOperation" | "AccessDenied" | "AccessDeniedException" => {
-            let text = format!("not allowed: the role or user needs the permission {}", service.permission());
-            return AwsErrorClass { kind: Rejected, session: Renew, message: text.into() };
+            let text = format!(
+                "not allowed: the role or user needs the permission {}",
+                service.permission()
+            );
+            return AwsErrorClass {
+                kind: Rejected,
+                session: Renew,
+                message: text.into(),
+            };
         }
-        "ExpiredToken" | "ExpiredTokenException" | "RequestExpired" => {
-            (Rejected, Renew, "the credentials have expired, or this host's clock is wrong")
-        }
-        "RequestInTheFuture" | "RequestTimeTooSkewed" => {
-            (Rejected, Renew, "this host's clock is wrong: set it with NTP")
-        }
-        "SignatureDoesNotMatch" | "InvalidSignatureException" if is_clock_error => {
-            (Rejected, Renew, "this host's clock is wrong: set it with NTP")
-        }
+        "ExpiredToken" | "ExpiredTokenException" | "RequestExpired" => (
+            Rejected,
+            Renew,
+            "the credentials have expired, or this host's clock is wrong",
+        ),
+        "RequestInTheFuture" | "RequestTimeTooSkewed" => (
+            Rejected,
+            Renew,
+            "this host's clock is wrong: set it with NTP",
+        ),
+        "SignatureDoesNotMatch" | "InvalidSignatureException" if is_clock_error => (
+            Rejected,
+            Renew,
+            "this host's clock is wrong: set it with NTP",
+        ),
         "AuthFailure" => {
             let text = "the credentials are wrong: check access key, secret and session token, and this host's clock";
             (Rejected, Renew, text)
         }
-        "InvalidClientTokenId" | "SignatureDoesNotMatch" | "InvalidSignatureException" => {
-            (Rejected, Renew, "the credentials are wrong: check access key, secret and session token")
-        }
-        "UnrecognizedClientException" | "IncompleteSignature" | "MissingAuthenticationToken" => {
-            (Rejected, Renew, "the credentials are wrong: check access key, secret and session token")
-        }
-        "OptInRequired" => {
-            (Rejected, Keep, "this account may not use the region: enable it, or check region= in the spec")
-        }
+        "InvalidClientTokenId" | "SignatureDoesNotMatch" | "InvalidSignatureException" => (
+            Rejected,
+            Renew,
+            "the credentials are wrong: check access key, secret and session token",
+        ),
+        "UnrecognizedClientException" | "IncompleteSignature" | "MissingAuthenticationToken" => (
+            Rejected,
+            Renew,
+            "the credentials are wrong: check access key, secret and session token",
+        ),
+        "OptInRequired" => (
+            Rejected,
+            Keep,
+            "this account may not use the region: enable it, or check region= in the spec",
+        ),
         "RequestLimitExceeded" | "Throttling" | "ThrottlingException" | "EC2ThrottledException" => {
-            (Throttled, Keep, "the account has exceeded its API rate limit")
+            (
+                Throttled,
+                Keep,
+                "the account has exceeded its API rate limit",
+            )
         }
-        "RequestThrottled" | "TooManyRequestsException" | "SlowDown" => {
-            (Throttled, Keep, "the account has exceeded its API rate limit")
-        }
+        "RequestThrottled" | "TooManyRequestsException" | "SlowDown" => (
+            Throttled,
+            Keep,
+            "the account has exceeded its API rate limit",
+        ),
         _ => {
             let (kind, fault) = if status >= 500 {
                 (Unavailable, "reported a server error")
@@ -249,7 +316,11 @@ fn classify_error_code(code: &str, status: u16, message: &str, service: Service)
             };
         }
     };
-    AwsErrorClass { kind, session, message: text.into() }
+    AwsErrorClass {
+        kind,
+        session,
+        message: text.into(),
+    }
 }
 
 #[cfg(test)]

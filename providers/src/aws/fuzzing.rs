@@ -1,6 +1,9 @@
 //! Provides an in-memory EC2 endpoint that serves fuzzer input as its responses.
 
-#![expect(clippy::unwrap_in_result, reason = "a broken invariant should stop the fuzzer")]
+#![expect(
+    clippy::unwrap_in_result,
+    reason = "a broken invariant should stop the fuzzer"
+)]
 
 use std::sync::{
     Arc,
@@ -10,7 +13,9 @@ use std::sync::{
 use aws_config::{BehaviorVersion, Region, retry::RetryConfig};
 use aws_sdk_ec2::{Client, config::Credentials};
 use aws_smithy_runtime_api::client::{
-    http::{HttpClient, HttpConnector, HttpConnectorFuture, HttpConnectorSettings, SharedHttpConnector},
+    http::{
+        HttpClient, HttpConnector, HttpConnectorFuture, HttpConnectorSettings, SharedHttpConnector,
+    },
     orchestrator::{HttpRequest, HttpResponse},
     runtime_components::RuntimeComponents,
 };
@@ -45,7 +50,11 @@ impl HttpConnector for Ec2 {
 }
 
 impl HttpClient for Ec2 {
-    fn http_connector(&self, _: &HttpConnectorSettings, _: &RuntimeComponents) -> SharedHttpConnector {
+    fn http_connector(
+        &self,
+        _: &HttpConnectorSettings,
+        _: &RuntimeComponents,
+    ) -> SharedHttpConnector {
         SharedHttpConnector::new(self.clone())
     }
 }
@@ -55,7 +64,10 @@ impl HttpClient for Ec2 {
 pub(crate) fn poll_with_responses(data: &[u8]) -> Result<Seeds, DiscoverError> {
     drop(region::parse_task_region(&String::from_utf8_lossy(data)));
     let pages = data.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect();
-    let ec2 = Ec2 { pages: Arc::new(pages), requests: Arc::default() };
+    let ec2 = Ec2 {
+        pages: Arc::new(pages),
+        requests: Arc::default(),
+    };
     let config = aws_sdk_ec2::Config::builder()
         .behavior_version(BehaviorVersion::latest())
         .region(Region::new("us-east-1"))
@@ -67,8 +79,15 @@ pub(crate) fn poll_with_responses(data: &[u8]) -> Result<Seeds, DiscoverError> {
     let pairs = pairs::parse("tag.a=b addr_type=public_v6").expect("the spec is valid");
     let mut keys = Keys::new(&SCHEMA, pairs).expect("the provider takes these keys");
     let spec = Ec2InstanceFilter::read(&mut keys).expect("the values are valid");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build();
     let runtime = runtime.expect("a runtime without sockets");
-    let seeds = runtime.block_on(instances::list(&client, &spec, 7946, &AwsEndpointInfo::default()));
+    let seeds = runtime.block_on(instances::list(
+        &client,
+        &spec,
+        7946,
+        &AwsEndpointInfo::default(),
+    ));
     super::into_discover_result(seeds)
 }

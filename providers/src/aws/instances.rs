@@ -63,11 +63,18 @@ pub(crate) async fn list(
     let mut pages = request.into_paginator().page_size(spec.page_size).send();
     while let Some(page) = pages.next().await {
         let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, endpoint))?;
-        for instance in page.reservations().iter().flat_map(|reservation| reservation.instances()) {
+        for instance in page
+            .reservations()
+            .iter()
+            .flat_map(|reservation| reservation.instances())
+        {
             listing.add(instance, spec.addr_type);
         }
         // The paginator stops silently at a repeated token, and does not notice a longer cycle.
-        if page.next_token.is_some_and(|next| !next.is_empty() && !tokens.insert(next)) {
+        if page
+            .next_token
+            .is_some_and(|next| !next.is_empty() && !tokens.insert(next))
+        {
             listing
                 .warnings
                 .push("EC2 gave the same page token twice: the list may be incomplete".to_owned());
@@ -96,7 +103,10 @@ pub(crate) async fn list_by_zone(
     for (zone, ids) in zones {
         for ids in ids.chunks(MAX_IDS) {
             names.push(one_line_excerpt(zone));
-            requests.push(timeout(BY_ID_TIMEOUT, by_id(client, ids.to_vec(), Some(filters(spec)), endpoint)));
+            requests.push(timeout(
+                BY_ID_TIMEOUT,
+                by_id(client, ids.to_vec(), Some(filters(spec)), endpoint),
+            ));
         }
     }
     let mut listing = Ec2InstanceListing::default();
@@ -106,8 +116,12 @@ pub(crate) async fn list_by_zone(
     ));
     for (zone, result) in names.into_iter().zip(join_all(requests).await) {
         match result {
-            Ok(Ok(found)) => found.iter().for_each(|instance| listing.add(instance, spec.addr_type)),
-            Ok(Err(_)) | Err(_) => listing.warnings.push(format!("EC2 cannot list the instances in {zone}")),
+            Ok(Ok(found)) => found
+                .iter()
+                .for_each(|instance| listing.add(instance, spec.addr_type)),
+            Ok(Err(_)) | Err(_) => listing
+                .warnings
+                .push(format!("EC2 cannot list the instances in {zone}")),
         }
     }
     listing.into_seeds(spec.addr_type, port)
@@ -121,13 +135,17 @@ pub(super) async fn by_id(
     endpoint: &AwsEndpointInfo,
 ) -> Result<Vec<Instance>, AwsPollError> {
     while !ids.is_empty() {
-        let request =
-            client.describe_instances().set_instance_ids(Some(ids.clone())).set_filters(filters.clone());
+        let request = client
+            .describe_instances()
+            .set_instance_ids(Some(ids.clone()))
+            .set_filters(filters.clone());
         let error = match Box::pin(request.send()).await {
             Ok(page) => return Ok(instances_of(page.reservations)),
             Err(error) => error,
         };
-        let unknown = error.message().filter(|_| error.code() == Some("InvalidInstanceID.NotFound"));
+        let unknown = error
+            .message()
+            .filter(|_| error.code() == Some("InvalidInstanceID.NotFound"));
         let count = ids.len();
         ids.retain(|id| !unknown.is_some_and(|message| message.contains(id.as_str())));
         if ids.len() == count {
@@ -138,7 +156,12 @@ pub(super) async fn by_id(
 }
 
 fn instances_of(reservations: Option<Vec<Reservation>>) -> Vec<Instance> {
-    reservations.into_iter().flatten().filter_map(|it| it.instances).flatten().collect()
+    reservations
+        .into_iter()
+        .flatten()
+        .filter_map(|it| it.instances)
+        .flatten()
+        .collect()
 }
 
 /// Returns the state of each instance in `ids` that EC2 knows.
@@ -148,16 +171,27 @@ pub(crate) async fn states(
     endpoint: &AwsEndpointInfo,
 ) -> Result<BTreeMap<String, InstanceStateName>, AwsPollError> {
     // Unlike the parameter `InstanceId`, a filter does not fail for an unknown id.
-    let filter = Filter::builder().name("instance-id").set_values(Some(ids.to_vec())).build();
+    let filter = Filter::builder()
+        .name("instance-id")
+        .set_values(Some(ids.to_vec()))
+        .build();
     let page = client.describe_instances().filters(filter).send().await;
     let found = match page.map_err(|e| AwsPollError::from_sdk_error(&e, endpoint)) {
         Ok(page) => instances_of(page.reservations),
         // One instance in a disrupted zone must not hide the others.
         Err(error) if error.is_outage => {
-            let requests =
-                ids.iter().map(|id| timeout(BY_ID_TIMEOUT, by_id(client, vec![id.clone()], None, endpoint)));
-            let found: Vec<_> =
-                join_all(requests).await.into_iter().filter_map(|it| it.ok()?.ok()).flatten().collect();
+            let requests = ids.iter().map(|id| {
+                timeout(
+                    BY_ID_TIMEOUT,
+                    by_id(client, vec![id.clone()], None, endpoint),
+                )
+            });
+            let found: Vec<_> = join_all(requests)
+                .await
+                .into_iter()
+                .filter_map(|it| it.ok()?.ok())
+                .flatten()
+                .collect();
             Some(found).filter(|found| !found.is_empty()).ok_or(error)?
         }
         Err(error) => return Err(error),
@@ -167,10 +201,18 @@ pub(crate) async fn states(
 }
 
 pub(super) fn filters(spec: &Ec2InstanceFilter) -> Vec<Filter> {
-    let tags =
-        spec.tags.iter().map(|(key, value)| Filter::builder().name(format!("tag:{key}")).values(value));
-    let states = spec.states.iter().map(|state| state.as_str().to_owned()).collect();
-    let states = Filter::builder().name("instance-state-name").set_values(Some(states));
+    let tags = spec
+        .tags
+        .iter()
+        .map(|(key, value)| Filter::builder().name(format!("tag:{key}")).values(value));
+    let states = spec
+        .states
+        .iter()
+        .map(|state| state.as_str().to_owned())
+        .collect();
+    let states = Filter::builder()
+        .name("instance-state-name")
+        .set_values(Some(states));
     tags.chain([states]).map(|filter| filter.build()).collect()
 }
 
@@ -188,8 +230,10 @@ impl Ec2InstanceListing {
                 Ok(_) => {}
                 Err(_) if self.warnings.len() < MAX_WARNINGS => {
                     let id = one_line_excerpt(instance.instance_id().unwrap_or("an instance"));
-                    self.warnings
-                        .push(format!("{id} has the address `{}`, which is invalid", one_line_excerpt(text)));
+                    self.warnings.push(format!(
+                        "{id} has the address `{}`, which is invalid",
+                        one_line_excerpt(text)
+                    ));
                 }
                 Err(_) => {}
             }
@@ -201,7 +245,9 @@ impl Ec2InstanceListing {
     /// Records the instance at `ip`. VPCs can overlap, and an address that several instances have identifies none.
     fn insert(&mut self, ip: IpAddr, facts: Facts) {
         let known = self.ips.entry(ip).or_insert_with(|| facts.clone());
-        if known.id != facts.id && !std::mem::take(known).id.is_empty() && self.warnings.len() < MAX_WARNINGS
+        if known.id != facts.id
+            && !std::mem::take(known).id.is_empty()
+            && self.warnings.len() < MAX_WARNINGS
         {
             self.warnings.push(format!(
                 "several instances have the address {ip}, so its instance and zone are unknown: use another tag in each VPC"
@@ -216,21 +262,38 @@ impl Ec2InstanceListing {
             // public.
             let hint = match self.with_only_v6 {
                 0 => String::new(),
-                some => format!("; {some} of them have an IPv6 address: addr_type=public_v6 selects those"),
+                some => format!(
+                    "; {some} of them have an IPv6 address: addr_type=public_v6 selects those"
+                ),
             };
-            self.warnings.push(format!("{bare} of {all} instances have no {kind} address{hint}"));
+            self.warnings.push(format!(
+                "{bare} of {all} instances have no {kind} address{hint}"
+            ));
         }
-        let instances = self.ips.into_iter().map(|(ip, instance)| (SocketAddr::new(ip, port), instance));
+        let instances = self
+            .ips
+            .into_iter()
+            .map(|(ip, instance)| (SocketAddr::new(ip, port), instance));
         let instances: BTreeMap<_, _> = instances.collect();
         let addrs = instances.keys().copied().collect();
-        Seeds { addrs, valid_for: None, warnings: self.warnings, instances }
+        Seeds {
+            addrs,
+            valid_for: None,
+            warnings: self.warnings,
+            instances,
+        }
     }
 }
 
 /// Returns the id, state and availability zone of an instance.
 fn describe_instance(instance: &Instance) -> Facts {
-    let state = instance.state().and_then(|state| state.name()).map_or("", |name| name.as_str());
-    let zone = instance.placement().and_then(|placement| placement.availability_zone());
+    let state = instance
+        .state()
+        .and_then(|state| state.name())
+        .map_or("", |name| name.as_str());
+    let zone = instance
+        .placement()
+        .and_then(|placement| placement.availability_zone());
     Facts {
         id: one_line_excerpt(instance.instance_id().unwrap_or_default()),
         state: one_line_excerpt(state),
@@ -244,7 +307,10 @@ fn addrs(instance: &Instance, addr_type: AddrType) -> Vec<&str> {
         AddrType::PublicV4 => instance.public_ip_address().into_iter().collect(),
         AddrType::PrivateV6 | AddrType::PublicV6 => {
             let interfaces = instance.network_interfaces().iter();
-            interfaces.flat_map(|i| i.ipv6_addresses()).filter_map(|addr| addr.ipv6_address()).collect()
+            interfaces
+                .flat_map(|i| i.ipv6_addresses())
+                .filter_map(|addr| addr.ipv6_address())
+                .collect()
         }
     }
 }
@@ -258,8 +324,12 @@ mod tests {
     use super::*;
 
     fn instance(v6: &[&str]) -> Instance {
-        let v6 = v6.iter().map(|ip| InstanceIpv6Address::builder().ipv6_address(*ip).build());
-        let interface = InstanceNetworkInterface::builder().set_ipv6_addresses(Some(v6.collect())).build();
+        let v6 = v6
+            .iter()
+            .map(|ip| InstanceIpv6Address::builder().ipv6_address(*ip).build());
+        let interface = InstanceNetworkInterface::builder()
+            .set_ipv6_addresses(Some(v6.collect()))
+            .build();
         Instance::builder()
             .instance_id("i-1")
             .private_ip_address("10.0.0.1")
@@ -272,7 +342,10 @@ mod tests {
         listing.add(&instance(&["2001:db8::1", "fd00::1", "fd00::1"]), addr_type);
         listing.add(&instance(&["2001:db8::2", "junk"]), addr_type);
         let seeds = listing.into_seeds(addr_type, 7946);
-        (seeds.addrs.iter().map(ToString::to_string).collect(), seeds.warnings)
+        (
+            seeds.addrs.iter().map(ToString::to_string).collect(),
+            seeds.warnings,
+        )
     }
 
     #[test]
@@ -290,14 +363,20 @@ mod tests {
                 ]
             )
         );
-        let all = ["[2001:db8::1]:7946", "[2001:db8::2]:7946", "[fd00::1]:7946"].map(str::to_owned).to_vec();
+        let all = ["[2001:db8::1]:7946", "[2001:db8::2]:7946", "[fd00::1]:7946"]
+            .map(str::to_owned)
+            .to_vec();
         assert_eq!(seeds(AddrType::PublicV6), (all, vec![junk]));
     }
 
     #[test]
     fn maps_each_address_to_its_instance() {
-        let state = InstanceState::builder().name(InstanceStateName::Running).build();
-        let placement = Placement::builder().availability_zone("eu-central-1a").build();
+        let state = InstanceState::builder()
+            .name(InstanceStateName::Running)
+            .build();
+        let placement = Placement::builder()
+            .availability_zone("eu-central-1a")
+            .build();
         let known = Instance::builder()
             .instance_id("i-1")
             .private_ip_address("10.0.0.1")
@@ -305,17 +384,31 @@ mod tests {
             .placement(placement);
         let bare = Instance::builder().private_ip_address("10.0.0.2");
         let mut listing = Ec2InstanceListing::default();
-        [known, bare].into_iter().for_each(|instance| listing.add(&instance.build(), AddrType::PrivateV4));
+        [known, bare]
+            .into_iter()
+            .for_each(|instance| listing.add(&instance.build(), AddrType::PrivateV4));
         let seeds = listing.into_seeds(AddrType::PrivateV4, 1);
         let zone = Some("eu-central-1a".to_owned());
-        let known = Facts { id: "i-1".to_owned(), state: "running".to_owned(), zone };
+        let known = Facts {
+            id: "i-1".to_owned(),
+            state: "running".to_owned(),
+            zone,
+        };
         let instances = [("10.0.0.1:1", known), ("10.0.0.2:1", Facts::default())];
-        assert_eq!(seeds.instances, instances.map(|(addr, facts)| (addr.parse().unwrap(), facts)).into());
+        assert_eq!(
+            seeds.instances,
+            instances
+                .map(|(addr, facts)| (addr.parse().unwrap(), facts))
+                .into()
+        );
     }
 
     #[test]
     fn deduplicates_private_v4_and_warns_of_missing_public_v4() {
-        assert_eq!(seeds(AddrType::PrivateV4), (vec!["10.0.0.1:7946".to_owned()], vec![]));
+        assert_eq!(
+            seeds(AddrType::PrivateV4),
+            (vec!["10.0.0.1:7946".to_owned()], vec![])
+        );
         let none = "2 of 2 instances have no public_v4 address; 2 of them have an IPv6 address: \
          addr_type=public_v6 selects those"
             .to_owned();

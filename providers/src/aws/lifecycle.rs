@@ -35,10 +35,17 @@ impl Ec2Lifecycle {
     /// # Errors
     /// Instance metadata cannot be read.
     pub async fn termination_notice(&self) -> Result<Option<TerminationNotice>, String> {
-        if self.target_state().await?.is_some_and(|it| it.ends_with("Terminated")) {
+        if self
+            .target_state()
+            .await?
+            .is_some_and(|it| it.ends_with("Terminated"))
+        {
             return Ok(Some(TerminationNotice::AutoScaling));
         }
-        Ok(self.spot_termination_time().await?.map(|_| TerminationNotice::SpotInterruption))
+        Ok(self
+            .spot_termination_time()
+            .await?
+            .map(|_| TerminationNotice::SpotInterruption))
     }
 
     /// Returns the `time` of the notice that this spot instance will be terminated, such as `2017-09-18T08:22:00Z`, or
@@ -49,7 +56,8 @@ impl Ec2Lifecycle {
     pub async fn spot_termination_time(&self) -> Result<Option<String>, String> {
         let spot = self.read("spot/instance-action").await?.unwrap_or_default();
         let spot: Value = serde_json::from_str(&spot).unwrap_or_default();
-        Ok((spot["action"] == "terminate").then(|| spot["time"].as_str().unwrap_or_default().to_owned()))
+        Ok((spot["action"] == "terminate")
+            .then(|| spot["time"].as_str().unwrap_or_default().to_owned()))
     }
 
     /// Returns the state to which Auto Scaling is taking this instance, such as `InService` or `Warmed:Stopped`.
@@ -66,7 +74,9 @@ impl Ec2Lifecycle {
     /// # Errors
     /// A request failed, or the hook is not waiting for this instance.
     pub async fn complete_hook(&self, hook: &str) -> Result<(), String> {
-        let Some(own) = self.in_group().await? else { return Ok(()) };
+        let Some(own) = self.in_group().await? else {
+            return Ok(());
+        };
         client()
             .await?
             .complete_hook(&own.group, hook, &self.id().await?)
@@ -81,7 +91,9 @@ impl Ec2Lifecycle {
     #[doc(hidden)]
     pub async fn in_group(&self) -> Result<Option<GroupInstance>, String> {
         let id = self.id().await?;
-        Ok(Self::group_instances(std::slice::from_ref(&id)).await?.remove(&id))
+        Ok(Self::group_instances(std::slice::from_ref(&id))
+            .await?
+            .remove(&id))
     }
 
     /// Looks up 1 to 50 instances by id. Those that are in no group are omitted.
@@ -89,8 +101,14 @@ impl Ec2Lifecycle {
     /// # Errors
     /// A request failed.
     #[doc(hidden)]
-    pub async fn group_instances(ids: &[String]) -> Result<BTreeMap<String, GroupInstance>, String> {
-        client().await?.instances(Some(ids.to_vec())).await.map_err(|error| error.message)
+    pub async fn group_instances(
+        ids: &[String],
+    ) -> Result<BTreeMap<String, GroupInstance>, String> {
+        client()
+            .await?
+            .instances(Some(ids.to_vec()))
+            .await
+            .map_err(|error| error.message)
     }
 
     /// Returns how this instance's group would treat a report about `instance`.
@@ -99,8 +117,14 @@ impl Ec2Lifecycle {
     /// A request failed.
     #[doc(hidden)]
     pub async fn group_state(&self, instance: &str) -> Result<GroupState, String> {
-        let Some(own) = self.in_group().await? else { return Ok(GroupState::Changing) };
-        client().await?.state(&own.group, instance).await.map_err(|error| error.message)
+        let Some(own) = self.in_group().await? else {
+            return Ok(GroupState::Changing);
+        };
+        client()
+            .await?
+            .state(&own.group, instance)
+            .await
+            .map_err(|error| error.message)
     }
 
     /// Marks `instance` as unhealthy, so that its group terminates and replaces it.
@@ -109,23 +133,36 @@ impl Ec2Lifecycle {
     /// A request failed.
     #[doc(hidden)]
     pub async fn report_unhealthy(instance: &str) -> Result<(), String> {
-        client().await?.set_unhealthy(instance).await.map_err(|error| error.message)
+        client()
+            .await?
+            .set_unhealthy(instance)
+            .await
+            .map_err(|error| error.message)
     }
 
     async fn id(&self) -> Result<String, String> {
-        Ok(self.read("instance-id").await?.ok_or("instance metadata has no instance id")?)
+        Ok(self
+            .read("instance-id")
+            .await?
+            .ok_or("instance metadata has no instance id")?)
     }
 
     /// Reads an item of the instance metadata; `None` if it does not exist.
     async fn read(&self, item: &str) -> Result<Option<String>, String> {
         match Box::pin(self.metadata.get(format!("/latest/meta-data/{item}"))).await {
             Ok(value) => Ok(Some(value.as_ref().trim().to_owned())),
-            Err(ImdsError::ErrorResponse(error)) if error.response().status().as_u16() == 404 => Ok(None),
-            Err(error) => Err(super::credentials::add_hop_limit_hint(&format_error_chain(&error))),
+            Err(ImdsError::ErrorResponse(error)) if error.response().status().as_u16() == 404 => {
+                Ok(None)
+            }
+            Err(error) => Err(super::credentials::add_hop_limit_hint(&format_error_chain(
+                &error,
+            ))),
         }
     }
 }
 
 async fn client() -> Result<AutoScaling, String> {
-    AutoScaling::open(&Credentials::Chain, None).await.map_err(|error| error.message)
+    AutoScaling::open(&Credentials::Chain, None)
+        .await
+        .map_err(|error| error.message)
 }

@@ -15,7 +15,9 @@ pub(super) fn client(settings: &Settings) -> MetadataClient {
         settings.setting("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE"),
     )?;
     let direct = ProviderConfig::without_region().with_http_client(proxy::client_without_proxy());
-    let builder = imds::Client::builder().configure(&direct).endpoint(&endpoint);
+    let builder = imds::Client::builder()
+        .configure(&direct)
+        .endpoint(&endpoint);
     builder.map(imds::client::Builder::build).map_err(|_| {
         format!("the instance metadata endpoint {endpoint:?} is not a URL: correct AWS_EC2_METADATA_SERVICE_ENDPOINT")
     })
@@ -26,9 +28,9 @@ fn endpoint(given: Option<String>, mode: Option<String>) -> Result<String, Strin
         (Some(url), _) => Ok(url),
         (None, None | Some("ipv4")) => Ok("http://169.254.169.254".to_owned()),
         (None, Some("ipv6")) => Ok("http://[fd00:ec2::254]".to_owned()),
-        (None, Some(other)) => {
-            Err(format!("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE is {other:?}: write IPv4 or IPv6"))
-        }
+        (None, Some(other)) => Err(format!(
+            "AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE is {other:?}: write IPv4 or IPv6"
+        )),
     }
 }
 
@@ -42,7 +44,14 @@ mod tests {
             |url: Option<&str>, mode: &str| endpoint(url.map(str::to_owned), Some(mode.to_owned()));
         assert_eq!(endpoint(None, "IPv4").unwrap(), "http://169.254.169.254");
         assert_eq!(endpoint(None, "IPv6").unwrap(), "http://[fd00:ec2::254]");
-        assert_eq!(endpoint(Some("http://[::1]:1"), "IPv4").unwrap(), "http://[::1]:1");
-        assert!(endpoint(None, "6").unwrap_err().contains("write IPv4 or IPv6"));
+        assert_eq!(
+            endpoint(Some("http://[::1]:1"), "IPv4").unwrap(),
+            "http://[::1]:1"
+        );
+        assert!(
+            endpoint(None, "6")
+                .unwrap_err()
+                .contains("write IPv4 or IPv6")
+        );
     }
 }

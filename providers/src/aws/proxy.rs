@@ -9,8 +9,14 @@ use crate::environment::env_var;
 
 /// The proxy environment variables for each URL scheme, in order of precedence.
 const VARIABLES: [(&str, [&str; 4]); 2] = [
-    ("https", ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"]),
-    ("http", ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"]),
+    (
+        "https",
+        ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"],
+    ),
+    (
+        "http",
+        ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"],
+    ),
 ];
 
 /// Describes the proxy used for `url` and the variable that sets it, omitting any user name and password.
@@ -20,8 +26,12 @@ pub(crate) fn describe_proxy(url: &str) -> Option<String> {
     let proxy = Matcher::from_env().intercept(&url)?;
     let authority = proxy.uri().authority()?.as_str();
     let host = authority.rsplit('@').next()?;
-    let (_, names) = VARIABLES.iter().find(|(scheme, _)| url.scheme_str() == Some(scheme))?;
-    let name = names.iter().find(|name| env_var(name).is_some_and(|value| value.contains(host)))?;
+    let (_, names) = VARIABLES
+        .iter()
+        .find(|(scheme, _)| url.scheme_str() == Some(scheme))?;
+    let name = names
+        .iter()
+        .find(|name| env_var(name).is_some_and(|value| value.contains(host)))?;
     Some(format!("the proxy {host} of {name}"))
 }
 

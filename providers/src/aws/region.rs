@@ -44,24 +44,35 @@ const PARTITIONS: [(&str, &str); 6] = [
 
 /// Returns the domain of a region's endpoints.
 pub(crate) fn domain(region: &Region) -> &'static str {
-    let partition = PARTITIONS.iter().find(|(prefix, _)| region.as_ref().starts_with(prefix));
+    let partition = PARTITIONS
+        .iter()
+        .find(|(prefix, _)| region.as_ref().starts_with(prefix));
     partition.map_or(DEFAULT_DOMAIN, |(_, domain)| domain)
 }
 
 pub(crate) fn is_aws_endpoint(url: &str) -> bool {
-    let mut domains = PARTITIONS.iter().map(|(_, domain)| *domain).chain([DEFAULT_DOMAIN]);
+    let mut domains = PARTITIONS
+        .iter()
+        .map(|(_, domain)| *domain)
+        .chain([DEFAULT_DOMAIN]);
     domains.any(|domain| url.contains(&format!(".{domain}")))
 }
 
 /// Tries each source of the region in turn. An invalid value gives an error that names its source.
-pub(crate) async fn find(settings: &Settings, metadata: &MetadataClient) -> Result<Region, AwsPollError> {
+pub(crate) async fn find(
+    settings: &Settings,
+    metadata: &MetadataClient,
+) -> Result<Region, AwsPollError> {
     for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
         if let Some(value) = env_var(name) {
             return check(name, value);
         }
     }
     if let Some(value) = settings.value("region") {
-        return check(&format!("region of the profile `{}`", settings.profile.as_str()), value.to_owned());
+        return check(
+            &format!("region of the profile `{}`", settings.profile.as_str()),
+            value.to_owned(),
+        );
     }
     if let Some(region) = fetch_from_ecs().await {
         return Ok(region);
@@ -74,23 +85,33 @@ pub(crate) async fn find(settings: &Settings, metadata: &MetadataClient) -> Resu
         Ok(_) => add_hop_limit_hint(&reason),
         Err(broken) => format!("the AWS configuration files cannot be parsed: {broken}"),
     };
-    let message = "no region in the spec, AWS_REGION, a profile, ECS or instance metadata: add region=REGION";
-    Err(AwsPollError::new(FailureKind::Rejected, &format!("{message} ({reason})")))
+    let message =
+        "no region in the spec, AWS_REGION, a profile, ECS or instance metadata: add region=REGION";
+    Err(AwsPollError::new(
+        FailureKind::Rejected,
+        &format!("{message} ({reason})"),
+    ))
 }
 
 fn check(origin: &str, value: String) -> Result<Region, AwsPollError> {
     if is_region(&value) {
         return Ok(Region::new(value));
     }
-    let message = format!("{origin} is {value:?}, which is not a valid region: write one like us-east-1");
+    let message =
+        format!("{origin} is {value:?}, which is not a valid region: write one like us-east-1");
     Err(AwsPollError::new(FailureKind::Rejected, &message))
 }
 
 async fn fetch_from_imds(metadata: &MetadataClient) -> Result<Region, String> {
-    if env_var("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+    if env_var("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    {
         return Err("AWS_EC2_METADATA_DISABLED disables instance metadata".to_owned());
     }
-    let region = metadata.as_ref()?.get(METADATA_PATH).await.map_err(|e| format_error_chain(&e))?;
+    let region = metadata
+        .as_ref()?
+        .get(METADATA_PATH)
+        .await
+        .map_err(|e| format_error_chain(&e))?;
     Ok(Region::new(String::from(region)))
 }
 
@@ -100,7 +121,11 @@ async fn fetch_from_ecs() -> Option<Region> {
     match timeout(ECS_TIMEOUT, fetch_task_region(&uri)).await {
         Ok(Ok(region)) => Some(region),
         Ok(Err(error)) => {
-            tracing::warn!(uri, error, "the ECS task's metadata does not provide the region");
+            tracing::warn!(
+                uri,
+                error,
+                "the ECS task's metadata does not provide the region"
+            );
             None
         }
         Err(_) => {
@@ -113,28 +138,45 @@ async fn fetch_from_ecs() -> Option<Region> {
 /// Fetches the region from the task metadata endpoint. Uses HTTP/1.0, so that the response ends when the connection
 /// closes.
 async fn fetch_task_region(uri: &str) -> Result<Region, String> {
-    let uri: http::Uri = uri.parse().map_err(|e| format!("{ECS_METADATA} is not a valid URL: {e}"))?;
-    let authority = uri.authority().ok_or_else(|| format!("{ECS_METADATA} has no host"))?;
+    let uri: http::Uri = uri
+        .parse()
+        .map_err(|e| format!("{ECS_METADATA} is not a valid URL: {e}"))?;
+    let authority = uri
+        .authority()
+        .ok_or_else(|| format!("{ECS_METADATA} has no host"))?;
     let addr = (authority.host(), authority.port_u16().unwrap_or(80));
     let mut stream = TcpStream::connect(addr).await.map_err(|e| e.to_string())?;
-    let request =
-        format!("GET {}/task HTTP/1.0\r\nHost: {authority}\r\n\r\n", uri.path().trim_end_matches('/'));
-    stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
+    let request = format!(
+        "GET {}/task HTTP/1.0\r\nHost: {authority}\r\n\r\n",
+        uri.path().trim_end_matches('/')
+    );
+    stream
+        .write_all(request.as_bytes())
+        .await
+        .map_err(|e| e.to_string())?;
     let mut response = Vec::new();
-    stream.take(MAX_ECS_RESPONSE_BYTES).read_to_end(&mut response).await.map_err(|e| e.to_string())?;
+    stream
+        .take(MAX_ECS_RESPONSE_BYTES)
+        .read_to_end(&mut response)
+        .await
+        .map_err(|e| e.to_string())?;
     parse_task_region(&String::from_utf8_lossy(&response))
 }
 
 /// Parses the region out of `{"TaskARN": "arn:aws:ecs:REGION:ACCOUNT:task/…"}`.
 pub(super) fn parse_task_region(response: &str) -> Result<Region, String> {
-    let (head, body) = response.split_once("\r\n\r\n").ok_or("the response is not valid HTTP")?;
+    let (head, body) = response
+        .split_once("\r\n\r\n")
+        .ok_or("the response is not valid HTTP")?;
     let status = head.split_whitespace().nth(1).unwrap_or_default();
     if status != "200" {
         return Err(format!("HTTP {status}"));
     }
     let task: serde_json::Value =
         serde_json::from_str(body).map_err(|e| format!("the response is not valid JSON: {e}"))?;
-    let arn = task["TaskARN"].as_str().ok_or("the response has no TaskARN")?;
+    let arn = task["TaskARN"]
+        .as_str()
+        .ok_or("the response has no TaskARN")?;
     match arn.split(':').nth(3) {
         Some(region) if !region.is_empty() => Ok(Region::new(region.to_owned())),
         _ => Err(format!("the TaskARN {arn} has no region")),
@@ -148,13 +190,17 @@ mod tests {
     #[test]
     fn parses_region_from_task_metadata() {
         let ask = |response: &str| parse_task_region(response).map(|region| region.to_string());
-        let arn = "HTTP/1.0 200 OK\r\nA: b\r\n\r\n{\"TaskARN\":\"arn:aws:ecs:eu-north-1:1:task/c/t\"}";
+        let arn =
+            "HTTP/1.0 200 OK\r\nA: b\r\n\r\n{\"TaskARN\":\"arn:aws:ecs:eu-north-1:1:task/c/t\"}";
         assert_eq!(ask(arn), Ok("eu-north-1".to_owned()));
         for (response, error) in [
             ("", "the response is not valid HTTP"),
             ("HTTP/1.1 404 Not Found\r\n\r\n", "HTTP 404"),
             ("HTTP/1.1 200 OK\r\n\r\n{}", "the response has no TaskARN"),
-            ("HTTP/1.1 200 OK\r\n\r\n{\"TaskARN\":\"arn:aws\"}", "the TaskARN arn:aws has no region"),
+            (
+                "HTTP/1.1 200 OK\r\n\r\n{\"TaskARN\":\"arn:aws\"}",
+                "the TaskARN arn:aws has no region",
+            ),
         ] {
             assert_eq!(ask(response), Err(error.to_owned()));
         }

@@ -47,7 +47,9 @@ impl S3Access {
         let settings = Settings::read(None).await;
         let trust = AwsCaBundle::read(&settings).map_err(|error| error.message)?;
         let metadata = metadata::client(&settings);
-        let endpoint = endpoint.map(str::to_owned).or_else(|| Settings::endpoint_variable(service.name()));
+        let endpoint = endpoint
+            .map(str::to_owned)
+            .or_else(|| Settings::endpoint_variable(service.name()));
         let endpoint = endpoint.or_else(|| settings.value("endpoint_url").map(str::to_owned));
         let is_amazon = endpoint.as_deref().is_none_or(region::is_aws_endpoint);
         let region = match region {
@@ -57,11 +59,19 @@ impl S3Access {
                 let found = region::find(&settings, &Err(String::new())).await;
                 found.unwrap_or(Region::from_static(COMPATIBLE_REGION))
             }
-            None => region::find(&settings, &metadata).await.map_err(|error| error.message)?,
+            None => region::find(&settings, &metadata)
+                .await
+                .map_err(|error| error.message)?,
         };
-        let endpoint =
-            endpoint.or_else(|| partition_endpoint(&region, settings.endpoint_variant(false).dual_stack));
-        let sources = CredentialSources { settings: &settings, region, trust: &trust, metadata, service };
+        let endpoint = endpoint
+            .or_else(|| partition_endpoint(&region, settings.endpoint_variant(false).dual_stack));
+        let sources = CredentialSources {
+            settings: &settings,
+            region,
+            trust: &trust,
+            metadata,
+            service,
+        };
         let found = Box::pin(credentials::find(&Credentials::Chain, &sources)).await;
         let found = found.map_err(|error| error.message)?;
         Ok(Self {
@@ -78,7 +88,10 @@ impl S3Access {
 }
 
 fn partition_endpoint(region: &Region, is_dual_stack: bool) -> Option<String> {
-    let (host, domain) = (if is_dual_stack { "s3.dualstack" } else { "s3" }, region::domain(region));
+    let (host, domain) = (
+        if is_dual_stack { "s3.dualstack" } else { "s3" },
+        region::domain(region),
+    );
     (domain != region::DEFAULT_DOMAIN).then(|| format!("https://{host}.{region}.{domain}"))
 }
 
@@ -91,11 +104,26 @@ mod tests {
         for (name, is_dual_stack, expected) in [
             ("eu-west-1", false, None),
             ("us-gov-west-1", true, None),
-            ("cn-north-1", true, Some("https://s3.dualstack.cn-north-1.amazonaws.com.cn")),
-            ("eusc-de-east-1", false, Some("https://s3.eusc-de-east-1.amazonaws.eu")),
-            ("us-isob-east-1", false, Some("https://s3.us-isob-east-1.sc2s.sgov.gov")),
+            (
+                "cn-north-1",
+                true,
+                Some("https://s3.dualstack.cn-north-1.amazonaws.com.cn"),
+            ),
+            (
+                "eusc-de-east-1",
+                false,
+                Some("https://s3.eusc-de-east-1.amazonaws.eu"),
+            ),
+            (
+                "us-isob-east-1",
+                false,
+                Some("https://s3.us-isob-east-1.sc2s.sgov.gov"),
+            ),
         ] {
-            assert_eq!(partition_endpoint(&Region::new(name), is_dual_stack).as_deref(), expected);
+            assert_eq!(
+                partition_endpoint(&Region::new(name), is_dual_stack).as_deref(),
+                expected
+            );
             assert!(expected.is_none_or(region::is_aws_endpoint));
         }
     }

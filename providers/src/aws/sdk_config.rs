@@ -2,7 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use aws_config::{AppName, BehaviorVersion, Region, SdkConfig, retry::RetryConfig, timeout::TimeoutConfig};
+use aws_config::{
+    AppName, BehaviorVersion, Region, SdkConfig, retry::RetryConfig, timeout::TimeoutConfig,
+};
 
 use super::{
     ca_bundle::AwsCaBundle,
@@ -49,11 +51,18 @@ pub(super) async fn resolve(
         Some(region) => Region::new(region.to_owned()),
         None => region::find(&settings, &metadata).await?,
     };
-    let sources =
-        CredentialSources { settings: &settings, region: region.clone(), trust: &trust, metadata, service };
+    let sources = CredentialSources {
+        settings: &settings,
+        region: region.clone(),
+        trust: &trust,
+        metadata,
+        service,
+    };
     let credentials = credentials::find(credentials, &sources).await?;
     let expiry = credentials.expiry();
-    let endpoint = endpoint.map(str::to_owned).or_else(|| Settings::endpoint_variable(service.name()));
+    let endpoint = endpoint
+        .map(str::to_owned)
+        .or_else(|| Settings::endpoint_variable(service.name()));
     let variant = settings.endpoint_variant(endpoint.is_some());
     let loader = aws_config::defaults(BehaviorVersion::latest())
         .region(region.clone())
@@ -65,11 +74,22 @@ pub(super) async fn resolve(
         .retry_config(retries())
         .app_name(AppName::new("chronik-agent").expect("letters and a hyphen are allowed"));
     let sdk = trust.apply(loader).load().await;
-    let url = endpoint.clone().or_else(|| sdk.endpoint_url().map(str::to_owned));
+    let url = endpoint
+        .clone()
+        .or_else(|| sdk.endpoint_url().map(str::to_owned));
     let host = service.name().to_lowercase().replace(' ', "");
     let url = url.unwrap_or_else(|| format!("https://{host}.{region}.{}", region::domain(&region)));
-    let endpoint_info = AwsEndpointInfo { url, bundle: trust.location.clone(), service };
-    Ok(ResolvedConfig { sdk, endpoint, endpoint_info, expiry })
+    let endpoint_info = AwsEndpointInfo {
+        url,
+        bundle: trust.location.clone(),
+        service,
+    };
+    Ok(ResolvedConfig {
+        sdk,
+        endpoint,
+        endpoint_info,
+        expiry,
+    })
 }
 
 fn timeouts() -> TimeoutConfig {

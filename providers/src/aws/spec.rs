@@ -113,7 +113,9 @@ impl Service {
         match self {
             Self::Ec2 => "ec2:DescribeInstances",
             Self::Ec2Volumes => "ec2:DescribeVolumes",
-            Self::Ecs => "ecs:ListTasks, ecs:DescribeTasks and, without ecs_cluster, ecs:ListClusters",
+            Self::Ecs => {
+                "ecs:ListTasks, ecs:DescribeTasks and, without ecs_cluster, ecs:ListClusters"
+            }
             Self::AutoScaling => "for this Auto Scaling action",
             Self::S3 => "access to the bucket",
         }
@@ -137,7 +139,10 @@ impl Ec2InstanceFilter {
     /// Widens the filter to every state but `terminated`.
     pub(crate) fn unless_terminated(self) -> Self {
         use InstanceStateName::{Pending, Running, ShuttingDown, Stopped, Stopping};
-        Self { states: vec![Pending, Running, Stopping, Stopped, ShuttingDown], ..self }
+        Self {
+            states: vec![Pending, Running, Stopping, Stopped, ShuttingDown],
+            ..self
+        }
     }
 }
 
@@ -200,12 +205,19 @@ pub(crate) enum AddrType {
 }
 
 impl AddrType {
-    const ALL: [Self; 4] = [Self::PrivateV4, Self::PublicV4, Self::PrivateV6, Self::PublicV6];
+    const ALL: [Self; 4] = [
+        Self::PrivateV4,
+        Self::PublicV4,
+        Self::PrivateV6,
+        Self::PublicV6,
+    ];
 
     /// Returns true if `ip` can be an address of this type.
     pub(crate) fn matches(self, ip: IpAddr) -> bool {
         match (ip, self) {
-            (IpAddr::V4(_), Self::PrivateV4 | Self::PublicV4) | (IpAddr::V6(_), Self::PublicV6) => true,
+            (IpAddr::V4(_), Self::PrivateV4 | Self::PublicV4) | (IpAddr::V6(_), Self::PublicV6) => {
+                true
+            }
             (IpAddr::V6(ip), Self::PrivateV6) => ip.is_unique_local(),
             _ => false,
         }
@@ -251,7 +263,12 @@ impl Ec2InstanceFilter {
             let problem = "no tag to look for: add tag_key=KEY tag_value=VALUE, or tag.KEY=VALUE";
             return Err(keys.conflict(problem));
         }
-        Ok(Self { tags, states: states(keys)?, addr_type: addr_type(keys)?, page_size: page_size(keys)? })
+        Ok(Self {
+            tags,
+            states: states(keys)?,
+            addr_type: addr_type(keys)?,
+            page_size: page_size(keys)?,
+        })
     }
 }
 
@@ -260,26 +277,35 @@ impl EcsTaskFilter {
         reject_keys(keys, ["states", "page_size"], "ec2")?;
         let addr_type = addr_type(keys)?;
         if addr_type == AddrType::PublicV4 {
-            return Err(
-                keys.conflict("ECS does not list the public IPv4 addresses of tasks: leave addr_type out")
-            );
+            return Err(keys.conflict(
+                "ECS does not list the public IPv4 addresses of tasks: leave addr_type out",
+            ));
         }
         let (tags, family) = (tags(keys)?, keys.take_optional("ecs_family"));
         if tags.is_empty() && family.is_none() {
-            let problem = "no task to look for: add ecs_family=NAME, or tag_key=KEY tag_value=VALUE";
+            let problem =
+                "no task to look for: add ecs_family=NAME, or tag_key=KEY tag_value=VALUE";
             return Err(keys.conflict(problem));
         }
-        Ok(Self { tags, cluster: keys.take_optional("ecs_cluster"), family, addr_type })
+        Ok(Self {
+            tags,
+            cluster: keys.take_optional("ecs_cluster"),
+            family,
+            addr_type,
+        })
     }
 }
 
 /// Fails if the spec sets one of the keys in `others`. These keys are valid only for `service` (EC2 or ECS), which is
 /// not the service that the spec selects.
 fn reject_keys(keys: &mut Keys, others: [&'static str; 2], service: &str) -> Result<(), SpecError> {
-    match others.into_iter().find(|key| keys.take_optional(key).is_some()) {
-        Some(key) => {
-            Err(keys.conflict(format!("{key} belongs to service={service}: leave it out, or change service")))
-        }
+    match others
+        .into_iter()
+        .find(|key| keys.take_optional(key).is_some())
+    {
+        Some(key) => Err(keys.conflict(format!(
+            "{key} belongs to service={service}: leave it out, or change service"
+        ))),
         None => Ok(()),
     }
 }
@@ -289,14 +315,18 @@ fn tags(keys: &mut Keys) -> Result<BTreeMap<String, String>, SpecError> {
     match (keys.take_optional("tag_key"), keys.take("tag_value")) {
         (Some(key), Some(value)) => {
             if tags.contains_key(&key) {
-                return Err(keys.conflict(format!("tag_key={key} and tag.{key} name the same tag: keep one")));
+                return Err(keys.conflict(format!(
+                    "tag_key={key} and tag.{key} name the same tag: keep one"
+                )));
             }
             tags.insert(key, value);
         }
         (Some(key), None) => {
             return Err(keys.conflict(format!("tag_key={key} needs a value: add tag_value=VALUE")));
         }
-        (None, Some(_)) => return Err(keys.conflict("tag_value needs the tag's name: add tag_key=KEY")),
+        (None, Some(_)) => {
+            return Err(keys.conflict("tag_value needs the tag's name: add tag_key=KEY"));
+        }
         (None, None) => {}
     }
     Ok(tags)
@@ -310,7 +340,11 @@ fn states(keys: &mut Keys) -> Result<Vec<InstanceStateName>, SpecError> {
     for name in list.split(',').map(str::trim) {
         let state = InstanceStateName::try_parse(name).map_err(|_| {
             let known = InstanceStateName::values().join(", ");
-            keys.bad_value("states", name, format!("is not an instance state: the states are {known}"))
+            keys.bad_value(
+                "states",
+                name,
+                format!("is not an instance state: the states are {known}"),
+            )
         })?;
         states.push(state);
     }
@@ -320,16 +354,19 @@ fn states(keys: &mut Keys) -> Result<Vec<InstanceStateName>, SpecError> {
 fn region(keys: &mut Keys) -> Result<Option<String>, SpecError> {
     let region = keys.take_optional("region");
     match &region {
-        Some(text) if !is_region(text) => {
-            Err(keys.bad_value("region", text, "is not a valid region: write one like us-east-1"))
-        }
+        Some(text) if !is_region(text) => Err(keys.bad_value(
+            "region",
+            text,
+            "is not a valid region: write one like us-east-1",
+        )),
         _ => Ok(region),
     }
 }
 
 /// Returns true if `text` has only characters that are valid in a region, which becomes part of a host name.
 pub(crate) fn is_region(text: &str) -> bool {
-    text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
+    text.bytes()
+        .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
 }
 
 fn endpoint(keys: &mut Keys) -> Result<Option<String>, SpecError> {
@@ -338,7 +375,9 @@ fn endpoint(keys: &mut Keys) -> Result<Option<String>, SpecError> {
     };
     let uri = url.parse::<http::Uri>().ok();
     let is_good = uri.is_some_and(|uri| {
-        let has_user = uri.authority().is_some_and(|authority| authority.as_str().contains('@'));
+        let has_user = uri
+            .authority()
+            .is_some_and(|authority| authority.as_str().contains('@'));
         matches!(uri.scheme_str(), Some("http" | "https"))
             && uri.host().is_some_and(|host| !host.is_empty())
             && uri.query().is_none()
@@ -382,20 +421,31 @@ fn addr_type(keys: &mut Keys) -> Result<AddrType, SpecError> {
     let Some(name) = keys.take_optional("addr_type") else {
         return Ok(AddrType::PrivateV4);
     };
-    AddrType::ALL.into_iter().find(|addr_type| addr_type.name() == name).ok_or_else(|| {
-        let known = AddrType::ALL.map(AddrType::name).join(", ");
-        keys.bad_value("addr_type", &name, format!("is not an address type: the types are {known}"))
-    })
+    AddrType::ALL
+        .into_iter()
+        .find(|addr_type| addr_type.name() == name)
+        .ok_or_else(|| {
+            let known = AddrType::ALL.map(AddrType::name).join(", ");
+            keys.bad_value(
+                "addr_type",
+                &name,
+                format!("is not an address type: the types are {known}"),
+            )
+        })
 }
 
 fn page_size(keys: &mut Keys) -> Result<i32, SpecError> {
     let Some(text) = keys.take_optional("page_size") else {
         return Ok(MAX_PAGE_SIZE);
     };
-    let size = text.parse().ok().filter(|size| (MIN_PAGE_SIZE..=MAX_PAGE_SIZE).contains(size));
+    let size = text
+        .parse()
+        .ok()
+        .filter(|size| (MIN_PAGE_SIZE..=MAX_PAGE_SIZE).contains(size));
     size.ok_or_else(|| {
-        let remedy =
-            format!("is not a valid EC2 page size: use a number from {MIN_PAGE_SIZE} to {MAX_PAGE_SIZE}");
+        let remedy = format!(
+            "is not a valid EC2 page size: use a number from {MIN_PAGE_SIZE} to {MAX_PAGE_SIZE}"
+        );
         keys.bad_value("page_size", &text, remedy)
     })
 }

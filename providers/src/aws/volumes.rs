@@ -30,10 +30,20 @@ pub(super) async fn list(
 ) -> Result<BTreeMap<String, Vec<String>>, AwsPollError> {
     let mut found = BTreeMap::new();
     for ids in ids.chunks(MAX_FILTER_VALUES) {
-        let filter = Filter::builder().name("instance-id").set_values(Some(ids.to_vec())).build();
+        let filter = Filter::builder()
+            .name("instance-id")
+            .set_values(Some(ids.to_vec()))
+            .build();
         for reservation in reservations(client, vec![filter], endpoint).await? {
-            let Some(scope) = scope(client, &reservation) else { continue };
-            found.extend(reservation.instances().iter().filter_map(|it| references(&scope, it)));
+            let Some(scope) = scope(client, &reservation) else {
+                continue;
+            };
+            found.extend(
+                reservation
+                    .instances()
+                    .iter()
+                    .filter_map(|it| references(&scope, it)),
+            );
         }
     }
     Ok(found)
@@ -48,22 +58,30 @@ pub(super) async fn remains(
     endpoint: &AwsEndpointInfo,
 ) -> Result<Option<String>, AwsPollError> {
     let Some((recorded, volumes)) = parse(id, references) else {
-        return Ok(Some(format!("the volumes of its instance {id} were not recorded")));
+        return Ok(Some(format!(
+            "the volumes of its instance {id} were not recorded"
+        )));
     };
     // The owner of any visible instance is the caller's account. Asking STS would need a route to another service.
     let visible = reservations(client, instances::filters(spec), endpoint).await?;
-    let Some(current) = visible.iter().find_map(|reservation| scope(client, reservation)) else {
+    let Some(current) = visible
+        .iter()
+        .find_map(|reservation| scope(client, reservation))
+    else {
         return Ok(Some(format!(
             "EC2 lists no matching instance, so this may not be the account {recorded}"
         )));
     };
     if current != recorded {
-        return Ok(Some(format!("its instance {id} was in {recorded}, but this agent sees {current}")));
+        return Ok(Some(format!(
+            "its instance {id} was in {recorded}, but this agent sees {current}"
+        )));
     }
     for instance in instances::by_id(client, vec![id.to_owned()], None, endpoint).await? {
         let state = instance.state().and_then(|state| state.name());
         if state != Some(&InstanceStateName::Terminated) {
-            let state = one_line_excerpt(state.map_or("in an unknown state", InstanceStateName::as_str));
+            let state =
+                one_line_excerpt(state.map_or("in an unknown state", InstanceStateName::as_str));
             return Ok(Some(format!("its instance {id} is {state}")));
         }
     }
@@ -80,55 +98,93 @@ async fn reservations(
     filters: Vec<Filter>,
     endpoint: &AwsEndpointInfo,
 ) -> Result<Vec<Reservation>, AwsPollError> {
-    let page = Box::pin(client.describe_instances().set_filters(Some(filters)).send()).await;
-    Ok(page.map_err(|e| AwsPollError::from_sdk_error(&e, endpoint))?.reservations.unwrap_or_default())
+    let page = Box::pin(
+        client
+            .describe_instances()
+            .set_filters(Some(filters))
+            .send(),
+    )
+    .await;
+    Ok(page
+        .map_err(|e| AwsPollError::from_sdk_error(&e, endpoint))?
+        .reservations
+        .unwrap_or_default())
 }
 
 /// Returns `ACCOUNT/REGION`.
 fn scope(client: &Client, reservation: &Reservation) -> Option<String> {
-    let account = reservation.owner_id().filter(|account| !account.is_empty())?;
-    Some(format!("{}/{}", one_line_excerpt(account), client.config().region()?))
+    let account = reservation
+        .owner_id()
+        .filter(|account| !account.is_empty())?;
+    Some(format!(
+        "{}/{}",
+        one_line_excerpt(account),
+        client.config().region()?
+    ))
 }
 
 /// Returns an instance's id and references, unless its volumes are not attached yet or any more.
 fn references(scope: &str, instance: &Instance) -> Option<(String, Vec<String>)> {
     use InstanceStateName::{Running, Stopped, Stopping};
     let (id, devices) = (instance.instance_id()?, instance.block_device_mappings());
-    let has_root = !devices.is_empty() || instance.root_device_type() == Some(&DeviceType::InstanceStore);
+    let has_root =
+        !devices.is_empty() || instance.root_device_type() == Some(&DeviceType::InstanceStore);
     if !has_root || !matches!(instance.state()?.name()?, Running | Stopping | Stopped) {
         return None;
     }
-    let mut ids = devices.iter().map(|device| device.ebs()?.volume_id()).collect::<Option<Vec<_>>>()?;
+    let mut ids = devices
+        .iter()
+        .map(|device| device.ebs()?.volume_id())
+        .collect::<Option<Vec<_>>>()?;
     ids.sort_unstable();
     ids.insert(0, id);
-    Some((id.to_owned(), ids.iter().map(|id| format!("{scope}/{id}")).collect()))
+    Some((
+        id.to_owned(),
+        ids.iter().map(|id| format!("{scope}/{id}")).collect(),
+    ))
 }
 
 /// Returns the scope and the volume ids, if all references are valid and belong to the instance `id`.
 fn parse<'a>(id: &str, references: &'a [String]) -> Option<(&'a str, Vec<&'a str>)> {
-    let mut parts = references.iter().map(|it| it.rsplit_once('/')).collect::<Option<Vec<_>>>()?;
+    let mut parts = references
+        .iter()
+        .map(|it| it.rsplit_once('/'))
+        .collect::<Option<Vec<_>>>()?;
     let (scope, _) = *parts.iter().find(|(_, name)| *name == id)?;
     parts.retain(|part| *part != (scope, id));
-    let volumes =
-        parts.into_iter().map(|(of, name)| (of == scope && name.starts_with("vol-")).then_some(name));
+    let volumes = parts
+        .into_iter()
+        .map(|(of, name)| (of == scope && name.starts_with("vol-")).then_some(name));
     Some((scope, volumes.collect::<Option<_>>()?))
 }
 
 /// Asks for one volume by id, so that its absence is a statement and not just an empty list.
-async fn is_deleted(client: &Client, volume: &str, endpoint: &AwsEndpointInfo) -> Result<bool, AwsPollError> {
+async fn is_deleted(
+    client: &Client,
+    volume: &str,
+    endpoint: &AwsEndpointInfo,
+) -> Result<bool, AwsPollError> {
     match Box::pin(client.describe_volumes().volume_ids(volume).send()).await {
         Ok(page) => {
-            let found = page.volumes().iter().find(|it| it.volume_id() == Some(volume));
-            found.map(|it| it.state() == Some(&VolumeState::Deleted)).ok_or_else(|| {
-                AwsPollError::new(
-                    FailureKind::Unavailable,
-                    &format!("EC2 did not say whether {volume} exists"),
-                )
-            })
+            let found = page
+                .volumes()
+                .iter()
+                .find(|it| it.volume_id() == Some(volume));
+            found
+                .map(|it| it.state() == Some(&VolumeState::Deleted))
+                .ok_or_else(|| {
+                    AwsPollError::new(
+                        FailureKind::Unavailable,
+                        &format!("EC2 did not say whether {volume} exists"),
+                    )
+                })
         }
         Err(error) if error.code() == Some("InvalidVolume.NotFound") => Ok(true),
         Err(error) => {
-            let endpoint = AwsEndpointInfo { service: Service::Ec2Volumes, ..endpoint.clone() };
+            let endpoint = AwsEndpointInfo {
+                service: Service::Ec2Volumes,
+                ..endpoint.clone()
+            };
             Err(AwsPollError::from_sdk_error(&error, &endpoint))
         }
     }

@@ -7,7 +7,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::retry_after::{self, Pauses};
-use crate::{error_chain::format_error_chain, provider_trait::FailureKind, secret::Secret, spec::REDACTED};
+use crate::{
+    error_chain::format_error_chain, provider_trait::FailureKind, secret::Secret, spec::REDACTED,
+};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,7 +42,13 @@ pub(super) struct ApiError {
 
 impl ApiError {
     pub(super) fn new(kind: FailureKind, message: String) -> Self {
-        Self { kind, message, status: None, body: Value::Null, retry_after: None }
+        Self {
+            kind,
+            message,
+            status: None,
+            body: Value::Null,
+            retry_after: None,
+        }
     }
 }
 
@@ -55,7 +63,9 @@ pub(super) fn client_without_proxy() -> Result<Client, String> {
 }
 
 fn build(builder: ClientBuilder) -> Result<Client, String> {
-    let builder = builder.connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT);
+    let builder = builder
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(REQUEST_TIMEOUT);
     builder.redirect(redirect::Policy::none()).user_agent("chronik-agent").build().map_err(|error| {
         let cause = format_error_chain(&error);
         format!("cannot set up HTTPS ({cause}): install the system's CA certificates, or set SSL_CERT_FILE")
@@ -77,7 +87,11 @@ pub(super) trait Page: DeserializeOwned {
 pub(super) fn with_parameter(url: &Url, key: &str, value: &str) -> Url {
     let mut changed = url.clone();
     let others = url.query_pairs().filter(|(name, _)| name != key);
-    changed.query_pairs_mut().clear().extend_pairs(others).append_pair(key, value);
+    changed
+        .query_pairs_mut()
+        .clear()
+        .extend_pairs(others)
+        .append_pair(key, value);
     changed
 }
 
@@ -103,7 +117,9 @@ impl Api {
         if let Ok(mut path) = url.path_segments_mut() {
             path.pop_if_empty().extend(segments);
         }
-        parameters.iter().fold(url, |url, (key, value)| with_parameter(&url, key, value))
+        parameters
+            .iter()
+            .fold(url, |url, (key, value)| with_parameter(&url, key, value))
     }
 
     /// Reads all pages of a list. One failed page fails the list, because a partial list would lose seeds.
@@ -115,8 +131,10 @@ impl Api {
                 return Ok(pages);
             }
         }
-        let message =
-            format!("the list from {} keeps shrinking between pages, so it is read again later", self.name);
+        let message = format!(
+            "the list from {} keeps shrinking between pages, so it is read again later",
+            self.name
+        );
         Err(ApiError::new(FailureKind::Unavailable, message))
     }
 
@@ -124,22 +142,25 @@ impl Api {
         let (mut pages, mut seen) = (Vec::new(), BTreeSet::new());
         while pages.len() < MAX_PAGES && seen.insert(url.clone()) {
             // Only the first page's status says whether the list exists.
-            let page: T = self
-                .json(url.clone())
-                .await
-                .map_err(|error| ApiError { status: error.status.filter(|_| pages.is_empty()), ..error })?;
+            let page: T = self.json(url.clone()).await.map_err(|error| ApiError {
+                status: error.status.filter(|_| pages.is_empty()),
+                ..error
+            })?;
             let next = page.next(&url).filter(|next| !next.is_empty());
             pages.push(page);
             let Some(next) = next else { return Ok(pages) };
             // The token must not be sent to another host.
-            let next = Url::parse(&next).ok().filter(|next| next.origin() == self.base.origin());
+            let next = Url::parse(&next)
+                .ok()
+                .filter(|next| next.origin() == self.base.origin());
             url = next.ok_or_else(|| self.invalid("it links to a next page at another origin"))?;
         }
         Err(self.invalid("it has too many pages"))
     }
 
     pub(super) async fn json<T: DeserializeOwned>(&self, url: Url) -> Result<T, ApiError> {
-        serde_json::from_slice(&self.get(url).await?).map_err(|error| self.invalid(&error.to_string()))
+        serde_json::from_slice(&self.get(url).await?)
+            .map_err(|error| self.invalid(&error.to_string()))
     }
 
     /// Returns the body of a successful response. Retries after a transient failure.
@@ -150,9 +171,18 @@ impl Api {
         let mut delays = RETRY_DELAYS.into_iter();
         loop {
             let result = self.get_once(url.clone()).await;
-            let Err(ApiError { retry_after: Some(asked), message, .. }) = &result else { return result };
+            let Err(ApiError {
+                retry_after: Some(asked),
+                message,
+                ..
+            }) = &result
+            else {
+                return result;
+            };
             self.pauses.start(url.path(), *asked, message);
-            let Some(delay) = delays.next().filter(|_| *asked <= MAX_RETRY_DELAY) else { return result };
+            let Some(delay) = delays.next().filter(|_| *asked <= MAX_RETRY_DELAY) else {
+                return result;
+            };
             tokio::time::sleep(delay.max(*asked)).await;
         }
     }
@@ -165,9 +195,16 @@ impl Api {
         if let Some((name, value)) = &self.header {
             request = request.header(*name, value);
         }
-        let mut response = request.send().await.map_err(|error| self.unreachable(error))?;
+        let mut response = request
+            .send()
+            .await
+            .map_err(|error| self.unreachable(error))?;
         let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(|error| self.unreachable(error))? {
+        while let Some(chunk) = response
+            .chunk()
+            .await
+            .map_err(|error| self.unreachable(error))?
+        {
             if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
                 return Err(self.invalid("it is larger than 32 MiB"));
             }
@@ -176,14 +213,19 @@ impl Api {
         if response.status() == StatusCode::OK {
             Ok(body)
         } else {
-            Err(self.refusal(response.status(), retry_after::parse(response.headers()), &body))
+            Err(self.refusal(
+                response.status(),
+                retry_after::parse(response.headers()),
+                &body,
+            ))
         }
     }
 
     fn unreachable(&self, error: reqwest::Error) -> ApiError {
         let (name, origin) = (self.name, self.base.origin().ascii_serialization());
         if error.is_builder() {
-            let message = format!("the token for {name} contains a line break or another invalid character");
+            let message =
+                format!("the token for {name} contains a line break or another invalid character");
             return ApiError::new(FailureKind::Rejected, message);
         }
         let is_timeout = error.is_timeout();
@@ -197,43 +239,60 @@ impl Api {
             "check the route to it, and HTTPS_PROXY"
         };
         let message = format!("{name} at {origin} cannot be reached ({cause}): {fix}");
-        ApiError { retry_after, ..ApiError::new(FailureKind::Unavailable, message) }
+        ApiError {
+            retry_after,
+            ..ApiError::new(FailureKind::Unavailable, message)
+        }
     }
 
     fn invalid(&self, problem: &str) -> ApiError {
         let (name, problem) = (self.name, self.quote(problem));
-        let message =
-            format!("the response from {name} is invalid ({problem}): check the endpoint and any proxy");
+        let message = format!(
+            "the response from {name} is invalid ({problem}): check the endpoint and any proxy"
+        );
         ApiError::new(FailureKind::Unavailable, message)
     }
 
     fn refusal(&self, status: StatusCode, asked_delay: Option<Duration>, bytes: &[u8]) -> ApiError {
-        let Self { name, permission, .. } = self;
+        let Self {
+            name, permission, ..
+        } = self;
         let body: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let text = |pointer| body.pointer(pointer).and_then(Value::as_str);
-        let detail = ["/error/message", "/message", "/errors/0/reason"].into_iter().find_map(text);
+        let detail = ["/error/message", "/message", "/errors/0/reason"]
+            .into_iter()
+            .find_map(text);
         let detail = self.quote(&detail.map_or_else(|| String::from_utf8_lossy(bytes), Into::into));
         // GCE throttles with 403.
-        let is_rate_limit = text("/error/errors/0/reason").is_some_and(|it| it.ends_with("ateLimitExceeded"));
+        let is_rate_limit =
+            text("/error/errors/0/reason").is_some_and(|it| it.ends_with("ateLimitExceeded"));
         let mut details = body["error"]["details"].as_array().into_iter().flatten();
         let lacks_scope = details.any(|it| it["reason"] == "ACCESS_TOKEN_SCOPE_INSUFFICIENT");
         let (kind, problem) = match status.as_u16() {
-            code if code == 429 || is_rate_limit => {
-                (FailureKind::Throttled, "is throttling requests, so the agent polls less often".to_owned())
-            }
-            401 => {
-                (FailureKind::Rejected, format!("rejected the credentials: use valid ones with {permission}"))
-            }
+            code if code == 429 || is_rate_limit => (
+                FailureKind::Throttled,
+                "is throttling requests, so the agent polls less often".to_owned(),
+            ),
+            401 => (
+                FailureKind::Rejected,
+                format!("rejected the credentials: use valid ones with {permission}"),
+            ),
             403 if lacks_scope => {
-                let problem =
-                    "denied access: give the machine the access scope compute.readonly or cloud-platform";
+                let problem = "denied access: give the machine the access scope compute.readonly or cloud-platform";
                 (FailureKind::Rejected, problem.to_owned())
             }
-            403 => (FailureKind::Rejected, format!("denied access: grant {permission}")),
-            300..400 => (FailureKind::Rejected, "sent a redirect: use the final URL in the spec".to_owned()),
-            400..500 => {
-                (FailureKind::Rejected, "refused the request: check the names in the spec".to_owned())
-            }
+            403 => (
+                FailureKind::Rejected,
+                format!("denied access: grant {permission}"),
+            ),
+            300..400 => (
+                FailureKind::Rejected,
+                "sent a redirect: use the final URL in the spec".to_owned(),
+            ),
+            400..500 => (
+                FailureKind::Rejected,
+                "refused the request: check the names in the spec".to_owned(),
+            ),
             _ => (FailureKind::Unavailable, "failed".to_owned()),
         };
         let message = format!("{name} {problem} (HTTP {}: {detail})", status.as_u16());
@@ -244,13 +303,20 @@ impl Api {
             500 | 502 | 504 => Some(Duration::ZERO),
             _ => None,
         };
-        ApiError { kind, message, status: Some(status), body, retry_after }
+        ApiError {
+            kind,
+            message,
+            status: Some(status),
+            body,
+            retry_after,
+        }
     }
 
     /// Prepares text from the server for a message. A server or proxy may echo the token.
     pub(super) fn quote(&self, text: &str) -> String {
-        let masked =
-            self.token.iter().fold(text.to_owned(), |text, token| text.replace(token.expose(), REDACTED));
+        let masked = self.token.iter().fold(text.to_owned(), |text, token| {
+            text.replace(token.expose(), REDACTED)
+        });
         masked.chars().take(MAX_QUOTED_CHARS).collect()
     }
 }

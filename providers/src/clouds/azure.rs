@@ -56,8 +56,12 @@ const NETWORK_VERSION: &str = "2024-05-01";
 /// The only version that lists the network interfaces of a uniform scale set.
 const SCALE_SET_NETWORK_VERSION: &str = "2018-10-01";
 /// The error codes with which a deleted or moved machine, scale set or resource group is reported.
-const MISSING: [&str; 4] =
-    ["ResourceNotFound", "NotFound", "ParentResourceNotFound", "ResourceGroupNotFound"];
+const MISSING: [&str; 4] = [
+    "ResourceNotFound",
+    "NotFound",
+    "ParentResourceNotFound",
+    "ResourceGroupNotFound",
+];
 
 #[derive(Clone)]
 struct Azure {
@@ -90,7 +94,11 @@ struct Scope<'a> {
 impl Scope<'_> {
     fn url(self, path: &[&str], version: &str) -> Url {
         let mut segments = vec!["subscriptions", self.subscription];
-        segments.extend(self.group.into_iter().flat_map(|group| ["resourceGroups", group]));
+        segments.extend(
+            self.group
+                .into_iter()
+                .flat_map(|group| ["resourceGroups", group]),
+        );
         segments.push("providers");
         segments.extend(path);
         self.api.url(&segments, &[("api-version", version)])
@@ -102,20 +110,28 @@ impl Scope<'_> {
     }
 
     async fn interfaces(self) -> Result<Vec<Resource>, ApiError> {
-        self.list(&["Microsoft.Network", "networkInterfaces"], NETWORK_VERSION).await
+        self.list(&["Microsoft.Network", "networkInterfaces"], NETWORK_VERSION)
+            .await
     }
 
     async fn machines(self) -> Result<Vec<Resource>, ApiError> {
-        self.list(&["Microsoft.Compute", "virtualMachines"], COMPUTE_VERSION).await
+        self.list(&["Microsoft.Compute", "virtualMachines"], COMPUTE_VERSION)
+            .await
     }
 
     /// Reads a resource of Microsoft.Compute. Returns `None` if Azure states that there is none at this path.
     async fn find(self, path: &[&str]) -> Result<Option<Resource>, ApiError> {
         let is_missing = |error: &ApiError| {
             error.status == Some(StatusCode::NOT_FOUND)
-                && MISSING.iter().any(|code| error.body["error"]["code"] == *code)
+                && MISSING
+                    .iter()
+                    .any(|code| error.body["error"]["code"] == *code)
         };
-        match self.api.json(self.url(&[&["Microsoft.Compute"], path].concat(), COMPUTE_VERSION)).await {
+        match self
+            .api
+            .json(self.url(&[&["Microsoft.Compute"], path].concat(), COMPUTE_VERSION))
+            .await
+        {
             Err(error) if is_missing(&error) => Ok(None),
             result => result.map(Some),
         }
@@ -123,60 +139,98 @@ impl Scope<'_> {
 
     /// Returns true if a machine that is no longer at `path` may be in another resource group.
     async fn may_have_moved(self, path: &[&str], vm_id: &str) -> Result<bool, ApiError> {
-        let everywhere = Self { group: None, ..self };
+        let everywhere = Self {
+            group: None,
+            ..self
+        };
         let &[kind, set, _, _] = path else {
             let machines = everywhere.machines().await?;
-            return Ok(machines.iter().filter_map(Resource::vm_id).any(|it| it.eq_ignore_ascii_case(vm_id)));
+            return Ok(machines
+                .iter()
+                .filter_map(Resource::vm_id)
+                .any(|it| it.eq_ignore_ascii_case(vm_id)));
         };
         // The machines of a uniform scale set move only with it.
         if self.find(&[kind, set]).await?.is_some() {
             return Ok(false);
         }
-        let sets = everywhere.list(&["Microsoft.Compute", kind], COMPUTE_VERSION).await?;
-        Ok(sets.iter().any(|it| it.path().ends_with(&format!("/{}", set.to_lowercase()))))
+        let sets = everywhere
+            .list(&["Microsoft.Compute", kind], COMPUTE_VERSION)
+            .await?;
+        Ok(sets
+            .iter()
+            .any(|it| it.path().ends_with(&format!("/{}", set.to_lowercase()))))
     }
 
     async fn list_scale_set(self, name: &str) -> Result<Listing, ApiError> {
         let path = |kind| ["Microsoft.Compute", "virtualMachineScaleSets", name, kind];
-        match self.list(&path("networkInterfaces"), SCALE_SET_NETWORK_VERSION).await {
+        match self
+            .list(&path("networkInterfaces"), SCALE_SET_NETWORK_VERSION)
+            .await
+        {
             Ok(interfaces) => {
-                return join(&interfaces, self.list(&path("virtualMachines"), COMPUTE_VERSION).await);
+                return join(
+                    &interfaces,
+                    self.list(&path("virtualMachines"), COMPUTE_VERSION).await,
+                );
             }
-            Err(error) if matches!(error.status, Some(StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST)) => {}
+            Err(error)
+                if matches!(
+                    error.status,
+                    Some(StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST)
+                ) => {}
             Err(error) => return Err(error),
         }
         // A flexible scale set consists of ordinary machines that refer to it.
         let suffix = format!("/{}", name.to_lowercase());
         let mut machines = self.machines().await?;
-        machines
-            .retain(|it| it.reference("virtualMachineScaleSet").is_some_and(|set| set.ends_with(&suffix)));
+        machines.retain(|it| {
+            it.reference("virtualMachineScaleSet")
+                .is_some_and(|set| set.ends_with(&suffix))
+        });
         if machines.is_empty() {
             // Tell an empty scale set from a wrong name.
-            let url = self.url(&["Microsoft.Compute", "virtualMachineScaleSets", name], COMPUTE_VERSION);
+            let url = self.url(
+                &["Microsoft.Compute", "virtualMachineScaleSets", name],
+                COMPUTE_VERSION,
+            );
             return self.api.get(url).await.map(|_| Listing::default());
         }
         let paths: Vec<_> = machines.iter().map(Resource::path).collect();
         let mut interfaces = self.interfaces().await?;
-        interfaces
-            .retain(|it| it.reference("virtualMachine").is_some_and(|machine| paths.contains(&machine)));
+        interfaces.retain(|it| {
+            it.reference("virtualMachine")
+                .is_some_and(|machine| paths.contains(&machine))
+        });
         join(&interfaces, Ok(machines))
     }
 }
 
 /// Lists the addresses of `interfaces`, each with its machine if the machines could be read. A role made for go-discover
 /// does not allow that, and another service provides them.
-fn join(interfaces: &[Resource], machines: Result<Vec<Resource>, ApiError>) -> Result<Listing, ApiError> {
+fn join(
+    interfaces: &[Resource],
+    machines: Result<Vec<Resource>, ApiError>,
+) -> Result<Listing, ApiError> {
     let mut listing = Listing::default();
     let machines: BTreeMap<_, _> = match machines {
-        Ok(machines) => machines.iter().filter_map(|it| Some((it.path(), it.instance()?))).collect(),
+        Ok(machines) => machines
+            .iter()
+            .filter_map(|it| Some((it.path(), it.instance()?)))
+            .collect(),
         Err(error) if error.status != Some(StatusCode::UNAUTHORIZED) => {
-            listing.warnings.push(format!("the machines' ids and zones are unknown: {}", error.message));
+            listing.warnings.push(format!(
+                "the machines' ids and zones are unknown: {}",
+                error.message
+            ));
             BTreeMap::new()
         }
         Err(error) => return Err(error),
     };
     for interface in interfaces {
-        let machine = interface.reference("virtualMachine").and_then(|path| machines.get(&path).cloned());
+        let machine = interface
+            .reference("virtualMachine")
+            .and_then(|path| machines.get(&path).cloned());
         listing.add(interface.addresses(), machine);
     }
     Ok(listing)
@@ -192,21 +246,27 @@ impl Cloud for Azure {
     const CONFIRMS_TERMINATION: bool = true;
 
     fn read(keys: &mut Keys) -> Result<Self, SpecError> {
-        let subscription = keys.take_optional("subscription_id").or_else(|| env_var("ARM_SUBSCRIPTION_ID"));
+        let subscription = keys
+            .take_optional("subscription_id")
+            .or_else(|| env_var("ARM_SUBSCRIPTION_ID"));
         let subscription =
             subscription.ok_or_else(|| keys.missing("subscription_id", "subscription_id=ID"))?;
-        let values =
-            ["tag_name", "tag_value", "resource_group", "vm_scale_set"].map(|key| keys.take_optional(key));
+        let values = ["tag_name", "tag_value", "resource_group", "vm_scale_set"]
+            .map(|key| keys.take_optional(key));
         let selection = match values {
             [Some(name), Some(value), None, None] => Selection::Tag { name, value },
             [None, None, Some(group), Some(name)] => Selection::ScaleSet { group, name },
             _ => {
-                return Err(
-                    keys.conflict("give either tag_name and tag_value, or resource_group and vm_scale_set")
-                );
+                return Err(keys.conflict(
+                    "give either tag_name and tag_value, or resource_group and vm_scale_set",
+                ));
             }
         };
-        Ok(Self { subscription, selection, identity: AzureIdentity::take(keys)? })
+        Ok(Self {
+            subscription,
+            selection,
+            identity: AzureIdentity::take(keys)?,
+        })
     }
 
     fn check_secrets(&self) -> Result<(), SpecError> {
@@ -215,16 +275,28 @@ impl Cloud for Azure {
 
     fn token_source(&self, endpoint: &Url) -> Result<Arc<dyn TokenSource>, String> {
         // Each national cloud has its own audience, which is the address of its API.
-        let is_national = endpoint.domain().is_some_and(|host| host.starts_with("management."));
+        let is_national = endpoint
+            .domain()
+            .is_some_and(|host| host.starts_with("management."));
         let origin = endpoint.origin().ascii_serialization();
-        self.identity.token_source(if is_national { &origin } else { Self::ENDPOINT })
+        self.identity
+            .token_source(if is_national { &origin } else { Self::ENDPOINT })
     }
 
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
-        let scope = Scope { api, subscription: &self.subscription, group: None };
+        let scope = Scope {
+            api,
+            subscription: &self.subscription,
+            group: None,
+        };
         match &self.selection {
             Selection::ScaleSet { group, name } => {
-                Scope { group: Some(group), ..scope }.list_scale_set(name).await
+                Scope {
+                    group: Some(group),
+                    ..scope
+                }
+                .list_scale_set(name)
+                .await
             }
             Selection::Tag { name, value } => {
                 let mut interfaces = scope.interfaces().await?;
@@ -236,35 +308,62 @@ impl Cloud for Azure {
 
     /// Reads the machine itself, because a list silently omits what the caller may not read.
     async fn presence(&self, api: &Api, id: &str) -> Result<Presence, ApiError> {
-        let Some((scope, path, vm_id)) = locate(api, id) else { return Ok(Presence::Unknown) };
+        let Some((scope, path, vm_id)) = locate(api, id) else {
+            return Ok(Presence::Unknown);
+        };
         match scope.find(&path).await?.as_ref().map(Resource::vm_id) {
             Some(None) => return Ok(Presence::Unknown),
             Some(Some(found)) if found.eq_ignore_ascii_case(vm_id) => return Ok(Presence::Exists),
             Some(Some(_)) | None => {}
         }
-        Ok(if scope.may_have_moved(&path, vm_id).await? { Presence::Unknown } else { Presence::Gone })
+        Ok(if scope.may_have_moved(&path, vm_id).await? {
+            Presence::Unknown
+        } else {
+            Presence::Gone
+        })
     }
 
     async fn is_running(&self, api: &Api, id: &str) -> Result<bool, ApiError> {
-        let Some((scope, path, vm_id)) = locate(api, id) else { return Ok(false) };
-        let mut url = scope.url(&[&["Microsoft.Compute"], path.as_slice()].concat(), COMPUTE_VERSION);
+        let Some((scope, path, vm_id)) = locate(api, id) else {
+            return Ok(false);
+        };
+        let mut url = scope.url(
+            &[&["Microsoft.Compute"], path.as_slice()].concat(),
+            COMPUTE_VERSION,
+        );
         url.query_pairs_mut().append_pair("$expand", "instanceView");
         let machine = match api.json::<Resource>(url).await {
             Err(error) if error.status == Some(StatusCode::NOT_FOUND) => return Ok(false),
             result => result?,
         };
-        Ok(machine.is_running() && machine.vm_id().is_some_and(|it| it.eq_ignore_ascii_case(vm_id)))
+        Ok(machine.is_running()
+            && machine
+                .vm_id()
+                .is_some_and(|it| it.eq_ignore_ascii_case(vm_id)))
     }
 }
 
 /// Splits an instance id into the machine's resource group, its path there and its unique id.
 fn locate<'a>(api: &'a Api, id: &'a str) -> Option<(Scope<'a>, Vec<&'a str>, &'a str)> {
     let (subscription, group, path, vm_id) = match id_segments(id)[..] {
-        [subscription, group, name, vm_id] => (subscription, group, vec!["virtualMachines", name], vm_id),
-        [subscription, group, set, index, vm_id] => {
-            (subscription, group, vec!["virtualMachineScaleSets", set, "virtualMachines", index], vm_id)
+        [subscription, group, name, vm_id] => {
+            (subscription, group, vec!["virtualMachines", name], vm_id)
         }
+        [subscription, group, set, index, vm_id] => (
+            subscription,
+            group,
+            vec!["virtualMachineScaleSets", set, "virtualMachines", index],
+            vm_id,
+        ),
         _ => return None,
     };
-    Some((Scope { api, subscription, group: Some(group) }, path, vm_id))
+    Some((
+        Scope {
+            api,
+            subscription,
+            group: Some(group),
+        },
+        path,
+        vm_id,
+    ))
 }

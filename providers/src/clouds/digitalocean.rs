@@ -94,7 +94,11 @@ impl Cloud for DigitalOcean {
         if tag.is_none() && region.is_none() {
             return Err(keys.missing("tag_name", "tag_name=TAG"));
         }
-        Ok(Self { tag, region, token: ApiToken::take(keys, None)? })
+        Ok(Self {
+            tag,
+            region,
+            token: ApiToken::take(keys, None)?,
+        })
     }
 
     fn check_secrets(&self) -> Result<(), SpecError> {
@@ -110,15 +114,27 @@ impl Cloud for DigitalOcean {
         parameters.extend(self.tag.as_deref().map(|tag| ("tag_name", tag)));
         let url = api.url(&["v2", "droplets"], &parameters);
         let mut listing = Listing::default();
-        for droplet in api.pages::<Droplets>(url).await?.iter().flat_map(|page| &page.droplets) {
+        for droplet in api
+            .pages::<Droplets>(url)
+            .await?
+            .iter()
+            .flat_map(|page| &page.droplets)
+        {
             let region = &droplet.region.slug;
             if self.region.as_ref().is_some_and(|wanted| wanted != region) {
                 continue;
             }
             if droplet.status == "active" {
-                let private = droplet.networks.v4.iter().find(|network| network.r#type == "private");
+                let private = droplet
+                    .networks
+                    .v4
+                    .iter()
+                    .find(|network| network.r#type == "private");
                 let instance = instance(&droplet.id.to_string(), &droplet.status, Some(region));
-                listing.add(private.map(|network| network.ip_address.as_str()), Some(instance));
+                listing.add(
+                    private.map(|network| network.ip_address.as_str()),
+                    Some(instance),
+                );
             } else {
                 listing.stopped += 1;
             }

@@ -25,15 +25,24 @@ use crate::{
 pub(crate) const REGISTRATION: Registration = Registration {
     schema: &Schema {
         provider: Hetzner::PROVIDER,
-        keys: &["label_selector", "location", "address_type", "api_token", "endpoint", "port"],
+        keys: &[
+            "label_selector",
+            "location",
+            "address_type",
+            "api_token",
+            "endpoint",
+            "port",
+        ],
         secrets: &["api_token"],
     },
     read: provider::read::<Hetzner>,
 };
 
 /// The values of `address_type`, each with the JSON pointer to that address in a server. The first is the default.
-const ADDRESS_TYPES: [(&str, &str); 2] =
-    [("private_v4", "/private_net/0/ip"), ("public_v4", "/public_net/ipv4/ip")];
+const ADDRESS_TYPES: [(&str, &str); 2] = [
+    ("private_v4", "/private_net/0/ip"),
+    ("public_v4", "/public_net/ipv4/ip"),
+];
 
 #[derive(Clone)]
 struct Hetzner {
@@ -95,8 +104,14 @@ impl Cloud for Hetzner {
 
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let mut parameters = vec![("per_page", "50")];
-        parameters.extend(self.selector.as_deref().map(|selector| ("label_selector", selector)));
-        let pages = api.pages::<Servers>(api.url(&["v1", "servers"], &parameters)).await?;
+        parameters.extend(
+            self.selector
+                .as_deref()
+                .map(|selector| ("label_selector", selector)),
+        );
+        let pages = api
+            .pages::<Servers>(api.url(&["v1", "servers"], &parameters))
+            .await?;
         let mut listing = Listing::default();
         for server in pages.iter().flat_map(|page| &page.servers) {
             let text = |pointer| server.details.pointer(pointer).and_then(Value::as_str);

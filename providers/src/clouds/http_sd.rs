@@ -28,13 +28,20 @@ const TOKEN_KEY: &str = "bearer_token";
 
 /// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration = Registration {
-    schema: &Schema { provider: NAME, keys: &["url", TOKEN_KEY, "port"], secrets: &[TOKEN_KEY] },
+    schema: &Schema {
+        provider: NAME,
+        keys: &["url", TOKEN_KEY, "port"],
+        secrets: &[TOKEN_KEY],
+    },
     read: |keys| Ok(Arc::new(HttpSpec::read(keys)?)),
 };
 
 /// Once formed, the cluster as a whole polls as often as one Prometheus server.
-const CADENCE: Cadence =
-    Cadence { floor: Duration::from_secs(2), settled: Duration::from_secs(60), rationed: true };
+const CADENCE: Cadence = Cadence {
+    floor: Duration::from_secs(2),
+    settled: Duration::from_secs(60),
+    rationed: true,
+};
 
 #[derive(Clone)]
 struct HttpSpec {
@@ -48,11 +55,18 @@ impl HttpSpec {
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
         let url = keys.take_required("url", "url=https://inventory.example.com/targets")?;
         let url = parse_url(&keys, "url", &url)?;
-        Ok(Self { url, token: SecretSource::take(&mut keys, TOKEN_KEY)?, port: keys.take_port()? })
+        Ok(Self {
+            url,
+            token: SecretSource::take(&mut keys, TOKEN_KEY)?,
+            port: keys.take_port()?,
+        })
     }
 
     fn read_token(&self) -> Result<Option<Secret>, SpecError> {
-        self.token.as_ref().map(|token| token.read(TOKEN_KEY)).transpose()
+        self.token
+            .as_ref()
+            .map(|token| token.read(TOKEN_KEY))
+            .transpose()
     }
 }
 
@@ -80,23 +94,46 @@ impl Provider {
     async fn poll(&self) -> Result<Seeds, ApiError> {
         let rejected = |message| ApiError::new(FailureKind::Rejected, message);
         let api = Api {
-            client: self.client.get_or_try_init(async || api::client()).await.map_err(rejected)?.clone(),
+            client: self
+                .client
+                .get_or_try_init(async || api::client())
+                .await
+                .map_err(rejected)?
+                .clone(),
             name: "the HTTP endpoint",
             permission: "access to the URL for the bearer_token",
             base: self.spec.url.clone(),
-            token: self.spec.read_token().map_err(|error| rejected(error.to_string()))?,
+            token: self
+                .spec
+                .read_token()
+                .map_err(|error| rejected(error.to_string()))?,
             pauses: self.pauses.clone(),
-            header: Some(("X-Prometheus-Refresh-Interval-Seconds", CADENCE.settled.as_secs().to_string())),
+            header: Some((
+                "X-Prometheus-Refresh-Interval-Seconds",
+                CADENCE.settled.as_secs().to_string(),
+            )),
         };
         let invalid = |problem: String| {
-            ApiError::new(FailureKind::Unavailable, format!("the response {}", api.quote(&problem)))
+            ApiError::new(
+                FailureKind::Unavailable,
+                format!("the response {}", api.quote(&problem)),
+            )
         };
         let body = api.get(self.spec.url.clone()).await?;
         if body.len() > address_list::MAX_DOCUMENT_BYTES {
             return Err(invalid("is larger than 4 MiB".to_owned()));
         }
-        let seeds = address_list::seeds(&body, self.spec.port, &self.resolver).await.map_err(invalid)?;
-        Ok(Seeds { warnings: seeds.warnings.iter().map(|warning| api.quote(warning)).collect(), ..seeds })
+        let seeds = address_list::seeds(&body, self.spec.port, &self.resolver)
+            .await
+            .map_err(invalid)?;
+        Ok(Seeds {
+            warnings: seeds
+                .warnings
+                .iter()
+                .map(|warning| api.quote(warning))
+                .collect(),
+            ..seeds
+        })
     }
 }
 

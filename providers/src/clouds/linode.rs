@@ -26,7 +26,14 @@ use crate::{
 pub(crate) const REGISTRATION: Registration = Registration {
     schema: &Schema {
         provider: Linode::PROVIDER,
-        keys: &["tag_name", "region", "address_type", "api_token", "endpoint", "port"],
+        keys: &[
+            "tag_name",
+            "region",
+            "address_type",
+            "api_token",
+            "endpoint",
+            "port",
+        ],
         secrets: &["api_token"],
     },
     read: provider::read::<Linode>,
@@ -70,14 +77,27 @@ struct Machine {
 /// Returns the first address in one entry or a list of them. The list of VPC addresses also has ranges, and the
 /// addresses of inactive configurations.
 fn first_address(entries: &Value) -> Option<&str> {
-    let entries = entries.as_array().map_or(std::slice::from_ref(entries), Vec::as_slice);
-    entries.iter().filter(|entry| entry["active"] != false).find_map(|entry| entry["address"].as_str())
+    let entries = entries
+        .as_array()
+        .map_or(std::slice::from_ref(entries), Vec::as_slice);
+    entries
+        .iter()
+        .filter(|entry| entry["active"] != false)
+        .find_map(|entry| entry["address"].as_str())
 }
 
 /// Returns a Linode's networking information, or `None` if it was deleted after it was listed.
 async fn network(api: &Api, machine: &Machine) -> Result<Option<Value>, ApiError> {
-    match api.json(api.url(&["v4", "linode", "instances", &machine.id.to_string(), "ips"], &[])).await {
-        Err(error) if error.status == Some(StatusCode::NOT_FOUND) && error.body["errors"].is_array() => {
+    match api
+        .json(api.url(
+            &["v4", "linode", "instances", &machine.id.to_string(), "ips"],
+            &[],
+        ))
+        .await
+    {
+        Err(error)
+            if error.status == Some(StatusCode::NOT_FOUND) && error.body["errors"].is_array() =>
+        {
             Ok(None)
         }
         result => result.map(Some),
@@ -90,7 +110,8 @@ impl Page for Machines {
     }
 
     fn next(&self, current: &Url) -> Option<String> {
-        (self.page < self.pages).then(|| with_parameter(current, "page", &(self.page + 1).to_string()).into())
+        (self.page < self.pages)
+            .then(|| with_parameter(current, "page", &(self.page + 1).to_string()).into())
     }
 }
 
@@ -102,9 +123,12 @@ impl Cloud for Linode {
     const PERMISSION: &'static str = "the scope linodes:read_only";
 
     fn read(keys: &mut Keys) -> Result<Self, SpecError> {
-        let term = |(key, field): (_, &str)| Some((field.to_owned(), keys.take_optional(key)?.into()));
-        let filter: Map<_, _> =
-            [("region", "region"), ("tag_name", "tags")].into_iter().filter_map(term).collect();
+        let term =
+            |(key, field): (_, &str)| Some((field.to_owned(), keys.take_optional(key)?.into()));
+        let filter: Map<_, _> = [("region", "region"), ("tag_name", "tags")]
+            .into_iter()
+            .filter_map(term)
+            .collect();
         Ok(Self {
             filter: Value::from(filter).to_string(),
             address_pointer: keys.take_choice("address_type", &ADDRESS_TYPES)?,
@@ -121,18 +145,35 @@ impl Cloud for Linode {
     }
 
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
-        let filtered = Api { header: Some(("X-Filter", self.filter.clone())), ..api.clone() };
+        let filtered = Api {
+            header: Some(("X-Filter", self.filter.clone())),
+            ..api.clone()
+        };
         let url = api.url(&["v4", "linode", "instances"], &[("page_size", "500")]);
-        let machines = filtered.pages::<Machines>(url).await?.into_iter().flat_map(|page| page.data);
-        let (running, stopped): (Vec<_>, Vec<_>) = machines.partition(|machine| machine.status == "running");
+        let machines = filtered
+            .pages::<Machines>(url)
+            .await?
+            .into_iter()
+            .flat_map(|page| page.data);
+        let (running, stopped): (Vec<_>, Vec<_>) =
+            machines.partition(|machine| machine.status == "running");
         let mut listing = Listing::default();
         listing.stopped = stopped.len();
         for batch in running.chunks(CONCURRENT_REQUESTS) {
             let networks = try_join_all(batch.iter().map(|machine| network(api, machine))).await?;
             for (machine, network) in batch.iter().zip(&networks) {
                 let Some(network) = network else { continue };
-                let instance = instance(&machine.id.to_string(), &machine.status, Some(&machine.region));
-                listing.add(network.pointer(self.address_pointer).and_then(first_address), Some(instance));
+                let instance = instance(
+                    &machine.id.to_string(),
+                    &machine.status,
+                    Some(&machine.region),
+                );
+                listing.add(
+                    network
+                        .pointer(self.address_pointer)
+                        .and_then(first_address),
+                    Some(instance),
+                );
             }
         }
         Ok(listing)

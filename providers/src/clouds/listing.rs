@@ -21,17 +21,28 @@ pub(super) struct Listing {
 /// Describes a machine, with the cloud's text made safe to print.
 pub(super) fn instance(id: &str, state: &str, zone: Option<&str>) -> Instance {
     let zone = zone.filter(|zone| !zone.is_empty()).map(one_line_excerpt);
-    Instance { id: one_line(id), state: one_line_excerpt(&state.to_lowercase()), zone }
+    Instance {
+        id: one_line(id),
+        state: one_line_excerpt(&state.to_lowercase()),
+        zone,
+    }
 }
 
 impl Listing {
     /// Adds a machine with its addresses of the requested type.
-    pub(super) fn add<'a>(&mut self, addrs: impl IntoIterator<Item = &'a str>, instance: Option<Instance>) {
+    pub(super) fn add<'a>(
+        &mut self,
+        addrs: impl IntoIterator<Item = &'a str>,
+        instance: Option<Instance>,
+    ) {
         let before = self.addrs.len();
         for text in addrs {
             match text.parse() {
                 Ok(ip) => self.addrs.push((ip, instance.clone())),
-                Err(_) => self.warnings.push(format!("the address `{}` is invalid", one_line_excerpt(text))),
+                Err(_) => self.warnings.push(format!(
+                    "the address `{}` is invalid",
+                    one_line_excerpt(text)
+                )),
             }
         }
         self.machines += 1;
@@ -46,9 +57,15 @@ impl Listing {
             ));
         }
         self.addrs.sort_by_key(|(ip, _)| *ip);
-        let mut seeds = Seeds { warnings: self.warnings, ..Seeds::default() };
+        let mut seeds = Seeds {
+            warnings: self.warnings,
+            ..Seeds::default()
+        };
         seeds.extend(self.addrs.iter().map(|(ip, _)| SocketAddr::new(*ip, port)));
-        let described = self.addrs.into_iter().filter_map(|(ip, it)| Some((SocketAddr::new(ip, port), it?)));
+        let described = self
+            .addrs
+            .into_iter()
+            .filter_map(|(ip, it)| Some((SocketAddr::new(ip, port), it?)));
         seeds.instances = described.collect();
         seeds
     }

@@ -20,8 +20,11 @@ use crate::{
 };
 
 /// As for AWS: all agents share the account's rate limit.
-const CADENCE: Cadence =
-    Cadence { floor: Duration::from_secs(15), settled: Duration::from_secs(300), rationed: true };
+const CADENCE: Cadence = Cadence {
+    floor: Duration::from_secs(15),
+    settled: Duration::from_secs(300),
+    rationed: true,
+};
 /// Timeout for getting a token. The credential libraries retry for much longer.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -64,28 +67,48 @@ pub(super) trait Cloud: Clone + Send + Sync + 'static {
 
 /// Parses a spec for the cloud `C`.
 pub(super) fn read<C: Cloud>(mut keys: Keys) -> Result<Arc<dyn Source>, SpecError> {
-    let endpoint = keys.take_optional("endpoint").unwrap_or_else(|| C::ENDPOINT.to_owned());
+    let endpoint = keys
+        .take_optional("endpoint")
+        .unwrap_or_else(|| C::ENDPOINT.to_owned());
     let endpoint = parse_url(&keys, "endpoint", &endpoint)?;
-    Ok(Arc::new(CloudSpec { cloud: C::read(&mut keys)?, endpoint, port: keys.take_port()? }))
+    Ok(Arc::new(CloudSpec {
+        cloud: C::read(&mut keys)?,
+        endpoint,
+        port: keys.take_port()?,
+    }))
 }
 
 /// Parses the value of `key` as an HTTP URL. Specs are printed, so it must not contain a password.
 pub(super) fn parse_url(keys: &Keys, key: &'static str, text: &str) -> Result<Url, SpecError> {
-    match Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https")) {
+    match Url::parse(text)
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https"))
+    {
         Some(url) if url.username().is_empty() && url.password().is_none() => Ok(url),
-        _ if text.contains('@') => {
-            Err(keys.bad_value(key, REDACTED, "contains a user name or password: use a token instead"))
-        }
-        _ => {
-            Err(keys.bad_value(key, text, "is not a valid URL: write https://HOST[:PORT][/PATH] or http://…"))
-        }
+        _ if text.contains('@') => Err(keys.bad_value(
+            key,
+            REDACTED,
+            "contains a user name or password: use a token instead",
+        )),
+        _ => Err(keys.bad_value(
+            key,
+            text,
+            "is not a valid URL: write https://HOST[:PORT][/PATH] or http://…",
+        )),
     }
 }
 
 /// Splits an instance id into the segments of a URL path. The id comes from another agent, so it is validated.
 pub(super) fn id_segments(id: &str) -> Vec<&str> {
     let segments: Vec<_> = id.split('/').collect();
-    if segments.iter().any(|segment| matches!(*segment, "" | "." | "..")) { Vec::new() } else { segments }
+    if segments
+        .iter()
+        .any(|segment| matches!(*segment, "" | "." | ".."))
+    {
+        Vec::new()
+    } else {
+        segments
+    }
 }
 
 #[derive(Clone)]
@@ -117,12 +140,17 @@ struct Provider<C> {
 
 impl<C: Cloud> Provider<C> {
     async fn open(&self) -> Result<Api, ApiError> {
-        let CloudSpec { cloud, endpoint, .. } = &self.spec;
+        let CloudSpec {
+            cloud, endpoint, ..
+        } = &self.spec;
         let rejected = |message| ApiError::new(FailureKind::Rejected, message);
         let cached = self.session.borrow().clone();
         let (client, tokens) = match cached {
             Some(session) => session,
-            None => (api::client().map_err(rejected)?, cloud.token_source(endpoint).map_err(rejected)?),
+            None => (
+                api::client().map_err(rejected)?,
+                cloud.token_source(endpoint).map_err(rejected)?,
+            ),
         };
         let timed_out = |_| {
             let seconds = TOKEN_TIMEOUT.as_secs();
@@ -131,8 +159,10 @@ impl<C: Cloud> Provider<C> {
                 C::API
             ))
         };
-        let token =
-            timeout(TOKEN_TIMEOUT, tokens.token()).await.unwrap_or_else(timed_out).map_err(rejected)?;
+        let token = timeout(TOKEN_TIMEOUT, tokens.token())
+            .await
+            .unwrap_or_else(timed_out)
+            .map_err(rejected)?;
         self.session.send_replace(Some((client.clone(), tokens)));
         let (name, permission) = (C::API, C::PERMISSION);
         Ok(Api {
@@ -169,14 +199,20 @@ impl<C: Cloud> Provider<C> {
             }
         }
         // A machine that cannot be read, for example in another project, must not hide the others.
-        failure.filter(|_| found.is_empty()).map_or(Ok(found), |error| Err(self.fail(error)))
+        failure
+            .filter(|_| found.is_empty())
+            .map_or(Ok(found), |error| Err(self.fail(error)))
     }
 
     fn fail(&self, error: ApiError) -> DiscoverError {
         if error.kind == FailureKind::Rejected {
             self.session.send_replace(None);
         }
-        DiscoverError { provider: C::PROVIDER, kind: error.kind, message: error.message }
+        DiscoverError {
+            provider: C::PROVIDER,
+            kind: error.kind,
+            message: error.message,
+        }
     }
 }
 
@@ -189,9 +225,10 @@ impl<C: Cloud> Discover for Provider<C> {
     async fn inventory(&self) -> Result<Seeds, DiscoverError> {
         let mut listing = self.list().await?;
         if listing.stopped > 0 {
-            listing
-                .warnings
-                .push(format!("it omits the machines that are not running ({})", listing.stopped));
+            listing.warnings.push(format!(
+                "it omits the machines that are not running ({})",
+                listing.stopped
+            ));
         }
         Ok(listing.into_seeds(self.port()))
     }
@@ -213,7 +250,11 @@ impl<C: Cloud> Discover for Provider<C> {
     async fn running(&self, ids: &[String]) -> Result<Vec<String>, DiscoverError> {
         let api = self.open().await.map_err(|error| self.fail(error))?;
         let results = join_all(ids.iter().map(|id| self.spec.cloud.is_running(&api, id))).await;
-        Ok(self.by_id(ids, results)?.into_iter().filter_map(|(id, runs)| runs.then_some(id)).collect())
+        Ok(self
+            .by_id(ids, results)?
+            .into_iter()
+            .filter_map(|(id, runs)| runs.then_some(id))
+            .collect())
     }
 }
 

@@ -33,7 +33,11 @@ impl Pauses {
 
     /// Returns the cause of the pause, if `path` is paused.
     pub(super) fn cause(&self, path: &str) -> Option<String> {
-        self.0.borrow().get(path).filter(|(end, _)| now() < *end).map(|(_, cause)| cause.clone())
+        self.0
+            .borrow()
+            .get(path)
+            .filter(|(end, _)| now() < *end)
+            .map(|(_, cause)| cause.clone())
     }
 }
 

@@ -90,19 +90,32 @@ impl NameServerPool {
             lacks_edns: AtomicBool::new(false),
             is_unresponsive: AtomicBool::new(false),
         });
-        Self { network, transport, timeouts, servers: servers.collect() }
+        Self {
+            network,
+            transport,
+            timeouts,
+            servers: servers.collect(),
+        }
     }
 
     /// Queries the servers for the records of a name until one gives a conclusive answer.
     ///
     /// # Errors
     /// Returns a message that names each server and how it failed.
-    pub(crate) async fn query(&self, name: &Name, kind: RecordType) -> Result<ConclusiveDnsAnswer, String> {
+    pub(crate) async fn query(
+        &self,
+        name: &Name,
+        kind: RecordType,
+    ) -> Result<ConclusiveDnsAnswer, String> {
         let mut order: Vec<&Server> = self.servers.iter().collect();
         order.sort_by_key(|server| server.is_unresponsive.load(Ordering::Relaxed));
         let query = Query::query(name.clone(), kind);
         let mut outcomes = vec![None; order.len()];
-        let in_time = timeout(self.timeouts.total, self.race(&order, &query, &mut outcomes)).await;
+        let in_time = timeout(
+            self.timeouts.total,
+            self.race(&order, &query, &mut outcomes),
+        )
+        .await;
         if let Some(answer) = in_time.ok().flatten() {
             return Ok(answer);
         }
@@ -111,15 +124,24 @@ impl NameServerPool {
         }
         // Empty responses count as a negative answer only if every server gave one.
         if !order.is_empty()
-            && outcomes.iter().all(|outcome| matches!(outcome, Some(Ok(DnsResponseClass::Empty))))
+            && outcomes
+                .iter()
+                .all(|outcome| matches!(outcome, Some(Ok(DnsResponseClass::Empty))))
         {
             return Ok(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData));
         }
         let failures = order.iter().zip(outcomes);
         let failures = failures.map(|(server, outcome)| {
-            format!("{} {}", format_server_addr(server.addr), describe_io_error(outcome))
+            format!(
+                "{} {}",
+                format_server_addr(server.addr),
+                describe_io_error(outcome)
+            )
         });
-        Err(format!("no name server answers for {name}: {}", failures.collect::<Vec<_>>().join(", ")))
+        Err(format!(
+            "no name server answers for {name}: {}",
+            failures.collect::<Vec<_>>().join(", ")
+        ))
     }
 
     /// Sends `query` to the name servers in `order`, starting the next request without cancelling slow earlier ones.
@@ -167,14 +189,21 @@ impl NameServerPool {
     /// Queries one server, and queries it a second time, without EDNS, if it fails or is slow (RFC 6891, 6.2.2).
     async fn query_server(&self, server: &Server, query: &Query) -> Outcome {
         let send = async |extension| {
-            let result = self.network.exchange(server.addr, self.transport, request(query, extension)).await;
+            let result = self
+                .network
+                .exchange(server.addr, self.transport, request(query, extension))
+                .await;
             let outcome = classify(result, query.name(), query.query_type());
             if extension == EdnsMode::Plain && matches!(outcome, Ok(DnsResponseClass::Answer(_))) {
                 server.lacks_edns.store(true, Ordering::Relaxed);
             }
             outcome
         };
-        let first = if server.lacks_edns.load(Ordering::Relaxed) { EdnsMode::Plain } else { EdnsMode::Edns };
+        let first = if server.lacks_edns.load(Ordering::Relaxed) {
+            EdnsMode::Plain
+        } else {
+            EdnsMode::Edns
+        };
         let mut second = pin!(send(EdnsMode::Plain));
         tokio::select! {
             outcome = send(first) => if matches!(outcome, Ok(DnsResponseClass::Answer(_))) {
@@ -189,10 +218,15 @@ impl NameServerPool {
 /// Finds the first name server in `outcomes` that answered NXDOMAIN or NODATA. Returns its index and which of the two
 /// it answered.
 fn first_negative(outcomes: &[Option<Outcome>]) -> Option<(usize, NegativeAnswerKind)> {
-    outcomes.iter().enumerate().find_map(|(index, outcome)| match outcome {
-        Some(Ok(DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(absence)))) => Some((index, *absence)),
-        _ => None,
-    })
+    outcomes
+        .iter()
+        .enumerate()
+        .find_map(|(index, outcome)| match outcome {
+            Some(Ok(DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(absence)))) => {
+                Some((index, *absence))
+            }
+            _ => None,
+        })
 }
 
 /// Describes how a server failed, as a phrase that follows its address.
@@ -210,7 +244,10 @@ fn describe_io_error(outcome: Option<Outcome>) -> String {
 }
 
 /// Returns the conventional name of a DNS response code, as name servers and their tools print it.
-#[expect(clippy::wildcard_enum_match_arm, reason = "hickory's other names match the conventional ones")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "hickory's other names match the conventional ones"
+)]
 fn code_name(code: ResponseCode) -> String {
     match code {
         ResponseCode::FormErr => "FORMERR".to_owned(),
@@ -225,7 +262,11 @@ fn code_name(code: ResponseCode) -> String {
 
 /// Formats a name server's address as in its configuration, omitting the default port.
 fn format_server_addr(addr: SocketAddr) -> String {
-    if addr.port() == DNS_PORT { addr.ip().to_string() } else { addr.to_string() }
+    if addr.port() == DNS_PORT {
+        addr.ip().to_string()
+    } else {
+        addr.to_string()
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,9 @@
 //! Provides an in-memory network whose only name server serves fuzzer input as its responses.
 
-#![expect(clippy::unwrap_in_result, reason = "a broken invariant should stop the fuzzer")]
+#![expect(
+    clippy::unwrap_in_result,
+    reason = "a broken invariant should stop the fuzzer"
+)]
 
 use std::{
     io,
@@ -48,7 +51,10 @@ pub(crate) enum FuzzLookupKind {
 
 /// Runs a lookup against the responses encoded in `data`. Each is a length byte, in units of four bytes, followed by
 /// that much data.
-pub(crate) fn look_up_with_responses(kind: FuzzLookupKind, data: &[u8]) -> Result<Seeds, DiscoverError> {
+pub(crate) fn look_up_with_responses(
+    kind: FuzzLookupKind,
+    data: &[u8],
+) -> Result<Seeds, DiscoverError> {
     let mut answers = Vec::new();
     let mut rest = data;
     while let Some((length, after)) = rest.split_first() {
@@ -56,16 +62,28 @@ pub(crate) fn look_up_with_responses(kind: FuzzLookupKind, data: &[u8]) -> Resul
         answers.push(answer.to_vec());
         rest = after;
     }
-    let network = FuzzDnsNetwork { answers, sent: AtomicUsize::new(0) };
+    let network = FuzzDnsNetwork {
+        answers,
+        sent: AtomicUsize::new(0),
+    };
     let server = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 53);
-    let servers = NameServerPool::new(Arc::new(network), Transport::Udp, DEFAULT_TIMEOUTS, [server]);
+    let servers = NameServerPool::new(
+        Arc::new(network),
+        Transport::Udp,
+        DEFAULT_TIMEOUTS,
+        [server],
+    );
     let name = |text| Name::from_ascii(text).expect("the name is valid");
     let query = match kind {
         FuzzLookupKind::Service => Query::Service(name("_a._udp.bad.test.")),
         FuzzLookupKind::Host => Query::Hosts(name("a.bad.test."), None),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    let found = runtime.expect("a runtime without sockets").block_on(look_up(&query, &servers, 7946));
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build();
+    let found = runtime
+        .expect("a runtime without sockets")
+        .block_on(look_up(&query, &servers, 7946));
     into_discover_result(found.map_err(|miss| miss.message().to_owned()))
 }
 
@@ -79,8 +97,19 @@ fn reply(query: &[u8], answer: &[u8]) -> Option<Vec<u8>> {
     let [answers, authorities, additionals] = *counts;
     let head = [query.first_chunk::<2>()?.as_slice(), flags].concat();
     let questions = u8::from(flags[1] & 0x40 == 0);
-    let head = [&head[..], &[0, questions, 0, answers, 0, authorities, 0, additionals]].concat();
-    Some([&head[..], question.get(..end * usize::from(questions))?, records].concat())
+    let head = [
+        &head[..],
+        &[0, questions, 0, answers, 0, authorities, 0, additionals],
+    ]
+    .concat();
+    Some(
+        [
+            &head[..],
+            question.get(..end * usize::from(questions))?,
+            records,
+        ]
+        .concat(),
+    )
 }
 
 #[async_trait]
@@ -95,9 +124,13 @@ impl Network for FuzzDnsNetwork {
     ) -> Result<DnsResponse, NetError> {
         let query = request.to_vec()?;
         let number = self.sent.fetch_add(1, Ordering::Relaxed);
-        let bytes = self.answers.get(number).and_then(|answer| reply(&query, answer));
+        let bytes = self
+            .answers
+            .get(number)
+            .and_then(|answer| reply(&query, answer));
         let bytes = bytes.ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionReset))?;
-        let response = DnsResponse::from_buffer(normalize(bytes, &query, request.max_payload().into()))?;
+        let response =
+            DnsResponse::from_buffer(normalize(bytes, &query, request.max_payload().into()))?;
         Ok(DnsError::from_response(reject_lame(response)?)?)
     }
 }

@@ -90,11 +90,22 @@ pub(crate) async fn service(
     let mut found = DnsLookupResult::default();
     let mut targets: BTreeMap<Name, Vec<SrvTargetPort>> = BTreeMap::new();
     for WithTtl { data, ttl } in records(servers, name, RecordType::SRV).await? {
-        let Some(SRV { priority, port, target, .. }) = srv(data) else { continue };
+        let Some(SRV {
+            priority,
+            port,
+            target,
+            ..
+        }) = srv(data)
+        else {
+            continue;
+        };
         found.record_ttl(ttl);
         // The target `.` means that the service is not offered (RFC 2782).
         if !target.is_root() {
-            targets.entry(target).or_default().push(SrvTargetPort { priority, port });
+            targets
+                .entry(target)
+                .or_default()
+                .push(SrvTargetPort { priority, port });
         }
     }
     let mut missing: BTreeSet<Name> = targets.keys().cloned().collect();
@@ -102,26 +113,39 @@ pub(crate) async fn service(
         let hosts = addresses(servers, &target).await;
         (target, ports, hosts)
     });
-    let mut answers =
-        pin!(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS).take_until(sleep(TARGETS_TIMEOUT)));
+    let mut answers = pin!(
+        lookups
+            .buffer_unordered(MAX_CONCURRENT_LOOKUPS)
+            .take_until(sleep(TARGETS_TIMEOUT))
+    );
     while let Some((target, ports, hosts)) = answers.next().await {
         missing.remove(&target);
         for WithTtl { data: ip, ttl } in hosts.records {
             found.record_ttl(ttl);
-            found.addrs.extend(ports.iter().map(|entry| PrioritizedAddr {
-                priority: entry.priority,
-                addr: SocketAddr::new(ip, entry.port),
-            }));
+            found
+                .addrs
+                .extend(ports.iter().map(|entry| PrioritizedAddr {
+                    priority: entry.priority,
+                    addr: SocketAddr::new(ip, entry.port),
+                }));
         }
-        found.warnings.extend(hosts.problem.map(|problem| problem.message().to_owned()));
+        found
+            .warnings
+            .extend(hosts.problem.map(|problem| problem.message().to_owned()));
     }
     found.warnings.sort();
     if !missing.is_empty() {
-        let problem = format!("{} SRV targets were not resolved within {TARGETS_TIMEOUT:?}", missing.len());
+        let problem = format!(
+            "{} SRV targets were not resolved within {TARGETS_TIMEOUT:?}",
+            missing.len()
+        );
         found.warnings.push(problem);
     }
     if found.addrs.is_empty() && !found.warnings.is_empty() {
-        let message = format!("no target of {name} has an address: {}", found.warnings.join("; "));
+        let message = format!(
+            "no target of {name} has an address: {}",
+            found.warnings.join("; ")
+        );
         return Err(DnsLookupError::Failed(message));
     }
     Ok(found)
@@ -137,12 +161,17 @@ pub(crate) async fn hosts(
     let mut found = DnsLookupResult::default();
     for WithTtl { data: ip, ttl } in records {
         found.record_ttl(ttl);
-        found.addrs.insert(PrioritizedAddr { priority: 0, addr: SocketAddr::new(ip, port) });
+        found.addrs.insert(PrioritizedAddr {
+            priority: 0,
+            addr: SocketAddr::new(ip, port),
+        });
     }
     match problem {
         Some(problem) if found.addrs.is_empty() => Err(problem),
         problem => {
-            found.warnings.extend(problem.map(|problem| problem.message().to_owned()));
+            found
+                .warnings
+                .extend(problem.map(|problem| problem.message().to_owned()));
             Ok(found)
         }
     }
@@ -150,8 +179,10 @@ pub(crate) async fn hosts(
 
 /// Queries the A and AAAA records of a name concurrently.
 async fn addresses(servers: &NameServerPool, name: &Name) -> Addresses {
-    let (v4, v6) =
-        tokio::join!(records(servers, name, RecordType::A), records(servers, name, RecordType::AAAA));
+    let (v4, v6) = tokio::join!(
+        records(servers, name, RecordType::A),
+        records(servers, name, RecordType::AAAA)
+    );
     let mut found = Vec::new();
     let mut absent = None;
     let mut failed = None;
@@ -163,14 +194,18 @@ async fn addresses(servers: &NameServerPool, name: &Name) -> Addresses {
             Err(error @ DnsLookupError::Failed(_)) => failed = Some(error),
         }
     }
-    let nothing = || DnsLookupError::NotFound(format!("{name} has neither an A nor an AAAA record"));
+    let nothing =
+        || DnsLookupError::NotFound(format!("{name} has neither an A nor an AAAA record"));
     let problem = match (failed, absent) {
         (Some(error), _) => Some(error),
         (None, _) if !found.is_empty() => None,
         (None, Some(error)) if error.message().ends_with(NXDOMAIN) => Some(error),
         (None, _) => Some(nothing()),
     };
-    Addresses { records: found, problem }
+    Addresses {
+        records: found,
+        problem,
+    }
 }
 
 /// The suffix of the error message for a name that does not exist.
@@ -182,26 +217,52 @@ async fn records(
     name: &Name,
     kind: RecordType,
 ) -> Result<Vec<WithTtl<RData>>, DnsLookupError> {
-    let mut asked = WithTtl { data: name.clone(), ttl: u32::MAX };
+    let mut asked = WithTtl {
+        data: name.clone(),
+        ttl: u32::MAX,
+    };
     for _ in 0..MAX_ALIASES {
-        match servers.query(&asked.data, kind).await.map_err(DnsLookupError::Failed)? {
+        match servers
+            .query(&asked.data, kind)
+            .await
+            .map_err(DnsLookupError::Failed)?
+        {
             ConclusiveDnsAnswer::Records(records) => {
-                let bounded = |WithTtl { data, ttl }| WithTtl { data, ttl: asked.ttl.min(ttl) };
+                let bounded = |WithTtl { data, ttl }| WithTtl {
+                    data,
+                    ttl: asked.ttl.min(ttl),
+                };
                 return Ok(records.into_iter().map(bounded).collect());
             }
-            ConclusiveDnsAnswer::Alias(alias) => asked = WithTtl { ttl: asked.ttl.min(alias.ttl), ..alias },
+            ConclusiveDnsAnswer::Alias(alias) => {
+                asked = WithTtl {
+                    ttl: asked.ttl.min(alias.ttl),
+                    ..alias
+                }
+            }
             ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NxDomain) => {
-                return Err(DnsLookupError::NotFound(format!("{} {NXDOMAIN}", asked.data)));
+                return Err(DnsLookupError::NotFound(format!(
+                    "{} {NXDOMAIN}",
+                    asked.data
+                )));
             }
             ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData) => {
-                return Err(DnsLookupError::NotFound(format!("{} has no {kind} record", asked.data)));
+                return Err(DnsLookupError::NotFound(format!(
+                    "{} has no {kind} record",
+                    asked.data
+                )));
             }
         }
     }
-    Err(DnsLookupError::Failed(format!("{name} has a CNAME chain of more than {MAX_ALIASES} aliases")))
+    Err(DnsLookupError::Failed(format!(
+        "{name} has a CNAME chain of more than {MAX_ALIASES} aliases"
+    )))
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "one kind of record out of thirty")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "one kind of record out of thirty"
+)]
 fn srv(data: RData) -> Option<SRV> {
     match data {
         RData::SRV(srv) => Some(srv),
@@ -209,12 +270,18 @@ fn srv(data: RData) -> Option<SRV> {
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "two kinds of record out of thirty")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "two kinds of record out of thirty"
+)]
 fn ip(record: WithTtl<RData>) -> Option<WithTtl<IpAddr>> {
     let data = match record.data {
         RData::A(ip) => IpAddr::V4(ip.0),
         RData::AAAA(ip) => IpAddr::V6(ip.0),
         _ => return None,
     };
-    Some(WithTtl { data, ttl: record.ttl })
+    Some(WithTtl {
+        data,
+        ttl: record.ttl,
+    })
 }

@@ -52,28 +52,46 @@ impl ResolvConf {
     /// # Errors
     /// Fails if the file exists but cannot be read.
     pub(crate) async fn read() -> Result<Self, String> {
-        let read = tokio::task::spawn_blocking(|| text::read_bytes(PATH.as_ref(), SIZE_LIMIT)).await;
+        let read =
+            tokio::task::spawn_blocking(|| text::read_bytes(PATH.as_ref(), SIZE_LIMIT)).await;
         match read.unwrap_or_else(|error| Err(error.into())) {
             Ok(bytes) => Ok(Self::parse(&String::from_utf8_lossy(&bytes))),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Self::parse("")),
-            Err(e) => Err(format!("{PATH} cannot be read: {e}; fix it, or add resolver=HOST:PORT")),
+            Err(e) => Err(format!(
+                "{PATH} cannot be read: {e}; fix it, or add resolver=HOST:PORT"
+            )),
         }
     }
 
     /// Parses the text of the file.
     fn parse(text: &str) -> Self {
-        let text = text.lines().map(with_numeric_zone).collect::<Vec<_>>().join("\n");
+        let text = text
+            .lines()
+            .map(with_numeric_zone)
+            .collect::<Vec<_>>()
+            .join("\n");
         let (config, _invalid_lines) = Config::parse_with_errors(text.as_bytes());
-        let mut servers: Vec<_> = config.nameservers.iter().filter_map(server).take(MAX_SERVERS).collect();
+        let mut servers: Vec<_> = config
+            .nameservers
+            .iter()
+            .filter_map(server)
+            .take(MAX_SERVERS)
+            .collect();
         if servers.is_empty() {
             servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT));
         }
-        let search = config.get_last_search_or_domain().filter_map(|text| domain(text));
+        let search = config
+            .get_last_search_or_domain()
+            .filter_map(|text| domain(text));
         Self {
             servers,
             search: search.take(MAX_SEARCH).collect(),
             ndots: u8::try_from(config.ndots).map_or(MAX_NDOTS, |ndots| ndots.min(MAX_NDOTS)),
-            transport: if config.use_vc { Transport::Tcp } else { Transport::Udp },
+            transport: if config.use_vc {
+                Transport::Tcp
+            } else {
+                Transport::Udp
+            },
         }
     }
 }
@@ -81,8 +99,13 @@ impl ResolvConf {
 /// Replaces the interface name in a line such as `nameserver fe80::53%eth0` with the interface's index.
 fn with_numeric_zone(line: &str) -> String {
     let numeric = || {
-        let (address, rest) = line.split_once('%').filter(|_| line.trim_start().starts_with("nameserver"))?;
-        Some(format!("{address}%{}", zone_index(rest.split_whitespace().next()?)?))
+        let (address, rest) = line
+            .split_once('%')
+            .filter(|_| line.trim_start().starts_with("nameserver"))?;
+        Some(format!(
+            "{address}%{}",
+            zone_index(rest.split_whitespace().next()?)?
+        ))
     };
     numeric().unwrap_or_else(|| line.to_owned())
 }
@@ -90,7 +113,9 @@ fn with_numeric_zone(line: &str) -> String {
 /// Returns the socket address of a name server, or `None` if its zone is an unknown interface.
 fn server(ip: &ScopedIp) -> Option<SocketAddr> {
     match ip {
-        ScopedIp::V6(ip, Some(zone)) => Some(SocketAddrV6::new(*ip, DNS_PORT, 0, zone.parse().ok()?).into()),
+        ScopedIp::V6(ip, Some(zone)) => {
+            Some(SocketAddrV6::new(*ip, DNS_PORT, 0, zone.parse().ok()?).into())
+        }
         ScopedIp::V4(_) | ScopedIp::V6(_, None) => Some(SocketAddr::new(ip.into(), DNS_PORT)),
     }
 }
@@ -118,18 +143,31 @@ mod tests {
     use super::*;
 
     fn servers(text: &str) -> Vec<String> {
-        ResolvConf::parse(text).servers.iter().map(ToString::to_string).collect()
+        ResolvConf::parse(text)
+            .servers
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     fn search(text: &str) -> Vec<String> {
-        ResolvConf::parse(text).search.iter().map(ToString::to_string).collect()
+        ResolvConf::parse(text)
+            .search
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     #[test]
     fn keeps_first_three_name_servers_in_order() {
         let text = "# c\n; x\nnameserver\t10.0.0.2  # trailing\nnameserver not-an-ip\nnameserver ::1\nnameserver 10.0.0.1\nnameserver 10.0.0.9\n";
         assert_eq!(servers(text), ["10.0.0.2:53", "[::1]:53", "10.0.0.1:53"]);
-        for none in ["", "# nothing\nsearch test\n", "nameserver\n", "nameserver x\n"] {
+        for none in [
+            "",
+            "# nothing\nsearch test\n",
+            "nameserver\n",
+            "nameserver x\n",
+        ] {
             assert_eq!(servers(none), ["127.0.0.1:53"], "{none:?}");
         }
     }
@@ -139,14 +177,21 @@ mod tests {
         assert_eq!(servers("nameserver fe80::53%7"), ["[fe80::53%7]:53"]);
         assert_eq!(servers("nameserver fe80::53%lo"), ["[fe80::53%1]:53"]);
         for none in ["fe80::53%no-such-link", "fe80::53%../../etc", "10.0.0.1%lo"] {
-            assert_eq!(servers(&format!("nameserver {none}")), ["127.0.0.1:53"], "{none}");
+            assert_eq!(
+                servers(&format!("nameserver {none}")),
+                ["127.0.0.1:53"],
+                "{none}"
+            );
         }
     }
 
     #[test]
     fn the_parser_alone_rejects_common_interface_names() {
         for zone in ["br-lan", "eth0.100"] {
-            assert!(Config::parse(format!("nameserver fe80::53%{zone}")).is_err(), "{zone}");
+            assert!(
+                Config::parse(format!("nameserver fe80::53%{zone}")).is_err(),
+                "{zone}"
+            );
         }
     }
 
@@ -155,7 +200,10 @@ mod tests {
         assert_eq!(search("search a b.c\n"), ["a.", "b.c."]);
         assert_eq!(search("search a b\ndomain c.d.\n"), ["c.d."]);
         assert_eq!(search("search a\nsearch\n"), Vec::<String>::new());
-        assert_eq!(search(&format!("search {}\n", "a ".repeat(20))).len(), MAX_SEARCH);
+        assert_eq!(
+            search(&format!("search {}\n", "a ".repeat(20))).len(),
+            MAX_SEARCH
+        );
     }
 
     #[test]
@@ -164,8 +212,17 @@ mod tests {
             let conf = ResolvConf::parse(text);
             (conf.ndots, conf.transport)
         };
-        assert_eq!(conf("options timeout:5 ndots:5 rotate gibberish\n"), (5, Transport::Udp));
-        assert_eq!(conf("options ndots:99\noptions use-vc\n"), (15, Transport::Tcp));
-        assert_eq!(conf("options ndots:x ndots:-1 ndots\n"), (1, Transport::Udp));
+        assert_eq!(
+            conf("options timeout:5 ndots:5 rotate gibberish\n"),
+            (5, Transport::Udp)
+        );
+        assert_eq!(
+            conf("options ndots:99\noptions use-vc\n"),
+            (15, Transport::Tcp)
+        );
+        assert_eq!(
+            conf("options ndots:x ndots:-1 ndots\n"),
+            (1, Transport::Udp)
+        );
     }
 }

@@ -82,12 +82,12 @@ pub(crate) fn classify(
         Ok(response) => Ok(classify_response(&response, name, kind)),
         Err(NetError::Dns(DnsError::ResponseCode(code))) => Ok(DnsResponseClass::ErrorCode(code)),
         Err(NetError::Message(LAME)) => Ok(DnsResponseClass::Empty),
-        Err(error) if error.is_nx_domain() => {
-            Ok(DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NxDomain)))
-        }
-        Err(error) if error.is_no_records_found() => {
-            Ok(DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData)))
-        }
+        Err(error) if error.is_nx_domain() => Ok(DnsResponseClass::Answer(
+            ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NxDomain),
+        )),
+        Err(error) if error.is_no_records_found() => Ok(DnsResponseClass::Answer(
+            ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData),
+        )),
         Err(error) => Err(error),
     }
 }
@@ -96,15 +96,24 @@ pub(crate) fn classify(
 fn classify_response(message: &Message, name: &Name, kind: RecordType) -> DnsResponseClass {
     let code = message.metadata.response_code;
     if code == ResponseCode::NXDomain {
-        return DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NxDomain));
+        return DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(
+            NegativeAnswerKind::NxDomain,
+        ));
     }
     if code != ResponseCode::NoError {
         return DnsResponseClass::ErrorCode(code);
     }
     let end = follow_cname_chain(&message.answers, name);
-    let of_name = message.answers.iter().filter(|r| r.name == end.data && r.record_type() == kind);
-    let records: Vec<_> =
-        of_name.map(|record| WithTtl { data: record.data.clone(), ttl: ttl(record).min(end.ttl) }).collect();
+    let of_name = message
+        .answers
+        .iter()
+        .filter(|r| r.name == end.data && r.record_type() == kind);
+    let records: Vec<_> = of_name
+        .map(|record| WithTtl {
+            data: record.data.clone(),
+            ttl: ttl(record).min(end.ttl),
+        })
+        .collect();
     if !records.is_empty() {
         return DnsResponseClass::Answer(ConclusiveDnsAnswer::Records(records));
     }
@@ -119,24 +128,37 @@ fn classify_response(message: &Message, name: &Name, kind: RecordType) -> DnsRes
 
 /// Returns true if the lack of records in a response means that none exist (RFC 2308).
 fn proves_absence(message: &Message) -> bool {
-    let has_soa = message.authorities.iter().any(|record| record.record_type() == RecordType::SOA);
+    let has_soa = message
+        .authorities
+        .iter()
+        .any(|record| record.record_type() == RecordType::SOA);
     has_soa || message.metadata.authoritative || message.metadata.recursion_available
 }
 
 /// Follows the CNAME chain in a response from `name` to its end. A loop is cut off after [`MAX_ALIASES`] steps.
 fn follow_cname_chain(records: &[Record], name: &Name) -> WithTtl<Name> {
-    let mut end = WithTtl { data: name.clone(), ttl: MAX_TTL };
+    let mut end = WithTtl {
+        data: name.clone(),
+        ttl: MAX_TTL,
+    };
     for _ in 0..MAX_ALIASES {
         let aliases = records.iter().filter(|record| record.name == end.data);
-        let Some((record, target)) = aliases.filter_map(|r| Some((r, alias(&r.data)?))).next() else {
+        let Some((record, target)) = aliases.filter_map(|r| Some((r, alias(&r.data)?))).next()
+        else {
             break;
         };
-        end = WithTtl { data: target.clone(), ttl: ttl(record).min(end.ttl) };
+        end = WithTtl {
+            data: target.clone(),
+            ttl: ttl(record).min(end.ttl),
+        };
     }
     end
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "one kind of record out of thirty")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "one kind of record out of thirty"
+)]
 fn alias(data: &RData) -> Option<&Name> {
     match data {
         RData::CNAME(name) => Some(&name.0),
@@ -188,35 +210,57 @@ mod tests {
         let DnsResponseClass::Answer(ConclusiveDnsAnswer::Records(records)) = class else {
             panic!("{class:?}")
         };
-        records.into_iter().map(|record| (record.data.to_string(), record.ttl)).collect()
+        records
+            .into_iter()
+            .map(|record| (record.data.to_string(), record.ttl))
+            .collect()
     }
 
     #[test]
     fn ignores_records_for_other_names() {
         let first = [("10.0.0.1".to_owned(), 30)];
-        assert_eq!(records(vec![a("x.test.", 6, 1), a("M.test.", 1, 30)]), first);
+        assert_eq!(
+            records(vec![a("x.test.", 6, 1), a("M.test.", 1, 30)]),
+            first
+        );
         assert_eq!(
             classify_records(ResponseCode::NoError, vec![a("x.test.", 6, 1)], vec![]),
             DnsResponseClass::Empty,
             "alone"
         );
-        let chain =
-            vec![a("Y.other.", 1, 30), cname("x.test.", "y.OTHER.", 60), cname("m.test.", "X.test.", 60)];
+        let chain = vec![
+            a("Y.other.", 1, 30),
+            cname("x.test.", "y.OTHER.", 60),
+            cname("m.test.", "X.test.", 60),
+        ];
         assert_eq!(records(chain), first, "behind aliases, in any order");
     }
 
     #[test]
     fn ttl_is_minimum_over_cname_chain() {
-        assert_eq!(records(vec![cname("m.test.", "x.", 5), a("x.", 1, 30)])[0].1, 5);
+        assert_eq!(
+            records(vec![cname("m.test.", "x.", 5), a("x.", 1, 30)])[0].1,
+            5
+        );
         assert_eq!(records(vec![a("m.test.", 1, MAX_TTL)])[0].1, MAX_TTL);
-        assert_eq!(records(vec![a("m.test.", 1, MAX_TTL + 6)])[0].1, 0, "RFC 2181, 8");
+        assert_eq!(
+            records(vec![a("m.test.", 1, MAX_TTL + 6)])[0].1,
+            0,
+            "RFC 2181, 8"
+        );
     }
 
     #[test]
     fn follows_cname_without_records_and_stops_at_loop() {
         let alias = |answers| classify_records(ResponseCode::NoError, answers, vec![]);
-        let next = ConclusiveDnsAnswer::Alias(WithTtl { data: name("x."), ttl: 5 });
-        assert_eq!(alias(vec![cname("m.test.", "x.", 5)]), DnsResponseClass::Answer(next));
+        let next = ConclusiveDnsAnswer::Alias(WithTtl {
+            data: name("x."),
+            ttl: 5,
+        });
+        assert_eq!(
+            alias(vec![cname("m.test.", "x.", 5)]),
+            DnsResponseClass::Answer(next)
+        );
         let circle = vec![cname("m.test.", "x.", 5), cname("x.", "m.test.", 5)];
         assert!(matches!(
             alias(circle),
@@ -228,13 +272,19 @@ mod tests {
     fn empty_response_without_proof_is_not_a_negative_answer() {
         use ResponseCode::{NXDomain, NoError, Refused, ServFail};
         let absent = |absence| DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(absence));
-        assert_eq!(classify_records(NoError, vec![], vec![]), DnsResponseClass::Empty);
+        assert_eq!(
+            classify_records(NoError, vec![], vec![]),
+            DnsResponseClass::Empty
+        );
         assert_eq!(
             classify_records(NoError, vec![], vec![a("test.", 1, 1)]),
             DnsResponseClass::Empty,
             "a referral"
         );
-        assert_eq!(classify_records(NoError, vec![], vec![soa()]), absent(NegativeAnswerKind::NoData));
+        assert_eq!(
+            classify_records(NoError, vec![], vec![soa()]),
+            absent(NegativeAnswerKind::NoData)
+        );
         assert_eq!(
             classify_records(NXDomain, vec![], vec![]),
             absent(NegativeAnswerKind::NxDomain),

@@ -11,16 +11,30 @@ use super::{
 };
 
 /// Returns the candidate names to query, in order. The list is never empty.
-pub(crate) fn candidate_names(name: &Name, search_mode: DnsSearchMode, conf: &ResolvConf) -> Vec<Name> {
+pub(crate) fn candidate_names(
+    name: &Name,
+    search_mode: DnsSearchMode,
+    conf: &ResolvConf,
+) -> Vec<Name> {
     if search_mode != DnsSearchMode::Search {
         return vec![name.clone()];
     }
     let mut relative = name.clone();
     relative.set_fqdn(false);
     // Skip domains that would make the name too long.
-    let below = conf.search.iter().filter_map(|domain| relative.clone().append_domain(domain).ok());
+    let below = conf
+        .search
+        .iter()
+        .filter_map(|domain| relative.clone().append_domain(domain).ok());
     let mut names: Vec<Name> = below.collect();
-    names.insert(if is_below_ndots(name, conf) { names.len() } else { 0 }, name.clone());
+    names.insert(
+        if is_below_ndots(name, conf) {
+            names.len()
+        } else {
+            0
+        },
+        name.clone(),
+    );
     names
 }
 
@@ -31,10 +45,22 @@ fn is_below_ndots(name: &Name, conf: &ResolvConf) -> bool {
 
 /// Combines the errors from looking up a name under each search domain into one error. The result is `NotFound` only if
 /// every lookup confirmed that there are no records, and `Failed` otherwise.
-pub(crate) fn combine_errors(errors: Vec<DnsLookupError>) -> Result<DnsLookupResult, DnsLookupError> {
-    let unknown = errors.iter().any(|error| matches!(error, DnsLookupError::Failed(_)));
-    let message = errors.iter().map(DnsLookupError::message).collect::<Vec<_>>().join("; ");
-    Err(if unknown { DnsLookupError::Failed(message) } else { DnsLookupError::NotFound(message) })
+pub(crate) fn combine_errors(
+    errors: Vec<DnsLookupError>,
+) -> Result<DnsLookupResult, DnsLookupError> {
+    let unknown = errors
+        .iter()
+        .any(|error| matches!(error, DnsLookupError::Failed(_)));
+    let message = errors
+        .iter()
+        .map(DnsLookupError::message)
+        .collect::<Vec<_>>()
+        .join("; ");
+    Err(if unknown {
+        DnsLookupError::Failed(message)
+    } else {
+        DnsLookupError::NotFound(message)
+    })
 }
 
 /// Adds a hint to a "not found" message if the system resolver would have tried the search list but this provider did
@@ -45,10 +71,15 @@ pub(crate) fn add_search_hint(
     search_mode: DnsSearchMode,
     conf: &ResolvConf,
 ) -> String {
-    if search_mode != DnsSearchMode::NoSearch || conf.search.is_empty() || !is_below_ndots(name, conf) {
+    if search_mode != DnsSearchMode::NoSearch
+        || conf.search.is_empty()
+        || !is_below_ndots(name, conf)
+    {
         return message;
     }
-    format!("{message}; the search list of {PATH} is not tried: write the complete name, or add search=yes")
+    format!(
+        "{message}; the search list of {PATH} is not tried: write the complete name, or add search=yes"
+    )
 }
 
 #[cfg(test)]
@@ -61,18 +92,29 @@ mod tests {
     fn conf(search: &[&str], ndots: u8) -> ResolvConf {
         let name = |text: &&str| Name::from_ascii(text).unwrap();
         let servers: Vec<SocketAddr> = vec![];
-        ResolvConf { servers, search: search.iter().map(name).collect(), ndots, transport: Transport::Udp }
+        ResolvConf {
+            servers,
+            search: search.iter().map(name).collect(),
+            ndots,
+            transport: Transport::Udp,
+        }
     }
 
     fn candidate_strings(name: &str, search_mode: DnsSearchMode, conf: &ResolvConf) -> Vec<String> {
         let name = Name::from_ascii(name).unwrap();
-        candidate_names(&name, search_mode, conf).iter().map(ToString::to_string).collect()
+        candidate_names(&name, search_mode, conf)
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     #[test]
     fn candidate_order_matches_libc() {
         let conf = conf(&["ns.svc.", "svc."], 2);
-        assert_eq!(candidate_strings("a.", DnsSearchMode::Search, &conf), ["a.ns.svc.", "a.svc.", "a."]);
+        assert_eq!(
+            candidate_strings("a.", DnsSearchMode::Search, &conf),
+            ["a.ns.svc.", "a.svc.", "a."]
+        );
         assert_eq!(
             candidate_strings("a.b.", DnsSearchMode::Search, &conf),
             ["a.b.ns.svc.", "a.b.svc.", "a.b."]
@@ -86,7 +128,11 @@ mod tests {
         }
         let long = format!("{}.", ["a".repeat(60).as_str(); 4].join("."));
         assert_eq!(
-            candidate_strings(&long, DnsSearchMode::Search, &self::conf(&["example.com."], 1)),
+            candidate_strings(
+                &long,
+                DnsSearchMode::Search,
+                &self::conf(&["example.com."], 1)
+            ),
             [long]
         );
     }
@@ -94,12 +140,21 @@ mod tests {
     #[test]
     fn error_for_short_name_suggests_search_list() {
         let hinted = |name, search_mode, conf: &ResolvConf| {
-            add_search_hint(String::new(), &Name::from_ascii(name).unwrap(), search_mode, conf)
-                .contains("search=yes")
+            add_search_hint(
+                String::new(),
+                &Name::from_ascii(name).unwrap(),
+                search_mode,
+                conf,
+            )
+            .contains("search=yes")
         };
         let searching = conf(&["ns.svc."], 5);
         assert!(hinted("a.b.svc.", DnsSearchMode::NoSearch, &searching));
-        assert!(!hinted("a.b.svc.", DnsSearchMode::FullyQualified, &searching));
+        assert!(!hinted(
+            "a.b.svc.",
+            DnsSearchMode::FullyQualified,
+            &searching
+        ));
         assert!(!hinted("a.b.c.d.e.f.", DnsSearchMode::NoSearch, &searching));
         assert!(!hinted("a.", DnsSearchMode::NoSearch, &conf(&[], 5)));
     }

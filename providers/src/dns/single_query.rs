@@ -88,14 +88,23 @@ impl Network for SocketDnsNetwork {
             Transport::Udp => NameServerConfig::udp_and_tcp(server.ip()),
             Transport::Tcp => NameServerConfig::tcp(server.ip()),
         };
-        config.connections.iter_mut().for_each(|connection| connection.port = server.port());
+        config
+            .connections
+            .iter_mut()
+            .for_each(|connection| connection.port = server.port());
         let mut options = ResolverOpts::default();
         options.timeout = TIMEOUT;
         // hickory would pick any port above 1023, including one that the agent or its server is about to bind.
         options.os_port_selection = true;
         let context = Arc::new(PoolContext::new(options, TlsConfig::new()?));
-        let connector = Connector { sockets: Sockets::new(server), transport };
-        NameServerPool::from_config([config], context, connector).send(request).first_answer().await
+        let connector = Connector {
+            sockets: Sockets::new(server),
+            transport,
+        };
+        NameServerPool::from_config([config], context, connector)
+            .send(request)
+            .first_answer()
+            .await
     }
 }
 
@@ -118,10 +127,16 @@ impl ConnectionProvider for Connector {
         config: &ConnectionConfig,
         context: &PoolContext,
     ) -> Result<Self::FutureConn, NetError> {
-        let follows_truncation = self.transport == Transport::Udp && config.protocol == ProtocolConfig::Tcp;
+        let follows_truncation =
+            self.transport == Transport::Udp && config.protocol == ProtocolConfig::Tcp;
         let connecting = self.sockets.new_connection(ip, config, context)?;
-        let connecting = connecting.map_ok(move |exchange| Connection { exchange, follows_truncation });
-        Ok(connecting.map_err(move |error| keep_cause(error, follows_truncation)).boxed())
+        let connecting = connecting.map_ok(move |exchange| Connection {
+            exchange,
+            follows_truncation,
+        });
+        Ok(connecting
+            .map_err(move |error| keep_cause(error, follows_truncation))
+            .boxed())
     }
 
     fn runtime_provider(&self) -> &Sockets {
@@ -154,9 +169,14 @@ impl DnsHandle for Connection {
 /// Converts an I/O error from a DNS query into a text error, such as "is not a name server: the port is closed". Left
 /// as an I/O error, hickory's connection pool would replace it with "no connections available".
 fn keep_cause(error: NetError, follows_truncation: bool) -> NetError {
-    let NetError::Io(cause) = error else { return error };
+    let NetError::Io(cause) = error else {
+        return error;
+    };
     NetError::Msg(if follows_truncation {
-        format!("sent a truncated response and the TCP retry failed ({})", cause.kind())
+        format!(
+            "sent a truncated response and the TCP retry failed ({})",
+            cause.kind()
+        )
     } else if cause.kind() == io::ErrorKind::ConnectionRefused {
         "is not a name server: the port is closed".to_owned()
     } else {

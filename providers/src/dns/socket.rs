@@ -33,7 +33,10 @@ pub(crate) struct Sockets {
 impl Sockets {
     /// Creates the socket factory for `server`.
     pub(crate) fn new(server: SocketAddr) -> Self {
-        Self { server, tokio: TokioRuntimeProvider::new() }
+        Self {
+            server,
+            tokio: TokioRuntimeProvider::new(),
+        }
     }
 }
 
@@ -56,12 +59,20 @@ impl RuntimeProvider for Sockets {
         self.tokio.connect_tcp(self.server, local, timeout)
     }
 
-    fn bind_udp(&self, local: SocketAddr, _: SocketAddr) -> BoxFuture<'static, io::Result<ConnectedSocket>> {
+    fn bind_udp(
+        &self,
+        local: SocketAddr,
+        _: SocketAddr,
+    ) -> BoxFuture<'static, io::Result<ConnectedSocket>> {
         let server = self.server;
         let connect = async move {
             let socket = UdpSocket::bind(local).await?;
             socket.connect(server).await?;
-            Ok(ConnectedSocket { socket, server, query: OnceLock::new() })
+            Ok(ConnectedSocket {
+                socket,
+                server,
+                query: OnceLock::new(),
+            })
         };
         connect.boxed()
     }
@@ -79,7 +90,12 @@ pub(crate) struct ConnectedSocket {
 impl DnsUdpSocket for ConnectedSocket {
     type Time = TokioTime;
 
-    fn poll_send_to(&self, cx: &mut Context<'_>, query: &[u8], _: SocketAddr) -> Poll<io::Result<usize>> {
+    fn poll_send_to(
+        &self,
+        cx: &mut Context<'_>,
+        query: &[u8],
+        _: SocketAddr,
+    ) -> Poll<io::Result<usize>> {
         self.query.get_or_init(|| query.to_vec());
         self.socket.poll_send(cx, query)
     }
@@ -99,7 +115,11 @@ impl DnsUdpSocket for ConnectedSocket {
         let mut datagram = vec![0; buffer.len() + 1];
         let length = self.socket.recv(&mut datagram).await?;
         datagram.truncate(length);
-        let response = normalize(datagram, self.query.get().map_or(&[], Vec::as_slice), buffer.len());
+        let response = normalize(
+            datagram,
+            self.query.get().map_or(&[], Vec::as_slice),
+            buffer.len(),
+        );
         let length = io::Read::read(&mut response.as_slice(), buffer)?;
         // The kernel has checked the source. It differs from the configured address only for `nameserver 0.0.0.0`.
         Ok((length, self.server))

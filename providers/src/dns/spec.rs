@@ -16,12 +16,18 @@ use crate::{
 pub(crate) const NAME: &str = "dns";
 
 /// The accepted keys, documented in `docs/reference/providers.md`.
-pub(crate) const SCHEMA: Schema =
-    Schema { provider: NAME, keys: &["name", "port", "resolver", "search"], secrets: &[] };
+pub(crate) const SCHEMA: Schema = Schema {
+    provider: NAME,
+    keys: &["name", "port", "resolver", "search"],
+    secrets: &[],
+};
 
 /// The keys of `provider=srv`, which is go-discover's way to name SRV records.
-pub(crate) const SRV_SCHEMA: Schema =
-    Schema { provider: "srv", keys: &["service", "proto", "domain", "resolver"], secrets: &[] };
+pub(crate) const SRV_SCHEMA: Schema = Schema {
+    provider: "srv",
+    keys: &["service", "proto", "domain", "resolver"],
+    secrets: &[],
+};
 
 /// The validated values of a DNS spec.
 #[derive(Clone)]
@@ -74,12 +80,18 @@ pub(crate) enum DnsSearchMode {
 impl DnsSourceSpec {
     /// Parses and validates the values of a spec.
     pub(crate) fn read(mut keys: Keys) -> Result<Self, SpecError> {
-        let text = keys.take_required("name", "name=_gossip._udp.example.com, or name=HOST port=PORT")?;
+        let text = keys.take_required(
+            "name",
+            "name=_gossip._udp.example.com, or name=HOST port=PORT",
+        )?;
         if text.parse::<IpAddr>().is_ok() {
             let remedy = format!("is an address, not a name: use provider=static addrs={text}");
             return Err(keys.bad_value("name", &text, remedy));
         }
-        if let Some((host, port)) = text.split_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()) {
+        if let Some((host, port)) = text
+            .split_once(':')
+            .filter(|(_, port)| port.parse::<u16>().is_ok())
+        {
             return Err(keys.bad_value(
                 "name",
                 &text,
@@ -101,17 +113,27 @@ impl DnsSourceSpec {
     /// Parses and validates the values of a `provider=srv` spec. As in go-discover, the search list applies.
     pub(crate) fn read_srv(mut keys: Keys) -> Result<Self, SpecError> {
         let service = keys.take_required("service", "service=chronik")?;
-        let protocol = keys.take_optional("proto").unwrap_or_else(|| "tcp".to_owned());
+        let protocol = keys
+            .take_optional("proto")
+            .unwrap_or_else(|| "tcp".to_owned());
         let domain = keys.take_required("domain", "domain=example.com")?;
         let name = parse_name(&keys, "domain", &format!("_{service}._{protocol}.{domain}"))?;
-        let search_mode =
-            if domain.ends_with('.') { DnsSearchMode::FullyQualified } else { DnsSearchMode::Search };
-        Ok(Self { query: Query::Service(name), resolver: take_resolver(&mut keys)?, search_mode })
+        let search_mode = if domain.ends_with('.') {
+            DnsSearchMode::FullyQualified
+        } else {
+            DnsSearchMode::Search
+        };
+        Ok(Self {
+            query: Query::Service(name),
+            resolver: take_resolver(&mut keys)?,
+            search_mode,
+        })
     }
 }
 
 fn parse_name(keys: &Keys, key: &'static str, text: &str) -> Result<Name, SpecError> {
-    text.parse::<HostName>().map_err(|e| keys.bad_value(key, text, e))?;
+    text.parse::<HostName>()
+        .map_err(|e| keys.bad_value(key, text, e))?;
     let mut name = Name::from_ascii(text)
         .map_err(|e| keys.bad_value(key, text, format!("is not a valid DNS name: {e}")))?;
     name.set_fqdn(true);
@@ -120,7 +142,12 @@ fn parse_name(keys: &Keys, key: &'static str, text: &str) -> Result<Name, SpecEr
 
 fn take_resolver(keys: &mut Keys) -> Result<Option<Address>, SpecError> {
     let resolver = keys.take_optional("resolver");
-    resolver.map(|text| text.parse().map_err(|e| keys.bad_value("resolver", &text, e))).transpose()
+    resolver
+        .map(|text| {
+            text.parse()
+                .map_err(|e| keys.bad_value("resolver", &text, e))
+        })
+        .transpose()
 }
 
 fn parse_search_mode(keys: &mut Keys, name: &str) -> Result<DnsSearchMode, SpecError> {
@@ -134,7 +161,9 @@ fn parse_search_mode(keys: &mut Keys, name: &str) -> Result<DnsSearchMode, SpecE
             Err(keys.conflict(problem))
         }
         Some("yes") => Ok(DnsSearchMode::Search),
-        Some(other) if other != "no" => Err(keys.bad_value("search", other, "is neither yes nor no")),
+        Some(other) if other != "no" => {
+            Err(keys.bad_value("search", other, "is neither yes nor no"))
+        }
         _ if is_complete => Ok(DnsSearchMode::FullyQualified),
         _ => Ok(DnsSearchMode::NoSearch),
     }
@@ -143,5 +172,7 @@ fn parse_search_mode(keys: &mut Keys, name: &str) -> Result<DnsSearchMode, SpecE
 /// Returns true if `name` has the SRV form `_SERVICE._PROTOCOL.DOMAIN` (RFC 2782).
 fn is_service(name: &str) -> bool {
     let mut labels = name.split('.');
-    [labels.next(), labels.next()].iter().all(|label| label.is_some_and(|label| label.starts_with('_')))
+    [labels.next(), labels.next()]
+        .iter()
+        .all(|label| label.is_some_and(|label| label.starts_with('_')))
 }

@@ -47,9 +47,15 @@ pub(super) fn read_kubeconfig(path: &Path) -> Result<Kubeconfig, String> {
 
 fn describe_kubeconfig_error(path: &Path, error: &KubeconfigError) -> String {
     // A parse error quotes the file, which may contain a token.
-    let problem =
-        if matches!(error, KubeconfigError::Parse(_)) { "invalid YAML".to_owned() } else { cause(error) };
-    format!("{} is not a valid kubeconfig ({problem}): check it with `kubectl config view`", path.display())
+    let problem = if matches!(error, KubeconfigError::Parse(_)) {
+        "invalid YAML".to_owned()
+    } else {
+        cause(error)
+    };
+    format!(
+        "{} is not a valid kubeconfig ({problem}): check it with `kubectl config view`",
+        path.display()
+    )
 }
 
 /// An API request, described in the terms of an RBAC rule.
@@ -67,29 +73,58 @@ impl Access<'_> {
         request: impl Future<Output = kube::Result<T>>,
     ) -> Result<T, DiscoverError> {
         let response = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
-        let timed_out = |_| self.unavailable(&format!("no response within {} s", REQUEST_TIMEOUT.as_secs()));
-        response.map_err(timed_out)?.map_err(|error| self.explain(&error))
+        let timed_out = |_| {
+            self.unavailable(&format!(
+                "no response within {} s",
+                REQUEST_TIMEOUT.as_secs()
+            ))
+        };
+        response
+            .map_err(timed_out)?
+            .map_err(|error| self.explain(&error))
     }
 
     /// Describes why the request failed, and how to fix that.
     pub(super) fn explain(self, error: &kube::Error) -> DiscoverError {
-        let kube::Error::Api(status) = error else { return self.unavailable(&cause(error)) };
-        let Self { verb, resource, namespace } = self;
+        let kube::Error::Api(status) = error else {
+            return self.unavailable(&cause(error));
+        };
+        let Self {
+            verb,
+            resource,
+            namespace,
+        } = self;
         let (kind, fix) = match status.code {
             401 => (FailureKind::Rejected, "renew the credentials".to_owned()),
-            403 => (FailureKind::Rejected, format!("bind a Role with the verb `{verb}` on `{resource}`")),
-            400 | 404 | 422 => (FailureKind::Rejected, "check the names and selectors".to_owned()),
-            429 => (FailureKind::Throttled, "the request is retried later".to_owned()),
+            403 => (
+                FailureKind::Rejected,
+                format!("bind a Role with the verb `{verb}` on `{resource}`"),
+            ),
+            400 | 404 | 422 => (
+                FailureKind::Rejected,
+                "check the names and selectors".to_owned(),
+            ),
+            429 => (
+                FailureKind::Throttled,
+                "the request is retried later".to_owned(),
+            ),
             _ => return self.unavailable(&status.message),
         };
         failure(
             kind,
-            format!("cannot {verb} {resource} in namespace {namespace} ({}): {fix}", status.message),
+            format!(
+                "cannot {verb} {resource} in namespace {namespace} ({}): {fix}",
+                status.message
+            ),
         )
     }
 
     fn unavailable(self, problem: &str) -> DiscoverError {
-        let Self { verb, resource, namespace } = self;
+        let Self {
+            verb,
+            resource,
+            namespace,
+        } = self;
         let fix = if problem.contains("CaUsedAsEndEntity") {
             "the API server's certificate is marked as a CA, so give it one with CA:FALSE"
         } else if problem.contains("invalid peer certificate") {
@@ -97,13 +132,18 @@ impl Access<'_> {
         } else {
             "check that the API server is up and that no NetworkPolicy blocks it"
         };
-        let message = format!("cannot {verb} {resource} in namespace {namespace} ({problem}): {fix}");
+        let message =
+            format!("cannot {verb} {resource} in namespace {namespace} ({problem}): {fix}");
         failure(FailureKind::Unavailable, message)
     }
 }
 
 pub(super) fn failure(kind: FailureKind, message: String) -> DiscoverError {
-    DiscoverError { provider: NAME, kind, message: one_line(&message) }
+    DiscoverError {
+        provider: NAME,
+        kind,
+        message: one_line(&message),
+    }
 }
 
 /// Returns the innermost error's message. The outer ones only name the layers of the HTTP client.
@@ -113,6 +153,7 @@ fn cause(error: &(dyn Error + 'static)) -> String {
 
 /// Returns true if `name` can be the name of a namespace or a StatefulSet, and is therefore safe in a URL path.
 pub(super) fn is_object_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
+    let is_allowed =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.bytes().all(is_allowed)
 }

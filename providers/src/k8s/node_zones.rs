@@ -22,13 +22,18 @@ pub(super) struct NodeZones {
 impl NodeZones {
     pub(super) fn new(client: Client) -> Self {
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "Node"));
-        Self { api: Api::all_with(client, &resource), known: BTreeMap::new() }
+        Self {
+            api: Api::all_with(client, &resource),
+            known: BTreeMap::new(),
+        }
     }
 
     /// Gives each pod without a zone that of its node. A failure is only logged, because discovery works without zones.
     pub(super) async fn fill(&mut self, pods: &mut BTreeMap<String, Pod>) {
         for pod in pods.values_mut() {
-            let (Some(node), None) = (&pod.node, &pod.instance.zone) else { continue };
+            let (Some(node), None) = (&pod.node, &pod.instance.zone) else {
+                continue;
+            };
             if !self.known.contains_key(node) {
                 let zone = self.read(node).await.unwrap_or_else(|error| {
                     tracing::warn!(
@@ -45,7 +50,12 @@ impl NodeZones {
     }
 
     async fn read(&self, node: &str) -> Result<Option<String>, String> {
-        let response = timeout(REQUEST_TIMEOUT, self.api.get_opt(node)).await.map_err(|it| it.to_string())?;
-        Ok(response.map_err(|error| error.to_string())?.as_ref().and_then(zone_label))
+        let response = timeout(REQUEST_TIMEOUT, self.api.get_opt(node))
+            .await
+            .map_err(|it| it.to_string())?;
+        Ok(response
+            .map_err(|error| error.to_string())?
+            .as_ref()
+            .and_then(zone_label))
     }
 }

@@ -29,7 +29,10 @@ impl Pod {
 impl From<&DynamicObject> for Pod {
     fn from(pod: &DynamicObject) -> Self {
         let status = |field: &str| pod.data.get("status")?.get(field)?.as_str();
-        let node = pod.data.pointer("/spec/nodeName").and_then(|name| name.as_str());
+        let node = pod
+            .data
+            .pointer("/spec/nodeName")
+            .and_then(|name| name.as_str());
         Self {
             ip: status("podIP").and_then(|ip| ip.parse().ok()),
             host_ip: status("hostIP").and_then(|ip| ip.parse().ok()),

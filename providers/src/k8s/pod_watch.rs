@@ -3,7 +3,9 @@
 //! `kube::runtime::watcher` is not used, because it does not signal that a failed watch has resumed. An outage would
 //! then be reported until the next change to a pod.
 
-use std::{collections::BTreeMap, convert::Infallible, path::PathBuf, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap, convert::Infallible, path::PathBuf, pin::pin, sync::Arc, time::Duration,
+};
 
 use futures_util::StreamExt as _;
 use kube::{
@@ -44,19 +46,39 @@ pub(super) struct PodQuery {
 impl PodQuery {
     /// Lists the pods with a consistent read. A watch can lag behind, or hang unnoticed.
     pub(super) async fn list(&self) -> Result<BTreeMap<String, Pod>, DiscoverError> {
-        let (api, namespace, params) = self.request(&client::connect(self.kubeconfig.as_deref()).await?);
-        let access = Access { verb: "list", resource: "pods", namespace: &namespace };
+        let (api, namespace, params) =
+            self.request(&client::connect(self.kubeconfig.as_deref()).await?);
+        let access = Access {
+            verb: "list",
+            resource: "pods",
+            namespace: &namespace,
+        };
         let list = access.request(api.list(&params)).await?;
-        Ok(list.items.iter().map(|pod| (pod.name_any(), Pod::from(pod))).collect())
+        Ok(list
+            .items
+            .iter()
+            .map(|pod| (pod.name_any(), Pod::from(pod)))
+            .collect())
     }
 
     /// Returns the API for the pods, their namespace and their selectors.
     fn request(&self, client: &Client) -> (Api<DynamicObject>, String, ListParams) {
-        let namespace = self.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
+        let namespace = self
+            .namespace
+            .clone()
+            .unwrap_or_else(|| client.default_namespace().to_owned());
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "Pod"));
         let api = Api::namespaced_with(client.clone(), &namespace, &resource);
         let (label_selector, field_selector) = (self.labels.clone(), self.fields.clone());
-        (api, namespace, ListParams { label_selector, field_selector, ..ListParams::default() })
+        (
+            api,
+            namespace,
+            ListParams {
+                label_selector,
+                field_selector,
+                ..ListParams::default()
+            },
+        )
     }
 }
 
@@ -74,14 +96,28 @@ impl PodWatch {
         let (sender, latest) = watch::channel(None);
         let mut task = JoinSet::new();
         task.spawn(run(query, sender));
-        Self { latest, _task: task }
+        Self {
+            latest,
+            _task: task,
+        }
     }
 
     /// Returns the current pods. The first call waits for the initial list.
     pub(super) async fn pods(&self) -> PodList {
-        let latest = self.latest.clone().wait_for(Option::is_some).await.ok().and_then(|list| list.clone());
+        let latest = self
+            .latest
+            .clone()
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|list| list.clone());
         let stopped = "the watch has stopped: restart the agent, and please report this bug";
-        latest.unwrap_or_else(|| Err(client::failure(FailureKind::Unavailable, stopped.to_owned())))
+        latest.unwrap_or_else(|| {
+            Err(client::failure(
+                FailureKind::Unavailable,
+                stopped.to_owned(),
+            ))
+        })
     }
 }
 
@@ -90,7 +126,11 @@ async fn run(query: PodQuery, latest: watch::Sender<Option<PodList>>) -> Infalli
     loop {
         let result = Box::pin(list_and_watch(&query, &latest)).await;
         let was_working = matches!(*latest.borrow(), Some(Ok(_)));
-        delay = if was_working { MIN_RETRY_DELAY } else { (delay * 2).min(MAX_RETRY_DELAY) };
+        delay = if was_working {
+            MIN_RETRY_DELAY
+        } else {
+            (delay * 2).min(MAX_RETRY_DELAY)
+        };
         if let Err(error) = result {
             latest.send_replace(Some(Err(error)));
         }
@@ -106,16 +146,35 @@ async fn list_and_watch(
     // A new client picks up a changed kubeconfig.
     let client = client::connect(query.kubeconfig.as_deref()).await?;
     let (api, namespace, params) = query.request(&client);
-    let access = |verb| Access { verb, resource: "pods", namespace: &namespace };
+    let access = |verb| Access {
+        verb,
+        resource: "pods",
+        namespace: &namespace,
+    };
     let list = access("list").request(api.list(&params)).await?;
     let mut version = list.metadata.resource_version.unwrap_or_default();
-    let mut pods: BTreeMap<_, _> = list.items.iter().map(|pod| (pod.name_any(), Pod::from(pod))).collect();
-    let ListParams { label_selector, field_selector, .. } = params;
-    let params =
-        WatchParams { label_selector, field_selector, ..WatchParams::default().timeout(WATCH_SECONDS) };
+    let mut pods: BTreeMap<_, _> = list
+        .items
+        .iter()
+        .map(|pod| (pod.name_any(), Pod::from(pod)))
+        .collect();
+    let ListParams {
+        label_selector,
+        field_selector,
+        ..
+    } = params;
+    let params = WatchParams {
+        label_selector,
+        field_selector,
+        ..WatchParams::default().timeout(WATCH_SECONDS)
+    };
     loop {
         let (pause, deadline) = (sleep(MIN_RETRY_DELAY), sleep(WATCH_TIMEOUT).deadline());
-        let mut events = pin!(access("watch").request(api.watch(&params, &version)).await?);
+        let mut events = pin!(
+            access("watch")
+                .request(api.watch(&params, &version))
+                .await?
+        );
         // Each watch request retries the nodes that could not be read.
         let mut zones = query.node_zones.then(|| NodeZones::new(client.clone()));
         loop {
@@ -123,8 +182,13 @@ async fn list_and_watch(
                 zones.fill(&mut pods).await;
             }
             latest.send_replace(Some(Ok(Arc::new(pods.clone()))));
-            let Ok(event) = timeout_at(deadline, events.next()).await else { return Ok(()) };
-            match event.transpose().map_err(|error| access("watch").explain(&error))? {
+            let Ok(event) = timeout_at(deadline, events.next()).await else {
+                return Ok(());
+            };
+            match event
+                .transpose()
+                .map_err(|error| access("watch").explain(&error))?
+            {
                 Some(WatchEvent::Added(pod) | WatchEvent::Modified(pod)) => {
                     version = pod.resource_version().unwrap_or(version);
                     pods.insert(pod.name_any(), Pod::from(&pod));
@@ -133,7 +197,9 @@ async fn list_and_watch(
                     version = pod.resource_version().unwrap_or(version);
                     pods.remove(&pod.name_any());
                 }
-                Some(WatchEvent::Bookmark(bookmark)) => version = bookmark.metadata.resource_version,
+                Some(WatchEvent::Bookmark(bookmark)) => {
+                    version = bookmark.metadata.resource_version
+                }
                 Some(WatchEvent::Error(_)) => return Ok(()),
                 None => break,
             }

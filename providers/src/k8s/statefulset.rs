@@ -21,7 +21,10 @@ impl StatefulSet {
     /// Creates a reader for the StatefulSet with this name. It does not use the network yet.
     #[must_use]
     pub fn new(name: &str) -> Self {
-        Self { name: name.to_owned(), client: None }
+        Self {
+            name: name.to_owned(),
+            client: None,
+        }
     }
 
     /// Asks the API server for the desired number of replicas.
@@ -30,12 +33,18 @@ impl StatefulSet {
     /// Returns a one-line message that says what failed and how to fix it.
     pub async fn replicas(&mut self) -> Result<u32, DiscoverError> {
         let (client, api) = self.connect().await?;
-        let access =
-            Access { verb: "get", resource: "statefulsets/scale", namespace: client.default_namespace() };
+        let access = Access {
+            verb: "get",
+            resource: "statefulsets/scale",
+            namespace: client.default_namespace(),
+        };
         let scale = access.request(api.get_scale(&self.name)).await?;
         self.client = Some(client);
         // The API server omits a value of zero.
-        Ok(scale.spec.and_then(|spec| spec.replicas?.try_into().ok()).unwrap_or(0))
+        Ok(scale
+            .spec
+            .and_then(|spec| spec.replicas?.try_into().ok())
+            .unwrap_or(0))
     }
 
     /// Deletes the pod with this ordinal if a rolling update has yet to replace it. Returns true if it did.
@@ -45,17 +54,28 @@ impl StatefulSet {
     #[doc(hidden)]
     pub async fn delete_if_outdated(&mut self, ordinal: u32) -> Result<bool, DiscoverError> {
         let (client, api) = self.connect().await?;
-        let access = |verb, resource| Access { verb, resource, namespace: client.default_namespace() };
+        let access = |verb, resource| Access {
+            verb,
+            resource,
+            namespace: client.default_namespace(),
+        };
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "Pod"));
         let pods: Api<DynamicObject> = Api::default_namespaced_with(client.clone(), &resource);
         let name = format!("{}-{ordinal}", self.name);
         let pod = access("get", "pods").request(pods.get(&name)).await?;
-        let set = access("get", "statefulsets").request(api.get(&self.name)).await?;
+        let set = access("get", "statefulsets")
+            .request(api.get(&self.name))
+            .await?;
         let is_outdated = is_outdated(&set, &pod, ordinal) == Some(true);
         if is_outdated {
-            let same_pod = Preconditions { uid: pod.metadata.uid, resource_version: None };
+            let same_pod = Preconditions {
+                uid: pod.metadata.uid,
+                resource_version: None,
+            };
             let options = DeleteParams::default().preconditions(same_pod);
-            access("delete", "pods").request(pods.delete(&name, &options)).await?;
+            access("delete", "pods")
+                .request(pods.delete(&name, &options))
+                .await?;
         }
         self.client = Some(client);
         Ok(is_outdated)
@@ -78,11 +98,22 @@ impl StatefulSet {
 
 /// Returns `None` with the strategy `OnDelete`, which has no partition.
 fn is_outdated(set: &DynamicObject, pod: &DynamicObject, ordinal: u32) -> Option<bool> {
-    let partition = set.data.pointer("/spec/updateStrategy/rollingUpdate/partition")?.as_u64()?;
+    let partition = set
+        .data
+        .pointer("/spec/updateStrategy/rollingUpdate/partition")?
+        .as_u64()?;
     let status = set.data.get("status")?;
     let is_current = status["observedGeneration"].as_i64() == set.metadata.generation;
-    let revision = pod.metadata.labels.as_ref()?.get("controller-revision-hash")?;
-    Some(is_current && u64::from(ordinal) >= partition && status["updateRevision"].as_str()? != revision)
+    let revision = pod
+        .metadata
+        .labels
+        .as_ref()?
+        .get("controller-revision-hash")?;
+    Some(
+        is_current
+            && u64::from(ordinal) >= partition
+            && status["updateRevision"].as_str()? != revision,
+    )
 }
 
 impl fmt::Debug for StatefulSet {
@@ -99,7 +130,8 @@ mod tests {
 
     #[test]
     fn only_a_pod_that_the_rollout_would_replace_is_outdated() {
-        let pod = from_value(json!({"metadata": {"labels": {"controller-revision-hash": "a"}}})).unwrap();
+        let pod =
+            from_value(json!({"metadata": {"labels": {"controller-revision-hash": "a"}}})).unwrap();
         let rolling = |partition: u32| json!({"rollingUpdate": {"partition": partition}});
         for (strategy, observed, revision, expected) in [
             (rolling(1), 2, "b", Some(true)),
@@ -110,7 +142,11 @@ mod tests {
         ] {
             let status = json!({"observedGeneration": observed, "updateRevision": revision});
             let set = json!({"metadata": {"generation": 2}, "spec": {"updateStrategy": strategy}, "status": status});
-            assert_eq!(is_outdated(&from_value(set.clone()).unwrap(), &pod, 1), expected, "{set}");
+            assert_eq!(
+                is_outdated(&from_value(set.clone()).unwrap(), &pod, 1),
+                expected,
+                "{set}"
+            );
         }
     }
 }

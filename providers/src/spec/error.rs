@@ -93,5 +93,6 @@ pub enum SpecError {
 }
 
 fn did_you_mean(hint: &Option<&'static str>) -> String {
-    hint.map(|hint| format!("; did you mean `{hint}`?")).unwrap_or_default()
+    hint.map(|hint| format!("; did you mean `{hint}`?"))
+        .unwrap_or_default()
 }

@@ -27,7 +27,11 @@ impl Schema {
             return Ok(());
         }
         let hint = hints::for_key(key, self.keys, given);
-        Err(SpecError::UnknownKey { key: key.to_owned(), provider: self.provider, hint })
+        Err(SpecError::UnknownKey {
+            key: key.to_owned(),
+            provider: self.provider,
+            hint,
+        })
     }
 }
 
@@ -45,13 +49,26 @@ impl Keys {
     /// # Errors
     /// [`SpecError::UnknownKey`].
     pub(crate) fn new(schema: &Schema, pairs: Vec<Pair>) -> Result<Self, SpecError> {
-        pairs.iter().try_for_each(|pair| schema.check(&pair.key, &pairs))?;
-        let values = pairs.into_iter().map(|Pair { key, value }| (key, value)).collect();
-        Ok(Self { provider: schema.provider, values })
+        pairs
+            .iter()
+            .try_for_each(|pair| schema.check(&pair.key, &pairs))?;
+        let values = pairs
+            .into_iter()
+            .map(|Pair { key, value }| (key, value))
+            .collect();
+        Ok(Self {
+            provider: schema.provider,
+            values,
+        })
     }
 
     /// Builds the error for an invalid value. `remedy` follows the value in the message.
-    pub(crate) fn bad_value(&self, key: &'static str, value: &str, remedy: impl ToString) -> SpecError {
+    pub(crate) fn bad_value(
+        &self,
+        key: &'static str,
+        value: &str,
+        remedy: impl ToString,
+    ) -> SpecError {
         SpecError::BadValue {
             provider: self.provider,
             key: key.to_owned(),
@@ -62,7 +79,10 @@ impl Keys {
 
     /// Builds the error for an invalid combination of keys.
     pub(crate) fn conflict(&self, problem: impl ToString) -> SpecError {
-        SpecError::Conflict { provider: self.provider, problem: problem.to_string() }
+        SpecError::Conflict {
+            provider: self.provider,
+            problem: problem.to_string(),
+        }
     }
 
     /// Removes and returns a key's value, even if it is empty.
@@ -82,12 +102,17 @@ impl Keys {
         key: &'static str,
         example: &'static str,
     ) -> Result<String, SpecError> {
-        self.take_optional(key).ok_or_else(|| self.missing(key, example))
+        self.take_optional(key)
+            .ok_or_else(|| self.missing(key, example))
     }
 
     /// Builds the error for a missing key. `example` is a sample `key=value` pair.
     pub(crate) fn missing(&self, key: &'static str, example: &'static str) -> SpecError {
-        SpecError::MissingKey { provider: self.provider, key, example }
+        SpecError::MissingKey {
+            provider: self.provider,
+            key,
+            example,
+        }
     }
 
     /// Removes and parses a Boolean value, in the spellings that go-discover accepts.
@@ -109,7 +134,9 @@ impl Keys {
         choices: &[(&str, T)],
     ) -> Result<T, SpecError> {
         let given = self.take_optional(key);
-        let chosen = choices.iter().find(|(name, _)| given.as_ref().is_none_or(|given| given == name));
+        let chosen = choices
+            .iter()
+            .find(|(name, _)| given.as_ref().is_none_or(|given| given == name));
         chosen.map(|(_, value)| *value).ok_or_else(|| {
             let names: Vec<_> = choices.iter().map(|(name, _)| *name).collect();
             self.bad_value(
@@ -125,7 +152,9 @@ impl Keys {
         let Some(text) = self.take_optional("port") else {
             return Ok(None);
         };
-        parse_port(&text).map(Some).map_err(|e| self.bad_value("port", &text, e))
+        parse_port(&text)
+            .map(Some)
+            .map_err(|e| self.bad_value("port", &text, e))
     }
 
     /// Removes and returns every pair whose key begins with `prefix`, with the prefix stripped.

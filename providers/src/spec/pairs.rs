@@ -103,7 +103,10 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Pair>, SpecSyntaxError> {
     let mut pairs = Vec::new();
     match read_pairs(text, &mut pairs) {
         Ok(()) => Ok(pairs),
-        Err(error) => Err(SpecSyntaxError { before: pairs, ..error }),
+        Err(error) => Err(SpecSyntaxError {
+            before: pairs,
+            ..error
+        }),
     }
 }
 
@@ -111,26 +114,47 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Pair>, SpecSyntaxError> {
 /// array or an environment file passes on.
 pub(crate) fn parse_spec(text: &str) -> Result<Vec<Pair>, SpecSyntaxError> {
     let as_written = parse(text);
-    let is_spec = as_written.as_ref().is_ok_and(|pairs| pairs.iter().any(|pair| pair.key == "provider"));
+    let is_spec = as_written
+        .as_ref()
+        .is_ok_and(|pairs| pairs.iter().any(|pair| pair.key == "provider"));
     let inside = |(open, close)| text.trim().strip_prefix(open)?.strip_suffix(close);
-    let inner = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')].into_iter().find_map(inside);
-    let Some(inner) = inner.filter(|_| !is_spec) else { return as_written };
-    let mut reader = SpecLexer { text, chars: text.char_indices().peekable() };
-    let start = reader.skip_whitespace().map_or(0, |(at, _)| text[..at].chars().count());
+    let inner = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')]
+        .into_iter()
+        .find_map(inside);
+    let Some(inner) = inner.filter(|_| !is_spec) else {
+        return as_written;
+    };
+    let mut reader = SpecLexer {
+        text,
+        chars: text.char_indices().peekable(),
+    };
+    let start = reader
+        .skip_whitespace()
+        .map_or(0, |(at, _)| text[..at].chars().count());
     let is_one_word = reader.read_word().is_ok() && reader.skip_whitespace().is_none();
     // Inside double quotes, a shell needs the spec's own quotes to be escaped.
     let is_escaped = is_one_word && text.trim().starts_with('"');
-    let parsed = if is_escaped { parse(&inner.replace("\\\"", "\"")) } else { parse(inner) };
+    let parsed = if is_escaped {
+        parse(&inner.replace("\\\"", "\""))
+    } else {
+        parse(inner)
+    };
     match (parsed, as_written) {
         // The first quote belongs to a key, as in `"tag.a b"=c`.
         (Err(_), Err(error)) if !error.before.is_empty() => Err(error),
         (Err(_), Ok(pairs)) if text.trim().starts_with(['"', '\'']) => Ok(pairs),
-        (parsed, _) => parsed.map_err(|error| SpecSyntaxError { column: error.column + start + 1, ..error }),
+        (parsed, _) => parsed.map_err(|error| SpecSyntaxError {
+            column: error.column + start + 1,
+            ..error
+        }),
     }
 }
 
 fn read_pairs(text: &str, pairs: &mut Vec<Pair>) -> Result<(), SpecSyntaxError> {
-    let mut reader = SpecLexer { text, chars: text.char_indices().peekable() };
+    let mut reader = SpecLexer {
+        text,
+        chars: text.char_indices().peekable(),
+    };
     let mut seen = BTreeSet::new();
     while let Some((start, first)) = reader.skip_whitespace() {
         if first == '=' {
@@ -148,7 +172,9 @@ fn read_pairs(text: &str, pairs: &mut Vec<Pair>) -> Result<(), SpecSyntaxError> 
         reader.chars.next();
         let is_detached = reader.chars.peek().is_some_and(|(_, c)| c.is_whitespace());
         let value = match reader.skip_whitespace() {
-            None | Some((_, '=')) => return Err(reader.error_at(start, GrammarFault::MissingValue { key })),
+            None | Some((_, '=')) => {
+                return Err(reader.error_at(start, GrammarFault::MissingValue { key }));
+            }
             Some(_) => reader.read_word()?,
         };
         // In `a= b=c`, which an unset variable leaves behind, `b` is the next key.
@@ -171,7 +197,8 @@ pub(crate) fn print(f: &mut impl fmt::Write, key: &str, value: &str) -> fmt::Res
 }
 
 fn print_word(f: &mut impl fmt::Write, word: &str) -> fmt::Result {
-    let special = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '=' | '"' | '\'' | '\\');
+    let special =
+        |c: char| c.is_whitespace() || c.is_control() || matches!(c, '=' | '"' | '\'' | '\\');
     if !word.is_empty() && !word.contains(special) {
         return f.write_str(word);
     }
@@ -214,7 +241,9 @@ impl SpecLexer<'_> {
                 match self.chars.next() {
                     Some((_, c)) if c == quote => return Ok(word),
                     Some((_, c)) => word.push(c),
-                    None => return Err(self.error_at(start, GrammarFault::UnbalancedQuote { quote })),
+                    None => {
+                        return Err(self.error_at(start, GrammarFault::UnbalancedQuote { quote }));
+                    }
                 }
             }
         }
@@ -230,11 +259,14 @@ impl SpecLexer<'_> {
         loop {
             match self.chars.next() {
                 Some((_, '"')) => {
-                    return String::from_utf8(bytes).map_err(|_| self.error_at(start, GrammarFault::NotText));
+                    return String::from_utf8(bytes)
+                        .map_err(|_| self.error_at(start, GrammarFault::NotText));
                 }
                 Some((at, '\\')) => self.read_escape(at, &mut bytes)?,
                 Some((_, c)) => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
-                None => return Err(self.error_at(start, GrammarFault::UnbalancedQuote { quote: '"' })),
+                None => {
+                    return Err(self.error_at(start, GrammarFault::UnbalancedQuote { quote: '"' }));
+                }
             }
         }
     }
@@ -259,8 +291,8 @@ impl SpecLexer<'_> {
             '0'..='7' => self.read_byte(start, u32::from(c) - u32::from('0'), 2, 8)?,
             'u' | 'U' => {
                 let code = self.read_digits(start, 0, if c == 'u' { 4 } else { 8 }, 16)?;
-                let c =
-                    char::from_u32(code).ok_or_else(|| self.error_at(start, GrammarFault::UnknownEscape))?;
+                let c = char::from_u32(code)
+                    .ok_or_else(|| self.error_at(start, GrammarFault::UnknownEscape))?;
                 bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
                 return Ok(());
             }
@@ -291,9 +323,13 @@ impl SpecLexer<'_> {
         radix: u32,
     ) -> Result<u32, SpecSyntaxError> {
         for _ in 0..count {
-            let (_, c) =
-                self.chars.next().ok_or_else(|| self.error_at(start, GrammarFault::UnterminatedEscape))?;
-            let digit = c.to_digit(radix).ok_or_else(|| self.error_at(start, GrammarFault::UnknownEscape))?;
+            let (_, c) = self
+                .chars
+                .next()
+                .ok_or_else(|| self.error_at(start, GrammarFault::UnterminatedEscape))?;
+            let digit = c
+                .to_digit(radix)
+                .ok_or_else(|| self.error_at(start, GrammarFault::UnknownEscape))?;
             number = number.wrapping_mul(radix) | digit;
         }
         Ok(number)
@@ -301,7 +337,11 @@ impl SpecLexer<'_> {
 
     /// Builds the error for a fault that begins at this byte offset.
     fn error_at(&self, byte: usize, fault: GrammarFault) -> SpecSyntaxError {
-        SpecSyntaxError { column: self.text[..byte].chars().count() + 1, fault, before: Vec::new() }
+        SpecSyntaxError {
+            column: self.text[..byte].chars().count() + 1,
+            fault,
+            before: Vec::new(),
+        }
     }
 }
 
@@ -321,7 +361,10 @@ mod tests {
     }
 
     fn assert_pairs(text: &str, pairs: &[(&str, &str)]) {
-        let pairs = pairs.iter().map(|(k, v)| (String::from(*k), String::from(*v))).collect();
+        let pairs = pairs
+            .iter()
+            .map(|(k, v)| (String::from(*k), String::from(*v)))
+            .collect();
         assert_eq!(outcome(text), Ok(pairs), "{text}");
     }
 
@@ -332,9 +375,15 @@ mod tests {
         assert_pairs("key=a+b key2=c/d", &[("key", "a+b"), ("key2", "c/d")]);
         assert_pairs(" key=a    key2=b ", &[("key", "a"), ("key2", "b")]);
         assert_pairs(" key = a   key2 = b ", &[("key", "a"), ("key2", "b")]);
-        assert_pairs(r#"  "k e \\\" y" = "a \" b" key2=c"#, &[(r#"k e \" y"#, r#"a " b"#), ("key2", "c")]);
+        assert_pairs(
+            r#"  "k e \\\" y" = "a \" b" key2=c"#,
+            &[(r#"k e \" y"#, r#"a " b"#), ("key2", "c")],
+        );
         assert_pairs(r#"secret="fpO+GU2GvEN4=""#, &[("secret", "fpO+GU2GvEN4=")]);
-        assert_pairs(r#"a=us-(?west|east).+ b="c d""#, &[("a", "us-(?west|east).+"), ("b", "c d")]);
+        assert_pairs(
+            r#"a=us-(?west|east).+ b="c d""#,
+            &[("a", "us-(?west|east).+"), ("b", "c d")],
+        );
         assert_pairs(r#"a=b"c d=e\f"#, &[("a", "b\"c"), ("d", "e\\f")]);
         assert_pairs(r#"a="b"c=d"#, &[("a", "b"), ("c", "d")]);
         assert_pairs(r#"a="""#, &[("a", "")]);
@@ -350,18 +399,34 @@ mod tests {
 
     #[test]
     fn decodes_escape_sequences() {
-        assert_pairs(r#"a="\a\b\f\n\r\t\v\\\"""#, &[("a", "\u{7}\u{8}\u{c}\n\r\t\u{b}\\\"")]);
-        assert_pairs(r#"a="\x41\101\u00fc\U0001F980\xc3\xbc""#, &[("a", "AAü🦀ü")]);
+        assert_pairs(
+            r#"a="\a\b\f\n\r\t\v\\\"""#,
+            &[("a", "\u{7}\u{8}\u{c}\n\r\t\u{b}\\\"")],
+        );
+        assert_pairs(
+            r#"a="\x41\101\u00fc\U0001F980\xc3\xbc""#,
+            &[("a", "AAü🦀ü")],
+        );
     }
 
     #[test]
     fn syntax_errors_report_their_column() {
-        let assert_fault = |text, message: &str| assert_eq!(outcome(text), Err(message.to_owned()), "{text}");
-        assert_fault("provider=aws foo", &format!("14: {}", GrammarFault::MissingEquals));
+        let assert_fault =
+            |text, message: &str| assert_eq!(outcome(text), Err(message.to_owned()), "{text}");
+        assert_fault(
+            "provider=aws foo",
+            &format!("14: {}", GrammarFault::MissingEquals),
+        );
         assert_fault("key key2", &format!("1: {}", GrammarFault::MissingEquals));
         assert_fault("=a", "1: `=` without a key before it: write KEY=VALUE");
-        assert_fault("ü=a key=", "5: `key` has no value: write key=VALUE, or key=\"\" for an empty one");
-        assert_fault("key==a", "1: `key` has no value: write key=VALUE, or key=\"\" for an empty one");
+        assert_fault(
+            "ü=a key=",
+            "5: `key` has no value: write key=VALUE, or key=\"\" for an empty one",
+        );
+        assert_fault(
+            "key==a",
+            "1: `key` has no value: write key=VALUE, or key=\"\" for an empty one",
+        );
         assert_fault(
             "secret=abc= b=c",
             "11: the value of `secret` has a `=` in it: quote it, as in secret=\"VALUE\", or put a space before the next key",
@@ -370,12 +435,33 @@ mod tests {
             "key=a  key=b",
             "8: `key` is given twice: keep one, or give a spec for each value to find the hosts of both",
         );
-        assert_fault("a= b=c", "1: `a` has no value: write a=VALUE, or a=\"\" for an empty one");
-        assert_fault("key=\"a", "5: this quote is not closed: add another \" where the text ends");
-        assert_fault("key='a", "5: this quote is not closed: add another ' where the text ends");
-        assert_fault(r#"key="a\"#, &format!("7: {}", GrammarFault::UnterminatedEscape));
-        assert_fault(r#"key="\u00"#, &format!("6: {}", GrammarFault::UnterminatedEscape));
-        for text in [r#"key="\q""#, r#"key="\x4""#, r#"key="\777""#, r#"key="\ud800""#, r#"key="\'""#] {
+        assert_fault(
+            "a= b=c",
+            "1: `a` has no value: write a=VALUE, or a=\"\" for an empty one",
+        );
+        assert_fault(
+            "key=\"a",
+            "5: this quote is not closed: add another \" where the text ends",
+        );
+        assert_fault(
+            "key='a",
+            "5: this quote is not closed: add another ' where the text ends",
+        );
+        assert_fault(
+            r#"key="a\"#,
+            &format!("7: {}", GrammarFault::UnterminatedEscape),
+        );
+        assert_fault(
+            r#"key="\u00"#,
+            &format!("6: {}", GrammarFault::UnterminatedEscape),
+        );
+        for text in [
+            r#"key="\q""#,
+            r#"key="\x4""#,
+            r#"key="\777""#,
+            r#"key="\ud800""#,
+            r#"key="\'""#,
+        ] {
             assert_fault(text, &format!("6: {}", GrammarFault::UnknownEscape));
         }
         assert_fault(r#"key="\xff""#, &format!("5: {}", GrammarFault::NotText));
@@ -383,7 +469,12 @@ mod tests {
 
     #[test]
     fn syntax_errors_never_include_values() {
-        for text in ["secret=\"hunter2", "secret=hunter2= ", "secret=x hunter2", "secret=\"hunter2\\q\""] {
+        for text in [
+            "secret=\"hunter2",
+            "secret=hunter2= ",
+            "secret=x hunter2",
+            "secret=\"hunter2\\q\"",
+        ] {
             let fault = outcome(text).unwrap_err();
             assert!(!fault.contains("hunter2"), "{fault}");
         }

@@ -24,7 +24,10 @@ use crate::{
 };
 
 /// An access key in the environment.
-const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "AKIAENV"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+const KEYS: [(&str, &str); 2] = [
+    ("AWS_ACCESS_KEY_ID", "AKIAENV"),
+    ("AWS_SECRET_ACCESS_KEY", "secret"),
+];
 
 /// A test case: its name, its environment, the last octet of the address that the EC2 double returns for the expected
 /// credentials, and whether boto3 finds that address too.
@@ -33,7 +36,8 @@ type CredentialTestCase<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str, bool)
 /// Creates a test environment whose home directory contains AWS configuration and credentials files.
 fn environment_with_profiles(name: &str) -> AwsTestEnvironment {
     let setup = AwsTestEnvironment::new(name);
-    let process = r#"sh -c 'echo "{\"Version\":1,\"AccessKeyId\":\"AKIAPROC\",\"SecretAccessKey\":\"s\"}"'"#;
+    let process =
+        r#"sh -c 'echo "{\"Version\":1,\"AccessKeyId\":\"AKIAPROC\",\"SecretAccessKey\":\"s\"}"'"#;
     setup.write_aws_file(
         "config",
         &format!(
@@ -44,7 +48,10 @@ fn environment_with_profiles(name: &str) -> AwsTestEnvironment {
         ),
     );
     let key = |id| format!("aws_access_key_id = {id}\naws_secret_access_key = s\n");
-    setup.write_aws_file("credentials", &format!("[default]\n{}[two]\n{}", key("AKIAFILE"), key("AKIATWO")));
+    setup.write_aws_file(
+        "credentials",
+        &format!("[default]\n{}[two]\n{}", key("AKIAFILE"), key("AKIATWO")),
+    );
     setup
 }
 
@@ -59,21 +66,39 @@ fn selects_same_credentials_and_region_as_boto3() {
     let old = ("AWS_DEFAULT_REGION", "us-east-1");
     let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token");
     let arn = ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r");
-    let nowhere = [("AWS_CONFIG_FILE", "/no/such"), ("AWS_SHARED_CREDENTIALS_FILE", "/no/such")];
+    let nowhere = [
+        ("AWS_CONFIG_FILE", "/no/such"),
+        ("AWS_SHARED_CREDENTIALS_FILE", "/no/such"),
+    ];
     let [no_config, no_credentials] = nowhere;
     let uri = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1");
     let metadata = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "$IMDS");
     let empty = |name: &'static str| (name, "");
     let rows: [CredentialTestCase<'_>; 16] = [
-        ("keys and region", &[id, secret, ("AWS_DEFAULT_REGION", "eu-west-3")], "1", true),
+        (
+            "keys and region",
+            &[id, secret, ("AWS_DEFAULT_REGION", "eu-west-3")],
+            "1",
+            true,
+        ),
         ("keys, region of the profile", &[id, secret], "8", true),
         (
             "an empty AWS_REGION, AWS_DEFAULT_REGION",
-            &[id, secret, empty("AWS_REGION"), ("AWS_DEFAULT_REGION", "eu-west-3")],
+            &[
+                id,
+                secret,
+                empty("AWS_REGION"),
+                ("AWS_DEFAULT_REGION", "eu-west-3"),
+            ],
             "1",
             false,
         ),
-        ("an empty AWS_REGION, region of the profile", &[id, secret, empty("AWS_REGION")], "8", false),
+        (
+            "an empty AWS_REGION, region of the profile",
+            &[id, secret, empty("AWS_REGION")],
+            "8",
+            false,
+        ),
         (
             "empty keys, credentials file",
             &[empty("AWS_ACCESS_KEY_ID"), empty("AWS_SECRET_ACCESS_KEY")],
@@ -82,17 +107,46 @@ fn selects_same_credentials_and_region_as_boto3() {
         ),
         ("the default profile", &[], "2", true),
         ("an empty AWS_PROFILE", &[empty("AWS_PROFILE")], "2", false),
-        ("empty file names", &[empty("AWS_CONFIG_FILE"), empty("AWS_SHARED_CREDENTIALS_FILE")], "2", false),
+        (
+            "empty file names",
+            &[
+                empty("AWS_CONFIG_FILE"),
+                empty("AWS_SHARED_CREDENTIALS_FILE"),
+            ],
+            "2",
+            false,
+        ),
         ("another profile", &[("AWS_PROFILE", "two")], "3", true),
-        ("the role of a profile", &[("AWS_PROFILE", "role")], "4", true),
-        ("a web identity", &[no_config, no_credentials, old, token, arn], "4", true),
+        (
+            "the role of a profile",
+            &[("AWS_PROFILE", "role")],
+            "4",
+            true,
+        ),
+        (
+            "a web identity",
+            &[no_config, no_credentials, old, token, arn],
+            "4",
+            true,
+        ),
         (
             "a container's credentials",
-            &[no_config, no_credentials, old, uri, ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "token")],
+            &[
+                no_config,
+                no_credentials,
+                old,
+                uri,
+                ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "token"),
+            ],
             "5",
             true,
         ),
-        ("instance metadata", &[no_config, no_credentials, old, metadata], "6", true),
+        (
+            "instance metadata",
+            &[no_config, no_credentials, old, metadata],
+            "6",
+            true,
+        ),
         (
             "instance metadata, the region too",
             &[no_config, no_credentials, metadata, empty("AWS_REGION")],
@@ -100,13 +154,29 @@ fn selects_same_credentials_and_region_as_boto3() {
             false,
         ),
         ("a command", &[("AWS_PROFILE", "process")], "7", true),
-        ("the role of a command", &[("AWS_PROFILE", "both"), region], "4", true),
+        (
+            "the role of a command",
+            &[("AWS_PROFILE", "both"), region],
+            "4",
+            true,
+        ),
     ];
     for (row, environment, last, has_boto) in rows {
         let ours = setup.poll("", environment);
-        let boto = if has_boto { setup.run_boto3(environment) } else { "not asked".to_owned() };
-        println!("{row:45} provider {:?} {:?}, boto3 {boto}", ours.addrs, ours.stderr_lines);
-        assert_eq!(ours.addrs, [format!("10.0.0.{last}:7946")], "{row}: {ours:?}");
+        let boto = if has_boto {
+            setup.run_boto3(environment)
+        } else {
+            "not asked".to_owned()
+        };
+        println!(
+            "{row:45} provider {:?} {:?}, boto3 {boto}",
+            ours.addrs, ours.stderr_lines
+        );
+        assert_eq!(
+            ours.addrs,
+            [format!("10.0.0.{last}:7946")],
+            "{row}: {ours:?}"
+        );
         if has_boto {
             assert_eq!(boto, format!("['10.0.0.{last}']"), "{row}");
         }
@@ -114,7 +184,12 @@ fn selects_same_credentials_and_region_as_boto3() {
 }
 
 /// Asserts that a poll fails with a one-line error that contains all of `words`.
-fn assert_error_contains(setup: &AwsTestEnvironment, keys: &str, row: &[(&str, &str)], words: &[&str]) {
+fn assert_error_contains(
+    setup: &AwsTestEnvironment,
+    keys: &str,
+    row: &[(&str, &str)],
+    words: &[&str],
+) {
     let output = setup.poll(keys, row);
     let line = single_error_line(&output, 4);
     for word in words {
@@ -144,21 +219,41 @@ fn error_names_the_credential_source() {
         &[&other("AWS_SECRET_ACCESS_KEY"), "set AWS_ACCESS_KEY_ID too"],
     );
     let session = [("AWS_SESSION_TOKEN", "t")];
-    assert_error_contains(&setup, region, &session, &[&other("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"]);
-    for bad in ["garbage value", "us-east-1 ", "us-east-1\n", "http://x/y", "us_east_1"] {
-        let message = format!("AWS_REGION is {bad:?}, which is not a valid region: write one like us-east-1");
+    assert_error_contains(
+        &setup,
+        region,
+        &session,
+        &[&other("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"],
+    );
+    for bad in [
+        "garbage value",
+        "us-east-1 ",
+        "us-east-1\n",
+        "http://x/y",
+        "us_east_1",
+    ] {
+        let message =
+            format!("AWS_REGION is {bad:?}, which is not a valid region: write one like us-east-1");
         assert_error_contains(&setup, "", &[id, secret, ("AWS_REGION", bad)], &[&message]);
     }
     let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token");
     let arn = ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r");
-    assert_error_contains(&setup, region, &[token], &["also needs a role: set AWS_ROLE_ARN"]);
+    assert_error_contains(
+        &setup,
+        region,
+        &[token],
+        &["also needs a role: set AWS_ROLE_ARN"],
+    );
     let closed = format!("http://127.0.0.1:{}", free_port());
     let gone = [token, arn, ("AWS_ENDPOINT_URL_STS", closed.as_str())];
     assert_error_contains(
         &setup,
         region,
         &gone,
-        &[&format!("aws: STS at {closed}, called with the token from"), "Connection refused"],
+        &[
+            &format!("aws: STS at {closed}, called with the token from"),
+            "Connection refused",
+        ],
     );
     let refusing = HttpDouble::start(|_, _| {
         let text = "<ErrorResponse><Error><Code>AccessDenied</Code><Message>Not authorized to perform \
@@ -171,7 +266,10 @@ fn error_names_the_credential_source() {
         &setup,
         region,
         &refused,
-        &["refused the request", "Not authorized to perform sts:AssumeRoleWithWebIdentity"],
+        &[
+            "refused the request",
+            "Not authorized to perform sts:AssumeRoleWithWebIdentity",
+        ],
     );
     let silent = HttpDouble::start(|_, _| Reply::Hang).url();
     let silence = [token, arn, ("AWS_ENDPOINT_URL_STS", silent.as_str())];
@@ -183,8 +281,10 @@ fn error_names_the_credential_source() {
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "bad"),
     ];
-    let place =
-        format!("the container's credential service at {}/v1 returned no credentials", setup.container.url());
+    let place = format!(
+        "the container's credential service at {}/v1 returned no credentials",
+        setup.container.url()
+    );
     assert_error_contains(&setup, region, &container, &[&place]);
     let missing = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
@@ -204,8 +304,18 @@ fn error_names_the_file_and_the_command() {
     let setup = AwsTestEnvironment::new("files");
     let broken = "the AWS configuration files cannot be parsed: error parsing ";
     setup.write_aws_file("credentials", "[default\naws_access_key_id=A\n");
-    assert_error_contains(&setup, "", &[], &["add region=REGION", broken, ".aws/credentials on line 1"]);
-    assert_error_contains(&setup, "region=us-east-1", &[], &[broken, ".aws/credentials on line 1"]);
+    assert_error_contains(
+        &setup,
+        "",
+        &[],
+        &["add region=REGION", broken, ".aws/credentials on line 1"],
+    );
+    assert_error_contains(
+        &setup,
+        "region=us-east-1",
+        &[],
+        &[broken, ".aws/credentials on line 1"],
+    );
     setup.write_aws_file("credentials", "");
     setup.write_aws_file("config", "[profile x\nregion=us-east-1\n");
     assert_error_contains(&setup, "", &KEYS, &[broken, ".aws/config on line 1"]);
@@ -220,7 +330,10 @@ fn error_names_the_file_and_the_command() {
     );
     let output = setup.poll("profile=p", &[]);
     let line = single_error_line(&output, 4);
-    assert!(line.contains("the credential_process of the profile `p` failed (exit status: 3)"), "{line}");
+    assert!(
+        line.contains("the credential_process of the profile `p` failed (exit status: 3)"),
+        "{line}"
+    );
     assert!(!line.contains(secret), "{line}");
     assert_error_contains(
         &setup,
@@ -235,7 +348,9 @@ fn count_processes(words: &[&str]) -> usize {
     let line = words.join("\0");
     let entries = fs::read_dir("/proc").unwrap().map_while(Result::ok);
     let lines = entries.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
-    lines.filter(|found| String::from_utf8_lossy(found).starts_with(&line)).count()
+    lines
+        .filter(|found| String::from_utf8_lossy(found).starts_with(&line))
+        .count()
 }
 
 #[tokio::test]
@@ -244,8 +359,12 @@ async fn hanging_credential_process_is_killed() {
     let setup = AwsTestEnvironment::new("hanging");
     let mark = format!("88{}", std::process::id());
     let command = format!("sleep {mark} & sleep {mark}; true");
-    setup.write_aws_file("config", &format!("[profile p]\nregion=us-east-1\ncredential_process={command}\n"));
-    let message = "the credential_process of the profile `p` printed no credentials within 8s and was killed";
+    setup.write_aws_file(
+        "config",
+        &format!("[profile p]\nregion=us-east-1\ncredential_process={command}\n"),
+    );
+    let message =
+        "the credential_process of the profile `p` printed no credentials within 8s and was killed";
     assert_error_contains(&setup, "profile=p", &[], &[message]);
     // A killed process exits only when it is next scheduled.
     let gone = async {
@@ -253,7 +372,9 @@ async fn hanging_credential_process_is_killed() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), gone).await.expect("all processes exit");
+    tokio::time::timeout(Duration::from_secs(30), gone)
+        .await
+        .expect("all processes exit");
 }
 
 #[test]
@@ -263,20 +384,41 @@ fn error_names_the_proxy() {
     let refusing = HttpDouble::start(|_, _| Reply::Response(403, "", String::new())).url();
     let closed = format!("http://user:secret@127.0.0.1:{}", free_port());
     let [id, secret] = KEYS;
-    for (proxy, host) in [(&refusing, &refusing[7..]), (&closed, closed.rsplit('@').next().unwrap())] {
-        let row = [id, secret, ("HTTPS_PROXY", proxy.as_str()), ("NO_PROXY", "")];
+    for (proxy, host) in [
+        (&refusing, &refusing[7..]),
+        (&closed, closed.rsplit('@').next().unwrap()),
+    ] {
+        let row = [
+            id,
+            secret,
+            ("HTTPS_PROXY", proxy.as_str()),
+            ("NO_PROXY", ""),
+        ];
         let message = format!(
             "EC2 cannot be reached through the proxy {host} of HTTPS_PROXY: check the proxy and NO_PROXY"
         );
         let environment = setup.environment(&row);
-        let environment: Vec<_> =
-            environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let output =
-            discover("provider=aws tag.a=b region=us-east-1 endpoint=https://ec2.test", 1, &environment);
+        let environment: Vec<_> = environment
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
+        let output = discover(
+            "provider=aws tag.a=b region=us-east-1 endpoint=https://ec2.test",
+            1,
+            &environment,
+        );
         let line = single_error_line(&output, 4);
-        assert!(line.contains(&message) && !line.contains("user:secret"), "{line}");
+        assert!(
+            line.contains(&message) && !line.contains("user:secret"),
+            "{line}"
+        );
         // When the proxy is bypassed, the error comes from the endpoint and does not name the proxy.
-        let direct = [id, secret, ("HTTPS_PROXY", proxy.as_str()), ("NO_PROXY", "127.0.0.1")];
+        let direct = [
+            id,
+            secret,
+            ("HTTPS_PROXY", proxy.as_str()),
+            ("NO_PROXY", "127.0.0.1"),
+        ];
         assert_error_contains(&setup, "region=xx", &direct, &["AKIAENV-xx"]);
     }
 }
@@ -290,11 +432,16 @@ fn metadata_requests_bypass_the_proxy() {
     let seen = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&seen);
     let proxy = HttpDouble::start(move |request, _| {
-        counted.fetch_add(usize::from(!signer(request).starts_with("ASIA")), Ordering::SeqCst);
+        counted.fetch_add(
+            usize::from(!signer(request).starts_with("ASIA")),
+            Ordering::SeqCst,
+        );
         Reply::Response(403, "", String::new())
     });
     let proxy = [("HTTP_PROXY", proxy.url()), ("NO_PROXY", String::new())];
-    let [proxy, no_proxy] = proxy.each_ref().map(|(name, value)| (*name, value.as_str()));
+    let [proxy, no_proxy] = proxy
+        .each_ref()
+        .map(|(name, value)| (*name, value.as_str()));
     let no_config = ("AWS_CONFIG_FILE", "/no/such");
     let no_credentials = ("AWS_SHARED_CREDENTIALS_FILE", "/no/such");
     let region = ("AWS_DEFAULT_REGION", "us-east-1");
@@ -303,9 +450,18 @@ fn metadata_requests_bypass_the_proxy() {
     let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "token");
     for place in [&[metadata][..], &[region, container, token]] {
         let row = [&[proxy, no_proxy, no_config, no_credentials], place].concat();
-        assert_error_contains(&setup, "", &row, &["the answer is not from EC2", "a proxy in between"]);
+        assert_error_contains(
+            &setup,
+            "",
+            &row,
+            &["the answer is not from EC2", "a proxy in between"],
+        );
     }
-    assert_eq!(seen.load(Ordering::SeqCst), 0, "only role-signed requests use the proxy");
+    assert_eq!(
+        seen.load(Ordering::SeqCst),
+        0,
+        "only role-signed requests use the proxy"
+    );
 }
 
 /// Tests EC2 and STS over TLS with a certificate that the system does not trust.
@@ -331,18 +487,40 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
             ("AWS_ENDPOINT_URL_STS", url.as_str()),
         ];
         let environment = setup.environment(&[&row[..], environment].concat());
-        let environment: Vec<_> =
-            environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        discover(&format!("provider=aws tag.a=b region=us-east-1 endpoint={}", ec2.url()), 1, &environment)
+        let environment: Vec<_> = environment
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
+        discover(
+            &format!(
+                "provider=aws tag.a=b region=us-east-1 endpoint={}",
+                ec2.url()
+            ),
+            1,
+            &environment,
+        )
     };
-    assert!(single_error_line(&ask(&[]), 4).contains("invalid peer certificate"), "STS is asked first");
+    assert!(
+        single_error_line(&ask(&[]), 4).contains("invalid peer certificate"),
+        "STS is asked first"
+    );
     let bundle = [("AWS_CA_BUNDLE", identity.certificate.as_str())];
     assert_eq!(ask(&bundle).addrs, ["10.0.0.1:7946"]);
-    setup.write_aws_file("config", &format!("[default]\nca_bundle = {}\n", identity.certificate));
-    assert_eq!(ask(&[("AWS_CA_BUNDLE", "")]).addrs, ["10.0.0.1:7946"], "ca_bundle in the profile");
+    setup.write_aws_file(
+        "config",
+        &format!("[default]\nca_bundle = {}\n", identity.certificate),
+    );
+    assert_eq!(
+        ask(&[("AWS_CA_BUNDLE", "")]).addrs,
+        ["10.0.0.1:7946"],
+        "ca_bundle in the profile"
+    );
     assert_eq!(signers.load(Ordering::SeqCst), 2);
     let missing = ask(&[("AWS_CA_BUNDLE", "/no/such")]);
-    assert!(single_error_line(&missing, 4).contains("AWS_CA_BUNDLE: /no/such cannot be read"), "{missing:?}");
+    assert!(
+        single_error_line(&missing, 4).contains("AWS_CA_BUNDLE: /no/such cannot be read"),
+        "{missing:?}"
+    );
     let empty = ask(&[("AWS_CA_BUNDLE", "/dev/null")]);
     assert!(
         single_error_line(&empty, 4).contains("AWS_CA_BUNDLE: /dev/null has no certificate in it"),
@@ -357,8 +535,14 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
 async fn sts_timeout_is_attributed_to_sts() {
     let setup = environment_with_profiles("dark");
     let hole = BlackHole::open().await;
-    let row = [("AWS_PROFILE", "role"), ("AWS_ENDPOINT_URL_STS", hole.url.as_str())];
-    let place = format!("aws: STS at {}, called to assume the role of the profile `role`,", hole.url);
+    let row = [
+        ("AWS_PROFILE", "role"),
+        ("AWS_ENDPOINT_URL_STS", hole.url.as_str()),
+    ];
+    let place = format!(
+        "aws: STS at {}, called to assume the role of the profile `role`,",
+        hole.url
+    );
     assert_error_contains(&setup, "", &row, &[&place]);
 }
 
@@ -367,14 +551,31 @@ async fn sts_timeout_is_attributed_to_sts() {
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn distinguishes_clock_skew_from_wrong_key() {
     for (headers, message) in [
-        ("Date: Thu, 01 Jan 2099 00:00:00 GMT\r\n", "min behind EC2's: set it with NTP (AuthFailure"),
-        ("Date: Sat, 01 Jan 2000 00:00:00 GMT\r\n", "min ahead of EC2's: set it with NTP (AuthFailure"),
-        ("", "check access key, secret and session token, and this host's clock (AuthFailure"),
+        (
+            "Date: Thu, 01 Jan 2099 00:00:00 GMT\r\n",
+            "min behind EC2's: set it with NTP (AuthFailure",
+        ),
+        (
+            "Date: Sat, 01 Jan 2000 00:00:00 GMT\r\n",
+            "min ahead of EC2's: set it with NTP (AuthFailure",
+        ),
+        (
+            "",
+            "check access key, secret and session token, and this host's clock (AuthFailure",
+        ),
     ] {
-        let ec2 = HttpDouble::start(move |_, _| Reply::Response(401, headers, error_document("AuthFailure")));
-        let spec =
-            format!("provider=aws tag.a=b endpoint={} {}", ec2.url(), crate::aws::REGION_AND_CREDENTIALS);
+        let ec2 = HttpDouble::start(move |_, _| {
+            Reply::Response(401, headers, error_document("AuthFailure"))
+        });
+        let spec = format!(
+            "provider=aws tag.a=b endpoint={} {}",
+            ec2.url(),
+            crate::aws::REGION_AND_CREDENTIALS
+        );
         let output = discover(&spec, 1, &[]);
-        assert!(single_error_line(&output, 4).contains(message), "{output:?}");
+        assert!(
+            single_error_line(&output, 4).contains(message),
+            "{output:?}"
+        );
     }
 }

@@ -29,23 +29,41 @@ pub(super) struct AwsTestEnvironment {
 /// Returns the access key ID and the region in a request's signature.
 pub(super) fn signer(request: &Request) -> String {
     let signed = request.header("authorization").unwrap_or_default();
-    let scope: Vec<_> = signed.split("Credential=").nth(1).unwrap_or_default().split('/').collect();
-    format!("{} {}", scope.first().unwrap_or(&""), scope.get(2).unwrap_or(&""))
+    let scope: Vec<_> = signed
+        .split("Credential=")
+        .nth(1)
+        .unwrap_or_default()
+        .split('/')
+        .collect();
+    format!(
+        "{} {}",
+        scope.first().unwrap_or(&""),
+        scope.get(2).unwrap_or(&"")
+    )
 }
 
 /// Returns a successful STS response to any request.
 pub(super) fn sts(request: &Request) -> Reply {
-    let kind = if request.body.contains("WebIdentity") { "AssumeRoleWithWebIdentity" } else { "AssumeRole" };
+    let kind = if request.body.contains("WebIdentity") {
+        "AssumeRoleWithWebIdentity"
+    } else {
+        "AssumeRole"
+    };
     let credentials = "<Credentials><AccessKeyId>ASIASTS</AccessKeyId><SecretAccessKey>s</SecretAccessKey>\
         <SessionToken>t</SessionToken><Expiration>2099-01-01T00:00:00Z</Expiration></Credentials>";
-    let body = format!("<{kind}Response><{kind}Result>{credentials}</{kind}Result></{kind}Response>");
+    let body =
+        format!("<{kind}Response><{kind}Result>{credentials}</{kind}Result></{kind}Response>");
     Reply::Response(200, "", body)
 }
 
 impl AwsTestEnvironment {
     /// Starts the doubles, and makes an empty home.
     pub(super) fn new(name: &str) -> Self {
-        let home = format!("{}/home-{name}-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+        let home = format!(
+            "{}/home-{name}-{}",
+            env!("CARGO_TARGET_TMPDIR"),
+            std::process::id()
+        );
         fs::create_dir_all(format!("{home}/.aws")).unwrap();
         fs::write(format!("{home}/token"), "a.web.token").unwrap();
         // The returned address identifies the signing key, so it shows in both the provider's and boto3's output.
@@ -61,7 +79,11 @@ impl AwsTestEnvironment {
                 "AKIAENV eu-north-1" => "8",
                 other => return Reply::Response(400, "", error_document(&other.replace(' ', "-"))),
             };
-            Reply::Response(200, "", ONE_INSTANCE.replace("10.0.0.1", &format!("10.0.0.{last}")))
+            Reply::Response(
+                200,
+                "",
+                ONE_INSTANCE.replace("10.0.0.1", &format!("10.0.0.{last}")),
+            )
         });
         let container = HttpDouble::start(|request, _| {
             match request.header("authorization") {
@@ -103,7 +125,9 @@ impl AwsTestEnvironment {
             ("AWS_MAX_ATTEMPTS", "1"),
         ];
         let quiet = [("AWS_EC2_METADATA_DISABLED", "true")];
-        let has_metadata = row.iter().any(|(name, _)| name.starts_with("AWS_EC2_METADATA"));
+        let has_metadata = row
+            .iter()
+            .any(|(name, _)| name.starts_with("AWS_EC2_METADATA"));
         let quiet = if has_metadata { &[][..] } else { &quiet[..] };
         [&always[..], quiet, row]
             .concat()
@@ -122,17 +146,32 @@ impl AwsTestEnvironment {
             .output()
             .unwrap();
         let lines = |bytes: &[u8]| {
-            String::from_utf8_lossy(bytes).trim().lines().last().unwrap_or_default().to_owned()
+            String::from_utf8_lossy(bytes)
+                .trim()
+                .lines()
+                .last()
+                .unwrap_or_default()
+                .to_owned()
         };
         let printed = lines(&output.stdout);
-        if printed.is_empty() { lines(&output.stderr) } else { printed }
+        if printed.is_empty() {
+            lines(&output.stderr)
+        } else {
+            printed
+        }
     }
 
     /// Polls with these keys in the spec.
     pub(super) fn poll(&self, keys: &str, row: &[(&str, &str)]) -> Output {
         let environment = self.environment(row);
-        let environment: Vec<_> =
-            environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        discover(&format!("provider=aws tag.a=b endpoint={} {keys}", self.ec2.url()), 1, &environment)
+        let environment: Vec<_> = environment
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
+        discover(
+            &format!("provider=aws tag.a=b endpoint={} {keys}", self.ec2.url()),
+            1,
+            &environment,
+        )
     }
 }

@@ -26,8 +26,7 @@ const ZONE: &str = "$ORIGIN svc.test.\n$TTL 60\n@ SOA ns root 1 3600 600 86400 5
     _c._udp SRV 1 0 7001 a\n_c._udp SRV 2 0 7002 b\na A 10.0.0.1\nb A 10.0.0.2\nm A 10.0.0.1\nm A 10.0.0.2\n";
 
 /// A zone that delegates `svc.test` to another name server.
-const DELEGATING_ZONE: &str =
-    "$ORIGIN test.\n$TTL 60\n@ SOA ns.other. root 1 3600 600 86400 5\n@ NS ns.other.\nsvc NS ns.other.\n";
+const DELEGATING_ZONE: &str = "$ORIGIN test.\n$TTL 60\n@ SOA ns.other. root 1 3600 600 86400 5\n@ NS ns.other.\nsvc NS ns.other.\n";
 
 const KNOT: &str = "server:\n  rundir: \"DIR\"\n  listen: 127.0.0.11@53\nlog:\n  - target: stderr\n    any: info\n\
     database:\n  storage: \"DIR\"\nzone:\n  - domain: svc.test\n    file: \"DIR/svc.zone\"\n    zonefile-load: whole\n    journal-content: none\n";
@@ -55,7 +54,8 @@ pub(crate) struct IsolatedDnsNetwork {
 impl IsolatedDnsNetwork {
     /// Starts all servers.
     pub(crate) fn start() -> Self {
-        let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("island-{}", free_port()));
+        let dir =
+            PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("island-{}", free_port()));
         fs::create_dir_all(&dir).unwrap();
         let file = |name: &str, text: &str| {
             let path = dir.join(name);
@@ -66,7 +66,12 @@ impl IsolatedDnsNetwork {
         file("svc.zone", ZONE);
         file("test.zone", DELEGATING_ZONE);
         let unbound = |name, modules, interfaces: &str| {
-            file(name, &UNBOUND.replace("MODULES", modules).replace("INTERFACES", interfaces))
+            file(
+                name,
+                &UNBOUND
+                    .replace("MODULES", modules)
+                    .replace("INTERFACES", interfaces),
+            )
         };
         let knot = file("knot.conf", KNOT);
         let good = unbound(
@@ -93,7 +98,11 @@ impl IsolatedDnsNetwork {
             SETUP,
         ]);
         let (root, _) = Daemon::start(command.arg(&dir), "up");
-        let mut network = Self { root, dir, servers: Vec::new() };
+        let mut network = Self {
+            root,
+            dir,
+            servers: Vec::new(),
+        };
         network.serve(&["knotd", "-c"], &knot, "server started");
         network.serve(&["unbound", "-d", "-c"], &good, "start of service");
         network.serve(&["unbound", "-d", "-c"], &bogus, "start of service");
@@ -115,24 +124,33 @@ impl IsolatedDnsNetwork {
             "started",
         );
         let forwarding = ["--listen-address=127.0.0.17", "--server=127.0.0.11", "-C"];
-        network.serve(&[&dnsmasq[..], &forwarding].concat(), Path::new("/dev/null"), "using nameserver");
+        network.serve(
+            &[&dnsmasq[..], &forwarding].concat(),
+            Path::new("/dev/null"),
+            "using nameserver",
+        );
         network
     }
 
     /// Adds a forwarding name server at `fe80::53%black-hole`. This namespace's interfaces do not appear in `/sys`.
     pub(crate) fn serve_link_local(&mut self) {
-        let added =
-            self.enter("ip").args(["addr", "add", "fe80::53/64", "dev", "black-hole", "nodad"]).status();
+        let added = self
+            .enter("ip")
+            .args(["addr", "add", "fe80::53/64", "dev", "black-hole", "nodad"])
+            .status();
         assert!(added.unwrap().success());
         let config = self.dir.join("link-local.conf");
         let interfaces = "  interface: fe80::53%black-hole\n  access-control: fe80::/10 allow";
-        let text = UNBOUND.replace("MODULES", "iterator").replace("INTERFACES", interfaces);
+        let text = UNBOUND
+            .replace("MODULES", "iterator")
+            .replace("INTERFACES", interfaces);
         fs::write(&config, text.replace("DIR", self.dir.to_str().unwrap())).unwrap();
         self.serve(&["unbound", "-d", "-c"], &config, "start of service");
     }
 
     fn serve(&mut self, command: &[&str], file: &Path, ready: &'static str) {
-        let (server, _) = Daemon::start(self.enter(command[0]).args(&command[1..]).arg(file), ready);
+        let (server, _) =
+            Daemon::start(self.enter(command[0]).args(&command[1..]).arg(file), ready);
         self.servers.push(server);
     }
 
@@ -162,20 +180,33 @@ impl IsolatedDnsNetwork {
 
     /// Returns the addresses that the C library resolves `name` to.
     pub(crate) fn resolve_with_libc(&self, name: &str) -> Vec<IpAddr> {
-        let output = self.enter("getent").args(["ahosts", name]).output().unwrap();
+        let output = self
+            .enter("getent")
+            .args(["ahosts", name])
+            .output()
+            .unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         let lines = text.lines().filter(|line| line.contains("STREAM"));
-        let mut ips: Vec<IpAddr> =
-            lines.map(|line| line.split_whitespace().next().unwrap().parse().unwrap()).collect();
+        let mut ips: Vec<IpAddr> = lines
+            .map(|line| line.split_whitespace().next().unwrap().parse().unwrap())
+            .collect();
         ips.sort();
         ips
     }
 
     /// Runs the provider for `spec` and returns its output lines: addresses, warnings or errors.
     pub(crate) fn run_provider(&self, spec: &str) -> Vec<String> {
-        let output = self.enter(example().to_str().unwrap()).arg(spec).output().unwrap();
+        let output = self
+            .enter(example().to_str().unwrap())
+            .arg(spec)
+            .output()
+            .unwrap();
         let bytes = [output.stdout, output.stderr].concat();
-        String::from_utf8(bytes).unwrap().lines().map(str::to_owned).collect()
+        String::from_utf8(bytes)
+            .unwrap()
+            .lines()
+            .map(str::to_owned)
+            .collect()
     }
 }
 

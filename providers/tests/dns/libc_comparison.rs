@@ -43,7 +43,10 @@ const SERVER_COMBINATIONS: &[&str] = &[
 
 fn resolv_conf(row: &str) -> String {
     let addr = |word: &str| SERVERS.iter().find(|(known, _)| *known == word).unwrap().1;
-    let servers: String = row.split(' ').map(|word| format!("nameserver {}\n", addr(word))).collect();
+    let servers: String = row
+        .split(' ')
+        .map(|word| format!("nameserver {}\n", addr(word)))
+        .collect();
     // By default the C library waits 5 s for an unresponsive server.
     servers + "options timeout:1\n"
 }
@@ -71,14 +74,17 @@ fn search_list_is_used_only_if_enabled() {
     let network = IsolatedDnsNetwork::start();
     let members: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
     for (search, ndots) in [("svc.test", 1), ("x.svc.test svc.test", 5)] {
-        network
-            .write_resolv_conf(&format!("nameserver 127.0.0.11\nsearch {search}\noptions ndots:{ndots}\n"));
+        network.write_resolv_conf(&format!(
+            "nameserver 127.0.0.11\nsearch {search}\noptions ndots:{ndots}\n"
+        ));
         assert_eq!(network.resolve_with_libc("m"), members, "{search}");
         let found = network.run_provider("provider=dns name=m search=yes");
         assert_eq!(found, ["10.0.0.1:7946", "10.0.0.2:7946"], "{search}");
         let service = network.run_provider("provider=dns name=_c._udp search=yes");
         assert_eq!(service, ["10.0.0.1:7001", "10.0.0.2:7002"], "{search}");
-        let [error] = &network.run_provider("provider=dns name=m")[..] else { panic!("more than a line") };
+        let [error] = &network.run_provider("provider=dns name=m")[..] else {
+            panic!("more than a line")
+        };
         assert!(error.contains("returned REFUSED"), "{error}");
     }
 }
@@ -91,11 +97,17 @@ fn error_names_each_failing_name_server() {
     network.write_resolv_conf(&resolv_conf("bogus foreign closed"));
     let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.12 returned SERVFAIL, \
         127.0.0.18 returned REFUSED, 127.0.0.99 is not a name server: the port is closed";
-    assert_eq!(network.run_provider("provider=dns name=m.svc.test"), [message]);
+    assert_eq!(
+        network.run_provider("provider=dns name=m.svc.test"),
+        [message]
+    );
     // Without a `nameserver` line, the local host is queried, as the C library does.
     network.write_resolv_conf("");
     let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is not a name server: the port is closed";
-    assert_eq!(network.run_provider("provider=dns name=m.svc.test"), [message]);
+    assert_eq!(
+        network.run_provider("provider=dns name=m.svc.test"),
+        [message]
+    );
 }
 
 #[test]
@@ -105,7 +117,11 @@ fn link_local_name_server_is_reached_through_its_interface() {
     network.serve_link_local();
     for options in ["", "options use-vc\n"] {
         network.write_resolv_conf(&format!("nameserver fe80::53%black-hole\n{options}"));
-        assert_eq!(network.resolve_with_libc("m.svc.test").len(), 2, "{options}");
+        assert_eq!(
+            network.resolve_with_libc("m.svc.test").len(),
+            2,
+            "{options}"
+        );
         assert_eq!(
             network.run_provider("provider=dns name=m.svc.test"),
             ["10.0.0.1:7946", "10.0.0.2:7946"],

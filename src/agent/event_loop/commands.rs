@@ -18,11 +18,15 @@ use crate::{
 /// can fill the agent's list of 1,024 addresses to retry.
 const MAX_JOINS: usize = 16;
 /// Error for a join request that exceeds the concurrency limit.
-const TOO_MANY_JOINS: &str = "not contacted: too many join requests are in progress; retry in a few seconds";
+const TOO_MANY_JOINS: &str =
+    "not contacted: too many join requests are in progress; retry in a few seconds";
 
 impl EventLoop {
     /// Handles one command.
-    #[expect(clippy::too_many_lines, reason = "a dispatch table with a few lines per command")]
+    #[expect(
+        clippy::too_many_lines,
+        reason = "a dispatch table with a few lines per command"
+    )]
     pub(super) fn handle_command(&mut self, command: Command, now: Instant) {
         match command {
             Command::Leave { reply } => {
@@ -44,8 +48,12 @@ impl EventLoop {
                 None => self.replies.reply_after_iteration(reply, None),
             },
             Command::Join { addrs, reply } if self.replies.joins() >= MAX_JOINS => {
-                let refuse = |addr| JoinOutcome { addr, error: Some(TOO_MANY_JOINS.to_owned()) };
-                self.replies.reply_after_iteration(reply, addrs.into_iter().map(refuse).collect());
+                let refuse = |addr| JoinOutcome {
+                    addr,
+                    error: Some(TOO_MANY_JOINS.to_owned()),
+                };
+                self.replies
+                    .reply_after_iteration(reply, addrs.into_iter().map(refuse).collect());
             }
             Command::Join { addrs, reply } => {
                 let join = self.machine.join(addrs, now);
@@ -72,38 +80,69 @@ impl EventLoop {
                 self.machine.bootstrap().retract(now);
                 self.replies.reply_after_write(reply, Ok(()));
             }
-            Command::See { seen, is_silent, list } => self.handle_poll(*seen, is_silent, list, now),
-            Command::Resolve { cluster_id, verdict, by, reply } => {
+            Command::See {
+                seen,
+                is_silent,
+                list,
+            } => self.handle_poll(*seen, is_silent, list, now),
+            Command::Resolve {
+                cluster_id,
+                verdict,
+                by,
+                reply,
+            } => {
                 let by = self.author(by, now);
                 let resolved = match verdict {
-                    ClusterResolution::Keep => self.machine.bootstrap().resolve(cluster_id, by, now),
-                    ClusterResolution::Over => self.machine.bootstrap().give_up(cluster_id, by, now),
+                    ClusterResolution::Keep => {
+                        self.machine.bootstrap().resolve(cluster_id, by, now)
+                    }
+                    ClusterResolution::Over => {
+                        self.machine.bootstrap().give_up(cluster_id, by, now)
+                    }
                 };
                 self.replies.reply_after_write(reply, resolved);
             }
             Command::Vouch { gone, by, reply } => {
                 let by = self.author(by, now);
-                let gone =
-                    if let GoneTarget::Id(id) = gone { GoneTarget::Id(self.current_id(id)) } else { gone };
+                let gone = if let GoneTarget::Id(id) = gone {
+                    GoneTarget::Id(self.current_id(id))
+                } else {
+                    gone
+                };
                 let vouched = self.machine.bootstrap().vouch(gone, by, now);
                 self.replies.reply_after_write(reply, vouched);
             }
             Command::Forget { id, by, reply } => {
-                let forgotten = self.machine.forget(self.current_id(id), self.author(by, now), now);
+                let forgotten = self
+                    .machine
+                    .forget(self.current_id(id), self.author(by, now), now);
                 self.replies.reply_after_write(reply, forgotten);
             }
-            Command::Override { founders, data_loss, by, reply } => {
+            Command::Override {
+                founders,
+                data_loss,
+                by,
+                reply,
+            } => {
                 let by = self.author(by, now);
                 let founders = founders.into_iter().map(|id| self.current_id(id)).collect();
-                let cluster = self.machine.bootstrap().override_founders(&founders, data_loss, by, now);
+                let cluster = self
+                    .machine
+                    .bootstrap()
+                    .override_founders(&founders, data_loss, by, now);
                 self.replies.reply_after_write(reply, cluster);
             }
-            Command::Reset { data_loss, by, reply } => {
+            Command::Reset {
+                data_loss,
+                by,
+                reply,
+            } => {
                 self.reset(data_loss, self.author(by, now), reply);
             }
             Command::Configure(command) => self.handle_configure_command(command, now),
             Command::Council(command) => {
-                self.rpc_router.handle_command(command, &mut self.machine, &mut self.replies, now);
+                self.rpc_router
+                    .handle_command(command, &mut self.machine, &mut self.replies, now);
             }
         }
     }
@@ -125,13 +164,23 @@ impl EventLoop {
     /// Returns the author and timestamp for an operator's manual intervention, such as a bootstrap override, that is
     /// issued now.
     pub(super) fn author(&self, by: Option<PersonName>, now: Instant) -> Author {
-        let moment = Clock { instant: now, wall: self.about.started.wall_at(now) };
-        Author { by: by.map(AuthorName), at_ms: moment.unix_ms() }
+        let moment = Clock {
+            instant: now,
+            wall: self.about.started.wall_at(now),
+        };
+        Author {
+            by: by.map(AuthorName),
+            at_ms: moment.unix_ms(),
+        }
     }
 
     fn handle_configure_command(&mut self, command: ConfigureCommand, now: Instant) {
         match command {
-            ConfigureCommand::Announce { endpoints, tags, reply } => {
+            ConfigureCommand::Announce {
+                endpoints,
+                tags,
+                reply,
+            } => {
                 let announced = self.machine.announce(endpoints, tags, now);
                 self.replies.reply_after_iteration(reply, announced);
             }
@@ -144,11 +193,21 @@ impl EventLoop {
     }
 
     fn reset(&mut self, data_loss: DataLoss, by: Author, reply: Reply<NodeId, ResetRefused>) {
-        match self.machine.bootstrap().reset((self.new_key)(), data_loss, by) {
-            Ok(record) => self
-                .persister
-                .queue_reset(NodeRecord { epoch: self.about.epoch, founding: record }, Some(reply)),
-            Err(refused) => self.replies.reply_after_iteration(reply, Err(HandleError::Refused(refused))),
+        match self
+            .machine
+            .bootstrap()
+            .reset((self.new_key)(), data_loss, by)
+        {
+            Ok(record) => self.persister.queue_reset(
+                NodeRecord {
+                    epoch: self.about.epoch,
+                    founding: record,
+                },
+                Some(reply),
+            ),
+            Err(refused) => self
+                .replies
+                .reply_after_iteration(reply, Err(HandleError::Refused(refused))),
         }
     }
 }

@@ -43,15 +43,31 @@ pub(crate) struct Quarantine {
 
 impl Quarantine {
     pub(super) fn new(search: Search, record: LocationRecord, verdict: Verdict) -> Self {
-        Self { search, record, verdict, must_restart: false }
+        Self {
+            search,
+            record,
+            verdict,
+            must_restart: false,
+        }
     }
 
     /// Returns the name under which the copies of one cluster gossip.
     pub(crate) fn cluster_name(&self, config: &Config) -> ClusterName {
-        let original = self.search.node.founding.notes.as_ref().map(|it| it.cluster_id.to_string());
-        let digest = Sha256::digest(format!("{} {}", config.cluster, original.unwrap_or_default()));
+        let original = self
+            .search
+            .node
+            .founding
+            .notes
+            .as_ref()
+            .map(|it| it.cluster_id.to_string());
+        let digest = Sha256::digest(format!(
+            "{} {}",
+            config.cluster,
+            original.unwrap_or_default()
+        ));
         let name = format!("copy-{}", data_encoding::HEXLOWER.encode(&digest[..8]));
-        name.parse().expect("letters, digits and a hyphen make a valid name")
+        name.parse()
+            .expect("letters, digits and a hyphen make a valid name")
     }
 
     /// Returns the reason why the server waits.
@@ -69,7 +85,9 @@ impl Quarantine {
             }
             Verdict::OtherWorkload => "this is another namespace or StatefulSet",
             Verdict::AddressInUse => "an agent or a server was found there",
-            Verdict::ClusterElsewhere => "its cluster was found outside this agent's seeds or gossip key",
+            Verdict::ClusterElsewhere => {
+                "its cluster was found outside this agent's seeds or gossip key"
+            }
             Verdict::ListedAlive => "its peers still list it as alive",
             Verdict::SeedsUnknown => "no provider has listed a seed",
         };
@@ -82,16 +100,24 @@ impl Quarantine {
         let (began, mut last_search, mut last_error) = (now(), now(), None);
         while !self.must_restart {
             let task = match &self.record.step {
-                Some(Step::Detach(id)) => Some(CloneTask { detach: Some(id.to_string()) }),
+                Some(Step::Detach(id)) => Some(CloneTask {
+                    detach: Some(id.to_string()),
+                }),
                 Some(Step::MoveAside) => Some(CloneTask { detach: None }),
                 Some(Step::Renew { .. } | Step::Join { .. }) | None => None,
             };
-            handle.quarantine.send_replace(Some(QuarantineLink { requests: requests.clone(), task }));
+            handle.quarantine.send_replace(Some(QuarantineLink {
+                requests: requests.clone(),
+                task,
+            }));
             let request = timeout(TICK, requested.recv()).await;
             let (config, snapshot) = (configuration.now().config.clone(), handle.snapshot());
-            let is_search_due = last_search.elapsed() >= MAX_SEARCH_INTERVAL.min(began.elapsed() / 4);
+            let is_search_due =
+                last_search.elapsed() >= MAX_SEARCH_INTERVAL.min(began.elapsed() / 4);
             let result = if let Ok(Some((request, reply))) = request {
-                reply.send(self.handle_request(request, &snapshot, &config).await).ok();
+                reply
+                    .send(self.handle_request(request, &snapshot, &config).await)
+                    .ok();
                 continue;
             } else if self.record.awaits_exec() {
                 self.follow_exec(&handle, &config).await
@@ -105,7 +131,10 @@ impl Quarantine {
             } else {
                 continue;
             };
-            if let Some(error) = result.err().filter(|error| last_error.as_ref() != Some(error)) {
+            if let Some(error) = result
+                .err()
+                .filter(|error| last_error.as_ref() != Some(error))
+            {
                 tracing::warn!(error, "this copy keeps waiting");
                 last_error = Some(error);
             }
@@ -114,11 +143,17 @@ impl Quarantine {
     }
 
     /// Searches once, and stores the findings.
-    async fn look(&mut self, snapshot: &Snapshot, config: &Config) -> Result<(Evidence, Verdict), String> {
+    async fn look(
+        &mut self,
+        snapshot: &Snapshot,
+        config: &Config,
+    ) -> Result<(Evidence, Verdict), String> {
         let evidence = self.search.run(seeds(snapshot).as_deref()).await;
         let (findings, verdict) = rule::judge(self.record.findings, evidence);
         self.record.findings = findings;
-        self.store(self.record.clone(), config).await.map(|()| (evidence, verdict))
+        self.store(self.record.clone(), config)
+            .await
+            .map(|()| (evidence, verdict))
     }
 
     async fn review(&mut self, snapshot: &Snapshot, config: &Config) -> Result<(), String> {
@@ -137,7 +172,8 @@ impl Quarantine {
     }
 
     async fn resume(&mut self, config: &Config) -> Result<(), String> {
-        self.store(LocationRecord::new(self.search.here.clone(), None), config).await?;
+        self.store(LocationRecord::new(self.search.here.clone(), None), config)
+            .await?;
         tracing::info!(from = %self.search.home, "the state was moved here");
         self.must_restart = true;
         Ok(())
@@ -154,10 +190,17 @@ impl Quarantine {
         match (request.action, &self.record.step) {
             (CloneAction::Rejoin, _) => self.set_step(Step::MoveAside, config).await,
             (CloneAction::Detach, Some(Step::Detach(_))) => Ok(()),
-            _ if self.record.awaits_exec() => Err("this copy is already becoming a new node".to_owned()),
-            (CloneAction::Detach, _) => self.set_step(self.plan_detach(snapshot, config)?, config).await,
+            _ if self.record.awaits_exec() => {
+                Err("this copy is already becoming a new node".to_owned())
+            }
+            (CloneAction::Detach, _) => {
+                self.set_step(self.plan_detach(snapshot, config)?, config)
+                    .await
+            }
             _ if evidence.occupant == Occupant::Original || evidence.listed_alive_for.is_some() => {
-                Err(format!("the original, {home}, is running, so this state was not moved"))
+                Err(format!(
+                    "the original, {home}, is running, so this state was not moved"
+                ))
             }
             _ if self.record.findings.saw_original && !request.i_will_lose_data => Err(format!(
                 "{home} ran after this copy was made, so the copy may lack acknowledged writes: pass --i-will-lose-data \
@@ -174,28 +217,38 @@ impl Quarantine {
                 .to_owned());
         }
         if config.encrypt_key_file.is_none() {
-            return Err("the other copies follow only if every agent has --encrypt-key-file".to_owned());
+            return Err(
+                "the other copies follow only if every agent has --encrypt-key-file".to_owned(),
+            );
         }
-        if let Some(other) = others(snapshot).find(|it| ReservedTag::Detach.of(&it.tags).is_some()) {
+        if let Some(other) = others(snapshot).find(|it| ReservedTag::Detach.of(&it.tags).is_some())
+        {
             return Err(format!(
                 "the copy at {} is already being detached, and this one will follow it",
                 other.addr
             ));
         }
         self.check_separate(snapshot, config)?;
-        let server = snapshot.founding.server.as_ref().filter(|server| server.report.has_state);
-        let server =
-            server.ok_or("no server with data is waiting here: start it through `chronik-agent exec`")?;
+        let server = snapshot
+            .founding
+            .server
+            .as_ref()
+            .filter(|server| server.report.has_state);
+        let server = server
+            .ok_or("no server with data is waiting here: start it through `chronik-agent exec`")?;
         Ok(Step::Detach(server.report.server_id.clone()))
     }
 
     /// Checks that a new node with this configuration would stay out of the original cluster.
     fn check_separate(&self, snapshot: &Snapshot, config: &Config) -> Result<(), String> {
         if let BootstrapPolicy::Only(id) = config.admission {
-            return Err(format!("a new cluster is not possible while the agent has --cluster-id {id}"));
+            return Err(format!(
+                "a new cluster is not possible while the agent has --cluster-id {id}"
+            ));
         }
         let seeds = seeds(snapshot).ok_or("no provider has listed a seed yet")?;
-        let has_same_name = self.search.node.founding.cluster_name.as_ref() == Some(&config.cluster);
+        let has_same_name =
+            self.search.node.founding.cluster_name.as_ref() == Some(&config.cluster);
         match self.search.shared_seed(&seeds).filter(|_| has_same_name) {
             Some(seed) => Err(format!(
                 "the seed {seed} belongs to an existing cluster: give the copies their own --retry-join or --cluster"
@@ -204,7 +257,11 @@ impl Quarantine {
         }
     }
 
-    async fn follow_detached_copy(&mut self, snapshot: &Snapshot, config: &Config) -> Result<(), String> {
+    async fn follow_detached_copy(
+        &mut self,
+        snapshot: &Snapshot,
+        config: &Config,
+    ) -> Result<(), String> {
         self.look(snapshot, config).await?;
         self.check_separate(snapshot, config)?;
         self.set_step(Step::MoveAside, config).await
@@ -212,19 +269,34 @@ impl Quarantine {
 
     /// Restarts as a new node once `exec` reports that the copied data is out of the way.
     async fn follow_exec(&mut self, handle: &Handle, config: &Config) -> Result<(), String> {
-        let Some(server) = handle.snapshot().founding.server.clone().map(|it| it.report) else {
+        let Some(server) = handle
+            .snapshot()
+            .founding
+            .server
+            .clone()
+            .map(|it| it.report)
+        else {
             return Ok(());
         };
         let adopt = match &self.record.step {
             Some(Step::Detach(copied)) => {
                 let cluster = |server| ClusterId::of_server_data(&config.cluster, server);
-                let new =
-                    cluster(&server.server_id).filter(|id| server.has_state && Some(*id) != cluster(copied));
-                handle.channels.detach.send_replace(Some(if new.is_some() { READY } else { "preparing" }));
+                let new = cluster(&server.server_id)
+                    .filter(|id| server.has_state && Some(*id) != cluster(copied));
+                handle.channels.detach.send_replace(Some(if new.is_some() {
+                    READY
+                } else {
+                    "preparing"
+                }));
                 if new.is_none() {
                     return Ok(());
                 }
-                timeout(FOLLOW_TIMEOUT, handle.wait_for(|it| others(it).next().is_none())).await.ok();
+                timeout(
+                    FOLLOW_TIMEOUT,
+                    handle.wait_for(|it| others(it).next().is_none()),
+                )
+                .await
+                .ok();
                 new
             }
             _ if server.has_state => return Ok(()),
@@ -244,26 +316,36 @@ impl Quarantine {
 
     async fn store(&mut self, record: LocationRecord, config: &Config) -> Result<(), String> {
         let dir = config.state_dir.clone();
-        let written = tokio::task::spawn_blocking(move || record.write(&dir).map(|()| record)).await;
+        let written =
+            tokio::task::spawn_blocking(move || record.write(&dir).map(|()| record)).await;
         let written = written.unwrap_or_else(|error| Err(error.into()));
-        self.record =
-            written.map_err(|error| format!("cannot write to {} ({error})", config.state_dir.display()))?;
+        self.record = written
+            .map_err(|error| format!("cannot write to {} ({error})", config.state_dir.display()))?;
         Ok(())
     }
 }
 
 fn can_detach(config: &Config) -> bool {
-    config.server.as_ref().is_some_and(|server| server.kind().properties().detach.is_some())
+    config
+        .server
+        .as_ref()
+        .is_some_and(|server| server.kind().properties().detach.is_some())
 }
 
 /// Returns `None` if there are providers, but none lists a seed.
 fn seeds(snapshot: &Snapshot) -> Option<Vec<SocketAddr>> {
     let providers = &snapshot.discovery.providers;
-    let seeds: Vec<_> = providers.iter().flat_map(|report| report.addrs.iter().copied()).collect();
+    let seeds: Vec<_> = providers
+        .iter()
+        .flat_map(|report| report.addrs.iter().copied())
+        .collect();
     (providers.is_empty() || !seeds.is_empty()).then_some(seeds)
 }
 
 /// Returns the other copies.
 fn others(snapshot: &Snapshot) -> impl Iterator<Item = &Member> {
-    snapshot.membership.active().filter(|member| member.id != snapshot.about.id)
+    snapshot
+        .membership
+        .active()
+        .filter(|member| member.id != snapshot.about.id)
 }

@@ -5,13 +5,25 @@ use super::*;
 #[tokio::test]
 async fn golden_store_is_read_and_its_descriptions_reproduced() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/backup-store-2");
-    let (_file, store) = with_key(open(&root), &fs::read_to_string(root.join("key.txt")).unwrap());
+    let (_file, store) = with_key(
+        open(&root),
+        &fs::read_to_string(root.join("key.txt")).unwrap(),
+    );
     let record = store.head().await.unwrap().latest.unwrap();
     let backups: [Backup; 2] = store.list().await.unwrap().try_into().unwrap();
-    assert_eq!((record.version, &record.encoding), (ClusterRecord::VERSION, &backups[1].encoding));
-    assert_eq!(store.read_record().await, Ok(Some((1, format_record(record)))));
+    assert_eq!(
+        (record.version, &record.encoding),
+        (ClusterRecord::VERSION, &backups[1].encoding)
+    );
+    assert_eq!(
+        store.read_record().await,
+        Ok(Some((1, format_record(record))))
+    );
     for backup in backups {
-        assert_eq!(backup.to_manifest(), fs::read(path(&root, &backup, Kind::Manifest)).unwrap());
+        assert_eq!(
+            backup.to_manifest(),
+            fs::read(path(&root, &backup, Kind::Manifest)).unwrap()
+        );
         store.verify(&backup).await.unwrap();
     }
 }
@@ -41,7 +53,10 @@ async fn any_damage_is_corruption_and_a_missing_key_is_not() {
 #[tokio::test]
 async fn decompression_stops_at_the_size_in_the_manifest() {
     let (_dir, store) = empty();
-    let backup = Backup { bytes: 10, ..upload_zeros(&store, Encoding::Compressed).await };
+    let backup = Backup {
+        bytes: 10,
+        ..upload_zeros(&store, Encoding::Compressed).await
+    };
     let first = store.download(&backup).await.unwrap().try_next().await;
     assert!(first.unwrap_err().0.contains("its size differs"));
 }
@@ -49,11 +64,23 @@ async fn decompression_stops_at_the_size_in_the_manifest() {
 #[tokio::test]
 async fn interrupted_stream_is_neither_a_backup_nor_corruption() {
     let (_dir, store) = empty();
-    for chunks in [vec![], vec![Ok("data".into()), Err(io::Error::other("cut"))]] {
-        store.upload(origin(1), Encoding::Compressed, stream::iter(chunks).boxed()).await.unwrap_err();
+    for chunks in [
+        vec![],
+        vec![Ok("data".into()), Err(io::Error::other("cut"))],
+    ] {
+        store
+            .upload(
+                origin(1),
+                Encoding::Compressed,
+                stream::iter(chunks).boxed(),
+            )
+            .await
+            .unwrap_err();
     }
     let magic = stream::iter([Ok(Bytes::from_static(b"\x28\xb5\x2f\xfd"))]).boxed();
-    let first = codec::decode(transfer::whole(magic, 20), Vec::new()).try_next().await;
+    let first = codec::decode(transfer::whole(magic, 20), Vec::new())
+        .try_next()
+        .await;
     assert!(matches!(first, Err(Failure::Other(_))), "{first:?}");
 }
 

@@ -23,10 +23,17 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAfterClose<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for ReadAfterClose<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match ready!(Pin::new(&mut self.0).poll_write(cx, buf)) {
             Err(error)
-                if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) =>
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset
+                ) =>
             {
                 Poll::Pending
             }

@@ -21,9 +21,15 @@ pub(super) fn strip_unsupported(path: &str, body: &Bytes, detail: &str) -> Optio
     if rejected("unknown query key `")
         .is_some_and(|key| route == "/v1/bootstrap" && OPTIONAL_KEYS.contains(&key))
     {
-        let is_kept = |pair: &&str| pair.split('=').next().is_some_and(|key| !OPTIONAL_KEYS.contains(&key));
+        let is_kept = |pair: &&str| {
+            pair.split('=')
+                .next()
+                .is_some_and(|key| !OPTIONAL_KEYS.contains(&key))
+        };
         let kept: Vec<_> = query.split('&').filter(is_kept).collect();
-        let reduced = format!("{route}?{}", kept.join("&")).trim_end_matches('?').to_owned();
+        let reduced = format!("{route}?{}", kept.join("&"))
+            .trim_end_matches('?')
+            .to_owned();
         return (reduced != path).then(|| (reduced, body.clone()));
     }
     let field = rejected("unknown field `")?;
@@ -50,7 +56,9 @@ pub(super) fn parse_with_defaults<T: DeserializeOwned>(path: &str, body: &[u8]) 
 }
 
 fn insert_defaults(value: &mut Value, defaults: Value) {
-    let (Value::Object(fields), Value::Object(defaults)) = (value, defaults) else { return };
+    let (Value::Object(fields), Value::Object(defaults)) = (value, defaults) else {
+        return;
+    };
     for (name, default) in defaults {
         match fields.get_mut(&name) {
             Some(inner) => insert_defaults(inner, default),
@@ -65,21 +73,40 @@ mod tests {
 
     #[test]
     fn stripping_unsupported_parts_never_changes_request_meaning() {
-        let reduced =
-            |path: &str, body: &'static str, detail: &str| strip_unsupported(path, &body.into(), detail);
-        let adopt = "cannot read the body: unknown field `adopt`, expected one of `cluster_id`, `voters`";
+        let reduced = |path: &str, body: &'static str, detail: &str| {
+            strip_unsupported(path, &body.into(), detail)
+        };
+        let adopt =
+            "cannot read the body: unknown field `adopt`, expected one of `cluster_id`, `voters`";
         let path = "/v1/bootstrap/established";
-        assert_eq!(reduced(path, r#"{"adopt":false}"#, adopt), Some((path.to_owned(), "{}".into())));
-        assert_eq!(reduced(path, r#"{"adopt":true}"#, adopt), None);
-        assert_eq!(reduced(path, "{}", adopt), None, "nothing is left to remove");
         assert_eq!(
-            reduced("/v1/bootstrap/reset", r#"{"cluster_id":"c"}"#, "unknown field `cluster_id`"),
+            reduced(path, r#"{"adopt":false}"#, adopt),
+            Some((path.to_owned(), "{}".into()))
+        );
+        assert_eq!(reduced(path, r#"{"adopt":true}"#, adopt), None);
+        assert_eq!(
+            reduced(path, "{}", adopt),
+            None,
+            "nothing is left to remove"
+        );
+        assert_eq!(
+            reduced(
+                "/v1/bootstrap/reset",
+                r#"{"cluster_id":"c"}"#,
+                "unknown field `cluster_id`"
+            ),
             None
         );
         let look = "unknown query key `look`: known here: index, wait";
         let poll = reduced("/v1/bootstrap?look=true&server_id=a&index=3", "", look);
-        assert_eq!(poll, Some(("/v1/bootstrap?index=3".to_owned(), Bytes::new())));
+        assert_eq!(
+            poll,
+            Some(("/v1/bootstrap?index=3".to_owned(), Bytes::new()))
+        );
         assert_eq!(reduced("/v1/bootstrap?index=3", "", look), None);
-        assert_eq!(reduced("/v1/members?tag=a", "", "unknown query key `tag`"), None);
+        assert_eq!(
+            reduced("/v1/members?tag=a", "", "unknown query key `tag`"),
+            None
+        );
     }
 }

@@ -154,19 +154,36 @@ fn parse_voter(text: &str) -> Result<VoterRequest, String> {
         if let Ok(number) = name.parse() {
             let named = parse_voter(address)?;
             let is_numbered = named.ordinal.is_some();
-            let voter = VoterRequest { ordinal: Some(number), ..named };
-            return if is_numbered { Err(format!("has two numbers: write {number}=ID")) } else { Ok(voter) };
+            let voter = VoterRequest {
+                ordinal: Some(number),
+                ..named
+            };
+            return if is_numbered {
+                Err(format!("has two numbers: write {number}=ID"))
+            } else {
+                Ok(voter)
+            };
         }
         let endpoint = [(name.to_owned(), address.to_owned())].into();
-        return Ok(VoterRequest { endpoint: Some(endpoint), ..VoterRequest::default() });
+        return Ok(VoterRequest {
+            endpoint: Some(endpoint),
+            ..VoterRequest::default()
+        });
     }
     if let Ok(ordinal) = text.parse() {
-        return Ok(VoterRequest { ordinal: Some(ordinal), ..VoterRequest::default() });
+        return Ok(VoterRequest {
+            ordinal: Some(ordinal),
+            ..VoterRequest::default()
+        });
     }
     let id: NodeId = text.parse().map_err(|_| {
-        "write a node id, an ordinal such as 2, or an endpoint such as raft=10.0.0.9:5001".to_owned()
+        "write a node id, an ordinal such as 2, or an endpoint such as raft=10.0.0.9:5001"
+            .to_owned()
     })?;
-    Ok(VoterRequest { id: Some(id.to_string()), ..VoterRequest::default() })
+    Ok(VoterRequest {
+        id: Some(id.to_string()),
+        ..VoterRequest::default()
+    })
 }
 
 pub(crate) async fn run(args: BootstrapArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
@@ -181,7 +198,9 @@ pub(crate) async fn run(args: BootstrapArgs, output: &mut Output<'_>) -> Result<
                 table::show_fields(output, &client.parse(BOOTSTRAP_PEEK_PATH, response)?)?;
                 Ok(Outcome::Done)
             };
-            args.view.run(BOOTSTRAP_PEEK_PATH, args.format, output, show).await
+            args.view
+                .run(BOOTSTRAP_PEEK_PATH, args.format, output, show)
+                .await
         }
         Some(BootstrapSubcommand::Complete(args)) => complete(args, output).await,
         Some(BootstrapSubcommand::Adopt(args)) => adopt::run(args, output).await,
@@ -198,7 +217,10 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
     let client = args.at.client()?;
     let known = client.peek_bootstrap().await?.cluster_id;
     let Some(cluster_id) = args.cluster_id.or(known) else {
-        writeln!(output.err, "no cluster is known here: bootstrap one first, see `chronik-agent bootstrap`")?;
+        writeln!(
+            output.err,
+            "no cluster is known here: bootstrap one first, see `chronik-agent bootstrap`"
+        )?;
         return Ok(Outcome::Failed);
     };
     let request = EstablishedRequest {
@@ -222,9 +244,24 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
         "cluster {cluster_id} is recorded as formed; the bootstrap decision for the local server is {}",
         response.decision
     )?;
-    for voter in response.voters.iter().flatten().filter(|voter| voter.ordinal.is_none()) {
-        let endpoint = || voter.endpoints.iter().next().map(|(name, address)| format!("{name}={address}"));
-        let known = voter.name.as_ref().map(ToString::to_string).or(voter.id.map(|id| id.to_string()));
+    for voter in response
+        .voters
+        .iter()
+        .flatten()
+        .filter(|voter| voter.ordinal.is_none())
+    {
+        let endpoint = || {
+            voter
+                .endpoints
+                .iter()
+                .next()
+                .map(|(name, address)| format!("{name}={address}"))
+        };
+        let known = voter
+            .name
+            .as_ref()
+            .map(ToString::to_string)
+            .or(voter.id.map(|id| id.to_string()));
         writeln!(
             output.err,
             "voter {} has no number: servers that use numeric ids, such as Chronik and ZooKeeper, do not start \
@@ -240,14 +277,23 @@ async fn are_voters_in_effect(client: &Client, requested: &[VoterRequest]) -> bo
     if requested.is_empty() {
         return true;
     }
-    let Ok(status) = client.get_json::<ClusterStatus>("/v1/status").await else { return true };
-    let Ok(members) = client.get_json("/v1/members").await else { return true };
+    let Ok(status) = client.get_json::<ClusterStatus>("/v1/status").await else {
+        return true;
+    };
+    let Ok(members) = client.get_json("/v1/members").await else {
+        return true;
+    };
 
     let is_voter = |id: NodeId| {
         let current_id = former_id::resolve(&members, id);
-        status.voters.iter().any(|voter| voter.id == Some(id) || voter.id == Some(current_id))
+        status
+            .voters
+            .iter()
+            .any(|voter| voter.id == Some(id) || voter.id == Some(current_id))
     };
-    let mut ids = requested.iter().filter_map(|voter| voter.id.as_ref()?.parse().ok());
+    let mut ids = requested
+        .iter()
+        .filter_map(|voter| voter.id.as_ref()?.parse().ok());
     status.voters.len() == requested.len() && ids.all(is_voter)
 }
 
@@ -265,7 +311,9 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
              will wait until you move their data directories aside."
         )?;
     } else {
-        let cluster = known.cluster_id.map_or_else(|| "no cluster".to_owned(), |id| format!("cluster {id}"));
+        let cluster = known
+            .cluster_id
+            .map_or_else(|| "no cluster".to_owned(), |id| format!("cluster {id}"));
         writeln!(
             output.err,
             "This agent belongs to {cluster}. It will discard its state and bootstrap votes, and start over as a \
@@ -279,9 +327,11 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     let ResetResponse { forgotten, answer } = client.post("/v1/bootstrap/reset", &request).await?;
     match (answer.new_id, args.cluster) {
         (Some(id), _) => writeln!(output.out, "the agent was reset; its new node id is {id}")?,
-        (None, Some(id)) => {
-            writeln!(output.out, "cluster {id} is abandoned{}", describe_directive_scope(&client).await?)?
-        }
+        (None, Some(id)) => writeln!(
+            output.out,
+            "cluster {id} is abandoned{}",
+            describe_directive_scope(&client).await?
+        )?,
         (None, None) if forgotten == Some(ResetScope::Rival) => {
             writeln!(output.out, "the other cluster is forgotten")?
         }
@@ -313,7 +363,9 @@ async fn resolve(args: ResolveArgs, output: &mut Output<'_>) -> Result<Outcome, 
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
-    let request = ResolveRequest { keep: args.keep.to_string() };
+    let request = ResolveRequest {
+        keep: args.keep.to_string(),
+    };
     let done = format!("cluster {} is kept", args.keep);
     send_directive(&client, "/v1/bootstrap/resolve", &request, &done, output).await
 }
@@ -331,7 +383,14 @@ async fn vouch(args: VouchArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
         return Ok(Outcome::Failed);
     }
     let done = format!("{} no longer counts for bootstrap", args.gone);
-    send_directive(&client, "/v1/bootstrap/vouch", &VouchRequest { gone: args.gone }, &done, output).await
+    send_directive(
+        &client,
+        "/v1/bootstrap/vouch",
+        &VouchRequest { gone: args.gone },
+        &done,
+        output,
+    )
+    .await
 }
 
 /// Posts an operator command that changes the bootstrap state to the agent's API. Then prints the `done` message, the

@@ -14,46 +14,88 @@ use crate::{
 /// Describes what the agent would do with this configuration, one setting per line and without secrets.
 pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) -> String {
     let list = |items: Vec<String>| {
-        if items.is_empty() { "none".to_owned() } else { items.join(", ") }
+        if items.is_empty() {
+            "none".to_owned()
+        } else {
+            items.join(", ")
+        }
     };
     let advertised = match advertised {
         Ok(advertised) => format!("{} ({})", advertised.addr, advertised.because),
         Err(error) => error.to_string(),
     };
-    let tags = config.tags.iter().map(|(key, value)| format!("{key}={value}"));
+    let tags = config
+        .tags
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"));
     let mut rows = vec![
         ("cluster", config.cluster.to_string()),
         ("node name", config.node_name.to_string()),
         ("role", config.role.to_string()),
         ("gossip", format!("{} over UDP and TCP", config.bind)),
         ("advertised", advertised),
-        ("http", list(config.http.iter().map(ToString::to_string).collect())),
+        (
+            "http",
+            list(config.http.iter().map(ToString::to_string).collect()),
+        ),
         ("http token", http_token(config)),
         ("state", config.state_dir.display().to_string()),
         ("encryption", encryption(config)),
         ("profile", config.profile.word().to_owned()),
         ("bootstrap", describe_bootstrap(config)),
-        ("endpoints", list(config.endpoints.iter().map(ToString::to_string).collect())),
+        (
+            "endpoints",
+            list(config.endpoints.iter().map(ToString::to_string).collect()),
+        ),
         ("tags", list(tags.collect())),
     ];
-    rows.extend(config.draft.metrics.map(|addr| ("metrics", format!("http://{addr}"))));
     rows.extend(
-        config.draft.dns.map(|addr| ("dns", format!("{addr}, for the zone {}.internal", config.cluster))),
+        config
+            .draft
+            .metrics
+            .map(|addr| ("metrics", format!("http://{addr}"))),
     );
+    rows.extend(config.draft.dns.map(|addr| {
+        (
+            "dns",
+            format!("{addr}, for the zone {}.internal", config.cluster),
+        )
+    }));
     if let Some(server) = &config.server {
         let queried = format!("{}, queried at {}", server.kind().word(), server.place());
         rows.push((
             "server",
-            if server.is_api() { "reports through the HTTP API".to_owned() } else { queried },
+            if server.is_api() {
+                "reports through the HTTP API".to_owned()
+            } else {
+                queried
+            },
         ));
     }
-    if let Some(url) = config.draft.backup.url.as_ref().filter(|_| !config.draft.has_snapshots()) {
-        rows.push(("backup", format!("{url}, which only remembers the cluster; no backups are taken")));
+    if let Some(url) = config
+        .draft
+        .backup
+        .url
+        .as_ref()
+        .filter(|_| !config.draft.has_snapshots())
+    {
+        rows.push((
+            "backup",
+            format!("{url}, which only remembers the cluster; no backups are taken"),
+        ));
     } else if let Some(url) = &config.draft.backup.url {
-        let [interval, retention] =
-            [config.draft.backup.interval, config.draft.backup.retention].map(humantime::format_duration);
-        let encrypted = if config.draft.backup.key_file.is_some() { ", encrypted" } else { "" };
-        let recovery = if config.draft.backup.auto_recover { "is automatic" } else { "is on request" };
+        let [interval, retention] = [config.draft.backup.interval, config.draft.backup.retention]
+            .map(humantime::format_duration);
+        let encrypted = if config.draft.backup.key_file.is_some() {
+            ", encrypted"
+        } else {
+            ""
+        };
+        let recovery = if config.draft.backup.auto_recover {
+            "is automatic"
+        } else {
+            "is on request"
+        };
         rows.push((
             "backup",
             format!(
@@ -63,15 +105,23 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         ));
     }
     if config.retry_join.is_empty() {
-        rows.push(("seeds", "none: this agent waits for other agents to contact it".to_owned()));
+        rows.push((
+            "seeds",
+            "none: this agent waits for other agents to contact it".to_owned(),
+        ));
     }
     for spec in config.seed_specs() {
         rows.push(("seeds", spec));
     }
     for variable in &config.ignored_variables {
-        rows.push(("ignored", format!("{variable} in the environment: no flag has that name")));
+        rows.push((
+            "ignored",
+            format!("{variable} in the environment: no flag has that name"),
+        ));
     }
-    let rows = rows.into_iter().map(|(name, value)| format!("{name:<11} {value}\n"));
+    let rows = rows
+        .into_iter()
+        .map(|(name, value)| format!("{name:<11} {value}\n"));
     rows.collect()
 }
 
@@ -79,7 +129,10 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
 fn http_token(config: &Config) -> String {
     match &config.http_token_file {
         Some(path) => {
-            format!("in {}: required for changes, and for all requests from other hosts", path.display())
+            format!(
+                "in {}: required for changes, and for all requests from other hosts",
+                path.display()
+            )
         }
         None => "none: any user on this host can make changes".to_owned(),
     }
@@ -113,12 +166,16 @@ fn describe_bootstrap(config: &Config) -> String {
     let overruled = config.bootstrap_expect.map(regardless).unwrap_or_default();
     match (config.admission, &config.founders, config.bootstrap_expect) {
         (BootstrapPolicy::Only(id), ..) => format!("never: joins cluster {id} or none{overruled}"),
-        (BootstrapPolicy::JoinOnly, ..) => format!("never: joins a cluster that others bootstrap{overruled}"),
+        (BootstrapPolicy::JoinOnly, ..) => {
+            format!("never: joins a cluster that others bootstrap{overruled}")
+        }
         (BootstrapPolicy::Found, Some(founders), _) => {
             let ids: Vec<String> = founders.ids().iter().map(ToString::to_string).collect();
             format!("once these servers are present{gate}: {}", ids.join(", "))
         }
-        (BootstrapPolicy::Found, None, Some(expect)) => format!("once {expect} servers are present{gate}"),
+        (BootstrapPolicy::Found, None, Some(expect)) => {
+            format!("once {expect} servers are present{gate}")
+        }
         (BootstrapPolicy::Found, None, None) => "never: --bootstrap-expect is not set".to_owned(),
     }
 }

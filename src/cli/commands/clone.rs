@@ -85,13 +85,37 @@ pub(crate) async fn run(args: &CloneArgs, output: &mut Output<'_>) -> Result<Out
         return Ok(Outcome::Failed);
     }
     let client = flags.at.client()?;
-    let i_will_lose_data = matches!(args.act, CloneSubcommand::Resume { i_will_lose_data: true, .. });
-    let response = client.post("/v1/clone", &CloneRequest { action, i_will_lose_data }).await;
+    let i_will_lose_data = matches!(
+        args.act,
+        CloneSubcommand::Resume {
+            i_will_lose_data: true,
+            ..
+        }
+    );
+    let response = client
+        .post(
+            "/v1/clone",
+            &CloneRequest {
+                action,
+                i_will_lose_data,
+            },
+        )
+        .await;
     let _: Value = response.map_err(|error| error.explain_missing_route("upgrade it"))?;
-    let progress = "the change is in progress; the output of `chronik-agent exec` shows any obstacle";
-    let outcome = wait(&client, Some(progress), &mut WaitProgress::new(Some(flags.timeout), output)).await?;
+    let progress =
+        "the change is in progress; the output of `chronik-agent exec` shows any obstacle";
+    let outcome = wait(
+        &client,
+        Some(progress),
+        &mut WaitProgress::new(Some(flags.timeout), output),
+    )
+    .await?;
     if matches!(outcome, Outcome::Done) {
-        let node = if action == CloneAction::Resume { "the same" } else { "a new" };
+        let node = if action == CloneAction::Resume {
+            "the same"
+        } else {
+            "a new"
+        };
         writeln!(output.out, "the agent continues as {node} node")?;
     }
     Ok(outcome)
@@ -104,15 +128,22 @@ pub(crate) async fn wait(
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Outcome, CliError> {
     loop {
-        let decision: Value = waiting.retry(async || client.get_json(BOOTSTRAP_PEEK_PATH).await).await?;
+        let decision: Value = waiting
+            .retry(async || client.get_json(BOOTSTRAP_PEEK_PATH).await)
+            .await?;
         let reason = &decision["reasons"][0];
-        if !reason["cause"].as_str().is_some_and(WaitCause::is_quarantine) {
+        if !reason["cause"]
+            .as_str()
+            .is_some_and(WaitCause::is_quarantine)
+        {
             return Ok(Outcome::Done);
         }
         waiting.set_reason(progress.or(reason["message"].as_str()).unwrap_or_default());
         if waiting.is_expired() {
             return Ok(waiting.report_timeout()?);
         }
-        waiting.report_during(tokio::time::sleep(POLL_INTERVAL)).await;
+        waiting
+            .report_during(tokio::time::sleep(POLL_INTERVAL))
+            .await;
     }
 }

@@ -32,7 +32,9 @@ pub(crate) fn completions(
 ) -> Result<Outcome, CliError> {
     for (name, words) in FLAGS.iter().map(|flag| (flag.name, words(flag.name))) {
         if !words.is_empty() {
-            program = program.mut_arg(name, |arg| arg.value_parser(PossibleValuesParser::new(words)));
+            program = program.mut_arg(name, |arg| {
+                arg.value_parser(PossibleValuesParser::new(words))
+            });
         }
     }
     let mut text = Vec::new();
@@ -49,12 +51,19 @@ pub struct ManArgs {
 }
 
 /// Prints the manual page of the program or of one of its commands.
-pub(crate) fn man(args: ManArgs, mut program: Command, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+pub(crate) fn man(
+    args: ManArgs,
+    mut program: Command,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
     program.build();
     let name = args.command.clone().unwrap_or_default();
     let page = match args.command {
         None => program,
-        Some(name) => program.find_subcommand(&name).cloned().ok_or(CliError::NoCommand(name))?,
+        Some(name) => program
+            .find_subcommand(&name)
+            .cloned()
+            .ok_or(CliError::NoCommand(name))?,
     };
     let man = Man::new(page).manual("chronik-agent");
     man.render_title(output.out)?;
@@ -71,35 +80,56 @@ pub(crate) fn man(args: ManArgs, mut program: Command, output: &mut Output<'_>) 
 
 /// The FILES section of the manual: the files that an agent reads and writes.
 const FILES: &[(&str, &str)] = &[
-    ("/etc/chronik-agent.toml", "the configuration file that the systemd unit passes with --config"),
+    (
+        "/etc/chronik-agent.toml",
+        "the configuration file that the systemd unit passes with --config",
+    ),
     (
         "/var/lib/chronik-agent/node.json",
         "this node's private key, bootstrap votes and other state: never copy it or restore it \
         from a backup",
     ),
-    ("/var/lib/chronik-agent/peers.json", "addresses of the members, for the next start"),
-    ("/var/lib/chronik-agent/peer-ids.json", "node ids of the members at those addresses"),
-    ("$XDG_STATE_HOME/chronik-agent/", "the state directory for non-root users; change it with --state-dir"),
+    (
+        "/var/lib/chronik-agent/peers.json",
+        "addresses of the members, for the next start",
+    ),
+    (
+        "/var/lib/chronik-agent/peer-ids.json",
+        "node ids of the members at those addresses",
+    ),
+    (
+        "$XDG_STATE_HOME/chronik-agent/",
+        "the state directory for non-root users; change it with --state-dir",
+    ),
 ];
 
 /// The ENVIRONMENT section of a subcommand's manual page.
 const VARIABLES: &[(&str, &str)] = &[
     ("CHRONIK_AGENT_HTTP", "address of the agent's API"),
-    ("CHRONIK_AGENT_HTTP_TOKEN_FILE", "file containing the API token"),
+    (
+        "CHRONIK_AGENT_HTTP_TOKEN_FILE",
+        "file containing the API token",
+    ),
 ];
 
 /// Writes the manual sections that clap does not generate: environment, files, exit status and examples.
 fn write_extra_sections(name: &str, out: &mut dyn io::Write) -> io::Result<()> {
     let owned = |rows: &[(&str, &str)]| -> Vec<(String, String)> {
-        rows.iter().map(|(term, meaning)| ((*term).to_owned(), (*meaning).to_owned())).collect()
+        rows.iter()
+            .map(|(term, meaning)| ((*term).to_owned(), (*meaning).to_owned()))
+            .collect()
     };
     let (variables, files) = if name.is_empty() {
-        let flags = FLAGS.iter().map(|flag| (flag.variable(), format!("the same as --{}", flag.name)));
+        let flags = FLAGS
+            .iter()
+            .map(|flag| (flag.variable(), format!("the same as --{}", flag.name)));
         (flags.collect(), owned(FILES))
     } else {
         (owned(VARIABLES), Vec::new())
     };
-    let codes = EXIT_CODES.iter().map(|(code, meaning)| (code.to_string(), (*meaning).to_owned()));
+    let codes = EXIT_CODES
+        .iter()
+        .map(|(code, meaning)| (code.to_string(), (*meaning).to_owned()));
     let examples = EXAMPLES.iter().filter(|(of, ..)| *of == name);
     let examples =
         examples.map(|(_, line, meaning)| (format!("chronik-agent {line}"), (*meaning).to_owned()));
@@ -109,7 +139,10 @@ fn write_extra_sections(name: &str, out: &mut dyn io::Write) -> io::Result<()> {
         ("ENVIRONMENT", variables),
         ("FILES", files),
         ("EXIT STATUS", codes.collect()),
-        ("EXAMPLES", first_steps.into_iter().chain(examples).collect()),
+        (
+            "EXAMPLES",
+            first_steps.into_iter().chain(examples).collect(),
+        ),
     ] {
         if !rows.is_empty() {
             roff.control("SH", [title]);

@@ -82,7 +82,9 @@ enum TagsSubcommand {
 }
 
 fn parse_tag(text: &str) -> Result<(TagKey, String), String> {
-    let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, such as zone=a")?;
+    let (key, value) = text
+        .split_once('=')
+        .ok_or("write KEY=VALUE, such as zone=a")?;
     Ok((parse_tag_key(key)?, value.to_owned()))
 }
 
@@ -99,26 +101,54 @@ pub(crate) async fn config(args: ConfigArgs, output: &mut Output<'_>) -> Result<
             print_changes(&client.parse(path, &response)?, output)
         }
         ConfigSubcommand::Set { at, log_level } => {
-            set(&at, &SetRequest { log_level: Some(log_level), ..SetRequest::default() }, output).await
+            set(
+                &at,
+                &SetRequest {
+                    log_level: Some(log_level),
+                    ..SetRequest::default()
+                },
+                output,
+            )
+            .await
         }
     }
 }
 
 pub(crate) async fn tags(args: TagsArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let (at, tags): (_, BTreeMap<_, _>) = match args.act {
-        TagsSubcommand::Set { at, tags } => {
-            (at, tags.into_iter().map(|(key, value)| (key, Some(value))).collect())
+        TagsSubcommand::Set { at, tags } => (
+            at,
+            tags.into_iter()
+                .map(|(key, value)| (key, Some(value)))
+                .collect(),
+        ),
+        TagsSubcommand::Unset { at, tags } => {
+            (at, tags.into_iter().map(|key| (key, None)).collect())
         }
-        TagsSubcommand::Unset { at, tags } => (at, tags.into_iter().map(|key| (key, None)).collect()),
     };
-    set(&at, &SetRequest { tags, ..SetRequest::default() }, output).await
+    set(
+        &at,
+        &SetRequest {
+            tags,
+            ..SetRequest::default()
+        },
+        output,
+    )
+    .await
 }
 
-async fn set(at: &ApiFlags, request: &SetRequest, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+async fn set(
+    at: &ApiFlags,
+    request: &SetRequest,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
     print_changes(&at.client()?.post("/v1/config/set", request).await?, output)
 }
 
-fn print_changes(changed: &ConfigChangeResponse, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+fn print_changes(
+    changed: &ConfigChangeResponse,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
     for change in &changed.changes {
         writeln!(output.out, "{}", change.text)?;
     }
@@ -136,10 +166,18 @@ async fn show(at: &ApiFlags, format: Format, output: &mut Output<'_>) -> Result<
         return Ok(Outcome::Done);
     }
     let Configuration { settings, .. } = client.parse(path, &response)?;
-    let shown = |values: &[String]| if values.is_empty() { "-".to_owned() } else { values.join(", ") };
+    let shown = |values: &[String]| {
+        if values.is_empty() {
+            "-".to_owned()
+        } else {
+            values.join(", ")
+        }
+    };
     let mut rows = vec![["FLAG", "VALUE", "FROM"].map(str::to_owned).to_vec()];
     for setting in settings {
-        let waits = setting.after_restart.map(|next| format!("; {} after a restart", shown(&next)));
+        let waits = setting
+            .after_restart
+            .map(|next| format!("; {} after a restart", shown(&next)));
         let origin = setting.origin + &waits.unwrap_or_default();
         rows.push(vec![setting.flag, shown(&setting.values), origin]);
     }

@@ -25,15 +25,24 @@ pub(crate) struct CopyBinaryArgs {
 }
 
 pub(crate) fn run(args: &CopyBinaryArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
-    let target = if args.path.is_dir() { args.path.join("chronik-agent") } else { args.path.clone() };
+    let target = if args.path.is_dir() {
+        args.path.join("chronik-agent")
+    } else {
+        args.path.clone()
+    };
     // The program is streamed, because an init container has little memory, and renamed, because it may be running.
     let temporary = atomic_file::temporary_path(&target);
     let copy = || -> io::Result<()> {
         fs::copy(std::env::current_exe()?, &temporary)?;
-        fs::set_permissions(&temporary, std::os::unix::fs::PermissionsExt::from_mode(MODE))?;
+        fs::set_permissions(
+            &temporary,
+            std::os::unix::fs::PermissionsExt::from_mode(MODE),
+        )?;
         fs::rename(&temporary, &target)
     };
-    let Err(error) = copy() else { return Ok(Outcome::Done) };
+    let Err(error) = copy() else {
+        return Ok(Outcome::Done);
+    };
     fs::remove_file(&temporary).ok();
     writeln!(
         output.err,

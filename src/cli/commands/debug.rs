@@ -63,8 +63,9 @@ pub(crate) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outc
     let mut bundle = Map::new();
     for path in BUNDLE_PATHS {
         let part = match client.get(path, Duration::ZERO).await {
-            Ok(response) => serde_json::from_slice(&response.body)
-                .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&response.body).into_owned())),
+            Ok(response) => serde_json::from_slice(&response.body).unwrap_or_else(|_| {
+                Value::String(String::from_utf8_lossy(&response.body).into_owned())
+            }),
             // Record a refusal in the bundle. For example, an agent without keys refuses `/v1/keys`.
             Err(ClientError::Refused { detail, .. }) => serde_json::json!({ "refused": detail }),
             Err(error) => return Err(error.into()),
@@ -78,7 +79,12 @@ pub(crate) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outc
         return Ok(Outcome::Done);
     }
     // Make the file private, because member names and addresses are sensitive too.
-    let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&file);
+    let opened = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&file);
     let written = opened.and_then(|mut opened| {
         // The mode above applies only to a new file. A device such as /dev/null keeps its own.
         if opened.metadata()?.is_file() {

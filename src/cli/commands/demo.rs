@@ -76,8 +76,14 @@ async fn watch(
     output: &mut Output<'_>,
     mut interrupt: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<(), CliError> {
-    let mut keys = if output.terminal { KeyPressReader::listen() } else { None };
-    let page = nodes.first().map(|node| format!("in a browser: http://{}/ui", node.http()));
+    let mut keys = if output.terminal {
+        KeyPressReader::listen()
+    } else {
+        None
+    };
+    let page = nodes
+        .first()
+        .map(|node| format!("in a browser: http://{}/ui", node.http()));
     let last = nodes.len().min(9);
     let hint = if keys.is_some() {
         format!("press {last} to kill node-{last}, and again to bring it back; q quits")
@@ -85,11 +91,17 @@ async fn watch(
         let victim = nodes.last().map_or(0, DemoHost::pid);
         format!("try `kill -9 {victim}` to see the others notice; Ctrl-C quits")
     };
-    let output_kind = if output.terminal { DemoOutputKind::Terminal } else { DemoOutputKind::Pipe };
+    let output_kind = if output.terminal {
+        DemoOutputKind::Terminal
+    } else {
+        DemoOutputKind::Pipe
+    };
     let mut screen = Screen::new(output_kind, page.into_iter().chain([hint]).collect());
     loop {
         if keys.is_none() && nodes.iter_mut().all(|node| node.exit_status().is_some()) {
-            let last = nodes.first().map_or_else(String::new, DemoHost::last_log_line);
+            let last = nodes
+                .first()
+                .map_or_else(String::new, DemoHost::last_log_line);
             return Err(DemoError::AllEnded(last).into());
         }
         // Race against the interrupt, so that Ctrl-C does not wait for a paused agent.
@@ -144,7 +156,11 @@ async fn collect_rows(nodes: &mut [DemoHost]) -> Vec<Row> {
     let mut rows = Vec::with_capacity(nodes.len());
     for node in nodes {
         let ended = node.exit_status();
-        let view = if ended.is_none() { fetch_status(node).await } else { None };
+        let view = if ended.is_none() {
+            fetch_status(node).await
+        } else {
+            None
+        };
         let unknown = || "-".to_owned();
         rows.push(Row {
             name: node.name.clone(),
@@ -153,8 +169,12 @@ async fn collect_rows(nodes: &mut [DemoHost]) -> Vec<Row> {
                 (None, Some(_)) => "running".to_owned(),
                 (None, None) => "unresponsive".to_owned(),
             },
-            sees: view.as_ref().map_or_else(unknown, |view| describe_members(&view.members)),
-            quorum: view.as_ref().map_or_else(unknown, |view| describe_quorum(&view.quorum)),
+            sees: view
+                .as_ref()
+                .map_or_else(unknown, |view| describe_members(&view.members)),
+            quorum: view
+                .as_ref()
+                .map_or_else(unknown, |view| describe_quorum(&view.quorum)),
             server: view.as_ref().map_or_else(unknown, describe_server),
         });
     }
@@ -164,7 +184,11 @@ async fn collect_rows(nodes: &mut [DemoHost]) -> Vec<Row> {
 fn describe_members(members: &api::Members) -> String {
     use MemberStatus::{Alive, Failed, Left, Suspect};
     let counts = [Alive, Suspect, Failed, Left].map(|status| {
-        let count = members.members.iter().filter(|member| member.status == status).count();
+        let count = members
+            .members
+            .iter()
+            .filter(|member| member.status == status)
+            .count();
         (count > 0).then(|| format!("{count} {status}"))
     });
     counts.into_iter().flatten().collect::<Vec<_>>().join(", ")
@@ -179,7 +203,10 @@ fn describe_quorum(quorum: &api::Quorum) -> String {
 fn describe_server(view: &DemoAgentStatus) -> String {
     match &view.myself.driver {
         Some(driver) if driver.answers => {
-            let leads = driver.leader.as_ref().is_some_and(|leader| leader.id == Some(view.myself.id));
+            let leads = driver
+                .leader
+                .as_ref()
+                .is_some_and(|leader| leader.id == Some(view.myself.id));
             if leads { "up (leader)" } else { "up" }.to_owned()
         }
         _ => match view.bootstrap.decision {
@@ -201,5 +228,7 @@ async fn stop(nodes: &mut [DemoHost]) {
         }
     };
     // A process that has not ended by then is killed when it is dropped.
-    tokio::time::timeout(LEAVE_WITHIN + Duration::from_secs(1), all).await.ok();
+    tokio::time::timeout(LEAVE_WITHIN + Duration::from_secs(1), all)
+        .await
+        .ok();
 }

@@ -79,7 +79,10 @@ pub(crate) async fn run(args: &DiscoverArgs, output: &mut Output<'_>) -> Result<
         writeln!(output.err, "warning: {doubt}")?;
     }
     let provider = spec.connect(DEFAULT_GOSSIP_PORT)?;
-    #[expect(clippy::disallowed_methods, reason = "the CLI is outside the sans-IO core")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the CLI is outside the sans-IO core"
+    )]
     let started = Instant::now();
     let seeds = provider.discover().await;
     let took = started.elapsed();
@@ -99,7 +102,11 @@ fn show(
     format: Option<Format>,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
-    let outcome = if seeds.addrs.is_empty() { Outcome::NothingMatched } else { Outcome::Done };
+    let outcome = if seeds.addrs.is_empty() {
+        Outcome::NothingMatched
+    } else {
+        Outcome::Done
+    };
     let as_table = match format {
         Some(Format::Json) => {
             let result = DiscoverJsonOutput {
@@ -109,7 +116,11 @@ fn show(
                 took_s: seconds(took),
                 valid_for_s: seeds.valid_for.map(seconds),
                 warnings: seeds.warnings,
-                instances: seeds.instances.iter().map(|(addr, instance)| (*addr, instance.into())).collect(),
+                instances: seeds
+                    .instances
+                    .iter()
+                    .map(|(addr, instance)| (*addr, instance.into()))
+                    .collect(),
             };
             writeln!(output.out, "{}", result.json())?;
             return Ok(outcome);
@@ -122,7 +133,9 @@ fn show(
         let mut row = vec![addr.to_string(), spec.provider().to_owned()];
         if knows_instances {
             let known = seeds.instances.get(addr);
-            let zone = known.and_then(|instance| instance.zone.clone()).unwrap_or_default();
+            let zone = known
+                .and_then(|instance| instance.zone.clone())
+                .unwrap_or_default();
             row.extend([
                 known.map_or_else(String::new, |it| it.id.clone()),
                 known.map_or_else(String::new, |it| it.state.clone()),
@@ -136,7 +149,9 @@ fn show(
         if knows_instances {
             heading.extend(["INSTANCE", "STATE", "ZONE"].map(str::to_owned));
         }
-        let rows: Vec<Vec<String>> = std::iter::once(heading).chain(seeds.addrs.iter().map(row)).collect();
+        let rows: Vec<Vec<String>> = std::iter::once(heading)
+            .chain(seeds.addrs.iter().map(row))
+            .collect();
         table::show(output, &rows)?;
     } else {
         for addr in &seeds.addrs {
@@ -150,8 +165,13 @@ fn show(
         1 => "1 address".to_owned(),
         count => format!("{count} addresses"),
     };
-    let validity =
-        seeds.valid_for.map_or_else(String::new, |valid| format!(", valid for {} s", seconds(valid)));
-    writeln!(output.err, "{count} from {spec} in {:.3} s{validity}", seconds(took))?;
+    let validity = seeds.valid_for.map_or_else(String::new, |valid| {
+        format!(", valid for {} s", seconds(valid))
+    });
+    writeln!(
+        output.err,
+        "{count} from {spec} in {:.3} s{validity}",
+        seconds(took)
+    )?;
     Ok(outcome)
 }

@@ -54,7 +54,11 @@ pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
     for (id, name) in found {
         let path = format!("/v1/members/{id}");
         let response: api::ForgetResponse = client.delete(&path).await?;
-        writeln!(output.out, "{name} is forgotten{}", describe_directive_scope(&client).await?)?;
+        writeln!(
+            output.out,
+            "{name} is forgotten{}",
+            describe_directive_scope(&client).await?
+        )?;
         if response.counts {
             writeln!(
                 output.err,
@@ -75,14 +79,23 @@ async fn find_voter(client: &Client, name: &str) -> Option<NodeId> {
 
 /// Resolves an id or name to the members to forget, each with a display label. The inner error explains an unknown or
 /// ambiguous name.
-async fn find(client: &Client, node: &str) -> Result<Result<Vec<(NodeId, String)>, String>, CliError> {
+async fn find(
+    client: &Client,
+    node: &str,
+) -> Result<Result<Vec<(NodeId, String)>, String>, CliError> {
     let members: api::Members = client.get_json("/v1/members").await?;
-    let id = node.parse().ok().map(|id| api::former_id::resolve(&members, id));
+    let id = node
+        .parse()
+        .ok()
+        .map(|id| api::former_id::resolve(&members, id));
     let is_match = |member: &&api::Member| member.name.as_str() == node || Some(member.id) == id;
     let matching: Vec<&api::Member> = members.members.iter().filter(is_match).collect();
     // Rebuilt hosts keep their names, so select all failed or left predecessors of the live member.
-    let inactive: Vec<&api::Member> =
-        matching.iter().copied().filter(|member| !member.status.is_active()).collect();
+    let inactive: Vec<&api::Member> = matching
+        .iter()
+        .copied()
+        .filter(|member| !member.status.is_active())
+        .collect();
     let named = |member: &&api::Member| (member.id, format!("{} ({})", member.name, member.id));
     Ok(match (matching.as_slice(), node.parse::<NodeId>()) {
         ([one], _) => Ok(vec![named(one)]),

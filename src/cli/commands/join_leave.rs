@@ -45,7 +45,11 @@ pub(crate) async fn join(args: JoinArgs, output: &mut Output<'_>) -> Result<Outc
             Some(error) => writeln!(output.out, "{} failed: {error}", result.addr)?,
         }
     }
-    Ok(if response.joined > 0 { Outcome::Done } else { Outcome::Failed })
+    Ok(if response.joined > 0 {
+        Outcome::Done
+    } else {
+        Outcome::Failed
+    })
 }
 
 /// The flags of `leave`.
@@ -73,13 +77,26 @@ pub struct LeaveArgs {
 /// `remove_server` removes the local server from its cluster, and returns false on a timeout.
 pub(crate) async fn leave(
     args: LeaveArgs,
-    remove_server: impl AsyncFnOnce(&Client, NodeId, Duration, &mut Output<'_>) -> Result<bool, CliError>,
+    remove_server: impl AsyncFnOnce(
+        &Client,
+        NodeId,
+        Duration,
+        &mut Output<'_>,
+    ) -> Result<bool, CliError>,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
-    if args.if_scaled_down && !client.get_json::<StatefulSetStatus>("/v1/statefulset").await?.scaled_down {
-        writeln!(output.out, "this pod is not being scaled down, so its server stays a member")?;
+    if args.if_scaled_down
+        && !client
+            .get_json::<StatefulSetStatus>("/v1/statefulset")
+            .await?
+            .scaled_down
+    {
+        writeln!(
+            output.out,
+            "this pod is not being scaled down, so its server stays a member"
+        )?;
         return Ok(Outcome::Done);
     }
     let removes_server = args.for_good || args.if_scaled_down;
@@ -116,7 +133,12 @@ pub(crate) async fn leave(
 
 /// Waits for a server that only its agent can tell to stop, and that might otherwise join again.
 async fn wait_for_stop(client: &Client) -> Result<(), ClientError> {
-    while client.get_json::<api::LocalAgentInfo>("/v1/self").await?.driver.is_some_and(|it| it.answers) {
+    while client
+        .get_json::<api::LocalAgentInfo>("/v1/self")
+        .await?
+        .driver
+        .is_some_and(|it| it.answers)
+    {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     Ok(())
@@ -135,7 +157,9 @@ pub struct HealthArgs {
 pub(crate) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let Some(what) = args.what else {
-        output.out.write_all(&client.get("/livez", Duration::ZERO).await?.body)?;
+        output
+            .out
+            .write_all(&client.get("/livez", Duration::ZERO).await?.body)?;
         return Ok(Outcome::Done);
     };
     match fetch_evidence(&client, what).await?.check(what) {
@@ -163,7 +187,11 @@ async fn fetch_evidence(client: &Client, what: HealthCheck) -> Result<HealthEvid
         ),
         is_voter: known.established && known.me.is_some_and(|me| me.voter),
         report: myself.server,
-        voters: if has_driver { Some(client.get_json("/v1/voters").await?) } else { None },
+        voters: if has_driver {
+            Some(client.get_json("/v1/voters").await?)
+        } else {
+            None
+        },
         status: match client.get_json("/v1/status").await {
             // Older agents do not have this route.
             Err(ClientError::Refused { status: 404, .. }) if what != HealthCheck::CaughtUp => None,

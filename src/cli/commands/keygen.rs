@@ -11,7 +11,10 @@ use crate::cli::{
 
 pub(crate) fn generate() -> Key {
     let mut bytes = Zeroizing::new([0; Key::LEN]);
-    #[expect(clippy::disallowed_methods, reason = "keys need a cryptographically secure RNG")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "keys need a cryptographically secure RNG"
+    )]
     rand::rng().fill_bytes(bytes.as_mut_slice());
     Key::new(bytes)
 }
@@ -19,7 +22,11 @@ pub(crate) fn generate() -> Key {
 pub(crate) fn run(output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let key = generate();
     if output.terminal {
-        writeln!(output.err, "key {}; keep it in a file that only the agent's user can read:", key.id())?;
+        writeln!(
+            output.err,
+            "key {}; keep it in a file that only the agent's user can read:",
+            key.id()
+        )?;
     }
     writeln!(output.out, "{}", *key.to_text())?;
     Ok(Outcome::Done)

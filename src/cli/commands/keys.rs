@@ -78,32 +78,61 @@ pub(crate) async fn run(args: KeysArgs, output: &mut Output<'_>) -> Result<Outco
         KeysSubcommand::List { at } => (at, "/v1/keys", None),
         KeysSubcommand::Install { at, file } => {
             let key = read_single_key(&file).map_err(|error| CliError::Key { file, error })?;
-            (at, "/v1/keys/install", Some(Zeroizing::new(json(&InstallRequest { key: key.to_string() }))))
+            (
+                at,
+                "/v1/keys/install",
+                Some(Zeroizing::new(json(&InstallRequest {
+                    key: key.to_string(),
+                }))),
+            )
         }
-        KeysSubcommand::Use { at, id } => {
-            (at, "/v1/keys/use", Some(Zeroizing::new(json(&KeyIdRequest { id }))))
-        }
-        KeysSubcommand::Remove { at, id } => {
-            (at, "/v1/keys/remove", Some(Zeroizing::new(json(&KeyIdRequest { id }))))
-        }
+        KeysSubcommand::Use { at, id } => (
+            at,
+            "/v1/keys/use",
+            Some(Zeroizing::new(json(&KeyIdRequest { id }))),
+        ),
+        KeysSubcommand::Remove { at, id } => (
+            at,
+            "/v1/keys/remove",
+            Some(Zeroizing::new(json(&KeyIdRequest { id }))),
+        ),
     };
     let client = at.client()?;
     let response = match body {
         None => client.get(path, Duration::ZERO).await?,
-        Some(body) => client.post_bytes(path, Bytes::copy_from_slice(&body)).await?,
+        Some(body) => {
+            client
+                .post_bytes(path, Bytes::copy_from_slice(&body))
+                .await?
+        }
     };
     let response: KeysResponse = client.parse(path, &response)?;
     show(&response, output)?;
-    Ok(if response.done { Outcome::Done } else { Outcome::Failed })
+    Ok(if response.done {
+        Outcome::Done
+    } else {
+        Outcome::Failed
+    })
 }
 
 fn show(response: &KeysResponse, output: &mut Output<'_>) -> io::Result<()> {
-    let head = ["NAME", "ADDRESS", "PRIMARY", "INSTALLED", "PROBLEM"].map(str::to_owned).to_vec();
+    let head = ["NAME", "ADDRESS", "PRIMARY", "INSTALLED", "PROBLEM"]
+        .map(str::to_owned)
+        .to_vec();
     let rows = response.members.iter().map(|member| {
-        let name = member.name.as_ref().map_or_else(|| member.id.to_string(), ToString::to_string);
+        let name = member
+            .name
+            .as_ref()
+            .map_or_else(|| member.id.to_string(), ToString::to_string);
         let sends = member.sends.clone().unwrap_or_default();
         let problem = member.error.clone().unwrap_or_default();
-        vec![name, member.addr.to_string(), sends, member.keys.join(" "), problem]
+        vec![
+            name,
+            member.addr.to_string(),
+            sends,
+            member.keys.join(" "),
+            problem,
+        ]
     });
     let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
     table::show(output, &rows)

@@ -62,40 +62,69 @@ pub(crate) enum MembersFormat {
 
 /// Returns a clap parser for the values of an enum, which lists each value with its meaning in the help text.
 pub(super) fn enum_parser<T: StringEnum + Send + Sync>() -> impl TypedValueParser<Value = T> {
-    let words = T::ALL.iter().map(|value| PossibleValue::new(value.word()).help(value.meaning()));
-    PossibleValuesParser::new(words).map(|word| T::named(&word).expect("clap accepts only the listed values"))
+    let words = T::ALL
+        .iter()
+        .map(|value| PossibleValue::new(value.word()).help(value.meaning()));
+    PossibleValuesParser::new(words)
+        .map(|word| T::named(&word).expect("clap accepts only the listed values"))
 }
 
 pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
-    let statuses = args.status.iter().map(|status| ("status", status.to_string()));
+    let statuses = args
+        .status
+        .iter()
+        .map(|status| ("status", status.to_string()));
     let roles = args.role.iter().map(|role| ("role", role.to_string()));
     let tags = args.tag.into_iter().map(|tag| ("tag", tag));
     let datacenters = args.datacenter.into_iter().map(|name| ("datacenter", name));
-    let path = with_query("/v1/members", statuses.chain(roles).chain(tags).chain(datacenters));
-    let format = if args.format == Some(MembersFormat::Json) { Format::Json } else { Format::Table };
+    let path = with_query(
+        "/v1/members",
+        statuses.chain(roles).chain(tags).chain(datacenters),
+    );
+    let format = if args.format == Some(MembersFormat::Json) {
+        Format::Json
+    } else {
+        Format::Table
+    };
     let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let members: api::VersionedMembers = client.parse(&path, response)?;
         let mut members = members.members;
         if matches!(args.format, None | Some(MembersFormat::Table)) {
-            members.iter_mut().for_each(|it| it.member.tags.retain(|key, _| !ReservedTag::is_internal(key)));
+            members.iter_mut().for_each(|it| {
+                it.member
+                    .tags
+                    .retain(|key, _| !ReservedTag::is_internal(key))
+            });
         }
         let members = &members;
         match args.format {
             Some(MembersFormat::Template) => {
-                let filled = render_per_member(args.template.as_deref().unwrap_or_default(), members);
-                writeln!(output.out, "{}", filled.map_err(CliError::Template)?.join("\n"))?;
+                let filled =
+                    render_per_member(args.template.as_deref().unwrap_or_default(), members);
+                writeln!(
+                    output.out,
+                    "{}",
+                    filled.map_err(CliError::Template)?.join("\n")
+                )?;
             }
             Some(MembersFormat::Wide) => table::show(output, &wide_rows(members))?,
             Some(MembersFormat::Table) => print_fitted_table(members, output)?,
             None if output.terminal => print_fitted_table(members, output)?,
             Some(MembersFormat::Json) | None => {
                 for member in members {
-                    let cells: Vec<_> = row(member).iter().map(|cell| shown(cell).into_owned()).collect();
+                    let cells: Vec<_> = row(member)
+                        .iter()
+                        .map(|cell| shown(cell).into_owned())
+                        .collect();
                     writeln!(output.out, "{}", cells.join("\t"))?;
                 }
             }
         }
-        Ok(if members.is_empty() { Outcome::NothingMatched } else { Outcome::Done })
+        Ok(if members.is_empty() {
+            Outcome::NothingMatched
+        } else {
+            Outcome::Done
+        })
     };
     args.view.run(&path, format, output, show).await
 }
@@ -112,9 +141,13 @@ fn print_fitted_table(members: &[VersionedMember], output: &mut Output<'_>) -> i
         return table::show(output, &wide);
     }
     let mut rows = wide;
-    rows.iter_mut().for_each(|row| _ = row.drain(WIDE_ONLY_COLUMNS));
+    rows.iter_mut()
+        .for_each(|row| _ = row.drain(WIDE_ONLY_COLUMNS));
     table::show(output, &rows)?;
-    writeln!(output.out, "\n* this agent. Ids, endpoints and tags: --format wide")
+    writeln!(
+        output.out,
+        "\n* this agent. Ids, endpoints and tags: --format wide"
+    )
 }
 
 /// Renders the template once per member. An undefined field is an error, because an empty value could make a script
@@ -127,20 +160,41 @@ pub(crate) fn render_per_member(
     environment.set_undefined_behavior(minijinja::UndefinedBehavior::Strict);
     let wrong = |error: minijinja::Error| format!("--template {template:?}: {error}");
     let parsed = environment.template_from_str(template).map_err(wrong)?;
-    members.iter().map(|member| parsed.render(minijinja::value::Serde(member)).map_err(wrong)).collect()
+    members
+        .iter()
+        .map(|member| {
+            parsed
+                .render(minijinja::value::Serde(member))
+                .map_err(wrong)
+        })
+        .collect()
 }
 
 /// The columns that a narrow terminal omits: endpoints, tags and id.
 const WIDE_ONLY_COLUMNS: Range<usize> = 7..10;
 
 fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
-    let heading = ["", "NAME", "ADDR", "STATUS", "FOR", "RTT", "ROLE", "ENDPOINTS", "TAGS", "ID", "VERSION"]
-        .map(str::to_owned);
+    let heading = [
+        "",
+        "NAME",
+        "ADDR",
+        "STATUS",
+        "FOR",
+        "RTT",
+        "ROLE",
+        "ENDPOINTS",
+        "TAGS",
+        "ID",
+        "VERSION",
+    ]
+    .map(str::to_owned);
     let row = |versioned: &VersionedMember| {
         let [name, addr, _, role, _, endpoints, tags, id, version] = row(versioned);
         let member = &versioned.member;
         let mark = if member.myself { "*" } else { "" }.to_owned();
-        let rtt = member.rtt_s.map_or_else(|| "-".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3));
+        let rtt = member
+            .rtt_s
+            .map_or_else(|| "-".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3));
         vec![
             mark,
             name,
@@ -155,7 +209,9 @@ fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
             version,
         ]
     };
-    std::iter::once(heading.to_vec()).chain(members.iter().map(row)).collect()
+    std::iter::once(heading.to_vec())
+        .chain(members.iter().map(row))
+        .collect()
 }
 
 /// Formats a member's status followed by any problems, such as `alive, degraded`.
@@ -163,18 +219,40 @@ fn format_status(member: &api::Member) -> String {
     let is_active = matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect);
     let problems = [
         (member.degraded, ", degraded"),
-        (is_active && member.server == Some(ServerState::Silent), ", server down"),
-        (is_active && member.reach == Some(Reach::Stream), ", TCP only"),
-        (is_active && member.reach == Some(Reach::Others), ", reachable only indirectly"),
+        (
+            is_active && member.server == Some(ServerState::Silent),
+            ", server down",
+        ),
+        (
+            is_active && member.reach == Some(Reach::Stream),
+            ", TCP only",
+        ),
+        (
+            is_active && member.reach == Some(Reach::Others),
+            ", reachable only indirectly",
+        ),
     ];
-    let problems = problems.iter().filter(|(applies, _)| *applies).map(|(_, label)| *label);
+    let problems = problems
+        .iter()
+        .filter(|(applies, _)| *applies)
+        .map(|(_, label)| *label);
     member.status.to_string() + &problems.collect::<String>()
 }
 
 /// Returns the columns of the tab-separated output. Scripts depend on the order, so add new columns last.
-fn row(VersionedMember { member, version, .. }: &VersionedMember) -> [String; 9] {
-    let endpoints = member.endpoints.iter().map(|(name, addr)| format!("{name}={addr}"));
-    let tags = member.tags.iter().map(|(key, value)| format!("{key}={value}"));
+fn row(
+    VersionedMember {
+        member, version, ..
+    }: &VersionedMember,
+) -> [String; 9] {
+    let endpoints = member
+        .endpoints
+        .iter()
+        .map(|(name, addr)| format!("{name}={addr}"));
+    let tags = member
+        .tags
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"));
     [
         member.name.to_string(),
         member.addr.to_string(),
@@ -190,5 +268,9 @@ fn row(VersionedMember { member, version, .. }: &VersionedMember) -> [String; 9]
 
 pub(crate) fn join_or_dash(items: impl Iterator<Item = String>) -> String {
     let items: Vec<String> = items.collect();
-    if items.is_empty() { "-".to_owned() } else { items.join(",") }
+    if items.is_empty() {
+        "-".to_owned()
+    } else {
+        items.join(",")
+    }
 }

@@ -42,16 +42,33 @@ pub(crate) async fn run(args: &MonitorArgs, output: &mut Output<'_>) -> Result<O
         let Events { index, notices } = client.parse(PATH, &response)?;
         // Up to release 0.5.0, a restarted agent numbers its events from 1 again.
         last = if index < last { 0 } else { last };
-        let is_old =
-            |event: &Event| since.map_or(event.past, |since| relative_time::since(event.notice.at) > since);
-        for event in notices.iter().filter(|event| event.notice.number > last && !is_old(event)) {
+        let is_old = |event: &Event| {
+            since.map_or(event.past, |since| {
+                relative_time::since(event.notice.at) > since
+            })
+        };
+        for event in notices
+            .iter()
+            .filter(|event| event.notice.number > last && !is_old(event))
+        {
             let notice = &event.notice;
             if output.terminal {
-                let remedy = notice.remedy.as_ref().map(|remedy| format!(": {remedy}")).unwrap_or_default();
+                let remedy = notice
+                    .remedy
+                    .as_ref()
+                    .map(|remedy| format!(": {remedy}"))
+                    .unwrap_or_default();
                 let text = notice.text.clone() + &remedy;
-                writeln!(output.out, "{:<10} {:<5} {}", ago(notice.at), notice.level, shown(&text))?;
+                writeln!(
+                    output.out,
+                    "{:<10} {:<5} {}",
+                    ago(notice.at),
+                    notice.level,
+                    shown(&text)
+                )?;
             } else {
-                let line = serde_json::to_string(event).expect("a notice contains only strings and numbers");
+                let line = serde_json::to_string(event)
+                    .expect("a notice contains only strings and numbers");
                 writeln!(output.out, "{line}")?;
             }
         }

@@ -27,18 +27,29 @@ pub struct ReachabilityArgs {
     format: Format,
 }
 
-pub(crate) async fn run(args: &ReachabilityArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+pub(crate) async fn run(
+    args: &ReachabilityArgs,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
     let (client, path) = (args.at.client()?, "/v1/reachability");
     let response = client.get(path, Duration::ZERO).await?;
     let Reachability { from, left_out } = client.parse(path, &response)?;
     let problems = describe_problems(&from);
-    let outcome = if problems.is_empty() { Outcome::Done } else { Outcome::Failed };
+    let outcome = if problems.is_empty() {
+        Outcome::Done
+    } else {
+        Outcome::Failed
+    };
     if args.format == Format::Json {
         output.out.write_all(&response.body)?;
         return Ok(outcome);
     }
     if problems.is_empty() {
-        writeln!(output.out, "All {} agents can reach each other over UDP and TCP.", from.len())?;
+        writeln!(
+            output.out,
+            "All {} agents can reach each other over UDP and TCP.",
+            from.len()
+        )?;
     }
     for problem in problems {
         writeln!(output.out, "{problem}")?;
@@ -47,13 +58,17 @@ pub(crate) async fn run(args: &ReachabilityArgs, output: &mut Output<'_>) -> Res
         writeln!(output.out, "{left_out} more agents were not queried.")?;
     }
     if from.len() <= MAX_MATRIX_AGENTS {
-        let heading =
-            ["FROM \\ TO".to_owned()].into_iter().chain(from.iter().map(|from| from.name.to_string()));
+        let heading = ["FROM \\ TO".to_owned()]
+            .into_iter()
+            .chain(from.iter().map(|from| from.name.to_string()));
         let row = |row: &Origin| {
             let cells = from.iter().map(|column| cell(row, column));
             [row.name.to_string()].into_iter().chain(cells).collect()
         };
-        let rows: Vec<Vec<String>> = [heading.collect()].into_iter().chain(from.iter().map(row)).collect();
+        let rows: Vec<Vec<String>> = [heading.collect()]
+            .into_iter()
+            .chain(from.iter().map(row))
+            .collect();
         writeln!(output.out)?;
         table::show(output, &rows)?;
     }
@@ -66,11 +81,19 @@ fn cell(from: &Origin, to: &Origin) -> String {
     }
     match from.to.iter().find(|target| target.id == to.id) {
         _ if !from.answers => "?".to_owned(),
-        Some(Target { by: Some(Transport::Udp), rtt_s, .. }) => {
-            rtt_s.map_or_else(|| "udp".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3))
-        }
-        Some(Target { by: Some(Transport::Tcp), .. }) => "tcp only".to_owned(),
-        Some(Target { by: Some(Transport::Others), .. }) => "indirect".to_owned(),
+        Some(Target {
+            by: Some(Transport::Udp),
+            rtt_s,
+            ..
+        }) => rtt_s.map_or_else(|| "udp".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3)),
+        Some(Target {
+            by: Some(Transport::Tcp),
+            ..
+        }) => "tcp only".to_owned(),
+        Some(Target {
+            by: Some(Transport::Others),
+            ..
+        }) => "indirect".to_owned(),
         Some(Target { by: None, .. }) => "not probed".to_owned(),
         None => "unreachable".to_owned(),
     }
@@ -99,8 +122,8 @@ fn describe_problems(agents: &[Origin]) -> Vec<String> {
                 Some(Some(Transport::Udp) | None) => None,
             });
             let bytes = target.and_then(|target| target.datagram_bytes);
-            if let Some(bytes) =
-                bytes.filter(|bytes| usize::try_from(*bytes).is_ok_and(|bytes| bytes < MAX_DATAGRAM))
+            if let Some(bytes) = bytes
+                .filter(|bytes| usize::try_from(*bytes).is_ok_and(|bytes| bytes < MAX_DATAGRAM))
             {
                 problems.push(format!(
                     "{name} can only send datagrams of {bytes} bytes to {other}, but gossip needs up \

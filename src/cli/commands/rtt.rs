@@ -47,7 +47,11 @@ pub(crate) async fn run(args: RttArgs, output: &mut Output<'_>) -> Result<Outcom
     };
     let path = with_query("/v1/rtt", pairs);
     let response = match client.get(&path, Duration::ZERO).await {
-        Err(ClientError::Refused { status: 404, detail, .. }) => {
+        Err(ClientError::Refused {
+            status: 404,
+            detail,
+            ..
+        }) => {
             writeln!(output.err, "{detail}")?;
             return Ok(Outcome::NothingMatched);
         }
@@ -72,7 +76,10 @@ pub(crate) async fn run(args: RttArgs, output: &mut Output<'_>) -> Result<Outcom
             RttBasis::Measured => writeln!(output.out, "{from} <-> {to}: {ms:.3} ms, measured")?,
             RttBasis::Estimated => {
                 let error = rtt.relative_error.unwrap_or(1.0) * 100.0;
-                writeln!(output.out, "{from} <-> {to}: {ms:.3} ms, estimated, within about {error:.0} %")?;
+                writeln!(
+                    output.out,
+                    "{from} <-> {to}: {ms:.3} ms, estimated, within about {error:.0} %"
+                )?;
             }
         }
     }

@@ -21,7 +21,11 @@ pub struct ShowArgs {
     format: Format,
 }
 
-pub(crate) async fn run(args: &ShowArgs, path: &str, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+pub(crate) async fn run(
+    args: &ShowArgs,
+    path: &str,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
     let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         table::show_fields(output, &client.parse(path, response)?)?;
         Ok(Outcome::Done)
@@ -36,7 +40,11 @@ pub(crate) async fn quorum(args: &ShowArgs, output: &mut Output<'_>) -> Result<O
         let quorum: api::Quorum = client.parse(path, response)?;
         writeln!(output.out, "{}\n", summary::quorum(&quorum))?;
         table::show_fields(output, &client.parse(path, response)?)?;
-        Ok(if quorum.has_quorum { Outcome::Done } else { Outcome::NothingMatched })
+        Ok(if quorum.has_quorum {
+            Outcome::Done
+        } else {
+            Outcome::NothingMatched
+        })
     };
     args.view.run(path, args.format, output, show).await
 }

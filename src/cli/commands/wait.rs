@@ -36,7 +36,10 @@ pub struct WaitArgs {
     /// `vote`: the local server is a voter.
     ///
     /// For the last three, a `conflict` decision ends the wait with exit code 1.
-    #[arg(long = "for", value_name = "joined|members=N|quorum|bootstrap|established|vote")]
+    #[arg(
+        long = "for",
+        value_name = "joined|members=N|quorum|bootstrap|established|vote"
+    )]
     what: Condition,
     /// How long to wait, including the time for the agent to start
     #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = humantime::parse_duration)]
@@ -49,7 +52,15 @@ pub struct WaitArgs {
 pub(crate) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let mut waiting = WaitProgress::new(Some(args.timeout), output);
-    let waited = args.what.wait(&client, &DecisionRequester::Server, Some(args.timeout), &mut waiting).await;
+    let waited = args
+        .what
+        .wait(
+            &client,
+            &DecisionRequester::Server,
+            Some(args.timeout),
+            &mut waiting,
+        )
+        .await;
     let response = match waited {
         Ok(ConditionWaitResult::Met(response)) => response,
         Ok(ConditionWaitResult::Conflict(why)) => {
@@ -61,9 +72,11 @@ pub(crate) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outc
         Err(error) => return Err(error.into()),
     };
     match args.format {
-        None if waiting.output.terminal => {
-            writeln!(output.out, "{}", shown(&summary(args.what, &client, &response)?))?
-        }
+        None if waiting.output.terminal => writeln!(
+            output.out,
+            "{}",
+            shown(&summary(args.what, &client, &response)?)
+        )?,
         None | Some(Format::Json) => output.out.write_all(&response.body)?,
         Some(Format::Table) => {
             table::show_fields(waiting.output, &client.parse(args.what.path(), &response)?)?
@@ -73,19 +86,31 @@ pub(crate) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outc
 }
 
 /// Summarises the response that met `condition` in one line.
-fn summary(condition: Condition, client: &Client, response: &RawApiResponse) -> Result<String, ClientError> {
+fn summary(
+    condition: Condition,
+    client: &Client,
+    response: &RawApiResponse,
+) -> Result<String, ClientError> {
     let path = condition.path();
     Ok(match condition {
         Condition::Joined => {
             let myself: api::LocalAgentInfo = client.parse(path, response)?;
-            format!("{} has joined gossip cluster {}.", myself.name, myself.cluster)
+            format!(
+                "{} has joined gossip cluster {}.",
+                myself.name, myself.cluster
+            )
         }
-        Condition::Members(_) => summary::members(&client.parse::<api::Members>(path, response)?.members),
+        Condition::Members(_) => {
+            summary::members(&client.parse::<api::Members>(path, response)?.members)
+        }
         Condition::Quorum => summary::quorum(&client.parse(path, response)?),
         Condition::Bootstrap => summary::bootstrap(&client.parse(path, response)?),
         Condition::Established | Condition::Vote => {
             let bootstrap: api::bootstrap::Bootstrap = client.parse(path, response)?;
-            let cluster = bootstrap.cluster_id.map(|id| id.to_string()).unwrap_or_default();
+            let cluster = bootstrap
+                .cluster_id
+                .map(|id| id.to_string())
+                .unwrap_or_default();
             if condition == Condition::Vote {
                 format!("The local server is a voter in cluster {cluster}.")
             } else {

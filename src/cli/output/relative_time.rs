@@ -16,12 +16,20 @@ pub(crate) fn since(time: Time) -> Duration {
 
 /// Formats `time` as `12s ago`, or as `in 12s` if it is in the future.
 pub(crate) fn ago(time: Time) -> String {
-    if time > now() { format!("in {}", age(time)) } else { format!("{} ago", age(time)) }
+    if time > now() {
+        format!("in {}", age(time))
+    } else {
+        format!("{} ago", age(time))
+    }
 }
 
 /// Formats `time` as `in 12s`, or as `now` if it has passed.
 pub(crate) fn until(time: Time) -> String {
-    if time > now() { ago(time) } else { "now".to_owned() }
+    if time > now() {
+        ago(time)
+    } else {
+        "now".to_owned()
+    }
 }
 
 /// Returns true if `time` is further ahead than clocks normally differ.
@@ -35,7 +43,10 @@ fn format_short_duration(duration: Duration) -> String {
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
-#[expect(clippy::disallowed_methods, reason = "the CLI is outside the sans-IO core")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the CLI is outside the sans-IO core"
+)]
 fn now() -> Time {
     // The conversion fails only for a clock outside the years -9999 to 9999.
     Time(SystemTime::now().try_into().unwrap_or_default())

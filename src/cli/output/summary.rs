@@ -13,18 +13,32 @@ use crate::{
 
 /// Summarises the quorum status, with the fix if quorum is lost.
 pub(crate) fn quorum(quorum: &Quorum) -> String {
-    let Quorum { voters, voters_alive: alive, required, missing, .. } = quorum;
+    let Quorum {
+        voters,
+        voters_alive: alive,
+        required,
+        missing,
+        ..
+    } = quorum;
     let count = match (alive, voters) {
         (1, 1) => "the only voter is alive".to_owned(),
         (alive, voters) if alive == voters => {
             format!("all {voters} voters are alive, and {required} are needed")
         }
         (1, voters) => format!("1 of {voters} voters is alive, and {required} are needed"),
-        (alive, voters) => format!("{alive} of {voters} voters are alive, and {required} are needed"),
+        (alive, voters) => {
+            format!("{alive} of {voters} voters are alive, and {required} are needed")
+        }
     };
-    let gone = missing.iter().map(|missing| format!("{} {}", missing.name, describe_missing_voter(missing)));
+    let gone = missing
+        .iter()
+        .map(|missing| format!("{} {}", missing.name, describe_missing_voter(missing)));
     let gone = gone.collect::<Vec<_>>().join(", ");
-    let gone = if gone.is_empty() { gone } else { format!(" {gone}.") };
+    let gone = if gone.is_empty() {
+        gone
+    } else {
+        format!(" {gone}.")
+    };
     match quorum.status {
         QuorumStatus::Quorate => format!("There is a quorum: {count}.{gone}"),
         QuorumStatus::Lost if quorum.stale => {
@@ -83,13 +97,21 @@ pub(crate) fn members(members: &[Member]) -> String {
         (alive, all) if alive == all => format!("All {all} members are alive"),
         (alive, all) => format!("{alive} of {all} members are alive"),
     };
-    for (status, word) in [(MemberStatus::Suspect, "suspected"), (MemberStatus::Failed, "failed")] {
-        let mut gone: Vec<_> =
-            with(status).map(|member| format!("{} for {}", member.name, age(member.since))).collect();
+    for (status, word) in [
+        (MemberStatus::Suspect, "suspected"),
+        (MemberStatus::Failed, "failed"),
+    ] {
+        let mut gone: Vec<_> = with(status)
+            .map(|member| format!("{} for {}", member.name, age(member.since)))
+            .collect();
         let more = gone.len().saturating_sub(3);
         gone.truncate(3);
         if !gone.is_empty() {
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+            let more = if more > 0 {
+                format!(" and {more} more")
+            } else {
+                String::new()
+            };
             message += &format!("; {word}: {}{more}", gone.join(", "));
         }
     }
@@ -98,12 +120,17 @@ pub(crate) fn members(members: &[Member]) -> String {
 
 /// Summarises the bootstrap decision and what to do next.
 pub(crate) fn bootstrap(response: &Bootstrap) -> String {
-    let cluster = response.cluster_id.map_or_else(String::new, |id| format!(" {id}"));
+    let cluster = response
+        .cluster_id
+        .map_or_else(String::new, |id| format!(" {id}"));
     let voters = response.voters.as_ref().map_or(0, Vec::len);
     let message = match response.decision {
         DecisionName::Wait => format!("The server must wait: {}.", response.why()),
         DecisionName::Conflict => {
-            format!("The server must not start because of a conflict: {}.", response.why())
+            format!(
+                "The server must not start because of a conflict: {}.",
+                response.why()
+            )
         }
         DecisionName::Bootstrap => {
             let founders = response.founders.as_ref().map_or(0, Vec::len);
@@ -124,7 +151,11 @@ pub(crate) fn bootstrap(response: &Bootstrap) -> String {
             format!("Cluster{cluster} exists: ask one of its {voters} voters to add this server.")
         }
     };
-    if response.reasons.is_empty() || matches!(response.decision, DecisionName::Wait | DecisionName::Conflict)
+    if response.reasons.is_empty()
+        || matches!(
+            response.decision,
+            DecisionName::Wait | DecisionName::Conflict
+        )
     {
         return message;
     }
@@ -166,18 +197,44 @@ mod tests {
              `systemctl start chronik-agent` on n2, n3, and start the server there."
         );
         let since = Some(Time("2026-01-01T00:00:00Z".parse().unwrap()));
-        let silent = UnavailableVoter { status: Some(MemberStatus::Alive), since, ..missing("n2") };
-        let lost = Quorum { missing: vec![silent], ..lost };
+        let silent = UnavailableVoter {
+            status: Some(MemberStatus::Alive),
+            since,
+            ..missing("n2")
+        };
+        let lost = Quorum {
+            missing: vec![silent],
+            ..lost
+        };
         let message = quorum(&lost);
-        assert!(message.contains(" n2 has been unresponsive for "), "{message}");
+        assert!(
+            message.contains(" n2 has been unresponsive for "),
+            "{message}"
+        );
         assert!(
             message.ends_with(" Start the server on n2, or restart it if it is already running."),
             "{message}"
         );
         let reasons = vec!["the agent at 10.0.0.2:7946 has this node's id".to_owned()];
-        let conflict = Quorum { status: QuorumStatus::Conflict, reasons, missing: vec![], ..lost };
-        assert_eq!(quorum(&conflict), "NO QUORUM: the agent at 10.0.0.2:7946 has this node's id.");
-        let back = Quorum { status: QuorumStatus::Quorate, voters_alive: 3, missing: vec![], ..lost };
-        assert_eq!(quorum(&back), "There is a quorum: all 3 voters are alive, and 2 are needed.");
+        let conflict = Quorum {
+            status: QuorumStatus::Conflict,
+            reasons,
+            missing: vec![],
+            ..lost
+        };
+        assert_eq!(
+            quorum(&conflict),
+            "NO QUORUM: the agent at 10.0.0.2:7946 has this node's id."
+        );
+        let back = Quorum {
+            status: QuorumStatus::Quorate,
+            voters_alive: 3,
+            missing: vec![],
+            ..lost
+        };
+        assert_eq!(
+            quorum(&back),
+            "There is a quorum: all 3 voters are alive, and 2 are needed."
+        );
     }
 }

@@ -30,14 +30,20 @@ pub(crate) fn width() -> u16 {
 
 /// Returns the width of the table without wrapping.
 pub(crate) fn natural_width(rows: &[Vec<String>]) -> usize {
-    format_aligned(rows, None).lines().map(|line| line.chars().count()).max().unwrap_or(0)
+    format_aligned(rows, None)
+        .lines()
+        .map(|line| line.chars().count())
+        .max()
+        .unwrap_or(0)
 }
 
 fn format_aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     if let Some(width) = width {
-        table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width);
+        table
+            .set_content_arrangement(ContentArrangement::Dynamic)
+            .set_width(width);
     }
     for row in rows {
         table.add_row(row.iter().map(|cell| shown(cell)));
@@ -59,7 +65,11 @@ fn flatten_fields(path: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
     match value {
         Value::Object(object) if !object.is_empty() => {
             for (key, value) in object {
-                let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+                let path = if path.is_empty() {
+                    key.clone()
+                } else {
+                    format!("{path}.{key}")
+                };
                 flatten_fields(&path, value, rows);
             }
         }
@@ -93,10 +103,16 @@ fn format_value(value: &Value) -> String {
         Value::Number(number) => number.to_string(),
         Value::String(text) => Time::try_from(text.clone()).map_or_else(|_| text.clone(), ago),
         Value::Array(items) if items.is_empty() => "-".to_owned(),
-        Value::Array(items) => items.iter().map(format_value).collect::<Vec<_>>().join(", "),
+        Value::Array(items) => items
+            .iter()
+            .map(format_value)
+            .collect::<Vec<_>>()
+            .join(", "),
         Value::Object(object) if object.is_empty() => "-".to_owned(),
         Value::Object(object) => {
-            let pairs = object.iter().map(|(key, value)| format!("{key}={}", format_value(value)));
+            let pairs = object
+                .iter()
+                .map(|(key, value)| format!("{key}={}", format_value(value)));
             pairs.collect::<Vec<_>>().join(" ")
         }
     }
@@ -113,7 +129,15 @@ mod tests {
             "missing": [{"name": "node-1", "since": "now"}], "limits": {"body_bytes": 7},
         });
         let (mut out, mut err) = (Vec::new(), Vec::new());
-        show_fields(&mut Output { out: &mut out, err: &mut err, terminal: false }, &value).unwrap();
+        show_fields(
+            &mut Output {
+                out: &mut out,
+                err: &mut err,
+                terminal: false,
+            },
+            &value,
+        )
+        .unwrap();
         let expected = [
             "status             lost",
             "expect             -",
@@ -126,14 +150,20 @@ mod tests {
             "missing.1.since    now",
             "limits.body_bytes  7",
         ];
-        assert_eq!(String::from_utf8(out).unwrap().lines().collect::<Vec<_>>(), expected);
+        assert_eq!(
+            String::from_utf8(out).unwrap().lines().collect::<Vec<_>>(),
+            expected
+        );
     }
 
     #[test]
     fn wraps_cells_on_narrow_terminal() {
         let rows = [vec!["field".to_owned(), "words that do not fit".to_owned()]];
         let text = format_aligned(&rows, Some(20));
-        assert!(text.lines().count() > 1 && text.lines().all(|line| line.len() <= 20), "{text}");
+        assert!(
+            text.lines().count() > 1 && text.lines().all(|line| line.len() <= 20),
+            "{text}"
+        );
         assert_eq!(format_aligned(&rows, None), "field  words that do not fit");
     }
 }

@@ -48,7 +48,10 @@ pub(crate) struct WaitProgress<'a, 'b> {
 
 impl<'a, 'b> WaitProgress<'a, 'b> {
     /// Starts a wait with an optional timeout.
-    #[expect(clippy::disallowed_methods, reason = "the CLI is outside the sans-IO core")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the CLI is outside the sans-IO core"
+    )]
     pub(crate) fn new(timeout: Option<Duration>, output: &'a mut Output<'b>) -> Self {
         let (since, started_at) = (SystemTime::now(), now());
         let reason = "the agent has not answered yet".to_owned();
@@ -67,7 +70,8 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
 
     /// Returns the remaining time, or `None` if there is no timeout.
     pub(crate) fn remaining(&self) -> Option<Duration> {
-        self.timeout.map(|timeout| timeout.saturating_sub(self.started_at.elapsed()))
+        self.timeout
+            .map(|timeout| timeout.saturating_sub(self.started_at.elapsed()))
     }
 
     /// Returns the time elapsed since the wait began.
@@ -118,7 +122,9 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
                     if self.fails_fast || self.is_expired() {
                         return Err(error);
                     }
-                    let pause = self.remaining().map_or(RETRY_INTERVAL, |left| left.min(RETRY_INTERVAL));
+                    let pause = self
+                        .remaining()
+                        .map_or(RETRY_INTERVAL, |left| left.min(RETRY_INTERVAL));
                     self.report_during(tokio::time::sleep(pause)).await;
                 }
                 result => return result,
@@ -133,7 +139,11 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
         let since = humantime::format_rfc3339_seconds(crate::snapshot::printable_time(self.since));
         let message = format!("waiting since {since}: {}", shown(&self.reason));
         let is_new = self.reason != self.printed_reason;
-        if is_new || self.extended_at.is_none_or(|at| at.elapsed() >= SYSTEMD_EXTENSION_INTERVAL) {
+        if is_new
+            || self
+                .extended_at
+                .is_none_or(|at| at.elapsed() >= SYSTEMD_EXTENSION_INTERVAL)
+        {
             systemd::ask_for_time(&message, SYSTEMD_EXTENSION);
             self.extended_at = Some(now());
         }
@@ -148,14 +158,22 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
     /// Prints a timeout message with the last reason for waiting.
     pub(crate) fn report_timeout(&mut self) -> io::Result<Outcome> {
         let timeout = humantime::format_duration(self.timeout.unwrap_or_default());
-        writeln!(self.output.err, "timed out after {timeout}: {}", self.reason)?;
+        writeln!(
+            self.output.err,
+            "timed out after {timeout}: {}",
+            self.reason
+        )?;
         Ok(Outcome::TimedOut)
     }
 
     /// Tells systemd that the server is about to start, and extends the unit's start timeout. `decision` is the name of
     /// the bootstrap decision, which is shown in the unit's status.
     pub(crate) fn notify_starting(&self, decision: &str, is_joining: bool) {
-        let time = if is_joining { JOIN_TIMEOUT } else { SERVER_START_TIMEOUT };
+        let time = if is_joining {
+            JOIN_TIMEOUT
+        } else {
+            SERVER_START_TIMEOUT
+        };
         systemd::ask_for_time(&format!("started: {decision}"), time);
     }
 }

@@ -46,7 +46,10 @@ impl WatchFlags {
         let client = self.at.client()?;
         let mut response = match client.get(path, Duration::ZERO).await {
             Err(ClientError::Refused { status: 503, .. }) if self.watch => {
-                let nothing = RawApiResponse { index: None, body: bytes::Bytes::new() };
+                let nothing = RawApiResponse {
+                    index: None,
+                    body: bytes::Bytes::new(),
+                };
                 next_response(&client, path, &nothing, output).await?
             }
             response => response?,
@@ -62,7 +65,11 @@ impl WatchFlags {
                     show(
                         &client,
                         &response,
-                        &mut Output { out: &mut std::io::sink(), err: output.err, terminal: false },
+                        &mut Output {
+                            out: &mut std::io::sink(),
+                            err: output.err,
+                            terminal: false,
+                        },
                     )?
                 }
                 Format::Table => show(&client, &response, output)?,
@@ -84,7 +91,11 @@ pub(crate) async fn next_response(
     last: &RawApiResponse,
     output: &mut Output<'_>,
 ) -> Result<RawApiResponse, ClientError> {
-    let wait = if output.terminal { REFRESH_INTERVAL } else { LONG_POLL_DURATION };
+    let wait = if output.terminal {
+        REFRESH_INTERVAL
+    } else {
+        LONG_POLL_DURATION
+    };
     let separator = if path.contains('?') { '&' } else { '?' };
     let mut disconnected = false;
     loop {

@@ -32,16 +32,18 @@ impl AbsenceTimers {
     /// Updates the timers from a new observation of the cluster. A member's timer keeps running while that member is
     /// still dead or has still not started, and is cleared otherwise.
     pub(super) fn observe(&mut self, observation: &ClusterObservation, now: Instant) {
-        let is_fresh =
-            self.last_observed.is_some_and(|last| now.saturating_duration_since(last) <= MAX_OBSERVATION_GAP);
+        let is_fresh = self
+            .last_observed
+            .is_some_and(|last| now.saturating_duration_since(last) <= MAX_OBSERVATION_GAP);
         if !is_fresh {
             self.dead.clear();
             self.not_up.clear();
         }
         self.last_observed = Some(now);
         let not_up = std::mem::take(&mut self.not_up);
-        let is_gone =
-            |_: &ServerId, member: &ClusterMemberEntry| member.is_voter && observation.is_dead(member);
+        let is_gone = |_: &ServerId, member: &ClusterMemberEntry| {
+            member.is_voter && observation.is_dead(member)
+        };
         // A voter that was seen as never started keeps that status until it is up, even if its agent reports a start in
         // the meantime.
         let is_not_up = |id: &ServerId, member: &ClusterMemberEntry| {
@@ -60,8 +62,13 @@ impl AbsenceTimers {
                 && now.saturating_duration_since(*seen) < STABILISATION_TIME
         });
         for (id, _) in observation.learners() {
-            let Some(since) = self.not_up.get_mut(id) else { continue };
-            *since = self.learner_outages.get(id).map_or(*since, |(first, _)| *first);
+            let Some(since) = self.not_up.get_mut(id) else {
+                continue;
+            };
+            *since = self
+                .learner_outages
+                .get(id)
+                .map_or(*since, |(first, _)| *first);
             self.learner_outages.insert(id.clone(), (*since, now));
         }
     }
@@ -85,6 +92,12 @@ fn carry_over_timers(
     now: Instant,
     is: impl Fn(&ServerId, &ClusterMemberEntry) -> bool,
 ) -> BTreeMap<ServerId, Instant> {
-    let members = observation.list.members.iter().filter(|(id, member)| is(id, member));
-    members.map(|(id, _)| (id.clone(), before.get(id).copied().unwrap_or(now))).collect()
+    let members = observation
+        .list
+        .members
+        .iter()
+        .filter(|(id, member)| is(id, member));
+    members
+        .map(|(id, _)| (id.clone(), before.get(id).copied().unwrap_or(now)))
+        .collect()
 }

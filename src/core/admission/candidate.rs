@@ -30,7 +30,12 @@ pub(crate) enum Timeout {
 
 impl From<Change> for Candidate {
     fn from(change: Change) -> Self {
-        Self { change, removes: None, replacement: None, wait: Timeout::None }
+        Self {
+            change,
+            removes: None,
+            replacement: None,
+            wait: Timeout::None,
+        }
     }
 }
 

@@ -40,7 +40,11 @@ pub(crate) struct Decider {
 
 impl Decider {
     /// Updates the timers, and returns every allowed change: those that need no wait, then the others by due time.
-    pub(crate) fn schedule(&mut self, observation: &ClusterObservation, now: Instant) -> Vec<Scheduled> {
+    pub(crate) fn schedule(
+        &mut self,
+        observation: &ClusterObservation,
+        now: Instant,
+    ) -> Vec<Scheduled> {
         // No failure timer runs for a member that may be up.
         let optimistic = self.facts.safeguards.assume_up(observation);
         self.timers.observe(&optimistic, now);
@@ -54,8 +58,14 @@ impl Decider {
                 .collect::<Vec<_>>()
         });
         let in_both = |one: Scheduled| {
-            let other = if_up.iter().find(|other| other.candidate.change == one.candidate.change)?;
-            Some(if other.due > one.due { other.clone() } else { one })
+            let other = if_up
+                .iter()
+                .find(|other| other.candidate.change == one.candidate.change)?;
+            Some(if other.due > one.due {
+                other.clone()
+            } else {
+                one
+            })
         };
         let mut allowed: Vec<_> = if_down.into_iter().filter_map(in_both).collect();
         allowed.sort_by_key(|it| (it.candidate.wait != Timeout::None, it.due));
@@ -69,23 +79,30 @@ impl Decider {
         observation: &ClusterObservation,
         now: Instant,
     ) -> (PolicyOutcome, BTreeMap<NodeId, Hold>) {
-        let (mut outcome, mut holds) =
-            (self.policy(observation, now).outcome_for(step.clone()), BTreeMap::new());
+        let (mut outcome, mut holds) = (
+            self.policy(observation, now).outcome_for(step.clone()),
+            BTreeMap::new(),
+        );
         if let Some(hold) = self.facts.safeguards.unknown_hold(observation) {
             let optimistic = self.facts.safeguards.assume_up(observation);
             let waits_if_up = self.policy(&optimistic, now).outcome_for(step).waits;
-            let uncertain = outcome.waits.extract_if(.., |node, wait| waits_if_up.get(node) != Some(wait));
+            let uncertain = outcome
+                .waits
+                .extract_if(.., |node, wait| waits_if_up.get(node) != Some(wait));
             holds.extend(uncertain.map(|(node, _)| (node, hold.clone())));
         }
         for (node, hold) in self.facts.unfit.iter().filter(|(node, _)| {
-            observation.member_of(**node).is_none() || self.facts.promotion_hold(Some(**node)).is_some()
+            observation.member_of(**node).is_none()
+                || self.facts.promotion_hold(Some(**node)).is_some()
         }) {
             holds.extend(outcome.waits.remove(node).map(|_| (*node, hold.clone())));
         }
         let policy = self.policy(observation, now);
         for (node, agent) in policy.joiners() {
             let hold = match outcome.waits.get(&node) {
-                Some(MembershipWaitReason::InLine) => pinned::reassignment(&policy, &agent.name, false),
+                Some(MembershipWaitReason::InLine) => {
+                    pinned::reassignment(&policy, &agent.name, false)
+                }
                 Some(
                     MembershipWaitReason::VoterToReplace { voter, .. }
                     | MembershipWaitReason::VoterDown { voter },
@@ -108,12 +125,16 @@ impl Decider {
         now: Instant,
     ) -> Option<String> {
         let policy = self.policy(observation, now);
-        if !policy.is_repair_enabled() || !policy.tally.has_quorum() || self.timers.not_up_since(id).is_some()
+        if !policy.is_repair_enabled()
+            || !policy.tally.has_quorum()
+            || self.timers.not_up_since(id).is_some()
         {
             return None;
         }
         match (RepairRules { policy }).repair(id, observation.list.members.get(id)?) {
-            Ok(candidate) => guard::check(&policy, &candidate.change).err().map(|wait| wait.sentence()),
+            Ok(candidate) => guard::check(&policy, &candidate.change)
+                .err()
+                .map(|wait| wait.sentence()),
             Err(why) => Some(why.to_owned()),
         }
     }
@@ -129,17 +150,25 @@ impl Decider {
     }
 
     /// Names the data that `change` gives up.
-    pub(crate) fn data_given_up(&self, change: &Change, observation: &ClusterObservation) -> Option<String> {
+    pub(crate) fn data_given_up(
+        &self,
+        change: &Change,
+        observation: &ClusterObservation,
+    ) -> Option<String> {
         if let Some((id, ..)) = pinned::takeover(change, observation) {
             return self.facts.placement.at_risk_in_takeover(id);
         }
         if self.facts.placement.is_pinned {
             return self.facts.placement.all_data();
         }
-        let (Change::Remove(removed, _) | Change::RemoveAndPromote { voter: removed, .. }) = change else {
+        let (Change::Remove(removed, _) | Change::RemoveAndPromote { voter: removed, .. }) = change
+        else {
             return None;
         };
-        self.facts.placement.at_risk(&removed.id, observation.list.members.get(&removed.id)?.is_up())
+        self.facts.placement.at_risk(
+            &removed.id,
+            observation.list.members.get(&removed.id)?.is_up(),
+        )
     }
 
     /// Returns the running voter that a layout change would remove, and why its data prevents that.
@@ -168,9 +197,13 @@ impl Decider {
         {
             return Err(hold);
         }
-        let [if_up, if_down] =
-            [&optimistic, observation].map(|it| RequestPlanner::new(self.policy(it, now)).evaluate(request));
-        let added = if let OperatorRequest::Add(node) = request { Some(*node) } else { None };
+        let [if_up, if_down] = [&optimistic, observation]
+            .map(|it| RequestPlanner::new(self.policy(it, now)).evaluate(request));
+        let added = if let OperatorRequest::Add(node) = request {
+            Some(*node)
+        } else {
+            None
+        };
         let incompatible = self.facts.promotion_hold(added);
         let hold = match (&if_up, &if_down) {
             // With two unknown members, the request could remove the one that is up and keep the one that is down.
@@ -215,7 +248,11 @@ impl Decider {
                 && !self.facts.is_in_maintenance(voter)
                 && self.facts.placement.at_risk(id, false).is_none()
         };
-        observation.voters().filter(|(id, voter)| may_go(id, voter)).map(|(id, _)| id.clone()).collect()
+        observation
+            .voters()
+            .filter(|(id, voter)| may_go(id, voter))
+            .map(|(id, _)| id.clone())
+            .collect()
     }
 
     /// Counts a repair that has been applied towards the rate limit.

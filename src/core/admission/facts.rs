@@ -62,12 +62,16 @@ pub(crate) struct LearnerFacts {
 impl Facts {
     /// Returns true if the member has the maintenance turn or is defragmenting, and so is expected back.
     pub(crate) fn is_in_maintenance(&self, member: &ClusterMemberEntry) -> bool {
-        member.node.is_some_and(|node| self.turn == Some(node) || self.defragmenting.contains(&node))
+        member
+            .node
+            .is_some_and(|node| self.turn == Some(node) || self.defragmenting.contains(&node))
     }
 
     /// Returns the hold on an agent whose server must not vote, because of its version or its data.
     pub(super) fn promotion_hold(&self, node: Option<NodeId>) -> Option<&Hold> {
-        self.unfit.get(&node?).filter(|it| matches!(it, Hold::IncompatibleVersion(_) | Hold::DataDiffers))
+        self.unfit
+            .get(&node?)
+            .filter(|it| matches!(it, Hold::IncompatibleVersion(_) | Hold::DataDiffers))
     }
 }
 

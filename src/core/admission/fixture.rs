@@ -12,17 +12,29 @@ use crate::{
 };
 
 /// Capabilities of etcd: at most one learner, and no new learner while a voter is down.
-pub(crate) const ETCD: ReconfigCapabilities =
-    ReconfigCapabilities { learner_room: 1, can_swap: false, admits_beside_the_dead: false };
+pub(crate) const ETCD: ReconfigCapabilities = ReconfigCapabilities {
+    learner_room: 1,
+    can_swap: false,
+    admits_beside_the_dead: false,
+};
 /// Capabilities of ZooKeeper: unlimited learners, and atomic removal plus promotion.
-pub(crate) const ZOOKEEPER: ReconfigCapabilities =
-    ReconfigCapabilities { learner_room: usize::MAX, can_swap: true, admits_beside_the_dead: true };
+pub(crate) const ZOOKEEPER: ReconfigCapabilities = ReconfigCapabilities {
+    learner_room: usize::MAX,
+    can_swap: true,
+    admits_beside_the_dead: true,
+};
 /// Capabilities of Chronik: no learners.
-pub(crate) const CHRONIK: ReconfigCapabilities =
-    ReconfigCapabilities { learner_room: 0, can_swap: false, admits_beside_the_dead: true };
+pub(crate) const CHRONIK: ReconfigCapabilities = ReconfigCapabilities {
+    learner_room: 0,
+    can_swap: false,
+    admits_beside_the_dead: true,
+};
 
 /// Returns an arbitrary start time for a test.
-#[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests need an arbitrary start time"
+)]
 pub(crate) fn start() -> Instant {
     Instant::now()
 }
@@ -55,7 +67,11 @@ pub(crate) fn agent(server: usize, state: AgentServerState) -> Agent {
 }
 
 /// Returns a member list entry that is linked to the agent with the same index.
-pub(crate) fn member_entry(server: usize, is_voter: bool, seen: ObservedHealth) -> ClusterMemberEntry {
+pub(crate) fn member_entry(
+    server: usize,
+    is_voter: bool,
+    seen: ObservedHealth,
+) -> ClusterMemberEntry {
     ClusterMemberEntry {
         name: letter(server),
         node: Some(id(server)),
@@ -68,12 +84,33 @@ pub(crate) fn member_entry(server: usize, is_voter: bool, seen: ObservedHealth) 
 }
 
 /// Returns an observation of `voters` running voters and `joiners` waiting servers, with a gossip encryption key set.
-pub(crate) fn look(kind: ReconfigCapabilities, voters: usize, joiners: usize) -> ClusterObservation {
-    let member_of = |server| (member(server), member_entry(server, true, ObservedHealth::CaughtUp));
-    let state = |server| if server < voters { AgentServerState::Begun } else { AgentServerState::Waiting };
+pub(crate) fn look(
+    kind: ReconfigCapabilities,
+    voters: usize,
+    joiners: usize,
+) -> ClusterObservation {
+    let member_of = |server| {
+        (
+            member(server),
+            member_entry(server, true, ObservedHealth::CaughtUp),
+        )
+    };
+    let state = |server| {
+        if server < voters {
+            AgentServerState::Begun
+        } else {
+            AgentServerState::Waiting
+        }
+    };
     ClusterObservation {
-        list: ClusterMemberList { kind, version: Some(7), members: (0..voters).map(member_of).collect() },
-        agents: (0..voters + joiners).map(|server| (id(server), agent(server, state(server)))).collect(),
+        list: ClusterMemberList {
+            kind,
+            version: Some(7),
+            members: (0..voters).map(member_of).collect(),
+        },
+        agents: (0..voters + joiners)
+            .map(|server| (id(server), agent(server, state(server))))
+            .collect(),
         settings: Settings {
             voters: None,
             founders: voters,
@@ -86,7 +123,12 @@ pub(crate) fn look(kind: ReconfigCapabilities, voters: usize, joiners: usize) ->
 
 /// Marks a member as unreachable from the leader. If `is_gone`, all agents also see its agent as having left.
 pub(crate) fn mark_down(observation: &mut ClusterObservation, server: usize, is_gone: bool) {
-    observation.list.members.get_mut(&member(server)).unwrap().seen = ObservedHealth::Down;
+    observation
+        .list
+        .members
+        .get_mut(&member(server))
+        .unwrap()
+        .seen = ObservedHealth::Down;
     if is_gone {
         observation.agents.get_mut(&id(server)).unwrap().life =
             AgentLiveness::AwayForAll(AbsenceReason::Left);

@@ -26,15 +26,19 @@ pub(super) const WORSE_SPREAD: &str =
 ///
 /// # Errors
 /// Returns the reason why the change must wait.
-pub(super) fn check(policy: &PolicyEvaluator<'_>, change: &Change) -> Result<(), MembershipWaitReason> {
+pub(super) fn check(
+    policy: &PolicyEvaluator<'_>,
+    change: &Change,
+) -> Result<(), MembershipWaitReason> {
     let (members, tally) = (&policy.observation.list.members, policy.tally);
     policy.check_quorum()?;
     match change {
         Change::AdmitLearner(_) => policy.check_can_add_learner(),
         Change::AdmitVoter(_) if pinned::takeover(change, policy.observation).is_some() => Ok(()),
         Change::AdmitVoter(_) => {
-            if let Some((id, late)) =
-                policy.first_not_started().filter(|_| policy.rules.has(Rule::OneAtATime))
+            if let Some((id, late)) = policy
+                .first_not_started()
+                .filter(|_| policy.rules.has(Rule::OneAtATime))
             {
                 return Err(policy.not_started_reason(id, late));
             }
@@ -46,18 +50,32 @@ pub(super) fn check(policy: &PolicyEvaluator<'_>, change: &Change) -> Result<(),
                 || !policy.rules.has(Rule::NewMajority);
             is_safe
                 .then_some(())
-                .ok_or(MembershipWaitReason::QuorumLost { up: tally.up, voters: tally.voters })
+                .ok_or(MembershipWaitReason::QuorumLost {
+                    up: tally.up,
+                    voters: tally.voters,
+                })
         }
         Change::Promote(_) => check_growth(policy),
         Change::Remove(removed, why) => check_removal(policy, &removed.id, *why),
         Change::RemoveAndPromote { voter, .. } => {
             check_ordinal_persisted(policy, &voter.id)?;
-            check_quorum(policy, tally.without_voter(members[&voter.id].is_up()).with_voter(true))
+            check_quorum(
+                policy,
+                tally
+                    .without_voter(members[&voter.id].is_up())
+                    .with_voter(true),
+            )
         }
         // The other voters must form a quorum, so that a wrong address cannot make the cluster unavailable.
         Change::UpdateAddress { member, .. } => {
             let counts = members[&member.id].is_voter && members[&member.id].is_up();
-            check_quorum(policy, VoterTally { up: tally.up - usize::from(counts), ..tally })
+            check_quorum(
+                policy,
+                VoterTally {
+                    up: tally.up - usize::from(counts),
+                    ..tally
+                },
+            )
         }
     }
 }
@@ -83,7 +101,10 @@ pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold
                 .unfit
                 .get(&joiner.node)
                 .filter(|it| {
-                    matches!(it, Hold::NoDiskSpace { .. } | Hold::IncompatibleVersion(_) | Hold::DataDiffers)
+                    matches!(
+                        it,
+                        Hold::NoDiskSpace { .. } | Hold::IncompatibleVersion(_) | Hold::DataDiffers
+                    )
                 })
                 .cloned();
         }
@@ -96,8 +117,12 @@ pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold
     if !member.is_voter || !member.is_up() && !facts.safeguards.unknown.contains_key(removed) {
         return data_hold(policy, removed);
     }
-    let others = policy.observation.voters().filter(|(id, voter)| *id != removed && voter.is_up());
-    let (lagging, current): (Vec<_>, Vec<_>) = others.partition(|(id, _)| facts.lagging.contains(id));
+    let others = policy
+        .observation
+        .voters()
+        .filter(|(id, voter)| *id != removed && voter.is_up());
+    let (lagging, current): (Vec<_>, Vec<_>) =
+        others.partition(|(id, _)| facts.lagging.contains(id));
     let is_needed = current.len() + promoted < majority(policy.tally.voters - 1 + promoted);
     let lag = lagging
         .first()
@@ -121,20 +146,31 @@ fn turn_hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold> {
     let counts_on_it = match change {
         Change::AdmitLearner(_) | Change::UpdateAddress { .. } => false,
         Change::AdmitVoter(joiner) => is_counted || joiner.node == node,
-        Change::Promote(learner) | Change::RemoveAndPromote { learner, .. } => is_holder(&learner.id),
+        Change::Promote(learner) | Change::RemoveAndPromote { learner, .. } => {
+            is_holder(&learner.id)
+        }
         Change::Remove(removed, _) => {
-            let is_running = observation.voters().any(|(id, it)| *id == removed.id && it.is_up());
+            let is_running = observation
+                .voters()
+                .any(|(id, it)| *id == removed.id && it.is_up());
             is_counted && is_running && !is_holder(&removed.id)
         }
     };
-    counts_on_it.then_some(Hold::MaintenanceTurn(observation.agents.get(&node)?.name.clone()))
+    counts_on_it.then_some(Hold::MaintenanceTurn(
+        observation.agents.get(&node)?.name.clone(),
+    ))
 }
 
 /// Returns true if `candidate` would replace a member during its maintenance turn, although it may yet come back.
 pub(super) fn interrupts_turn(policy: &PolicyEvaluator<'_>, candidate: &Candidate) -> bool {
     candidate.removes.as_ref().is_some_and(|(member, cause)| {
-        policy.facts.is_in_maintenance(&policy.observation.list.members[&member.id])
-            && !matches!(cause, RepairCause::DataLost | RepairCause::InstanceTerminated)
+        policy
+            .facts
+            .is_in_maintenance(&policy.observation.list.members[&member.id])
+            && !matches!(
+                cause,
+                RepairCause::DataLost | RepairCause::InstanceTerminated
+            )
     })
 }
 
@@ -152,11 +188,23 @@ pub(super) fn data_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option<H
         Some(member) if emptied_host(policy, member).is_none() => Holder::Away,
         Some(_) | None => Holder::Gone,
     };
-    let data = policy.facts.placement.blocking(id, state).filter(|_| !policy.facts.accepts_data_loss)?;
+    let data = policy
+        .facts
+        .placement
+        .blocking(id, state)
+        .filter(|_| !policy.facts.accepts_data_loss)?;
     let member = named_member(id, members.get(id)?);
     Some(match state(id) {
-        Holder::Running => Hold::OnlyCopy { member, data, is_running: true },
-        Holder::Away => Hold::OnlyCopy { member, data, is_running: false },
+        Holder::Running => Hold::OnlyCopy {
+            member,
+            data,
+            is_running: true,
+        },
+        Holder::Away => Hold::OnlyCopy {
+            member,
+            data,
+            is_running: false,
+        },
         Holder::Gone => Hold::ReplicasUnavailable { member, data },
     })
 }
@@ -169,27 +217,45 @@ pub(super) fn emptied_host<'a>(
 ) -> Option<&'a Agent> {
     let observation = policy.observation;
     let is_emptied = |(node, agent): &(&NodeId, &Agent)| {
-        let is_empty =
-            agent.server == AgentServerState::Waiting && policy.facts.repair.empty_servers.contains(node);
+        let is_empty = agent.server == AgentServerState::Waiting
+            && policy.facts.repair.empty_servers.contains(node);
         let has_lost_data = if voter.node == Some(**node) {
             agent.server == AgentServerState::Lost || is_empty && voter.has_run == Some(true)
         } else {
             let is_at_address = voter.address.is_some() && voter.address == agent.address;
-            is_empty && is_at_address && observation.is_dead(voter) && observation.member_of(**node).is_none()
+            is_empty
+                && is_at_address
+                && observation.is_dead(voter)
+                && observation.member_of(**node).is_none()
         };
         has_lost_data && agent.is_alive() && agent.is_proven && agent.role == Role::Server
     };
-    observation.agents.iter().find(is_emptied).map(|(_, agent)| agent)
+    observation
+        .agents
+        .iter()
+        .find(is_emptied)
+        .map(|(_, agent)| agent)
 }
 
 /// Returns true if moving a vote between two agents would concentrate the voters on a host, in a zone or in a
 /// datacenter.
-pub(super) fn worsens_spread(policy: &PolicyEvaluator<'_>, from: Option<NodeId>, to: Option<NodeId>) -> bool {
+pub(super) fn worsens_spread(
+    policy: &PolicyEvaluator<'_>,
+    from: Option<NodeId>,
+    to: Option<NodeId>,
+) -> bool {
     policy.facts.failure_domains.iter().any(|domains| {
         let domain = |node: Option<NodeId>| domains.get(&node?);
-        let voters_in =
-            |name| policy.observation.voters().filter(|(_, it)| domain(it.node) == Some(name)).count();
-        domain(from).zip(domain(to)).is_some_and(|(from, to)| from != to && voters_in(to) >= voters_in(from))
+        let voters_in = |name| {
+            policy
+                .observation
+                .voters()
+                .filter(|(_, it)| domain(it.node) == Some(name))
+                .count()
+        };
+        domain(from)
+            .zip(domain(to))
+            .is_some_and(|(from, to)| from != to && voters_in(to) >= voters_in(from))
     })
 }
 
@@ -216,14 +282,26 @@ fn check_removal(
             && !tally.is_even()
             && policy.rules.has(Rule::NoLeaveWhileVoterDown)
         {
-            return Err(MembershipWaitReason::VoterDown { voter: named_member(down, voter) });
+            return Err(MembershipWaitReason::VoterDown {
+                voter: named_member(down, voter),
+            });
         }
     }
-    check_quorum(policy, if member.is_voter { tally.without_voter(member.is_up()) } else { tally })?;
+    check_quorum(
+        policy,
+        if member.is_voter {
+            tally.without_voter(member.is_up())
+        } else {
+            tally
+        },
+    )?;
     check_ordinal_persisted(policy, id)
 }
 
-fn check_quorum(policy: &PolicyEvaluator<'_>, tally: VoterTally) -> Result<(), MembershipWaitReason> {
+fn check_quorum(
+    policy: &PolicyEvaluator<'_>,
+    tally: VoterTally,
+) -> Result<(), MembershipWaitReason> {
     PolicyEvaluator { tally, ..*policy }.check_quorum()
 }
 
@@ -233,5 +311,7 @@ fn check_ordinal_persisted(
     removed: &ServerId,
 ) -> Result<(), MembershipWaitReason> {
     let observation = policy.observation;
-    observation.numbers.as_ref().map_or(Ok(()), |numbers| numbers.may_remove(&observation.list, removed))
+    observation.numbers.as_ref().map_or(Ok(()), |numbers| {
+        numbers.may_remove(&observation.list, removed)
+    })
 }

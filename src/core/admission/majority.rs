@@ -27,12 +27,18 @@ impl VoterTally {
 
     /// Returns the counts after removing one voter.
     pub(super) fn without_voter(self, voter_is_up: bool) -> Self {
-        Self { voters: self.voters.saturating_sub(1), up: self.up.saturating_sub(usize::from(voter_is_up)) }
+        Self {
+            voters: self.voters.saturating_sub(1),
+            up: self.up.saturating_sub(usize::from(voter_is_up)),
+        }
     }
 
     /// Returns the counts after adding one voter.
     pub(super) fn with_voter(self, voter_is_up: bool) -> Self {
-        Self { voters: self.voters.saturating_add(1), up: self.up.saturating_add(usize::from(voter_is_up)) }
+        Self {
+            voters: self.voters.saturating_add(1),
+            up: self.up.saturating_add(usize::from(voter_is_up)),
+        }
     }
 
     /// Returns how many more voters can fail without losing the quorum.
@@ -49,9 +55,24 @@ mod tests {
     fn even_voter_count_tolerates_no_more_failures_than_one_fewer() {
         let spare = |voters| VoterTally { voters, up: voters }.failures_tolerated();
         assert_eq!([1, 2, 3, 4, 5, 6, 7].map(spare), [0, 0, 1, 1, 2, 2, 3]);
-        assert!(!VoterTally { voters: 0, up: 0 }.has_quorum(), "an empty voter set has no quorum");
-        assert!(VoterTally { voters: 3, up: 3 }.without_voter(true).has_quorum());
-        assert!(!VoterTally { voters: 3, up: 2 }.without_voter(true).has_quorum());
-        assert!(!VoterTally { voters: 1, up: 1 }.with_voter(false).has_quorum());
+        assert!(
+            !VoterTally { voters: 0, up: 0 }.has_quorum(),
+            "an empty voter set has no quorum"
+        );
+        assert!(
+            VoterTally { voters: 3, up: 3 }
+                .without_voter(true)
+                .has_quorum()
+        );
+        assert!(
+            !VoterTally { voters: 3, up: 2 }
+                .without_voter(true)
+                .has_quorum()
+        );
+        assert!(
+            !VoterTally { voters: 1, up: 1 }
+                .with_voter(false)
+                .has_quorum()
+        );
     }
 }

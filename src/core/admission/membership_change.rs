@@ -98,7 +98,10 @@ impl fmt::Display for Change {
             Self::AdmitVoter(joiner) => write!(f, "admit {joiner} as a voter"),
             Self::Promote(learner) => write!(f, "promote {learner} to voter"),
             Self::Remove(member, Removal::NotUp) => {
-                write!(f, "remove {member}, which was added to the cluster but is not running")
+                write!(
+                    f,
+                    "remove {member}, which was added to the cluster but is not running"
+                )
             }
             Self::Remove(member, Removal::Gone) => write!(f, "remove {member}, which is gone"),
             Self::Remove(member, Removal::Leaves) => {

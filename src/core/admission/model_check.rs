@@ -72,10 +72,12 @@ fn explore(instance: &Instance) -> ExplorationSummary {
         if is_final && is_acceptable_final_state(instance, &state) {
             ends.push(number);
             let is = state.conditions();
-            if !is
-                .iter()
-                .any(|is| matches!(is, ModelServerCondition::DataLost | ModelServerCondition::ServerDown))
-            {
+            if !is.iter().any(|is| {
+                matches!(
+                    is,
+                    ModelServerCondition::DataLost | ModelServerCondition::ServerDown
+                )
+            }) {
                 min_running = min_running.min(is.iter().filter(|is| is.is_up()).count());
             }
         }
@@ -103,9 +105,13 @@ fn find_stuck_states(
     ends: Vec<usize>,
 ) -> Vec<usize> {
     let mut backward = vec![Vec::new(); states];
-    edges.iter().for_each(|(from, to)| backward[*to].push(*from));
+    edges
+        .iter()
+        .for_each(|(from, to)| backward[*to].push(*from));
     let mut has_end = vec![false; states];
-    lost.iter().chain(&ends).for_each(|state| has_end[*state] = true);
+    lost.iter()
+        .chain(&ends)
+        .for_each(|state| has_end[*state] = true);
     let mut queue = ends;
     while let Some(state) = queue.pop() {
         for before in &backward[state] {
@@ -115,7 +121,9 @@ fn find_stuck_states(
             }
         }
     }
-    (0..has_end.len()).filter(|state| !has_end[*state]).collect()
+    (0..has_end.len())
+        .filter(|state| !has_end[*state])
+        .collect()
 }
 
 /// Returns true if `state` is an acceptable final state: no server waits needlessly and no dead voter reduces fault
@@ -133,22 +141,33 @@ fn is_acceptable_final_state(instance: &Instance, state: &State) -> bool {
                 | ModelServerCondition::CatchingUp
         )
     });
-    let leaves =
-        voters > 1 && has(|is| is == ModelServerCondition::Leaving) && !has(ModelServerCondition::is_down);
+    let leaves = voters > 1
+        && has(|is| is == ModelServerCondition::Leaving)
+        && !has(ModelServerCondition::is_down);
     let can_repair = has(|is| is == ModelServerCondition::DataLost)
-        || has(|is| is == ModelServerCondition::ServerDown) && has(|is| is == ModelServerCondition::Learner);
+        || has(|is| is == ModelServerCondition::ServerDown)
+            && has(|is| is == ModelServerCondition::Learner);
     if instance.repairs && can_repair
         || has(ModelServerCondition::is_pending)
-        || has(|is| matches!(is, ModelServerCondition::Stopping | ModelServerCondition::DeadLearner))
+        || has(|is| {
+            matches!(
+                is,
+                ModelServerCondition::Stopping | ModelServerCondition::DeadLearner
+            )
+        })
         || leaves
     {
         return false;
     }
-    let needs_operator =
-        has(|is| matches!(is, ModelServerCondition::DataLost | ModelServerCondition::ServerDown))
-            || instance.never_replaced && has(ModelServerCondition::is_gone)
-            || !instance.has_learners && voters == 1;
+    let needs_operator = has(|is| {
+        matches!(
+            is,
+            ModelServerCondition::DataLost | ModelServerCondition::ServerDown
+        )
+    }) || instance.never_replaced && has(ModelServerCondition::is_gone)
+        || !instance.has_learners && voters == 1;
     let is_weakened = has(ModelServerCondition::is_gone) && voters.is_multiple_of(2);
     needs_operator
-        || !(waits && (voters < instance.max_voters() || has(ModelServerCondition::is_gone))) && !is_weakened
+        || !(waits && (voters < instance.max_voters() || has(ModelServerCondition::is_gone)))
+            && !is_weakened
 }

@@ -111,7 +111,11 @@ impl Rule {
 
 impl Rules {
     /// The production rule set, with every rule enabled.
-    pub(super) const ALL: Self = Self { disabled: None, disabled_repair: None, disabled_layout: None };
+    pub(super) const ALL: Self = Self {
+        disabled: None,
+        disabled_repair: None,
+        disabled_layout: None,
+    };
 
     /// Returns true if `rule` is enabled.
     pub(super) fn has(self, rule: Rule) -> bool {
@@ -121,6 +125,9 @@ impl Rules {
     /// Returns the rule set with `rule` disabled.
     #[cfg(test)]
     pub(super) const fn without(rule: Rule) -> Self {
-        Self { disabled: Some(rule), ..Self::ALL }
+        Self {
+            disabled: Some(rule),
+            ..Self::ALL
+        }
     }
 }

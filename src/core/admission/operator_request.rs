@@ -109,7 +109,9 @@ pub enum OperatorRequestRefused {
     #[error("member {0} is not in the cluster's member list: see `chronik-agent voters`")]
     NotListed(ServerId),
     /// The member to replace is not a voter.
-    #[error("{0} is not a voter, so it cannot be replaced: remove it with `chronik-agent voters remove {0}`")]
+    #[error(
+        "{0} is not a voter, so it cannot be replaced: remove it with `chronik-agent voters remove {0}`"
+    )]
     NoVoter(NamedMember),
     /// No empty server is waiting to replace the voter.
     #[error("no new server without data is waiting to replace {0}: start one with its agent, {hint}", hint = next_step_hint(.1))]
@@ -124,7 +126,11 @@ pub enum OperatorRequestRefused {
 pub struct HasGroupKey(pub bool);
 
 fn next_step_hint(key: &HasGroupKey) -> &'static str {
-    if key.0 { "then retry" } else { "then run `chronik-agent voters add NODE`" }
+    if key.0 {
+        "then retry"
+    } else {
+        "then run `chronik-agent voters add NODE`"
+    }
 }
 
 impl fmt::Display for PlannedStep {
@@ -134,7 +140,10 @@ impl fmt::Display for PlannedStep {
             Self::Votes(name) => write!(f, "promote {name} to voter once it has caught up"),
             Self::Admitted(name) => write!(f, "admit {name} as a voter"),
             Self::Swapped { voter, learner } => {
-                write!(f, "remove {voter} and promote {learner} once it has caught up")
+                write!(
+                    f,
+                    "remove {voter} and promote {learner} once it has caught up"
+                )
             }
         }
     }
@@ -144,14 +153,24 @@ impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Spare { before, after } => {
-                write!(f, "this step changes the number of failures tolerated from {before} to {after}")
+                write!(
+                    f,
+                    "this step changes the number of failures tolerated from {before} to {after}"
+                )
             }
             Self::Even { voters } => {
-                write!(f, "{voters} voters tolerate no more failures than {}", voters.saturating_sub(1))
+                write!(
+                    f,
+                    "{voters} voters tolerate no more failures than {}",
+                    voters.saturating_sub(1)
+                )
             }
             Self::Beyond { most: max } => write!(f, "this exceeds the --voters target of {max}"),
             Self::NoQuorumUntilUp(name) => {
-                write!(f, "after this step, the cluster has no quorum until the server of {name} is running")
+                write!(
+                    f,
+                    "after this step, the cluster has no quorum until the server of {name} is running"
+                )
             }
             Self::VoteAfter(wait) => {
                 write!(

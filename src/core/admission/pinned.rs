@@ -20,8 +20,19 @@ pub(crate) fn takeover<'a>(
     change: &'a Change,
     observation: &'a ClusterObservation,
 ) -> Option<(&'a ServerId, &'a ClusterMemberEntry, &'a JoiningServer)> {
-    let Change::AdmitVoter(joiner @ JoiningServer { number: Some(_), .. }) = change else { return None };
-    let (id, member) = observation.list.members.iter().find(|(_, it)| it.number == joiner.number)?;
+    let Change::AdmitVoter(
+        joiner @ JoiningServer {
+            number: Some(_), ..
+        },
+    ) = change
+    else {
+        return None;
+    };
+    let (id, member) = observation
+        .list
+        .members
+        .iter()
+        .find(|(_, it)| it.number == joiner.number)?;
     Some((id, member, joiner))
 }
 
@@ -31,7 +42,9 @@ pub(super) fn successor<'a>(
     policy: &PolicyEvaluator<'a>,
     voter: &ClusterMemberEntry,
 ) -> Option<(NodeId, &'a Agent)> {
-    let PolicyEvaluator { observation, facts, .. } = *policy;
+    let PolicyEvaluator {
+        observation, facts, ..
+    } = *policy;
     let has_key = observation.settings.has_group_key;
     let is_ready = |(node, agent): &(NodeId, &Agent)| {
         let is_free = if voter.node == Some(*node) {
@@ -49,33 +62,57 @@ pub(super) fn successor<'a>(
             && (agent.is_proven || !has_key)
             && !facts.unfit.contains_key(node)
     };
-    let ready = Vec::from_iter(observation.agents.iter().map(|(node, it)| (*node, it)).filter(is_ready));
+    let ready = Vec::from_iter(
+        observation
+            .agents
+            .iter()
+            .map(|(node, it)| (*node, it))
+            .filter(is_ready),
+    );
     let own = ready.iter().find(|(node, _)| voter.node == Some(*node));
-    let at_address = || ready.iter().find(|(_, it)| it.address.is_some() && it.address == voter.address);
-    own.or_else(at_address).or(ready.first().filter(|_| has_key || ready.len() == 1)).copied()
+    let at_address = || {
+        ready
+            .iter()
+            .find(|(_, it)| it.address.is_some() && it.address == voter.address)
+    };
+    own.or_else(at_address)
+        .or(ready.first().filter(|_| has_key || ready.len() == 1))
+        .copied()
 }
 
 /// Returns true if the voter's server cannot start by itself while the agents hand its ordinal over.
 fn is_stopped(observation: &ClusterObservation, voter: &ClusterMemberEntry) -> bool {
     let is_empty = |it: &Agent| matches!(it.server, AgentServerState::Lost);
-    observation.is_dead(voter) || !voter.is_up() && observation.agent_of(voter).is_some_and(is_empty)
+    observation.is_dead(voter)
+        || !voter.is_up() && observation.agent_of(voter).is_some_and(is_empty)
 }
 
 /// Returns why no consent lets a request replace this member yet. A running one is replaced as usual if there is no data.
 pub(super) fn replacement_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option<Hold> {
     let placement = &policy.facts.placement;
-    let voter = policy.observation.list.members.get(id).filter(|it| placement.is_pinned && it.is_voter)?;
+    let voter = policy
+        .observation
+        .list
+        .members
+        .get(id)
+        .filter(|it| placement.is_pinned && it.is_voter)?;
     if let Some(hold) = version_hold(policy) {
         return Some(hold);
     }
 
     let is_harmless = voter.is_up() && placement.all_data().is_none();
-    (!is_harmless && !is_stopped(policy.observation, voter)).then(|| Hold::MayRun(named_member(id, voter)))
+    (!is_harmless && !is_stopped(policy.observation, voter))
+        .then(|| Hold::MayRun(named_member(id, voter)))
 }
 
 /// Returns why the server's version allows no change, whatever an operator accepts.
 fn version_hold(policy: &PolicyEvaluator<'_>) -> Option<Hold> {
-    policy.facts.placement.unsupported.clone().map(Hold::UnsupportedVersion)
+    policy
+        .facts
+        .placement
+        .unsupported
+        .clone()
+        .map(Hold::UnsupportedVersion)
 }
 
 /// Returns why `change` needs consent.
@@ -118,7 +155,11 @@ pub(super) fn member_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option
 }
 
 /// Returns why the addition or removal of the server `name` needs consent.
-pub(super) fn reassignment(policy: &PolicyEvaluator<'_>, name: &str, is_removal: bool) -> Option<Hold> {
+pub(super) fn reassignment(
+    policy: &PolicyEvaluator<'_>,
+    name: &str,
+    is_removal: bool,
+) -> Option<Hold> {
     if let Some(hold) = version_hold(policy) {
         return Some(hold);
     }
@@ -129,5 +170,9 @@ pub(super) fn reassignment(policy: &PolicyEvaluator<'_>, name: &str, is_removal:
     }
 
     let data = placement.all_data()?;
-    Some(Hold::Reassignment { name: name.to_owned(), is_removal, data })
+    Some(Hold::Reassignment {
+        name: name.to_owned(),
+        is_removal,
+        data,
+    })
 }

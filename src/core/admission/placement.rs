@@ -83,12 +83,20 @@ impl<M> Default for Placement<M> {
 impl<M: Ord> Placement<M> {
     /// Creates a placement that lists all data.
     pub fn new(groups: Vec<ReplicaGroup<M>>, pending: Option<String>) -> Self {
-        Self { groups, pending, ..Self::default() }
+        Self {
+            groups,
+            pending,
+            ..Self::default()
+        }
     }
 
     /// Creates a placement in which any of `members` may hold anything.
     pub fn unknown(members: BTreeSet<M>, reason: String) -> Self {
-        Self { unlisted: members, pending: Some(reason), ..Self::default() }
+        Self {
+            unlisted: members,
+            pending: Some(reason),
+            ..Self::default()
+        }
     }
 
     /// Marks the placement of a server that finds its data by its member's ordinal, and reassigns all of it without regard
@@ -97,28 +105,41 @@ impl<M: Ord> Placement<M> {
     #[doc(hidden)]
     #[must_use]
     pub fn pinned(self) -> Self {
-        Self { is_pinned: true, ..self }
+        Self {
+            is_pinned: true,
+            ..self
+        }
     }
 
     /// Marks a pinned placement whose groups have replicas, and whose members share one list of them.
     #[doc(hidden)]
     #[must_use]
     pub fn replicated(self) -> Self {
-        Self { is_replicated: true, ..self }
+        Self {
+            is_replicated: true,
+            ..self
+        }
     }
 
     /// Marks a placement whose server has not finished listing its groups, so that any of `members` may hold others.
     #[doc(hidden)]
     #[must_use]
     pub fn unfinished(self, members: BTreeSet<M>) -> Self {
-        Self { unlisted: members, is_unfinished: true, ..self }
+        Self {
+            unlisted: members,
+            is_unfinished: true,
+            ..self
+        }
     }
 
     /// Forbids every membership change, with or without consent, because of the server's version.
     #[doc(hidden)]
     #[must_use]
     pub fn without_changes(self, reason: String) -> Self {
-        Self { unsupported: Some(reason), ..self }
+        Self {
+            unsupported: Some(reason),
+            ..self
+        }
     }
 
     /// Returns true if the server keeps one copy of all data, including what is yet to be written.
@@ -135,7 +156,12 @@ impl<M: Ord> Placement<M> {
     pub fn map<N: Ord>(&self, convert: impl Fn(&M) -> Option<N>) -> Placement<N> {
         let all = |members: &BTreeSet<M>| members.iter().filter_map(&convert).collect();
         let group = |it: &ReplicaGroup<M>| {
-            ReplicaGroup::new(it.name.clone(), it.redundancy, all(&it.holders), all(&it.current))
+            ReplicaGroup::new(
+                it.name.clone(),
+                it.redundancy,
+                all(&it.holders),
+                all(&it.current),
+            )
         };
         Placement {
             groups: self.groups.iter().map(group).collect(),
@@ -151,12 +177,20 @@ impl<M: Ord> Placement<M> {
     /// Names all data. Returns `None` only if there is known to be none.
     pub(super) fn all_data(&self) -> Option<String> {
         let unlisted = (!self.unlisted.is_empty()).then_some(UNLISTED);
-        summarize(self.groups.iter().map(|group| group.name.as_str()).chain(unlisted))
+        summarize(
+            self.groups
+                .iter()
+                .map(|group| group.name.as_str())
+                .chain(unlisted),
+        )
     }
 
     /// Names the data that the cluster may lose if `member` is removed.
     pub(super) fn at_risk(&self, member: &M, is_running: bool) -> Option<String> {
-        let groups = self.groups.iter().filter(|group| group.needs(member, is_running));
+        let groups = self
+            .groups
+            .iter()
+            .filter(|group| group.needs(member, is_running));
         let unlisted = self.unlisted.contains(member).then_some(UNLISTED);
         summarize(groups.map(|group| group.name.as_str()).chain(unlisted))
     }
@@ -164,7 +198,11 @@ impl<M: Ord> Placement<M> {
     /// Names the data that the cluster may lose if an empty server takes the ordinal of `member`. A replicating server
     /// must remove that member and add it again, which can reassign all data.
     pub(super) fn at_risk_in_takeover(&self, member: &M) -> Option<String> {
-        if self.is_replicated { self.all_data() } else { self.at_risk(member, false) }
+        if self.is_replicated {
+            self.all_data()
+        } else {
+            self.at_risk(member, false)
+        }
     }
 
     /// Names the data that would be safer if `member` stayed.
@@ -173,18 +211,34 @@ impl<M: Ord> Placement<M> {
             return self.at_risk(member, state(member) == Holder::Running);
         }
         // The lost copy is no reason to wait. But its empty successor could vote for a replica that is behind.
-        let groups =
-            self.groups.iter().filter(|group| group.needs(member, false) && group.may_recover(&state));
-        let unlisted =
-            self.unlisted.contains(member) && self.unlisted.iter().any(|it| state(it) != Holder::Gone);
-        summarize(groups.map(|group| group.name.as_str()).chain(unlisted.then_some(UNLISTED)))
+        let groups = self
+            .groups
+            .iter()
+            .filter(|group| group.needs(member, false) && group.may_recover(&state));
+        let unlisted = self.unlisted.contains(member)
+            && self.unlisted.iter().any(|it| state(it) != Holder::Gone);
+        summarize(
+            groups
+                .map(|group| group.name.as_str())
+                .chain(unlisted.then_some(UNLISTED)),
+        )
     }
 }
 
 impl<M: Ord> ReplicaGroup<M> {
     /// Creates a group.
-    pub fn new(name: String, redundancy: Redundancy, holders: BTreeSet<M>, current: BTreeSet<M>) -> Self {
-        Self { name, redundancy, holders, current }
+    pub fn new(
+        name: String,
+        redundancy: Redundancy,
+        holders: BTreeSet<M>,
+        current: BTreeSet<M>,
+    ) -> Self {
+        Self {
+            name,
+            redundancy,
+            holders,
+            current,
+        }
     }
 
     /// Returns the number of current holders that the group needs, or `None` if it is not replicated.
@@ -200,7 +254,9 @@ impl<M: Ord> ReplicaGroup<M> {
         let can_hand_over = is_running && self.current.contains(member);
         self.holders.contains(member)
             && match self.redundancy {
-                Redundancy::Replicated(quorum) => others == 0 || others + usize::from(can_hand_over) < quorum,
+                Redundancy::Replicated(quorum) => {
+                    others == 0 || others + usize::from(can_hand_over) < quorum
+                }
                 Redundancy::Movable => !can_hand_over,
                 Redundancy::Fixed => true,
                 Redundancy::Failover(_) => false,
@@ -210,7 +266,8 @@ impl<M: Ord> ReplicaGroup<M> {
     /// Returns true if a holder may yet return, or enough are running to elect a leader.
     fn may_recover(&self, state: impl Fn(&M) -> Holder) -> bool {
         let count = |wanted| self.holders.iter().filter(|it| state(it) == wanted).count();
-        self.quorum().is_some_and(|quorum| count(Holder::Away) > 0 || count(Holder::Running) >= quorum)
+        self.quorum()
+            .is_some_and(|quorum| count(Holder::Away) > 0 || count(Holder::Running) >= quorum)
     }
 }
 

@@ -109,12 +109,18 @@ pub struct Settings {
 impl ClusterObservation {
     /// Returns the voting members.
     pub(crate) fn voters(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
-        self.list.members.iter().filter(|(_, member)| member.is_voter)
+        self.list
+            .members
+            .iter()
+            .filter(|(_, member)| member.is_voter)
     }
 
     /// Returns the non-voting members.
     pub(crate) fn learners(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
-        self.list.members.iter().filter(|(_, member)| !member.is_voter)
+        self.list
+            .members
+            .iter()
+            .filter(|(_, member)| !member.is_voter)
     }
 
     /// Counts the voters, and how many of them the leader can reach.
@@ -128,7 +134,11 @@ impl ClusterObservation {
     /// Returns the maximum number of voters: `--voters` if set, otherwise unlimited if the server supports learners,
     /// and the number of initial voters if it does not.
     pub(crate) fn max_voters(&self) -> usize {
-        let default_max = if self.list.kind.has_learners() { usize::MAX } else { self.settings.founders };
+        let default_max = if self.list.kind.has_learners() {
+            usize::MAX
+        } else {
+            self.settings.founders
+        };
         self.settings.voters.map_or(default_max, VoterCount::get)
     }
 
@@ -139,7 +149,10 @@ impl ClusterObservation {
 
     /// Returns the member list entry of an agent's server, if there is one.
     pub(crate) fn member_of(&self, node: NodeId) -> Option<(&ServerId, &ClusterMemberEntry)> {
-        self.list.members.iter().find(|(_, member)| member.node == Some(node))
+        self.list
+            .members
+            .iter()
+            .find(|(_, member)| member.node == Some(node))
     }
 
     /// Returns true if the member is confirmed dead: the leader cannot reach it, and all live voters' agents see its
@@ -152,8 +165,10 @@ impl ClusterObservation {
     /// Returns true if the member was added but has never run. Uses the member list if it records this, and otherwise
     /// the status reported by the member's agent.
     pub(crate) fn has_never_run(&self, member: &ClusterMemberEntry) -> bool {
-        let is_waiting =
-            || self.agent_of(member).is_some_and(|agent| agent.server == AgentServerState::Waiting);
+        let is_waiting = || {
+            self.agent_of(member)
+                .is_some_and(|agent| agent.server == AgentServerState::Waiting)
+        };
         !member.is_up() && member.has_run.map_or_else(is_waiting, |has_run| !has_run)
     }
 }

@@ -30,9 +30,18 @@ impl PolicyEvaluator<'_> {
     /// Returns every automatic change that passes the guard, due or not, in order of preference. The order does not
     /// affect safety: the model check explores all orders.
     pub(super) fn candidates(&self) -> Vec<Candidate> {
-        let mut candidates: Vec<_> = self.address_updates().into_iter().map(Candidate::from).collect();
+        let mut candidates: Vec<_> = self
+            .address_updates()
+            .into_iter()
+            .map(Candidate::from)
+            .collect();
         candidates.extend(RepairRules { policy: *self }.candidates());
-        candidates.extend(self.promotions().into_iter().chain(self.admissions()).map(Candidate::from));
+        candidates.extend(
+            self.promotions()
+                .into_iter()
+                .chain(self.admissions())
+                .map(Candidate::from),
+        );
         candidates.extend(LayoutRules { policy: *self }.candidate());
         candidates.retain(|it| {
             self.tally.voters > 0
@@ -48,16 +57,27 @@ impl PolicyEvaluator<'_> {
     /// Returns the changes that need no further wait.
     #[cfg(test)]
     pub(super) fn allowed_steps(&self) -> Vec<Step> {
-        let due = self.candidates().into_iter().filter(|it| it.wait == super::candidate::Timeout::None);
+        let due = self
+            .candidates()
+            .into_iter()
+            .filter(|it| it.wait == super::candidate::Timeout::None);
         due.map(|it| self.conditional_step(it.change)).collect()
     }
 
     /// Builds the result in which `step` is the membership change to apply now. For every other agent whose server is
     /// waiting to be added, promoted or removed, the result says why it must wait.
     pub(super) fn outcome_for(&self, step: Option<Step>) -> PolicyOutcome {
-        let agents = self.observation.agents.iter().map(|(node, agent)| (*node, agent));
+        let agents = self
+            .observation
+            .agents
+            .iter()
+            .map(|(node, agent)| (*node, agent));
         let waits = agents
-            .filter(|(node, _)| !step.as_ref().is_some_and(|step| self.affects(&step.change, *node)))
+            .filter(|(node, _)| {
+                !step
+                    .as_ref()
+                    .is_some_and(|step| self.affects(&step.change, *node))
+            })
             .filter_map(|(node, agent)| Some((node, self.wait_reason(node, agent)?)))
             .collect();
         PolicyOutcome { step, waits }
@@ -65,8 +85,13 @@ impl PolicyEvaluator<'_> {
 
     /// Returns true if the change adds, promotes or removes this agent's server.
     fn affects(&self, change: &Change, node: NodeId) -> bool {
-        let is_of =
-            |id: &ServerId| self.observation.list.members.get(id).is_some_and(|it| it.node == Some(node));
+        let is_of = |id: &ServerId| {
+            self.observation
+                .list
+                .members
+                .get(id)
+                .is_some_and(|it| it.node == Some(node))
+        };
         match change {
             Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner) => joiner.node == node,
             Change::Promote(member) | Change::Remove(member, _) => is_of(&member.id),
@@ -82,9 +107,12 @@ impl PolicyEvaluator<'_> {
         }
         match self.observation.member_of(node) {
             Some((id, member)) if agent.is_leaving => Some(
-                guard::check(self, &Change::Remove(named_member(id, member), Removal::Leaves))
-                    .err()
-                    .unwrap_or(MembershipWaitReason::InLine),
+                guard::check(
+                    self,
+                    &Change::Remove(named_member(id, member), Removal::Leaves),
+                )
+                .err()
+                .unwrap_or(MembershipWaitReason::InLine),
             ),
             Some((id, learner)) if !learner.is_voter => Some(self.learner_wait_reason(id, learner)),
             Some(_) => None,
@@ -95,11 +123,20 @@ impl PolicyEvaluator<'_> {
 
     fn joiner_wait_reason(&self, node: NodeId, agent: &Agent) -> MembershipWaitReason {
         let has_learners = self.observation.list.kind.has_learners();
-        let check_capacity =
-            || if has_learners { self.check_can_add_learner() } else { self.check_can_add_voter() };
-        let all =
-            self.check_can_join(agent).and_then(|()| self.check_quorum()).and_then(|()| check_capacity());
-        all.and_then(|()| self.joining_server(node, agent)).err().unwrap_or(MembershipWaitReason::InLine)
+        let check_capacity = || {
+            if has_learners {
+                self.check_can_add_learner()
+            } else {
+                self.check_can_add_voter()
+            }
+        };
+        let all = self
+            .check_can_join(agent)
+            .and_then(|()| self.check_quorum())
+            .and_then(|()| check_capacity());
+        all.and_then(|()| self.joining_server(node, agent))
+            .err()
+            .unwrap_or(MembershipWaitReason::InLine)
     }
 
     /// Returns the reason why a learner has not been promoted.
@@ -126,7 +163,8 @@ impl PolicyEvaluator<'_> {
     pub(super) fn check_can_promote(&self) -> Result<(), MembershipWaitReason> {
         match self.first_down(None) {
             Some((id, voter))
-                if self.observation.is_dead(voter) && !(self.is_below_voter_limit() && self.may_grow()) =>
+                if self.observation.is_dead(voter)
+                    && !(self.is_below_voter_limit() && self.may_grow()) =>
             {
                 Err(self.voter_down_reason(id, voter))
             }

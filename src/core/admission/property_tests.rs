@@ -11,8 +11,8 @@ use rand::{SeedableRng as _, rngs::StdRng};
 
 use super::{
     AbsenceReason, Admission, Agent, AgentLiveness, AgentServerState, Change, ClusterMemberEntry,
-    ClusterObservation, ObservedHealth, OperatorRequest, PersistedOrdinals, ReconfigCapabilities, Removal,
-    RequestEvaluation, Step,
+    ClusterObservation, ObservedHealth, OperatorRequest, PersistedOrdinals, ReconfigCapabilities,
+    Removal, RequestEvaluation, Step,
     absence_timers::AbsenceTimers,
     fixture::{self, CHRONIK, ETCD, ZOOKEEPER, id, member},
     mutants::{Rule, Rules},
@@ -39,7 +39,8 @@ impl HistoryGenerator {
     }
 
     fn address(&mut self) -> Option<String> {
-        self.chance(25).then(|| format!("10.0.0.{}:1", self.0.random_range(0..4)))
+        self.chance(25)
+            .then(|| format!("10.0.0.{}:1", self.0.random_range(0..4)))
     }
 
     fn agent(&mut self, server: usize) -> Agent {
@@ -65,7 +66,11 @@ impl HistoryGenerator {
         ]);
         Agent {
             life: liveness,
-            role: if self.chance(10) { Role::Observer } else { Role::Server },
+            role: if self.chance(10) {
+                Role::Observer
+            } else {
+                Role::Server
+            },
             is_proven: self.chance(80),
             is_leaving: self.chance(10),
             address: self.address(),
@@ -96,7 +101,10 @@ impl HistoryGenerator {
             observation.agents.insert(id(server), self.agent(server));
         }
         if self.chance(65) {
-            observation.list.members.insert(member(server), self.member_entry(server));
+            observation
+                .list
+                .members
+                .insert(member(server), self.member_entry(server));
         }
     }
 
@@ -142,11 +150,16 @@ fn history(seed: u64) -> ObservationHistory {
 
 /// Returns how long the predicate `is` has held continuously, up to the last observation. A gap of more than 60 seconds
 /// between observations ends the period.
-fn continuous_duration(history: &ObservationHistory, is: impl Fn(&ClusterObservation) -> bool) -> Duration {
+fn continuous_duration(
+    history: &ObservationHistory,
+    is: impl Fn(&ClusterObservation) -> bool,
+) -> Duration {
     let mut held = Duration::ZERO;
     let mut observations = history.iter().rev();
     assert!(
-        observations.next().is_none_or(|(observation, _)| is(observation)),
+        observations
+            .next()
+            .is_none_or(|(observation, _)| is(observation)),
         "the predicate must hold in the last observation"
     );
     for (observation, gap) in observations {
@@ -159,16 +172,24 @@ fn continuous_duration(history: &ObservationHistory, is: impl Fn(&ClusterObserva
 }
 
 fn voters(observation: &ClusterObservation) -> Vec<&ClusterMemberEntry> {
-    observation.list.members.values().filter(|member| member.is_voter).collect()
+    observation
+        .list
+        .members
+        .values()
+        .filter(|member| member.is_voter)
+        .collect()
 }
 
-fn agent_of<'a>(observation: &'a ClusterObservation, listed: &ClusterMemberEntry) -> Option<&'a Agent> {
+fn agent_of<'a>(
+    observation: &'a ClusterObservation,
+    listed: &ClusterMemberEntry,
+) -> Option<&'a Agent> {
     observation.agents.get(&listed.node?)
 }
 
 fn is_gone(observation: &ClusterObservation, listed: &ClusterMemberEntry) -> bool {
-    let is_away =
-        agent_of(observation, listed).is_some_and(|agent| matches!(agent.life, AgentLiveness::AwayForAll(_)));
+    let is_away = agent_of(observation, listed)
+        .is_some_and(|agent| matches!(agent.life, AgentLiveness::AwayForAll(_)));
     listed.seen == ObservedHealth::Down && is_away
 }
 
@@ -185,19 +206,24 @@ fn is_ready(observation: &ClusterObservation, listed: &ClusterMemberEntry) -> bo
 /// Returns the total number of voters and the number that are up after `change`.
 fn tally_after(observation: &ClusterObservation, change: &Change) -> (usize, usize) {
     let count = voters(observation).len();
-    let up = voters(observation).iter().filter(|voter| voter.seen != ObservedHealth::Down).count();
+    let up = voters(observation)
+        .iter()
+        .filter(|voter| voter.seen != ObservedHealth::Down)
+        .count();
     let of = |named: &super::NamedMember| &observation.list.members[&named.id];
     match change {
         Change::AdmitLearner(_) => (count, up),
         Change::AdmitVoter(_) => (count + 1, up),
         Change::Promote(_) => (count + 1, up + 1),
-        Change::Remove(removed, _) if of(removed).is_voter => {
-            (count - 1, up - usize::from(of(removed).seen != ObservedHealth::Down))
-        }
+        Change::Remove(removed, _) if of(removed).is_voter => (
+            count - 1,
+            up - usize::from(of(removed).seen != ObservedHealth::Down),
+        ),
         Change::Remove(..) => (count, up),
-        Change::RemoveAndPromote { voter, .. } => {
-            (count, up + 1 - usize::from(of(voter).seen != ObservedHealth::Down))
-        }
+        Change::RemoveAndPromote { voter, .. } => (
+            count,
+            up + 1 - usize::from(of(voter).seen != ObservedHealth::Down),
+        ),
         Change::UpdateAddress { member, .. } => {
             let is_up = of(member).is_voter && of(member).seen != ObservedHealth::Down;
             (count, up - usize::from(is_up))
@@ -217,16 +243,34 @@ macro_rules! rule {
 fn check_step(history: &ObservationHistory, step: &Step) -> Result<(), &'static str> {
     let observation = &history.last().unwrap().0;
     let (count, up) = tally_after(observation, &step.change);
-    rule!(step.on_version == observation.list.version, "a step must be conditional on the observed version");
-    rule!(up > count / 2, "a majority of the new configuration must be up");
-    let all_up = voters(observation).iter().all(|voter| voter.seen != ObservedHealth::Down);
+    rule!(
+        step.on_version == observation.list.version,
+        "a step must be conditional on the observed version"
+    );
+    rule!(
+        up > count / 2,
+        "a majority of the new configuration must be up"
+    );
+    let all_up = voters(observation)
+        .iter()
+        .all(|voter| voter.seen != ObservedHealth::Down);
     let max = observation.settings.voters.map_or(
-        if observation.list.kind.learner_room > 0 { usize::MAX } else { observation.settings.founders },
+        if observation.list.kind.learner_room > 0 {
+            usize::MAX
+        } else {
+            observation.settings.founders
+        },
         super::VoterCount::get,
     );
     let grows = matches!(step.change, Change::AdmitVoter(_) | Change::Promote(_));
-    rule!(!grows || count <= max, "the voter count must not exceed --voters");
-    rule!(!grows || count % 2 == 1 || all_up, "the voter count must not become even while a voter is down");
+    rule!(
+        !grows || count <= max,
+        "the voter count must not exceed --voters"
+    );
+    rule!(
+        !grows || count % 2 == 1 || all_up,
+        "the voter count must not become even while a voter is down"
+    );
     match &step.change {
         Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner) => {
             let accepts_learner = all_up || observation.list.kind.admits_beside_the_dead;
@@ -235,7 +279,11 @@ fn check_step(history: &ObservationHistory, step: &Step) -> Result<(), &'static 
                 "this server rejects learners while a voter is down"
             );
             let agent = &observation.agents[&joiner.node];
-            let is_listed = observation.list.members.values().any(|member| member.node == Some(joiner.node));
+            let is_listed = observation
+                .list
+                .members
+                .values()
+                .any(|member| member.node == Some(joiner.node));
             rule!(
                 is_eligible(agent) && !is_listed,
                 "a joining server must have an eligible agent and not be a member"
@@ -257,22 +305,40 @@ fn check_step(history: &ObservationHistory, step: &Step) -> Result<(), &'static 
             );
         }
         Change::Promote(learner) => {
-            rule!(is_ready(observation, &observation.list.members[&learner.id]), "must be caught up");
+            rule!(
+                is_ready(observation, &observation.list.members[&learner.id]),
+                "must be caught up"
+            );
         }
         Change::RemoveAndPromote { voter, learner } => {
-            rule!(observation.list.kind.can_swap, "the server must support atomic swaps");
-            rule!(is_ready(observation, &observation.list.members[&learner.id]), "must be caught up");
+            rule!(
+                observation.list.kind.can_swap,
+                "the server must support atomic swaps"
+            );
+            rule!(
+                is_ready(observation, &observation.list.members[&learner.id]),
+                "must be caught up"
+            );
             check_dead_long_enough(history, &voter.id)?;
         }
         Change::Remove(removed, why) => check_removal(history, &removed.id, *why)?,
         Change::UpdateAddress { member, address } => {
             let agent = agent_of(observation, &observation.list.members[&member.id]).unwrap();
-            rule!(agent.is_proven && agent.address.as_ref() == Some(address), "must be advertised");
+            rule!(
+                agent.is_proven && agent.address.as_ref() == Some(address),
+                "must be advertised"
+            );
         }
     }
     if matches!(step.change, Change::AdmitVoter(_)) {
-        rule!(observation.list.kind.learner_room == 0, "must join as a learner first");
-        rule!(!has_pending(observation), "voters must be added one at a time");
+        rule!(
+            observation.list.kind.learner_room == 0,
+            "must join as a learner first"
+        );
+        rule!(
+            !has_pending(observation),
+            "voters must be added one at a time"
+        );
     }
     Ok(())
 }
@@ -280,8 +346,8 @@ fn check_step(history: &ObservationHistory, step: &Step) -> Result<(), &'static 
 /// Returns true if a voter has been added but has never run.
 fn has_pending(observation: &ClusterObservation) -> bool {
     voters(observation).iter().any(|voter| {
-        let waits =
-            agent_of(observation, voter).is_some_and(|agent| agent.server == AgentServerState::Waiting);
+        let waits = agent_of(observation, voter)
+            .is_some_and(|agent| agent.server == AgentServerState::Waiting);
         voter.seen == ObservedHealth::Down && voter.has_run.map_or(waits, |has_run| !has_run)
     })
 }
@@ -291,12 +357,22 @@ fn check_dead_long_enough(
     removed: &crate::bootstrap::ServerId,
 ) -> Result<(), &'static str> {
     let observation = &history.last().unwrap().0;
-    rule!(is_gone(observation, &observation.list.members[removed]), "the voter must be dead");
+    rule!(
+        is_gone(observation, &observation.list.members[removed]),
+        "the voter must be dead"
+    );
     let held = continuous_duration(history, |observation| {
-        observation.list.members.get(removed).is_some_and(|it| it.is_voter && is_gone(observation, it))
+        observation
+            .list
+            .members
+            .get(removed)
+            .is_some_and(|it| it.is_voter && is_gone(observation, it))
     });
     rule!(
-        observation.settings.replace_failed.is_some_and(|timeout| held >= timeout),
+        observation
+            .settings
+            .replace_failed
+            .is_some_and(|timeout| held >= timeout),
         "--replace-failed must have expired"
     );
     Ok(())
@@ -313,8 +389,18 @@ fn check_removal(
     match why {
         Removal::Gone => {
             check_dead_long_enough(history, removed)?;
-            let ready = observation.list.members.values().any(|member| is_ready(observation, member));
-            let listed = |node| observation.list.members.values().any(|member| member.node == Some(node));
+            let ready = observation
+                .list
+                .members
+                .values()
+                .any(|member| is_ready(observation, member));
+            let listed = |node| {
+                observation
+                    .list
+                    .members
+                    .values()
+                    .any(|member| member.node == Some(node))
+            };
             let waiting = observation.agents.iter().filter(|(node, agent)| {
                 let is_empty = matches!(
                     agent.server,
@@ -325,15 +411,32 @@ fn check_removal(
             let addresses: Vec<_> = waiting.map(|(_, agent)| &agent.address).collect();
             // Two members never share an address, so a replacement at the same address needs the removal first.
             let inherits = addresses.contains(&&observation.list.members[removed].address);
-            let ReconfigCapabilities { learner_room, admits_beside_the_dead, .. } = observation.list.kind;
-            let has_learner = observation.list.members.values().any(|member| !member.is_voter);
+            let ReconfigCapabilities {
+                learner_room,
+                admits_beside_the_dead,
+                ..
+            } = observation.list.kind;
+            let has_learner = observation
+                .list
+                .members
+                .values()
+                .any(|member| !member.is_voter);
             let needs_room = learner_room == 0 || !admits_beside_the_dead && !has_learner;
             let takes_over = ready || inherits || !addresses.is_empty() && needs_room;
-            rule!(!is_odd || takes_over, "an odd voter count needs a replacement");
-            rule!(!is_odd || inherits || !observation.list.kind.can_swap, "the swap must be atomic");
+            rule!(
+                !is_odd || takes_over,
+                "an odd voter count needs a replacement"
+            );
+            rule!(
+                !is_odd || inherits || !observation.list.kind.can_swap,
+                "the swap must be atomic"
+            );
         }
         Removal::NotUp => {
-            rule!(listed.seen == ObservedHealth::Down, "the member must be down");
+            rule!(
+                listed.seen == ObservedHealth::Down,
+                "the member must be down"
+            );
             let is_down = |observation: &ClusterObservation| {
                 observation
                     .list
@@ -350,8 +453,11 @@ fn check_removal(
             let agent = agent_of(observation, listed)
                 .filter(|agent| agent.life == AgentLiveness::Alive && agent.is_leaving);
             rule!(agent.is_some(), "the agent must be alive and leaving");
-            let mut others =
-                observation.list.members.iter().filter(|(id, member)| *id != removed && member.is_voter);
+            let mut others = observation
+                .list
+                .members
+                .iter()
+                .filter(|(id, member)| *id != removed && member.is_voter);
             let all_up = others.all(|(_, member)| member.seen != ObservedHealth::Down);
             rule!(
                 !listed.is_voter || !is_odd || all_up,
@@ -469,10 +575,16 @@ fn detected_by(rule: Rule) -> DetectingTest {
 
 #[test]
 fn disabling_a_safety_rule_allows_an_unsafe_step() {
-    for rule in Rule::ALL.iter().copied().filter(|rule| detected_by(*rule) != DetectingTest::ModelCheck) {
+    for rule in Rule::ALL
+        .iter()
+        .copied()
+        .filter(|rule| detected_by(*rule) != DetectingTest::ModelCheck)
+    {
         let is_detected = (0..20_000).any(|seed| {
             let history = history(seed);
-            steps(&history, Rules::without(rule)).iter().any(|step| check_step(&history, step).is_err())
+            steps(&history, Rules::without(rule))
+                .iter()
+                .any(|step| check_step(&history, step).is_err())
         });
         assert!(is_detected, "disabling {rule:?} allowed no unsafe step");
     }

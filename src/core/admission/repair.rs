@@ -30,7 +30,8 @@ const ONLY_COPY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Default wait if the outage may be a planned restart. It outlasts the restart of a server with a large data set.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
-const NO_GAIN: Timeout = Timeout::Long("its data may be intact, and no spare is ready to take its vote");
+const NO_GAIN: Timeout =
+    Timeout::Long("its data may be intact, and no spare is ready to take its vote");
 
 /// The stateless rules of automatic repair, applied to one observation of the cluster.
 pub(super) struct RepairRules<'a> {
@@ -42,28 +43,49 @@ impl RepairRules<'_> {
     pub(super) fn candidates(&self) -> Vec<Candidate> {
         let observation = self.policy.observation;
         let members = || observation.list.members.iter();
-        let failed =
-            members().filter(|(id, member)| self.is_failed_newcomer(id, member)).map(|(id, member)| {
-                Candidate {
-                    removes: Some((named_member(id, member), RepairCause::NotReady)),
-                    ..Change::Remove(named_member(id, member), Removal::NotUp).into()
-                }
+        let failed = members()
+            .filter(|(id, member)| self.is_failed_newcomer(id, member))
+            .map(|(id, member)| Candidate {
+                removes: Some((named_member(id, member), RepairCause::NotReady)),
+                ..Change::Remove(named_member(id, member), Removal::NotUp).into()
             });
-        let mut down: Vec<_> = observation.voters().filter(|(_, voter)| !voter.is_up()).collect();
+        let mut down: Vec<_> = observation
+            .voters()
+            .filter(|(_, voter)| !voter.is_up())
+            .collect();
         down.sort_by_key(|(id, _)| self.policy.timers.dead_since(id));
-        let leavers = members()
-            .filter(|(_, it)| observation.agent_of(it).is_some_and(|it| it.is_leaving && it.is_alive()));
+        let leavers = members().filter(|(_, it)| {
+            observation
+                .agent_of(it)
+                .is_some_and(|it| it.is_leaving && it.is_alive())
+        });
         failed
-            .chain(down.into_iter().filter_map(|(id, voter)| self.repair(id, voter).ok()))
-            .chain(leavers.map(|(id, it)| Change::Remove(named_member(id, it), Removal::Leaves).into()))
+            .chain(
+                down.into_iter()
+                    .filter_map(|(id, voter)| self.repair(id, voter).ok()),
+            )
+            .chain(
+                leavers
+                    .map(|(id, it)| Change::Remove(named_member(id, it), Removal::Leaves).into()),
+            )
             .collect()
     }
 
     /// Returns true for a learner or a new voter that has been down for too long, and for a slow or abandoned learner
     /// that keeps another server from trying.
     fn is_failed_newcomer(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
-        let PolicyEvaluator { observation, timers, rules, facts, now, .. } = self.policy;
-        if self.policy.blocking_learner().is_some_and(|learner| learner.id == *id)
+        let PolicyEvaluator {
+            observation,
+            timers,
+            rules,
+            facts,
+            now,
+            ..
+        } = self.policy;
+        if self
+            .policy
+            .blocking_learner()
+            .is_some_and(|learner| learner.id == *id)
             && self.policy.reliable_joiner().is_some()
             && (self.policy.is_below_voter_limit() || self.policy.first_down(None).is_some())
         {
@@ -74,8 +96,14 @@ impl RepairRules<'_> {
                 && observation.learners().count() >= observation.list.kind.learner_room
                 && self.policy.reliable_joiner().is_some();
         }
-        let timeout = if rules.has(Rule::StartupGrace) { STARTUP_TIMEOUT } else { Duration::ZERO };
-        timers.not_up_since(id).is_some_and(|since| now >= since + timeout)
+        let timeout = if rules.has(Rule::StartupGrace) {
+            STARTUP_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
+        timers
+            .not_up_since(id)
+            .is_some_and(|since| now >= since + timeout)
             && rules.has(Rule::RemoveNeverStarted)
     }
 
@@ -93,10 +121,14 @@ impl RepairRules<'_> {
             return None;
         }
         let agent = policy.observation.agent_of(voter)?;
-        let is_terminated = voter.node.is_some_and(|node| policy.facts.repair.terminated.contains(&node));
+        let is_terminated = voter
+            .node
+            .is_some_and(|node| policy.facts.repair.terminated.contains(&node));
         Some(match agent.life {
             // The leader's host may be the only one that cannot reach it, so only a ready spare justifies a repair.
-            AgentLiveness::Alive if !agent.is_proven && policy.promotable_learners().next().is_none() => {
+            AgentLiveness::Alive
+                if !agent.is_proven && policy.promotable_learners().next().is_none() =>
+            {
                 return None;
             }
             AgentLiveness::AwayForSome(_) => return None,
@@ -120,18 +152,28 @@ impl RepairRules<'_> {
     ) -> Result<Candidate, &'static str> {
         let policy = &self.policy;
         let cause = self.cause(id, voter).ok_or("its agent neither answers the leader's nor is down for all others, as in a partial network partition")?;
-        if policy.first_not_started().is_some_and(|(other, _)| other != id) {
+        if policy
+            .first_not_started()
+            .is_some_and(|(other, _)| other != id)
+        {
             return Err("another voter has yet to start");
         }
-        let spare = policy.promotable_learners().next().map(|(_, learner)| learner);
+        let spare = policy
+            .promotable_learners()
+            .next()
+            .map(|(_, learner)| learner);
         let (replacement, wait) = match spare {
             _ if cause == RepairCause::AboveTarget && self.gains_by_shrinking() => {
                 (None, Timeout::Short(RESTART_TIMEOUT))
             }
-            _ if cause == RepairCause::AboveTarget => {
-                (None, Timeout::Long("the cluster would tolerate no more failures without it"))
-            }
-            Some(spare) => (Some(spare.name.clone()), self.wait_with_spare(voter, spare, cause)),
+            _ if cause == RepairCause::AboveTarget => (
+                None,
+                Timeout::Long("the cluster would tolerate no more failures without it"),
+            ),
+            Some(spare) => (
+                Some(spare.name.clone()),
+                self.wait_with_spare(voter, spare, cause),
+            ),
             None => self.repair_without_spare(id, voter, cause)?,
         };
         let is_only_copy =
@@ -142,15 +184,18 @@ impl RepairRules<'_> {
                 Timeout::Long("its old disk may hold the only copy of some data")
             }
             Timeout::Short(_) if is_only_copy => Timeout::Short(ONLY_COPY_TIMEOUT),
-            Timeout::Long(_) if !is_only_copy && replacement.is_some() && self.is_given_up(id, voter) => {
+            Timeout::Long(_)
+                if !is_only_copy && replacement.is_some() && self.is_given_up(id, voter) =>
+            {
                 Timeout::Short(UNHEALTHY_TIMEOUT)
             }
             Timeout::None | Timeout::Short(_) | Timeout::Long(_) | Timeout::Extended => wait,
         };
         let is_overdue = policy.is_due_for_replacement(id, voter);
         let shrinks = cause == RepairCause::AboveTarget || is_overdue && policy.tally.is_even();
-        let swap =
-            policy.swap(id, voter).filter(|_| !shrinks && policy.rules.has(Rule::LearnerBeforeRemoval));
+        let swap = policy
+            .swap(id, voter)
+            .filter(|_| !shrinks && policy.rules.has(Rule::LearnerBeforeRemoval));
         Ok(Candidate {
             change: swap.unwrap_or_else(|| Change::Remove(named_member(id, voter), Removal::Gone)),
             removes: Some((named_member(id, voter), cause)),
@@ -179,7 +224,11 @@ impl RepairRules<'_> {
         cause: RepairCause,
     ) -> Timeout {
         let cut_off = &self.policy.facts.repair.in_unreachable_datacenter;
-        let life = self.policy.observation.agent_of(voter).map(|agent| agent.life);
+        let life = self
+            .policy
+            .observation
+            .agent_of(voter)
+            .map(|agent| agent.life);
         match cause {
             RepairCause::DataLost => Timeout::Short(DATA_LOST_TIMEOUT),
             RepairCause::InstanceTerminated => Timeout::Short(TERMINATED_TIMEOUT),
@@ -190,19 +239,25 @@ impl RepairRules<'_> {
             _ if guard::worsens_spread(&self.policy, voter.node, spare.node) => {
                 Timeout::Long(guard::WORSE_SPREAD)
             }
-            _ if self.policy.facts.learners.is_progress_unknown => {
-                Timeout::Long("its data may be intact, and the server does not report the spare's progress")
-            }
+            _ if self.policy.facts.learners.is_progress_unknown => Timeout::Long(
+                "its data may be intact, and the server does not report the spare's progress",
+            ),
             RepairCause::HostFailed => Timeout::Short(HOST_FAILED_TIMEOUT),
             RepairCause::ServerDown | RepairCause::Stalled => Timeout::Short(RESTART_TIMEOUT),
-            RepairCause::HostStopped if life == Some(AgentLiveness::AwayForAll(AbsenceReason::Forgotten)) => {
-                Timeout::Long("the running agents have no record of its host, which may still be starting")
+            RepairCause::HostStopped
+                if life == Some(AgentLiveness::AwayForAll(AbsenceReason::Forgotten)) =>
+            {
+                Timeout::Long(
+                    "the running agents have no record of its host, which may still be starting",
+                )
             }
             RepairCause::HostStopped
             | RepairCause::AboveTarget
             | RepairCause::ScaleDown
             | RepairCause::ZoneImbalance
-            | RepairCause::NotReady => Timeout::Long("its host was shut down, and may be restarting"),
+            | RepairCause::NotReady => {
+                Timeout::Long("its host was shut down, and may be restarting")
+            }
         }
     }
 
@@ -213,27 +268,46 @@ impl RepairRules<'_> {
         voter: &ClusterMemberEntry,
         cause: RepairCause,
     ) -> Result<(Option<String>, Timeout), &'static str> {
-        let PolicyEvaluator { observation, rules, facts, tally, .. } = self.policy;
+        let PolicyEvaluator {
+            observation,
+            rules,
+            facts,
+            tally,
+            ..
+        } = self.policy;
         let kind = observation.list.kind;
         let has_slot = !kind.has_learners()
-            || self.policy.viable_learners().filter(|(_, it)| !it.is_up()).count() < kind.learner_room;
-        let has_room =
-            |agent: &&Agent| !facts.unfit.keys().any(|node| observation.agents.get(node) == Some(*agent));
+            || self
+                .policy
+                .viable_learners()
+                .filter(|(_, it)| !it.is_up())
+                .count()
+                < kind.learner_room;
+        let has_room = |agent: &&Agent| {
+            !facts
+                .unfit
+                .keys()
+                .any(|node| observation.agents.get(node) == Some(*agent))
+        };
         if let Some(emptied) = guard::emptied_host(&self.policy, voter).filter(|_| has_slot)
-            && let Some(agent) =
-                Some(emptied).filter(has_room).or(self.policy.reliable_joiner().map(|(_, it)| it))
+            && let Some(agent) = Some(emptied)
+                .filter(has_room)
+                .or(self.policy.reliable_joiner().map(|(_, it)| it))
         {
             return Ok((Some(agent.name.clone()), Timeout::Short(DATA_LOST_TIMEOUT)));
         }
-        let (is_dead, is_terminated) = (observation.is_dead(voter), cause == RepairCause::InstanceTerminated);
+        let (is_dead, is_terminated) = (
+            observation.is_dead(voter),
+            cause == RepairCause::InstanceTerminated,
+        );
         let successor = self.successor(voter).map(|agent| agent.name.clone());
-        let is_complete =
-            self.is_otherwise_complete(id) || rules.disabled_repair == Some(RepairRule::FullStrength);
+        let is_complete = self.is_otherwise_complete(id)
+            || rules.disabled_repair == Some(RepairRule::FullStrength);
         // Without this voter the quorum is smaller, or a voter that is about to be terminated can leave in time.
         let helps = is_dead && tally.is_even() && rules.has(Rule::ShrinkEvenCount)
             || self.policy.deadline().is_some();
-        let is_mutant =
-            rules.disabled_repair == Some(RepairRule::Replacement) || !rules.has(Rule::JoinerBeforeRemoval);
+        let is_mutant = rules.disabled_repair == Some(RepairRule::Replacement)
+            || !rules.has(Rule::JoinerBeforeRemoval);
         if !(successor.is_some() || helps || is_mutant && self.must_remove_first()) {
             return Err(self.explain_missing_successor());
         }
@@ -251,7 +325,12 @@ impl RepairRules<'_> {
             "the spare must first catch up, or be removed for failing to"
         } else if policy.reliable_joiner().is_some() {
             "a waiting host must first join and catch up"
-        } else if policy.observation.agents.iter().any(|(node, agent)| policy.is_candidate(*node, agent)) {
+        } else if policy
+            .observation
+            .agents
+            .iter()
+            .any(|(node, agent)| policy.is_candidate(*node, agent))
+        {
             "no spare has caught up, and none of the waiting hosts can join yet"
         } else {
             "no spare has caught up, and no working host is waiting to take its place"
@@ -260,7 +339,9 @@ impl RepairRules<'_> {
 
     /// Returns a server that can join only after `voter` is removed: a waiting one, or the voter's own without its data.
     fn successor(&self, voter: &ClusterMemberEntry) -> Option<&Agent> {
-        let PolicyEvaluator { observation, facts, .. } = self.policy;
+        let PolicyEvaluator {
+            observation, facts, ..
+        } = self.policy;
         let waits_for_address = |(node, agent): &(&NodeId, &Agent)| {
             agent.address == voter.address
                 && self.policy.is_candidate(**node, agent)
@@ -270,12 +351,23 @@ impl RepairRules<'_> {
                     Err(MembershipWaitReason::VoterToReplace { .. })
                 )
         };
-        let joiner =
-            self.policy.reliable_joiner().map(|(_, agent)| agent).filter(|_| self.must_remove_first());
-        let can_rebuild = voter.node.is_some_and(|node| facts.rebuildable.contains(&node))
+        let joiner = self
+            .policy
+            .reliable_joiner()
+            .map(|(_, agent)| agent)
+            .filter(|_| self.must_remove_first());
+        let can_rebuild = voter
+            .node
+            .is_some_and(|node| facts.rebuildable.contains(&node))
             && self.policy.viable_learners().next().is_none();
         joiner
-            .or_else(|| observation.agents.iter().find(waits_for_address).map(|(_, agent)| agent))
+            .or_else(|| {
+                observation
+                    .agents
+                    .iter()
+                    .find(waits_for_address)
+                    .map(|(_, agent)| agent)
+            })
             .or(observation.agent_of(voter).filter(|_| can_rebuild))
     }
 
@@ -297,8 +389,15 @@ impl RepairRules<'_> {
     /// Returns true if all other voters are up and the cluster has its full size. This stops a bad rollout from removing
     /// voters one after another. Without a voter limit, an odd number counts as the full size.
     fn is_otherwise_complete(&self, id: &ServerId) -> bool {
-        let (voters, max) = (self.policy.tally.voters, self.policy.observation.max_voters());
-        let has_full_size = if max == usize::MAX { !self.policy.tally.is_even() } else { voters >= max };
+        let (voters, max) = (
+            self.policy.tally.voters,
+            self.policy.observation.max_voters(),
+        );
+        let has_full_size = if max == usize::MAX {
+            !self.policy.tally.is_even()
+        } else {
+            voters >= max
+        };
         has_full_size && self.policy.first_down(Some(id)).is_none()
     }
 }

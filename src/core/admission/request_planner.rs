@@ -11,7 +11,8 @@ use super::{
     member_list::ClusterMemberEntry,
     membership_change::{Change, JoiningServer, Removal},
     operator_request::{
-        HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep, RequestEvaluation,
+        HasGroupKey, Note, OperatorRequest, OperatorRequestRefused, Plan, PlannedStep,
+        RequestEvaluation,
     },
     pinned,
     policy::{PolicyEvaluator, named_member},
@@ -49,13 +50,17 @@ impl<'a> RequestPlanner<'a> {
     }
 
     fn add(&self, node: NodeId) -> PlannerResult {
-        let agent =
-            self.policy.observation.agents.get(&node).ok_or(OperatorRequestRefused::UnknownAgent(node))?;
+        let agent = self
+            .policy
+            .observation
+            .agents
+            .get(&node)
+            .ok_or(OperatorRequestRefused::UnknownAgent(node))?;
         match self.policy.observation.member_of(node) {
             Some((_, member)) if member.is_voter && member.is_up() => Ok(RequestEvaluation::Done),
-            Some((id, member)) if member.is_voter => {
-                Ok(RequestEvaluation::Waits(self.policy.absence_reason(id, member)))
-            }
+            Some((id, member)) if member.is_voter => Ok(RequestEvaluation::Waits(
+                self.policy.absence_reason(id, member),
+            )),
             Some((id, learner)) => self.promote_learner(id, learner),
             None => self.add_joining_server(node, agent),
         }
@@ -63,19 +68,29 @@ impl<'a> RequestPlanner<'a> {
 
     /// Plans the promotion of an existing learner.
     fn promote_learner(&self, id: &ServerId, learner: &ClusterMemberEntry) -> PlannerResult {
-        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        self.policy
+            .check_quorum()
+            .map_err(OperatorRequestRefused::For)?;
         self.check_member_eligible(learner)?;
         if !self.policy.is_promotable(learner) {
-            return Ok(RequestEvaluation::Waits(self.policy.learner_wait_reason(id, learner)));
+            return Ok(RequestEvaluation::Waits(
+                self.policy.learner_wait_reason(id, learner),
+            ));
         }
         let notes = self.growth_notes(true);
-        self.build_plan(Change::Promote(named_member(id, learner)), Vec::new(), notes)
+        self.build_plan(
+            Change::Promote(named_member(id, learner)),
+            Vec::new(),
+            notes,
+        )
     }
 
     /// Plans the addition of a server that is not yet a member.
     fn add_joining_server(&self, node: NodeId, agent: &Agent) -> PlannerResult {
         check_agent_eligible(agent)?;
-        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        self.policy
+            .check_quorum()
+            .map_err(OperatorRequestRefused::For)?;
         self.policy
             .check_has_no_data(agent)
             .and_then(|()| self.policy.check_address_unused(agent))
@@ -83,7 +98,10 @@ impl<'a> RequestPlanner<'a> {
         if self.policy.observation.settings.has_group_key && !agent.is_proven {
             return Err(OperatorRequestRefused::For(MembershipWaitReason::NotProven));
         }
-        let joiner = self.policy.joining_server(node, agent).map_err(OperatorRequestRefused::For)?;
+        let joiner = self
+            .policy
+            .joining_server(node, agent)
+            .map_err(OperatorRequestRefused::For)?;
         let name = agent.name.clone();
         if self.policy.observation.list.kind.has_learners() {
             let mut notes = self.growth_notes(true);
@@ -96,7 +114,11 @@ impl<'a> RequestPlanner<'a> {
         if self.policy.tally.voters == 1 {
             notes.push(Note::NoQuorumUntilUp(name.clone()));
         }
-        self.build_plan(Change::AdmitVoter(joiner), vec![PlannedStep::Starts(name)], notes)
+        self.build_plan(
+            Change::AdmitVoter(joiner),
+            vec![PlannedStep::Starts(name)],
+            notes,
+        )
     }
 
     fn remove(&self, id: &ServerId) -> PlannerResult {
@@ -108,7 +130,11 @@ impl<'a> RequestPlanner<'a> {
         } else {
             Vec::new()
         };
-        self.build_plan(Change::Remove(named_member(id, member), Removal::Asked), Vec::new(), notes)
+        self.build_plan(
+            Change::Remove(named_member(id, member), Removal::Asked),
+            Vec::new(),
+            notes,
+        )
     }
 
     fn replace(&self, id: &ServerId) -> PlannerResult {
@@ -122,12 +148,18 @@ impl<'a> RequestPlanner<'a> {
         if !voter.is_voter {
             return Err(OperatorRequestRefused::NoVoter(named_member(id, voter)));
         }
-        self.policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        self.policy
+            .check_quorum()
+            .map_err(OperatorRequestRefused::For)?;
         if self.policy.facts.placement.is_pinned && !voter.is_up() {
             return self.take_over(id, voter);
         }
         if let Some(change) = self.policy.swap(id, voter) {
-            let rest = self.policy.tally.without_voter(voter.is_up()).with_voter(true);
+            let rest = self
+                .policy
+                .tally
+                .without_voter(voter.is_up())
+                .with_voter(true);
             return self.build_plan(change, Vec::new(), self.notes(rest));
         }
         if let Some((_, learner)) = self.policy.promotable_learners().next() {
@@ -139,25 +171,42 @@ impl<'a> RequestPlanner<'a> {
             );
         }
         if let Some(agent) = self.in_place_replacement(voter) {
-            return self.replace_by_removing_first(id, voter, self.join_steps(agent), Some(&agent.name));
+            return self.replace_by_removing_first(
+                id,
+                voter,
+                self.join_steps(agent),
+                Some(&agent.name),
+            );
         }
         if self.policy.observation.list.kind.has_learners() {
             return self.replace_with_learner(id, voter);
         }
         match self.policy.joiners().next() {
-            Some((_, agent)) => self.replace_by_removing_first(id, voter, self.join_steps(agent), None),
+            Some((_, agent)) => {
+                self.replace_by_removing_first(id, voter, self.join_steps(agent), None)
+            }
             None => Err(self.no_replacement_error(id, voter)),
         }
     }
 
     /// Plans to give the ordinal of a voter that is down to an empty server.
     fn take_over(&self, id: &ServerId, voter: &ClusterMemberEntry) -> PlannerResult {
-        let (node, agent) =
-            pinned::successor(&self.policy, voter).ok_or_else(|| self.no_replacement_error(id, voter))?;
+        let (node, agent) = pinned::successor(&self.policy, voter)
+            .ok_or_else(|| self.no_replacement_error(id, voter))?;
         // Only the agents record the takeover, so it needs the same majority of them as a new ordinal.
-        let joiner = self.policy.joining_server(node, agent).map_err(OperatorRequestRefused::For)?;
-        let change = Change::AdmitVoter(JoiningServer { number: voter.number, ..joiner });
-        self.build_plan(change, vec![PlannedStep::Starts(agent.name.clone())], Vec::new())
+        let joiner = self
+            .policy
+            .joining_server(node, agent)
+            .map_err(OperatorRequestRefused::For)?;
+        let change = Change::AdmitVoter(JoiningServer {
+            number: voter.number,
+            ..joiner
+        });
+        self.build_plan(
+            change,
+            vec![PlannedStep::Starts(agent.name.clone())],
+            Vec::new(),
+        )
     }
 
     /// Plans how to replace a voter with a new server that first joins as a learner. Normally the learner is added
@@ -165,20 +214,31 @@ impl<'a> RequestPlanner<'a> {
     /// learners while a voter is down, as with etcd.
     fn replace_with_learner(&self, id: &ServerId, voter: &ClusterMemberEntry) -> PlannerResult {
         if let Some((learner_id, learner)) = self.policy.viable_learners().next() {
-            return Ok(RequestEvaluation::Waits(self.policy.learner_wait_reason(learner_id, learner)));
+            return Ok(RequestEvaluation::Waits(
+                self.policy.learner_wait_reason(learner_id, learner),
+            ));
         }
-        let (node, agent) =
-            self.policy.joiners().next().ok_or_else(|| self.no_replacement_error(id, voter))?;
+        let (node, agent) = self
+            .policy
+            .joiners()
+            .next()
+            .ok_or_else(|| self.no_replacement_error(id, voter))?;
         if !voter.is_up() && !self.policy.observation.list.kind.admits_beside_the_dead {
             return self.replace_by_removing_first(id, voter, self.join_steps(agent), None);
         }
         // The replacement begins only if it can finish.
         self.remove(id)?;
-        let joiner = self.policy.joining_server(node, agent).map_err(OperatorRequestRefused::For)?;
+        let joiner = self
+            .policy
+            .joining_server(node, agent)
+            .map_err(OperatorRequestRefused::For)?;
         let learner = agent.name.clone();
         let then = vec![
             PlannedStep::Starts(learner.clone()),
-            PlannedStep::Swapped { voter: named_member(id, voter), learner },
+            PlannedStep::Swapped {
+                voter: named_member(id, voter),
+                learner,
+            },
         ];
         self.admit_learner(joiner, then, Vec::new())
     }
@@ -191,7 +251,9 @@ impl<'a> RequestPlanner<'a> {
         notes: Vec<Note>,
     ) -> PlannerResult {
         let blocking = self.policy.blocking_learner();
-        let change = blocking.map_or(Change::AdmitLearner(joiner), |it| Change::Remove(it, Removal::NotUp));
+        let change = blocking.map_or(Change::AdmitLearner(joiner), |it| {
+            Change::Remove(it, Removal::NotUp)
+        });
         self.build_plan(change, then, notes)
     }
 
@@ -206,7 +268,11 @@ impl<'a> RequestPlanner<'a> {
         let mut notes = self.notes(self.policy.tally.without_voter(voter.is_up()));
         let needs_manual_add = own.filter(|_| !self.policy.observation.settings.has_group_key);
         notes.extend(needs_manual_add.map(|name| Note::AddAfterwards(name.to_owned())));
-        self.build_plan(Change::Remove(named_member(id, voter), Removal::Asked), then, notes)
+        self.build_plan(
+            Change::Remove(named_member(id, voter), Removal::Asked),
+            then,
+            notes,
+        )
     }
 
     /// Returns an agent whose server can replace this voter only after the voter is removed: either the voter's own
@@ -226,11 +292,19 @@ impl<'a> RequestPlanner<'a> {
             let is_free = self.policy.observation.member_of(*node).is_none();
             is_free && voter.address.is_some() && voter.address == agent.address
         };
-        let can_rebuild = voter.node.is_some_and(|node| self.policy.facts.rebuildable.contains(&node));
+        let can_rebuild = voter
+            .node
+            .is_some_and(|node| self.policy.facts.rebuildable.contains(&node));
         let mut agents = self.policy.observation.agents.iter();
-        let own = self.policy.observation.agent_of(voter).filter(|agent| is_empty(agent) || can_rebuild);
+        let own = self
+            .policy
+            .observation
+            .agent_of(voter)
+            .filter(|agent| is_empty(agent) || can_rebuild);
         own.or_else(|| {
-            agents.find(|(node, agent)| same_address((node, agent)) && is_empty(agent)).map(|it| it.1)
+            agents
+                .find(|(node, agent)| same_address((node, agent)) && is_empty(agent))
+                .map(|it| it.1)
         })
     }
 
@@ -240,23 +314,45 @@ impl<'a> RequestPlanner<'a> {
         if self.policy.observation.list.kind.has_learners() {
             return vec![PlannedStep::Starts(name.clone()), PlannedStep::Votes(name)];
         }
-        vec![PlannedStep::Admitted(name.clone()), PlannedStep::Starts(name)]
+        vec![
+            PlannedStep::Admitted(name.clone()),
+            PlannedStep::Starts(name),
+        ]
     }
 
-    fn no_replacement_error(&self, id: &ServerId, voter: &ClusterMemberEntry) -> OperatorRequestRefused {
+    fn no_replacement_error(
+        &self,
+        id: &ServerId,
+        voter: &ClusterMemberEntry,
+    ) -> OperatorRequestRefused {
         OperatorRequestRefused::NoNewcomer(
             named_member(id, voter),
             HasGroupKey(self.policy.observation.settings.has_group_key),
         )
     }
 
-    fn check_member_eligible(&self, member: &ClusterMemberEntry) -> Result<(), OperatorRequestRefused> {
-        self.policy.observation.agent_of(member).map_or(Ok(()), check_agent_eligible)
+    fn check_member_eligible(
+        &self,
+        member: &ClusterMemberEntry,
+    ) -> Result<(), OperatorRequestRefused> {
+        self.policy
+            .observation
+            .agent_of(member)
+            .map_or(Ok(()), check_agent_eligible)
     }
 
-    fn build_plan(&self, change: Change, then: Vec<PlannedStep>, notes: Vec<Note>) -> PlannerResult {
+    fn build_plan(
+        &self,
+        change: Change,
+        then: Vec<PlannedStep>,
+        notes: Vec<Note>,
+    ) -> PlannerResult {
         guard::check(&self.policy, &change).map_err(OperatorRequestRefused::For)?;
-        Ok(RequestEvaluation::Does(Plan { step: self.policy.conditional_step(change), then, notes }))
+        Ok(RequestEvaluation::Does(Plan {
+            step: self.policy.conditional_step(change),
+            then,
+            notes,
+        }))
     }
 
     /// Returns the notes for the operator about adding one voter.
@@ -271,7 +367,10 @@ impl<'a> RequestPlanner<'a> {
     /// Returns the notes for the operator about the new voter count: a change in fault tolerance, or an even number of
     /// voters.
     fn notes(&self, new: VoterTally) -> Vec<Note> {
-        let (before, after) = (self.policy.tally.failures_tolerated(), new.failures_tolerated());
+        let (before, after) = (
+            self.policy.tally.failures_tolerated(),
+            new.failures_tolerated(),
+        );
         let spare = (before != after).then_some(Note::Spare { before, after });
         let even = (new.is_even() && new.voters > 0).then_some(Note::Even { voters: new.voters });
         spare.into_iter().chain(even).collect()
@@ -286,5 +385,9 @@ fn check_agent_eligible(agent: &Agent) -> Result<(), OperatorRequestRefused> {
     if !agent.is_alive() {
         return Err(OperatorRequestRefused::NotAlive(agent.name.clone()));
     }
-    if agent.is_leaving { Err(OperatorRequestRefused::Leaves(agent.name.clone())) } else { Ok(()) }
+    if agent.is_leaving {
+        Err(OperatorRequestRefused::Leaves(agent.name.clone()))
+    } else {
+        Ok(())
+    }
 }

@@ -8,7 +8,9 @@ use std::{
     fmt,
 };
 
-use super::{member_list::ObservedHealth, membership_change::NamedMember, policy_input::ClusterObservation};
+use super::{
+    member_list::ObservedHealth, membership_change::NamedMember, policy_input::ClusterObservation,
+};
 use crate::{bootstrap::ServerId, server_version::Mismatch};
 
 /// Extra conditions that can delay a membership change: members whose health could not be checked, and replication that
@@ -69,7 +71,11 @@ pub enum Hold {
     /// The server would reassign its data without copying it.
     #[doc(hidden)]
     #[non_exhaustive]
-    Reassignment { name: String, is_removal: bool, data: String },
+    Reassignment {
+        name: String,
+        is_removal: bool,
+        data: String,
+    },
     /// The member is down, and a successor would start without its data.
     #[doc(hidden)]
     #[non_exhaustive]
@@ -99,7 +105,11 @@ impl Safeguards {
     /// caught up.
     pub fn assume_up(&self, observation: &ClusterObservation) -> ClusterObservation {
         let mut observation = observation.clone();
-        for (_, member) in observation.list.members.iter_mut().filter(|(id, _)| self.unknown.contains_key(id))
+        for (_, member) in observation
+            .list
+            .members
+            .iter_mut()
+            .filter(|(id, _)| self.unknown.contains_key(id))
         {
             member.seen = ObservedHealth::CaughtUp;
         }
@@ -109,8 +119,14 @@ impl Safeguards {
     /// Returns a reason to delay a membership change, naming the first member whose state is unknown, if there is one.
     pub(super) fn unknown_hold(&self, observation: &ClusterObservation) -> Option<Hold> {
         self.unknown.iter().find_map(|(id, error)| {
-            let member = NamedMember { id: id.clone(), name: observation.list.members.get(id)?.name.clone() };
-            Some(Hold::MemberUnknown { member, error: error.clone() })
+            let member = NamedMember {
+                id: id.clone(),
+                name: observation.list.members.get(id)?.name.clone(),
+            };
+            Some(Hold::MemberUnknown {
+                member,
+                error: error.clone(),
+            })
         })
     }
 }
@@ -127,7 +143,11 @@ impl Hold {
             Self::DataDiffers => "data_differs",
             Self::BackingOff => "backing_off",
             Self::MaintenanceTurn(_) => "maintenance_turn",
-            Self::Reassignment { .. } | Self::Takeover { is_replicated: true, .. } => "data_reassigned",
+            Self::Reassignment { .. }
+            | Self::Takeover {
+                is_replicated: true,
+                ..
+            } => "data_reassigned",
             Self::OnlyCopy { .. } | Self::Takeover { .. } | Self::MayRun(_) => "only_copy",
             Self::ReplicasUnavailable { .. } => "replicas_unavailable",
         }
@@ -136,16 +156,25 @@ impl Hold {
     /// Describes why the membership change is held back.
     pub fn problem(&self) -> String {
         match self {
-            Self::MemberUnknown { member, error } => format!("the state of {member} is unknown ({error})"),
+            Self::MemberUnknown { member, error } => {
+                format!("the state of {member} is unknown ({error})")
+            }
             Self::ReplicationPending(detail) => format!("replication is not complete ({detail})"),
             Self::OnlyCopy { member, data, .. } => {
                 format!("{member} may hold the only current copy of {data}")
             }
-            Self::Takeover { member, data, is_replicated: true, .. } => format!(
+            Self::Takeover {
+                member,
+                data,
+                is_replicated: true,
+                ..
+            } => format!(
                 "replacing {member} can make the servers reassign their data without regard to its copies, which can lose {data}"
             ),
             Self::UnsupportedVersion(reason) => reason.clone(),
-            Self::Takeover { member, data, .. } => format!("{member} may hold the only copy of {data}"),
+            Self::Takeover { member, data, .. } => {
+                format!("{member} may hold the only copy of {data}")
+            }
             Self::MayRun(member) => {
                 format!(
                     "the replacement of {member} gets its id but not its data, and {member} may still use that id"
@@ -154,7 +183,9 @@ impl Hold {
             Self::Reassignment { data, .. } => format!(
                 "a change in the number of voters reassigns the data of all servers without copying it, which can lose {data}"
             ),
-            Self::ReplicasUnavailable { data, .. } => format!("too few other replicas of {data} are current"),
+            Self::ReplicasUnavailable { data, .. } => {
+                format!("too few other replicas of {data} are current")
+            }
             Self::NoDiskSpace { needed_mib } => {
                 format!("the joining server has less than {needed_mib} MiB of free disk space")
             }

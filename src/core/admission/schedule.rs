@@ -45,24 +45,39 @@ pub(super) struct Schedule {
 
 /// Returns the cause whose timer counts. A server with a hung disk answers at some times and not at others.
 fn timer_of(cause: RepairCause) -> RepairCause {
-    if cause == RepairCause::Stalled { RepairCause::ServerDown } else { cause }
+    if cause == RepairCause::Stalled {
+        RepairCause::ServerDown
+    } else {
+        cause
+    }
 }
 
 impl Schedule {
     /// Updates the timers. Each cause has its own, so a host that returns from a long reboot has time to start its server.
     pub(super) fn observe(&mut self, policy: PolicyEvaluator<'_>) {
-        let PolicyEvaluator { observation, now, .. } = policy;
-        let faults = observation
-            .voters()
-            .filter_map(|(id, it)| Some((Some(id.clone()), timer_of(RepairRules { policy }.cause(id, it)?))));
-        let layout = LayoutRules { policy }.candidate().and_then(|it| Some((None, it.cause()?)));
+        let PolicyEvaluator {
+            observation, now, ..
+        } = policy;
+        let faults = observation.voters().filter_map(|(id, it)| {
+            Some((
+                Some(id.clone()),
+                timer_of(RepairRules { policy }.cause(id, it)?),
+            ))
+        });
+        let layout = LayoutRules { policy }
+            .candidate()
+            .and_then(|it| Some((None, it.cause()?)));
         let current: Vec<_> = faults.chain(layout).collect();
         self.causes.retain(|key, (_, seen)| {
             let age = now.saturating_duration_since(*seen);
             // Neither a missed status report nor a server that runs briefly in a crash loop restarts the timer.
             let may_persist = match key {
                 (Some(_), RepairCause::ServerDown) => true,
-                (Some(id), _) => observation.list.members.get(id).is_some_and(|voter| !voter.is_up()),
+                (Some(id), _) => observation
+                    .list
+                    .members
+                    .get(id)
+                    .is_some_and(|voter| !voter.is_up()),
                 (None, _) => policy.first_down(None).is_none(),
             };
             if current.contains(key) {
@@ -77,28 +92,48 @@ impl Schedule {
     }
 
     /// Returns the times of a proposed change, or `None` if it is never due.
-    pub(super) fn time(&self, policy: &PolicyEvaluator<'_>, candidate: Candidate) -> Option<Scheduled> {
+    pub(super) fn time(
+        &self,
+        policy: &PolicyEvaluator<'_>,
+        candidate: Candidate,
+    ) -> Option<Scheduled> {
         let is_layout = candidate.cause().is_some_and(RepairCause::is_layout_change);
         let key = candidate
             .removes
             .as_ref()
             .map(|(it, cause)| ((!is_layout).then(|| it.id.clone()), timer_of(*cause)));
-        let since = key.and_then(|key| self.causes.get(&key)).map_or(policy.now, |(since, _)| *since);
+        let since = key
+            .and_then(|key| self.causes.get(&key))
+            .map_or(policy.now, |(since, _)| *since);
         let long = policy.observation.settings.replace_failed;
         let timeout = match candidate.wait {
             Timeout::None | Timeout::Short(Duration::ZERO) => {
-                return Some(Scheduled { candidate, since, due: policy.now });
+                return Some(Scheduled {
+                    candidate,
+                    since,
+                    due: policy.now,
+                });
             }
-            Timeout::Short(timeout) if is_layout || !policy.facts.repair.is_timeout_explicit => timeout,
+            Timeout::Short(timeout) if is_layout || !policy.facts.repair.is_timeout_explicit => {
+                timeout
+            }
             Timeout::Long(_) if is_layout => long?.max(LAYOUT_TIMEOUT),
             Timeout::Short(_) | Timeout::Long(_) => long?,
             Timeout::Extended => long?.saturating_mul(EXTENSION),
         };
-        let usual = since.checked_add(timeout)?.max(self.rate_limited_until().unwrap_or(since));
-        let latest = policy
-            .deadline()
-            .map(|at| at.checked_sub(DEADLINE_MARGIN).unwrap_or(since).max(since + MIN_WAIT));
-        Some(Scheduled { candidate, since, due: latest.map_or(usual, |latest| usual.min(latest)) })
+        let usual = since
+            .checked_add(timeout)?
+            .max(self.rate_limited_until().unwrap_or(since));
+        let latest = policy.deadline().map(|at| {
+            at.checked_sub(DEADLINE_MARGIN)
+                .unwrap_or(since)
+                .max(since + MIN_WAIT)
+        });
+        Some(Scheduled {
+            candidate,
+            since,
+            due: latest.map_or(usual, |latest| usual.min(latest)),
+        })
     }
 
     /// Counts a repair towards the rate limit.
@@ -111,8 +146,14 @@ impl Schedule {
 
     /// Returns the earliest time at which the rate limit allows another repair.
     fn rate_limited_until(&self) -> Option<Instant> {
-        let after_last = self.recent_repairs.back().map(|last| *last + MIN_REPAIR_INTERVAL);
-        let oldest = self.recent_repairs.front().filter(|_| self.recent_repairs.len() == MAX_REPAIRS);
+        let after_last = self
+            .recent_repairs
+            .back()
+            .map(|last| *last + MIN_REPAIR_INTERVAL);
+        let oldest = self
+            .recent_repairs
+            .front()
+            .filter(|_| self.recent_repairs.len() == MAX_REPAIRS);
         after_last.max(oldest.map(|oldest| *oldest + RATE_WINDOW))
     }
 }

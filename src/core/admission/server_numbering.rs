@@ -33,7 +33,10 @@ impl PersistedOrdinals {
     /// Returns the highest ordinal (integer member id) in the member list or in any agent's response.
     pub fn highest(&self, list: &ClusterMemberList) -> u16 {
         let listed = list.members.values().filter_map(|member| member.number);
-        listed.chain(self.on_disk.values().copied()).max().unwrap_or(0)
+        listed
+            .chain(self.on_disk.values().copied())
+            .max()
+            .unwrap_or(0)
     }
 
     /// Returns the ordinal (integer member id) for the next joining server.
@@ -42,7 +45,9 @@ impl PersistedOrdinals {
     /// Fails if fewer than a majority of the voters' agents responded, or if the ordinals are exhausted.
     pub fn next(&self, list: &ClusterMemberList) -> Result<u16, MembershipWaitReason> {
         self.check_majority_responded(list)?;
-        self.highest(list).checked_add(1).ok_or(MembershipWaitReason::NumbersSpent)
+        self.highest(list)
+            .checked_add(1)
+            .ok_or(MembershipWaitReason::NumbersSpent)
     }
 
     /// Checks that a member can be removed without the cluster forgetting the highest assigned ordinal (integer member
@@ -58,28 +63,55 @@ impl PersistedOrdinals {
     ) -> Result<(), MembershipWaitReason> {
         self.check_majority_responded(list)?;
         let number = self.highest(list);
-        let stay: Vec<_> =
-            list.members.iter().filter(|(id, member)| member.is_voter && *id != removed).collect();
+        let stay: Vec<_> = list
+            .members
+            .iter()
+            .filter(|(id, member)| member.is_voter && *id != removed)
+            .collect();
         let need = majority(stay.len());
-        let has =
-            |member: &ClusterMemberEntry| self.reported_by(member).is_some_and(|on_disk| on_disk >= number);
+        let has = |member: &ClusterMemberEntry| {
+            self.reported_by(member)
+                .is_some_and(|on_disk| on_disk >= number)
+        };
         let have = stay.iter().filter(|(_, member)| has(member)).count();
-        let without: BTreeSet<NodeId> =
-            stay.iter().filter(|(_, member)| !has(member)).filter_map(|(_, member)| member.node).collect();
+        let without: BTreeSet<NodeId> = stay
+            .iter()
+            .filter(|(_, member)| !has(member))
+            .filter_map(|(_, member)| member.node)
+            .collect();
         if have >= need {
             Ok(())
         } else {
-            Err(MembershipWaitReason::NumberNotKept { number, have, need, without })
+            Err(MembershipWaitReason::NumberNotKept {
+                number,
+                have,
+                need,
+                without,
+            })
         }
     }
 
     /// Checks that a majority of the voters' agents responded, which guarantees that one of them knows the highest
     /// assigned ordinal (integer member id).
-    fn check_majority_responded(&self, list: &ClusterMemberList) -> Result<(), MembershipWaitReason> {
-        let voters: Vec<_> = list.members.values().filter(|member| member.is_voter).collect();
-        let answered = voters.iter().filter(|voter| self.reported_by(voter).is_some()).count();
+    fn check_majority_responded(
+        &self,
+        list: &ClusterMemberList,
+    ) -> Result<(), MembershipWaitReason> {
+        let voters: Vec<_> = list
+            .members
+            .values()
+            .filter(|member| member.is_voter)
+            .collect();
+        let answered = voters
+            .iter()
+            .filter(|voter| self.reported_by(voter).is_some())
+            .count();
         let need = majority(voters.len());
-        if answered >= need { Ok(()) } else { Err(MembershipWaitReason::NumberUnknown { answered, need }) }
+        if answered >= need {
+            Ok(())
+        } else {
+            Err(MembershipWaitReason::NumberUnknown { answered, need })
+        }
     }
 
     fn reported_by(&self, voter: &ClusterMemberEntry) -> Option<u16> {

@@ -57,7 +57,8 @@ impl InvalidVoterCount {
 
 /// Returns the message suffix that suggests the next odd value, or an empty string on overflow.
 fn suggest_next_odd(even: u16) -> String {
-    even.checked_add(1).map_or_else(String::new, |above| format!(" or --voters {above}"))
+    even.checked_add(1)
+        .map_or_else(String::new, |above| format!(" or --voters {above}"))
 }
 
 impl TryFrom<u16> for VoterCount {
@@ -96,6 +97,9 @@ mod tests {
     fn warns_about_more_than_seven_voters() {
         assert_eq!(VoterCount::try_from(7).unwrap().warning(), None);
         let warning = VoterCount::try_from(9).unwrap().warning().unwrap();
-        assert!(warning.starts_with("--voters 9: each voter slows down every write"), "{warning}");
+        assert!(
+            warning.starts_with("--voters 9: each voter slows down every write"),
+            "{warning}"
+        );
     }
 }

@@ -163,7 +163,10 @@ impl MembershipWaitReason {
         if let Self::NotUpYet { left, .. } = &mut self {
             *left = None;
         }
-        if let Self::VoterToReplace { left: Some(left), .. } = &mut self {
+        if let Self::VoterToReplace {
+            left: Some(left), ..
+        } = &mut self
+        {
             *left = Duration::ZERO;
         }
         self

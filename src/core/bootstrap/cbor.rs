@@ -30,8 +30,14 @@ pub(crate) mod node_id {
         e.bytes(id.as_bytes())?.ok()
     }
 
-    pub(crate) fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<NodeId, minicbor::decode::Error> {
-        let bytes: [u8; NodeId::LEN] = d.bytes()?.try_into().map_err(minicbor::decode::Error::custom)?;
+    pub(crate) fn decode<C>(
+        d: &mut Decoder<'_>,
+        _: &mut C,
+    ) -> Result<NodeId, minicbor::decode::Error> {
+        let bytes: [u8; NodeId::LEN] = d
+            .bytes()?
+            .try_into()
+            .map_err(minicbor::decode::Error::custom)?;
         NodeId::try_from(bytes).map_err(minicbor::decode::Error::custom)
     }
 }
@@ -50,7 +56,10 @@ pub(super) mod epoch {
         e.u64(epoch.0)?.ok()
     }
 
-    pub(crate) fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Epoch, minicbor::decode::Error> {
+    pub(crate) fn decode<C>(
+        d: &mut Decoder<'_>,
+        _: &mut C,
+    ) -> Result<Epoch, minicbor::decode::Error> {
         d.u64().map(Epoch)
     }
 }
@@ -120,8 +129,14 @@ pub(super) mod server_id {
         e.str(&id.to_string())?.ok()
     }
 
-    pub(crate) fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<ServerId, minicbor::decode::Error> {
-        d.str()?.to_owned().try_into().map_err(minicbor::decode::Error::custom)
+    pub(crate) fn decode<C>(
+        d: &mut Decoder<'_>,
+        _: &mut C,
+    ) -> Result<ServerId, minicbor::decode::Error> {
+        d.str()?
+            .to_owned()
+            .try_into()
+            .map_err(minicbor::decode::Error::custom)
     }
 
     impl<C> minicbor::Encode<C> for ServerId {
@@ -159,16 +174,24 @@ pub(super) mod endpoints {
         Ok(())
     }
 
-    pub(crate) fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Endpoints, minicbor::decode::Error> {
+    pub(crate) fn decode<C>(
+        d: &mut Decoder<'_>,
+        _: &mut C,
+    ) -> Result<Endpoints, minicbor::decode::Error> {
         d.map_iter::<String, String>()?
             .enumerate()
             .map(|(at, entry)| {
                 let (name, address) = entry?;
                 if at == MAX_ENDPOINTS {
-                    return Err(minicbor::decode::Error::message("too many endpoints for one node"));
+                    return Err(minicbor::decode::Error::message(
+                        "too many endpoints for one node",
+                    ));
                 }
                 check_endpoint(&address).map_err(minicbor::decode::Error::custom)?;
-                Ok((name.try_into().map_err(minicbor::decode::Error::custom)?, address))
+                Ok((
+                    name.try_into().map_err(minicbor::decode::Error::custom)?,
+                    address,
+                ))
             })
             .collect()
     }

@@ -17,7 +17,9 @@ use server_id::ServerId;
 
 /// The known state of a cluster, derived from its initial configuration and the voter lists that its servers have
 /// published.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Cluster {
@@ -40,7 +42,9 @@ pub struct Cluster {
 }
 
 /// A voting member of the cluster. Some of its details may be unknown.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Voter {
@@ -60,7 +64,9 @@ pub struct Voter {
 }
 
 /// The display name of a voter.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(transparent)]
 #[cbor(transparent)]
 pub struct VoterName(#[cbor(n(0), with = "cbor::text")] pub NodeName);
@@ -88,7 +94,10 @@ impl Voter {
     pub fn is(&self, id: NodeId, endpoints: &Endpoints) -> bool {
         match self.id {
             Some(voter) => voter == id,
-            None => self.endpoints.iter().any(|(name, address)| endpoints.get(name) == Some(address)),
+            None => self
+                .endpoints
+                .iter()
+                .any(|(name, address)| endpoints.get(name) == Some(address)),
         }
     }
 }
@@ -123,7 +132,9 @@ impl Cluster {
 
     /// Returns true if the node `id` is one of the initial cluster members.
     pub(super) fn has_founder(&self, id: NodeId) -> bool {
-        self.founding.as_ref().is_some_and(|initial_config| initial_config.founder(id).is_some())
+        self.founding
+            .as_ref()
+            .is_some_and(|initial_config| initial_config.founder(id).is_some())
     }
 
     /// Returns true if the node `id` is an initial cluster member or a current voter. Only such nodes are trusted to
@@ -139,7 +150,13 @@ impl Cluster {
 
     /// Creates a cluster that the agents did not bootstrap and know only because a server says that it belongs to it.
     pub(super) fn reported(id: ClusterId) -> Self {
-        Self { id, founding: None, voters: Vec::new(), config_index: 0, established: true }
+        Self {
+            id,
+            founding: None,
+            voters: Vec::new(),
+            config_index: 0,
+            established: true,
+        }
     }
 }
 
@@ -169,25 +186,50 @@ mod tests {
     #[test]
     fn voter_is_identified_by_id_or_else_by_endpoints() {
         let voter = Voter::founder(1, &founder(1));
-        let moved = Voter { endpoints: founder(2).endpoints, ..voter.clone() };
+        let moved = Voter {
+            endpoints: founder(2).endpoints,
+            ..voter.clone()
+        };
         assert!(voter.is_same_voter(&moved));
-        let [unknown, other] = [&voter, &moved].map(|voter| Voter { id: None, name: None, ..voter.clone() });
+        let [unknown, other] = [&voter, &moved].map(|voter| Voter {
+            id: None,
+            name: None,
+            ..voter.clone()
+        });
         assert!(unknown.is_same_voter(&unknown) && !unknown.is_same_voter(&other));
         assert!(!unknown.is_same_voter(&voter), "only one of them has an id");
-        assert!(unknown.is(id(7), &founder(1).endpoints) && !unknown.is(id(7), &founder(2).endpoints));
+        assert!(
+            unknown.is(id(7), &founder(1).endpoints) && !unknown.is(id(7), &founder(2).endpoints)
+        );
         assert!(voter.is(id(1), &founder(2).endpoints) && !voter.is(id(2), &founder(1).endpoints));
         assert_eq!(voter.to_string(), "b");
-        assert_eq!(Voter { name: None, ..voter.clone() }.to_string(), id(1).to_string());
+        assert_eq!(
+            Voter {
+                name: None,
+                ..voter.clone()
+            }
+            .to_string(),
+            id(1).to_string()
+        );
         assert_eq!(unknown.to_string(), "raft=10.0.0.2:5001");
     }
 
     #[test]
     fn founders_and_voters_have_membership_authority() {
-        let ballot = Ballot { round: 1, node: id(1) };
+        let ballot = Ballot {
+            round: 1,
+            node: id(1),
+        };
         let cluster = Cluster::founded(InitialConfig::new(&name(), ballot, vec![founder(1)], None));
         let voters = vec![Voter::founder(1, &founder(2))];
         let cluster = Cluster { voters, ..cluster };
-        assert_eq!([1, 2, 3].map(|server| cluster.has_say(id(server))), [true, true, false]);
-        assert_eq!([1, 2, 3].map(|server| cluster.has_founder(id(server))), [true, false, false]);
+        assert_eq!(
+            [1, 2, 3].map(|server| cluster.has_say(id(server))),
+            [true, true, false]
+        );
+        assert_eq!(
+            [1, 2, 3].map(|server| cluster.has_founder(id(server))),
+            [true, false, false]
+        );
     }
 }

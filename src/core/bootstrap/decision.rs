@@ -24,7 +24,9 @@ use super::{
     config::ServerJoinMethod,
     operator::{override_proposal, override_reply::OverrideReply},
     replicated::{active_clusters::ActiveClusters, signed_server_report::Report},
-    storage::{distrust_reasons::UntrustedRecord, record::BootstrapRecord, start_history::EmptyServerClass},
+    storage::{
+        distrust_reasons::UntrustedRecord, record::BootstrapRecord, start_history::EmptyServerClass,
+    },
 };
 use crate::{
     node::{EndpointName, NodeId},
@@ -61,21 +63,33 @@ pub(super) struct DecisionContext<'a> {
 impl DecisionOutcome {
     /// Computes the local server's decision and warnings from the `saved` persistent state. `waiting` holds the reasons
     /// to report if no cluster is active.
-    pub(super) fn decide(saved: &BootstrapRecord, inputs: &DecisionInputs, waiting: &[Reason]) -> Self {
-        let context = DecisionContext { saved, inputs, active: &saved.active_clusters() };
+    pub(super) fn decide(
+        saved: &BootstrapRecord,
+        inputs: &DecisionInputs,
+        waiting: &[Reason],
+    ) -> Self {
+        let context = DecisionContext {
+            saved,
+            inputs,
+            active: &saved.active_clusters(),
+        };
         let selected = context.select_cluster();
         let is_alive = |id| inputs.is_alive(id);
         let cluster = selected.and_then(|id| context.active.cluster(id, &is_alive));
         let decision = match (&cluster, context.conflict(selected)) {
             _ if let Some(fault) = inputs.fault().filter(|it| it.is_quarantine_fault()) => {
-                Decision::Wait { reasons: vec![fault.clone()] }
+                Decision::Wait {
+                    reasons: vec![fault.clone()],
+                }
             }
             (_, Some(conflict)) if conflict.duplicate.is_some() => Decision::Conflict(conflict),
-            _ if saved.pending_override().is_some() => {
-                Decision::Wait { reasons: context.pending_override_reason().into_iter().collect() }
-            }
+            _ if saved.pending_override().is_some() => Decision::Wait {
+                reasons: context.pending_override_reason().into_iter().collect(),
+            },
             (_, Some(conflict)) => Decision::Conflict(conflict),
-            (None, None) => Decision::Wait { reasons: context.reasons_without_cluster(waiting) },
+            (None, None) => Decision::Wait {
+                reasons: context.reasons_without_cluster(waiting),
+            },
             (Some(cluster), None) => context.decide_for_cluster(cluster),
         };
         let warnings = match &decision {
@@ -84,8 +98,15 @@ impl DecisionOutcome {
                 context.warnings(&decision, cluster.as_ref())
             }
         };
-        let holders = selected.map(|id| context.active.holders(id, &is_alive)).unwrap_or_default();
-        Self { decision, cluster, warnings, holders }
+        let holders = selected
+            .map(|id| context.active.holders(id, &is_alive))
+            .unwrap_or_default();
+        Self {
+            decision,
+            cluster,
+            warnings,
+            holders,
+        }
     }
 }
 
@@ -101,7 +122,8 @@ impl DecisionContext<'_> {
     fn conflict(&self, selected: Option<ClusterId>) -> Option<Conflict> {
         let duplicate = self.inputs.peer_view().duplicate;
         let clusters = &self.active.clusters;
-        let is_open = selected.is_none() && clusters.len() > 1 && self.inputs.pinned_cluster().is_none();
+        let is_open =
+            selected.is_none() && clusters.len() > 1 && self.inputs.pinned_cluster().is_none();
         if duplicate.is_none() && !is_open {
             return None;
         }
@@ -112,11 +134,16 @@ impl DecisionContext<'_> {
                 .as_ref()
                 .is_some_and(|initial_config| initial_config.founder(me).is_some())
         };
-        let mut ids: Vec<ClusterId> =
-            clusters.keys().copied().filter(|_| is_open || selected.is_some()).collect();
+        let mut ids: Vec<ClusterId> = clusters
+            .keys()
+            .copied()
+            .filter(|_| is_open || selected.is_some())
+            .collect();
         ids.sort_by_key(|id| (Some(*id) != selected, !is_ours(id)));
-        let mut reasons: Vec<Reason> =
-            duplicate.map(|addr| Reason::DuplicateId { addr }).into_iter().collect();
+        let mut reasons: Vec<Reason> = duplicate
+            .map(|addr| Reason::DuplicateId { addr })
+            .into_iter()
+            .collect();
         reasons.extend(self.saved.doubt.map(UntrustedRecord::reason));
         if is_open {
             let disputed = &self.active.directives.disputed_clusters;
@@ -124,22 +151,40 @@ impl DecisionContext<'_> {
                 let clusters = DisplayList(disputed.iter().copied().collect());
                 reasons.push(Reason::OperatorsDisagree { clusters });
             }
-            reasons.extend(ids[1..].iter().map(|rival| self.split_brain_reason(ids[0], *rival)));
+            reasons.extend(
+                ids[1..]
+                    .iter()
+                    .map(|rival| self.split_brain_reason(ids[0], *rival)),
+            );
         } else {
             ids.truncate(1);
         }
-        Some(Conflict { clusters: ids, duplicate, reasons })
+        Some(Conflict {
+            clusters: ids,
+            duplicate,
+            reasons,
+        })
     }
 
     fn split_brain_reason(&self, ours: ClusterId, rival: ClusterId) -> Reason {
         let behind = |id: ClusterId| {
             let evidence = &self.active.clusters[&id];
-            let founders = evidence.initial_config.as_deref().into_iter().flat_map(InitialConfig::ids);
+            let founders = evidence
+                .initial_config
+                .as_deref()
+                .into_iter()
+                .flat_map(InitialConfig::ids);
             let by: BTreeSet<NodeId> = founders.chain(evidence.reporters.iter().copied()).collect();
-            let names: BTreeSet<String> = by.into_iter().map(|id| self.inputs.name_of(id)).collect();
+            let names: BTreeSet<String> =
+                by.into_iter().map(|id| self.inputs.name_of(id)).collect();
             DisplayList(names.into_iter().collect())
         };
-        Reason::TwoClusters { ours, rival, behind_ours: behind(ours), behind_rival: behind(rival) }
+        Reason::TwoClusters {
+            ours,
+            rival,
+            behind_ours: behind(ours),
+            behind_rival: behind(rival),
+        }
     }
 
     /// Returns the reason to wait if this node has accepted an operator override that some of its other initial cluster
@@ -151,11 +196,15 @@ impl DecisionContext<'_> {
             .find(|proposal| proposal.founding == *initial_config)?;
         let message = |(id, reply): (&NodeId, &Option<OverrideReply>)| {
             let name = inputs.name_of(*id);
-            reply
-                .as_ref()
-                .map_or_else(|| format!("{name} has not answered"), |reply| format!("{name} {reply}"))
+            reply.as_ref().map_or_else(
+                || format!("{name} has not answered"),
+                |reply| format!("{name} {reply}"),
+            )
         };
-        let others = initial_config.ids().filter(|id| !proposal.missing.contains_key(id)).collect();
+        let others = initial_config
+            .ids()
+            .filter(|id| !proposal.missing.contains_key(id))
+            .collect();
         Some(Reason::OverridePending {
             cluster_id: initial_config.id(),
             missing: DisplayList(proposal.missing.iter().map(message).collect()),
@@ -178,10 +227,16 @@ impl DecisionContext<'_> {
     /// Returns a reason why the local server must not start although its cluster is known. For example, its data
     /// belongs to another cluster, or was restored from an old backup.
     fn blocking_reason(&self, cluster: &Cluster, group: &Group) -> Option<Reason> {
-        let Self { saved, inputs, active } = self;
+        let Self {
+            saved,
+            inputs,
+            active,
+        } = self;
         let server = inputs.server();
         let held = server.filter(|server| server.has_state);
-        let other = held.and_then(|server| server.cluster_id).filter(|id| *id != cluster.id);
+        let other = held
+            .and_then(|server| server.cluster_id)
+            .filter(|id| *id != cluster.id);
         let started = saved
             .notes
             .as_ref()
@@ -194,26 +249,43 @@ impl DecisionContext<'_> {
                 || operator.is_some_and(|operator| operator.overrides.contains(id))
         };
         let is_empty = server.is_some_and(|server| !server.has_state);
-        if let Some(id) =
-            other.or(started.map(|history| history.cluster_id)).filter(given_up).filter(|_| !is_empty)
+        if let Some(id) = other
+            .or(started.map(|history| history.cluster_id))
+            .filter(given_up)
+            .filter(|_| !is_empty)
         {
             return Some(Reason::ClusterGivenUp { cluster_id: id });
         }
         if let Some(other) = other {
-            return Some(Reason::ServerDisagrees { server: other, known: cluster.id });
+            return Some(Reason::ServerDisagrees {
+                server: other,
+                known: cluster.id,
+            });
         }
         let evidence = &active.clusters[&cluster.id];
-        if evidence.initial_config.is_none() && !evidence.reporters.iter().any(|id| inputs.is_alive(*id)) {
-            let by = DisplayList(evidence.reporters.iter().map(|id| inputs.name_of(*id)).collect());
-            return Some(Reason::ClaimUnconfirmed { cluster_id: cluster.id, by });
+        if evidence.initial_config.is_none()
+            && !evidence.reporters.iter().any(|id| inputs.is_alive(*id))
+        {
+            let by = DisplayList(
+                evidence
+                    .reporters
+                    .iter()
+                    .map(|id| inputs.name_of(*id))
+                    .collect(),
+            );
+            return Some(Reason::ClaimUnconfirmed {
+                cluster_id: cluster.id,
+                by,
+            });
         }
         if let Some(addr) = self.migrated_duplicate().filter(|_| group.me.voter) {
             return Some(Reason::DuplicateId { addr });
         }
         if let Some(server) = held
             && let Some(shows) = server.starts
-            && let Some(known) =
-                saved.highest_progress(&server.server_id, cluster.id).filter(|known| shows < *known)
+            && let Some(known) = saved
+                .highest_progress(&server.server_id, cluster.id)
+                .filter(|known| shows < *known)
         {
             let has_driver = inputs.config().entry != ServerJoinMethod::Free;
             let outdated = if has_driver {
@@ -227,7 +299,10 @@ impl DecisionContext<'_> {
             && let Some(by) = self.other_holder(cluster, &server.server_id, group)
         {
             let by = inputs.name_of(by);
-            return Some(Reason::ServerIdTaken { server_id: server.server_id.clone(), by });
+            return Some(Reason::ServerIdTaken {
+                server_id: server.server_id.clone(),
+                by,
+            });
         }
         None
     }
@@ -235,16 +310,20 @@ impl DecisionContext<'_> {
     /// Returns another live agent whose server uses the same server id in this cluster, which suggests that a data
     /// directory was copied. Always returns `None` if this node is an initial member or a voter, because the other
     /// agent must then give way.
-    fn other_holder(&self, cluster: &Cluster, server_id: &ServerId, group: &Group) -> Option<NodeId> {
+    fn other_holder(
+        &self,
+        cluster: &Cluster,
+        server_id: &ServerId,
+        group: &Group,
+    ) -> Option<NodeId> {
         let me = self.saved.node_id();
         if group.me.founder || group.voters.iter().any(|voter| voter.id == Some(me)) {
             return None;
         }
         let holds = |(reporter, report): (&NodeId, &Signed<Report>)| {
-            let same = report
-                .holds
-                .as_ref()
-                .is_some_and(|holding| holding.cluster_id == cluster.id && holding.server_id == *server_id);
+            let same = report.holds.as_ref().is_some_and(|holding| {
+                holding.cluster_id == cluster.id && holding.server_id == *server_id
+            });
             (same && *reporter != me && self.inputs.is_alive(*reporter)).then_some(*reporter)
         };
         self.saved.knowledge.reports.iter().find_map(holds)
@@ -255,34 +334,59 @@ impl DecisionContext<'_> {
     fn decide_for_cluster(&self, cluster: &Cluster) -> Decision {
         let group = self.group(cluster);
         if let Some(reason) = self.blocking_reason(cluster, &group) {
-            return Decision::Wait { reasons: vec![reason] };
+            return Decision::Wait {
+                reasons: vec![reason],
+            };
         }
         let Self { saved, inputs, .. } = self;
         let history = saved.start_history(cluster.id);
         let holds_data = inputs.server_holds_data();
-        let blank = inputs.server().filter(|server| !server.has_state).map(|server| {
-            let history = history.filter(|history| !inputs.is_repeated_start_request(history));
-            history.map_or(EmptyServerClass::New, |history| history.classify_empty_server(server))
-        });
-        let lost = || Decision::Wait { reasons: vec![Reason::ServerStateLost { cluster_id: cluster.id }] };
+        let blank = inputs
+            .server()
+            .filter(|server| !server.has_state)
+            .map(|server| {
+                let history = history.filter(|history| !inputs.is_repeated_start_request(history));
+                history.map_or(EmptyServerClass::New, |history| {
+                    history.classify_empty_server(server)
+                })
+            });
+        let lost = || Decision::Wait {
+            reasons: vec![Reason::ServerStateLost {
+                cluster_id: cluster.id,
+            }],
+        };
         if blank.is_some_and(|class| class == EmptyServerClass::New || !group.me.voter)
             && let Some(reason) = self.reused_endpoint_reason(cluster, &group)
         {
-            return Decision::Wait { reasons: vec![reason] };
+            return Decision::Wait {
+                reasons: vec![reason],
+            };
         }
         if !group.me.voter {
             let was_voter = group.me.founder || history.is_some_and(|history| history.named);
-            let is_held_back =
-                if holds_data { was_voter } else { inputs.config().entry != ServerJoinMethod::Free };
+            let is_held_back = if holds_data {
+                was_voter
+            } else {
+                inputs.config().entry != ServerJoinMethod::Free
+            };
             return if holds_data && group.voters.is_empty() {
                 data_identity::group_from_data(saved, inputs, self.active, cluster, group)
-                    .map_or_else(|reason| Decision::Wait { reasons: vec![reason] }, Decision::Resume)
+                    .map_or_else(
+                        |reason| Decision::Wait {
+                            reasons: vec![reason],
+                        },
+                        Decision::Resume,
+                    )
             } else if holds_data && history.is_some_and(|history| history.newcomer) {
                 Decision::Join(group)
             } else if let Some(reason) = self.admission_wait_reason(cluster.id, is_held_back) {
-                Decision::Wait { reasons: vec![reason] }
+                Decision::Wait {
+                    reasons: vec![reason],
+                }
             } else if self.holds_unidentified_data(cluster) {
-                Decision::Wait { reasons: vec![Reason::ServerHoldsData] }
+                Decision::Wait {
+                    reasons: vec![Reason::ServerHoldsData],
+                }
             } else {
                 Decision::Join(group)
             };
@@ -297,23 +401,32 @@ impl DecisionContext<'_> {
                 Some(EmptyServerClass::PossibleDataLoss) => lost(),
             };
         }
-        let wait = |reason: Reason| Decision::Wait { reasons: vec![reason] };
-        let EmptyDataCheckStatus { has_passed, is_start_held: is_held, unconfirmed: unseen } =
-            inputs.empty_data_check();
+        let wait = |reason: Reason| Decision::Wait {
+            reasons: vec![reason],
+        };
+        let EmptyDataCheckStatus {
+            has_passed,
+            is_start_held: is_held,
+            unconfirmed: unseen,
+        } = inputs.empty_data_check();
         match (blank, inputs.fault()) {
             (None, _) if cluster.established => Decision::Resume(group),
-            (_, None) if !self.consents_to_be_founder(cluster) => {
-                wait(Reason::NotAccepted { cluster_id: cluster.id })
-            }
-            (Some(EmptyServerClass::PossibleDataLoss), _) if cluster.established => lost(),
-            (Some(EmptyServerClass::PossibleDataLoss), _) if !has_passed => wait(Reason::StateLostUnseen {
+            (_, None) if !self.consents_to_be_founder(cluster) => wait(Reason::NotAccepted {
                 cluster_id: cluster.id,
-                unseen: DisplayList(unseen.iter().map(|id| inputs.name_of(*id)).collect()),
-                founders: group.founder_ids(),
             }),
+            (Some(EmptyServerClass::PossibleDataLoss), _) if cluster.established => lost(),
+            (Some(EmptyServerClass::PossibleDataLoss), _) if !has_passed => {
+                wait(Reason::StateLostUnseen {
+                    cluster_id: cluster.id,
+                    unseen: DisplayList(unseen.iter().map(|id| inputs.name_of(*id)).collect()),
+                    founders: group.founder_ids(),
+                })
+            }
             (_, Some(fault)) => wait(fault.clone()),
             (Some(_), None) if *is_held => wait(Reason::OthersLook),
-            (Some(_), None) => self.founder_moved_reason(&group).map_or(Decision::Bootstrap(group), wait),
+            (Some(_), None) => self
+                .founder_moved_reason(&group)
+                .map_or(Decision::Bootstrap(group), wait),
             (None, None) => Decision::Bootstrap(group),
         }
     }
@@ -354,7 +467,8 @@ impl DecisionContext<'_> {
     fn founder_moved_reason(&self, group: &Group) -> Option<Reason> {
         let me = self.inputs.own_entry();
         let founded = group.founders.iter().find(|founder| founder.id == me.id)?;
-        let is_other = |name: &&EndpointName| me.endpoints.get(*name) != founded.endpoints.get(*name);
+        let is_other =
+            |name: &&EndpointName| me.endpoints.get(*name) != founded.endpoints.get(*name);
         let endpoints: Vec<_> = founded.endpoints.keys().filter(is_other).cloned().collect();
         (!endpoints.is_empty()).then(|| Reason::FounderMoved {
             endpoints: DisplayList(endpoints),
@@ -366,7 +480,9 @@ impl DecisionContext<'_> {
     fn warnings(&self, decision: &Decision, cluster: Option<&Cluster>) -> Vec<Reason> {
         let Self { inputs, active, .. } = self;
         let mut warnings = Vec::new();
-        let Some(cluster) = cluster else { return warnings };
+        let Some(cluster) = cluster else {
+            return warnings;
+        };
         if let Decision::Join(group) = decision {
             let status = inputs.admission_status(cluster.id);
             let status = status.filter(|it| !group.members.is_empty() && !it.is_readmission());
@@ -377,10 +493,16 @@ impl DecisionContext<'_> {
         let rivals = active.clusters.keys().filter(|id| **id != cluster.id);
         warnings.extend(rivals.map(|rival| self.split_brain_reason(cluster.id, *rival)));
         if let Some(server) = inputs.misreported().filter(|server| *server != cluster.id) {
-            warnings.push(Reason::ServerDisagrees { server, known: cluster.id });
+            warnings.push(Reason::ServerDisagrees {
+                server,
+                known: cluster.id,
+            });
         }
         if let Some([one, other]) = active.differing_lists(cluster.id, &|id| inputs.is_alive(id)) {
-            warnings.push(Reason::VotersDiffer { one: DisplayList(one), other: DisplayList(other) });
+            warnings.push(Reason::VotersDiffer {
+                one: DisplayList(one),
+                other: DisplayList(other),
+            });
         }
         warnings.extend(self.members_differ_warning(cluster));
         if matches!(decision, Decision::Bootstrap(_)) && inputs.server().is_none() {
@@ -391,22 +513,37 @@ impl DecisionContext<'_> {
 
     /// Returns a warning if the local server's own voter list differs from the list that the agents use.
     fn members_differ_warning(&self, cluster: &Cluster) -> Option<Reason> {
-        let list = self.inputs.server_list().filter(|list| list.cluster_id == cluster.id)?;
-        let listed =
-            list.resolve(cluster, &reused_endpoint::known_agents(cluster, self.saved, self.inputs)).ok()?;
+        let list = self
+            .inputs
+            .server_list()
+            .filter(|list| list.cluster_id == cluster.id)?;
+        let listed = list
+            .resolve(
+                cluster,
+                &reused_endpoint::known_agents(cluster, self.saved, self.inputs),
+            )
+            .ok()?;
         let only = |one: &[Voter], other: &[Voter]| {
             let is_missing = |voter: &&Voter| !other.iter().any(|known| known.is_same_voter(voter));
             UnmatchedVoters(one.iter().filter(is_missing).cloned().collect())
         };
-        let (server, counting) = (only(&listed, &cluster.voters), only(&cluster.voters, &listed));
+        let (server, counting) = (
+            only(&listed, &cluster.voters),
+            only(&cluster.voters, &listed),
+        );
         let differ = !(server.0.is_empty() && counting.0.is_empty());
         differ.then_some(Reason::MembersDiffer { server, counting })
     }
 
     fn group(&self, cluster: &Cluster) -> Group {
-        let Self { saved, inputs, active } = self;
+        let Self {
+            saved,
+            inputs,
+            active,
+        } = self;
         let me = inputs.own_entry();
-        let seat = active.represented_founder(cluster.id, saved.node_id(), &|id| inputs.is_alive(id));
+        let seat =
+            active.represented_founder(cluster.id, saved.node_id(), &|id| inputs.is_alive(id));
         let initial_config = cluster.founding.as_ref();
         let mut voters = cluster.voters.clone();
         for voter in &mut voters {
@@ -416,10 +553,18 @@ impl DecisionContext<'_> {
                 voter.endpoints.clone_from(&now.endpoints);
             }
         }
-        let status = inputs.admission_status(cluster.id).filter(|status| status.is_listed);
-        let mine = voters.iter().find(|voter| voter.is(saved.node_id(), &me.endpoints));
-        let listed =
-            status.and_then(|status| status.members.iter().find(|it| it.is(saved.node_id(), &me.endpoints)));
+        let status = inputs
+            .admission_status(cluster.id)
+            .filter(|status| status.is_listed);
+        let mine = voters
+            .iter()
+            .find(|voter| voter.is(saved.node_id(), &me.endpoints));
+        let listed = status.and_then(|status| {
+            status
+                .members
+                .iter()
+                .find(|it| it.is(saved.node_id(), &me.endpoints))
+        });
         // A founder that was removed from the cluster is never given its old ordinal again.
         let founded = seat.filter(|_| mine.is_some() || !cluster.established);
         let founded = founded.and_then(|seat| initial_config?.ordinal(seat));
@@ -431,9 +576,14 @@ impl DecisionContext<'_> {
                 voter: mine.is_some(),
                 ordinal: mine.or(listed).and_then(|voter| voter.ordinal).or(founded),
             },
-            founders: initial_config.map(InitialConfig::founders).unwrap_or_default().to_vec(),
+            founders: initial_config
+                .map(InitialConfig::founders)
+                .unwrap_or_default()
+                .to_vec(),
             recovers: mine.is_some() && inputs.recovering_cluster() == Some(cluster.id),
-            members: status.map(|status| status.members.clone()).unwrap_or_default(),
+            members: status
+                .map(|status| status.members.clone())
+                .unwrap_or_default(),
             voters,
         }
     }

@@ -52,24 +52,47 @@ pub(super) fn acceptance(
 
 /// Builds a certificate for an initial configuration, signed by its founders and by the node that proposed it.
 pub(super) fn certify(initial_config: &InitialConfig) -> Certificate {
-    let ids: BTreeSet<NodeId> = initial_config.ids().chain([initial_config.ballot().node]).collect();
+    let ids: BTreeSet<NodeId> = initial_config
+        .ids()
+        .chain([initial_config.ballot().node])
+        .collect();
     let expectation = match initial_config.operator() {
-        Some(_) => {
-            FounderExpectation::Named(initial_config.ids().collect::<BTreeSet<_>>().try_into().unwrap())
-        }
+        Some(_) => FounderExpectation::Named(
+            initial_config
+                .ids()
+                .collect::<BTreeSet<_>>()
+                .try_into()
+                .unwrap(),
+        ),
         None => FounderExpectation::Count(
-            u16::try_from(initial_config.founders().len()).unwrap().try_into().unwrap(),
+            u16::try_from(initial_config.founders().len())
+                .unwrap()
+                .try_into()
+                .unwrap(),
         ),
     };
     let servers = (0..=usize::from(u8::MAX)).filter(|server| ids.contains(&id(*server)));
-    let accepted =
-        servers.map(|server| acceptance(server, initial_config.ballot(), &expectation, initial_config));
+    let accepted = servers.map(|server| {
+        acceptance(
+            server,
+            initial_config.ballot(),
+            &expectation,
+            initial_config,
+        )
+    });
     Certificate::new(initial_config.clone(), accepted).unwrap()
 }
 
 /// Returns the active clusters in this replicated state, as server 0 sees them with a gossip key.
 pub(super) fn active_clusters_of(state: &ReplicatedState) -> ActiveClusters<'_> {
-    ActiveClusters::compute(ReportAuthority { state, me: id(0), scope: DirectiveScope::Everywhere }, None)
+    ActiveClusters::compute(
+        ReportAuthority {
+            state,
+            me: id(0),
+            scope: DirectiveScope::Everywhere,
+        },
+        None,
+    )
 }
 
 /// Returns the cluster name that all test servers use.
@@ -82,9 +105,16 @@ pub(super) fn founder(server: usize) -> Founder {
     let name = char::from_digit(u32::try_from(server).unwrap() + 10, 36);
     Founder {
         id: id(server),
-        name: name.map_or_else(|| format!("n{server}"), String::from).parse().unwrap(),
+        name: name
+            .map_or_else(|| format!("n{server}"), String::from)
+            .parse()
+            .unwrap(),
         addr: format!("10.0.0.{}:7946", server + 1).parse().unwrap(),
-        endpoints: [("raft".parse().unwrap(), format!("10.0.0.{}:5001", server + 1))].into(),
+        endpoints: [(
+            "raft".parse().unwrap(),
+            format!("10.0.0.{}:5001", server + 1),
+        )]
+        .into(),
     }
 }
 
@@ -110,7 +140,9 @@ pub(super) fn config(server: usize) -> Config {
 /// Returns the first `servers` test servers as a set of Paxos participants.
 pub(super) fn electorate_of(servers: usize) -> Electorate {
     Electorate {
-        ids: (0..servers).map(|server| (id(server), founder(server).addr)).collect(),
+        ids: (0..servers)
+            .map(|server| (id(server), founder(server).addr))
+            .collect(),
         ..Electorate::default()
     }
 }

@@ -53,18 +53,30 @@ impl ProtocolCheckResults {
     /// has not been checked yet. Such a peer may belong to a running cluster. Addresses that are not in `electorate`,
     /// such as those that an operator has declared gone, are ignored.
     pub(super) fn forbid_voting(&self, electorate: &Electorate) -> bool {
-        self.incompatible.keys().chain(&self.unchecked).any(|addr| electorate.silent.contains(addr))
+        self.incompatible
+            .keys()
+            .chain(&self.unchecked)
+            .any(|addr| electorate.silent.contains(addr))
     }
 
     /// Returns the reason to wait that names the incompatible peers, if there are any.
     pub(super) fn reason(&self, electorate: &Electorate) -> Option<Reason> {
-        let peers: Vec<_> =
-            self.incompatible.iter().filter(|(addr, _)| electorate.silent.contains(addr)).collect();
+        let peers: Vec<_> = self
+            .incompatible
+            .iter()
+            .filter(|(addr, _)| electorate.silent.contains(addr))
+            .collect();
         // Upgrading this agent comes first, because it changes which peers are incompatible.
-        let (_, mismatch) =
-            peers.iter().find(|(_, mismatch)| **mismatch == PeerProtocolMismatch::Newer).or(peers.first())?;
-        let names =
-            DisplayList(peers.iter().map(|(addr, mismatch)| format!("{addr} ({mismatch})")).collect());
+        let (_, mismatch) = peers
+            .iter()
+            .find(|(_, mismatch)| **mismatch == PeerProtocolMismatch::Newer)
+            .or(peers.first())?;
+        let names = DisplayList(
+            peers
+                .iter()
+                .map(|(addr, mismatch)| format!("{addr} ({mismatch})"))
+                .collect(),
+        );
         Some(WaitCause::INCOMPATIBLE_PEER.reason(&names.to_string(), &format!(
                 "{}; if that peer is gone or unrelated, remove it from the seeds or run `chronik-agent bootstrap vouch --gone \
                  ADDR` (on every waiting agent if there is no gossip key)",

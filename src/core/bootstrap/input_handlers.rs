@@ -25,8 +25,8 @@ use super::{
     legacy::id_replacement,
     message::{Body, EmptyDataProbe, ReplicatedStateResponse},
     operator::{
-        self, DataLoss, OverrideRefused, author::Author, departed_node_checks, directive::DirectiveAction,
-        override_reply::OverrideReply,
+        self, DataLoss, OverrideRefused, author::Author, departed_node_checks,
+        directive::DirectiveAction, override_reply::OverrideReply,
     },
     paxos::{preconditions::BallotPreconditions, proposer::Proposer},
     replicated::{
@@ -52,7 +52,9 @@ impl Bootstrap {
 
     /// Notes the agents whose servers run. This takes effect with the next input.
     pub(crate) fn set_running_servers(&mut self, mut agents: impl Iterator<Item = NodeId>) {
-        let has_running_voter = self.cluster().is_some_and(|it| agents.any(|id| it.has_voter(id)));
+        let has_running_voter = self
+            .cluster()
+            .is_some_and(|it| agents.any(|id| it.has_voter(id)));
         self.rollback_guard.is_cluster_down =
             self.config().entry != ServerJoinMethod::Free && !has_running_voter;
     }
@@ -81,7 +83,11 @@ impl Bootstrap {
         if self.inputs.fault().is_some() {
             return Err(OverrideRefused::Fault);
         }
-        if cluster_selection::bypasses_founders(founders, &self.inputs, self.outcome.cluster.as_ref()) {
+        if cluster_selection::bypasses_founders(
+            founders,
+            &self.inputs,
+            self.outcome.cluster.as_ref(),
+        ) {
             return Err(OverrideRefused::Nobody);
         }
         let certificate = operator::build_override(
@@ -93,10 +99,14 @@ impl Bootstrap {
             by,
             self.inputs.server_data_state(now),
         )?;
-        let (id, is_founder) = (certificate.id(), certificate.founder(self.paxos.me()).is_some());
+        let (id, is_founder) = (
+            certificate.id(),
+            certificate.founder(self.paxos.me()).is_some(),
+        );
         self.paxos.store_certificate(certificate);
         if is_founder {
-            self.paxos.update_report(|own| _ = own.consents.insert(id, OverrideReply::Accepted));
+            self.paxos
+                .update_report(|own| _ = own.consents.insert(id, OverrideReply::Accepted));
         }
         self.broadcast_state();
         self.finish_input(now);
@@ -121,10 +131,15 @@ impl Bootstrap {
 
     /// Ends an operator's confirmation of restored data if the local server has just reported that it runs.
     fn end_restore_confirmation(&mut self) {
-        let Some(cluster) = &self.outcome.cluster else { return };
+        let Some(cluster) = &self.outcome.cluster else {
+            return;
+        };
         let record = self.paxos.record();
-        if let Some(group) = snapshot_restore::report_ending_confirmation(cluster, record, &self.inputs)
-            && !self.rollback_guard.is_waiting(cluster, record, &self.inputs)
+        if let Some(group) =
+            snapshot_restore::report_ending_confirmation(cluster, record, &self.inputs)
+            && !self
+                .rollback_guard
+                .is_waiting(cluster, record, &self.inputs)
         {
             self.paxos.update_report(|own| own.group = Some(group));
             self.broadcast_state();
@@ -139,7 +154,10 @@ impl Bootstrap {
     pub(crate) fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
         let may_initialise = !report.once && !report.has_state;
         self.server_attests(report, now);
-        if may_initialise && self.outcome.decision.group().is_some() && !self.empty_data_check.has_passed() {
+        if may_initialise
+            && self.outcome.decision.group().is_some()
+            && !self.empty_data_check.has_passed()
+        {
             self.server_asks(None, now);
         }
     }
@@ -161,15 +179,25 @@ impl Bootstrap {
             && self.inputs.pinned_cluster().is_none()
             && data_identity::derived_id(&self.inputs) == Some(kept)
             && data_identity::proves(&self.inputs, kept);
-        if let Some(known) = self.cluster().map(|cluster| cluster.id).filter(|id| is_restored && *id != kept)
+        if let Some(known) = self
+            .cluster()
+            .map(|cluster| cluster.id)
+            .filter(|id| is_restored && *id != kept)
         {
             let cluster = Cluster::reported(kept);
-            report.resolve(&cluster, &known_agents(&cluster, self.paxos.record(), &self.inputs))?;
+            report.resolve(
+                &cluster,
+                &known_agents(&cluster, self.paxos.record(), &self.inputs),
+            )?;
             // This directive overrules earlier ones, so it must repeat what they gave up.
             let earlier = self.paxos.record().active_clusters().directives;
-            let ended = earlier.retired_clusters.difference(&earlier.disputed_clusters).copied();
+            let ended = earlier
+                .retired_clusters
+                .difference(&earlier.disputed_clusters)
+                .copied();
             let given_up = ended.chain([known]).filter(|id| *id != kept).collect();
-            self.paxos.issue_directive(DirectiveAction::Keep { kept, given_up }, by);
+            self.paxos
+                .issue_directive(DirectiveAction::Keep { kept, given_up }, by);
         }
         self.established(report, now)
     }
@@ -186,7 +214,11 @@ impl Bootstrap {
     /// Handles an unsolicited push of a peer's replicated state. If it has new entries, requests the state from that
     /// peer, because only a response to a request is trusted.
     pub(super) fn handle_state_push(&mut self, from: NodeId, theirs: &ReplicatedState) {
-        let Config { cluster_name, words: scope, .. } = self.inputs.config();
+        let Config {
+            cluster_name,
+            words: scope,
+            ..
+        } = self.inputs.config();
         if self.paxos.would_learn(theirs, cluster_name, *scope) {
             self.request_state(from);
         }
@@ -203,7 +235,11 @@ impl Bootstrap {
         response: &ReplicatedStateResponse,
         now: Instant,
     ) {
-        let Config { cluster_name, words: scope, .. } = self.inputs.config();
+        let Config {
+            cluster_name,
+            words: scope,
+            ..
+        } = self.inputs.config();
         if !self.timers.complete_state_request(from, response.number) {
             return;
         }
@@ -243,29 +279,42 @@ impl Bootstrap {
         };
         let voters = id_replacement::rename_voters(report, record)
             .resolve(&cluster, &known_agents(&cluster, record, &self.inputs))?;
-        let before =
-            record.own_report().and_then(|own| own.group.as_ref()).filter(|own| own.cluster_id == reported);
+        let before = record
+            .own_report()
+            .and_then(|own| own.group.as_ref())
+            .filter(|own| own.cluster_id == reported);
         let mut group = GroupReport {
             cluster_id: reported,
-            index: ListIndex { is_given: true, value: report.config_index.unwrap_or(0) },
+            index: ListIndex {
+                is_given: true,
+                value: report.config_index.unwrap_or(0),
+            },
             voters,
             heard: active
                 .voter_list_source(reported, &is_alive)
                 .filter(|heard| heard.reporter != record.node_id()),
             generation: before.map(|before| before.generation).unwrap_or_default(),
-            highest_number: before.and_then(|before| before.highest_number).max(report.highest_number),
+            highest_number: before
+                .and_then(|before| before.highest_number)
+                .max(report.highest_number),
         };
         // A voter list generation set by an operator propagates through the reports of the voters that it retains.
-        let kept = active.generation(reported, record.node_id(), &is_alive).unwrap_or_default();
+        let kept = active
+            .generation(reported, record.node_id(), &is_alive)
+            .unwrap_or_default();
         group.generation = group.generation.max(kept);
         if report.adopt && active.clusters.contains_key(&reported) {
             if !record.authority().may_report(reported, &is_alive) {
                 return Err(ReportRefused::NotNamed(reported));
             }
-            group.generation = record.authority().newest_generation(reported).next(&group.voters);
+            group.generation = record
+                .authority()
+                .newest_generation(reported)
+                .next(&group.voters);
         }
         if report.config_index.is_none() {
-            let kept = before.filter(|before| !before.index.is_given && before.has_same_voters(&group));
+            let kept =
+                before.filter(|before| !before.index.is_given && before.has_same_voters(&group));
             let next = || ListIndex {
                 is_given: false,
                 value: record.authority().next_agent_assigned_index(reported),
@@ -275,7 +324,10 @@ impl Bootstrap {
         let group = id_replacement::keep_voters(group, record);
         self.inputs.set_recovery(None);
         // A server that was told to initialise and now reports its cluster must have been started.
-        if record.start_history(reported).is_some_and(StartHistory::may_have_started) {
+        if record
+            .start_history(reported)
+            .is_some_and(StartHistory::may_have_started)
+        {
             self.record_server_started(reported, false);
         }
         self.rollback_guard.waive(reported);
@@ -337,15 +389,24 @@ impl Bootstrap {
             return;
         }
         // A new directive overrules earlier ones, so what they gave up may have to be repeated.
-        ended.extend(active.directives.retired_clusters.difference(&active.directives.disputed_clusters));
+        ended.extend(
+            active
+                .directives
+                .retired_clusters
+                .difference(&active.directives.disputed_clusters),
+        );
         for id in ended.iter().chain(&ended) {
             let effects = self.paxos.record().active_clusters().directives;
             if !effects.retired_clusters.contains(id) || effects.disputed_clusters.contains(id) {
-                self.paxos.issue_directive(DirectiveAction::Over(*id), by.clone());
+                self.paxos
+                    .issue_directive(DirectiveAction::Over(*id), by.clone());
             }
         }
         if let Some(cluster_id) = restored {
-            let voters = vec![VoterReport { voter: VoterRef::Id(self.paxos.me()), number: Some(1) }];
+            let voters = vec![VoterReport {
+                voter: VoterRef::Id(self.paxos.me()),
+                number: Some(1),
+            }];
             let report = EstablishedReport {
                 cluster_id,
                 config_index: None,
@@ -371,16 +432,22 @@ impl Bootstrap {
     /// Returns a number that identifies the pending recovery, and whether it is unsaved or held back after a restart. Returns `None` if
     /// the cluster must keep its id: `--cluster-id` names it, or no gossip key makes the other agents trust a new one.
     pub(crate) fn recovery_under_new_id(&self) -> Option<(u64, bool)> {
-        let may_change =
-            self.config().words == DirectiveScope::Everywhere && self.inputs.pinned_cluster().is_none();
+        let may_change = self.config().words == DirectiveScope::Everywhere
+            && self.inputs.pinned_cluster().is_none();
         let pending = self.inputs.recovery().filter(|_| may_change)?;
-        Some((pending.request.report_number, pending.held_until.is_some() || self.inputs.fault().is_some()))
+        Some((
+            pending.request.report_number,
+            pending.held_until.is_some() || self.inputs.fault().is_some(),
+        ))
     }
 
     /// Notes that the local data is about to become the new cluster, so that it is too late to cancel.
     pub(crate) fn note_recovery_begun(&mut self) {
         if let Some(pending) = self.inputs.recovery() {
-            self.inputs.set_recovery(Some(PendingRecovery { has_begun: true, ..pending }));
+            self.inputs.set_recovery(Some(PendingRecovery {
+                has_begun: true,
+                ..pending
+            }));
         }
     }
 
@@ -391,15 +458,23 @@ impl Bootstrap {
 
     /// Returns true while a recovery from before the agent's restart is held back.
     pub(crate) fn is_recovery_held(&self) -> bool {
-        self.inputs.recovery().is_some_and(|pending| pending.held_until.is_some())
+        self.inputs
+            .recovery()
+            .is_some_and(|pending| pending.held_until.is_some())
     }
 
     /// Returns the voters that the pending recovery gives up.
     pub(crate) fn voters_before_recovery(&self) -> Vec<Voter> {
-        self.pending_recovery().map(|request| request.former_voters(self.paxos.record())).unwrap_or_default()
+        self.pending_recovery()
+            .map(|request| request.former_voters(self.paxos.record()))
+            .unwrap_or_default()
     }
 
-    pub(crate) fn cancel_recovery(&mut self, cause: &str, now: Instant) -> Result<(), CancelRefused> {
+    pub(crate) fn cancel_recovery(
+        &mut self,
+        cause: &str,
+        now: Instant,
+    ) -> Result<(), CancelRefused> {
         let pending = self.inputs.recovery().ok_or(CancelRefused::NotPending)?;
         if pending.has_begun {
             return Err(CancelRefused::HasBegun);
@@ -432,7 +507,11 @@ impl Bootstrap {
             tracing::info!(cluster = %request.cluster_id, "continuing the recovery from quorum loss that was requested \
                  before the restart");
             let held_until = Some(now + self.inputs.config().timing.patience);
-            self.inputs.set_recovery(Some(PendingRecovery { request, held_until, has_begun: false }));
+            self.inputs.set_recovery(Some(PendingRecovery {
+                request,
+                held_until,
+                has_begun: false,
+            }));
         }
         self.finish_input(now);
     }
@@ -447,15 +526,29 @@ impl Bootstrap {
             report_number: record.knowledge.last_report_number(record.node_id()),
             reported_index: recovery::reported_index(record, cluster_id),
         };
-        self.inputs.set_recovery(Some(PendingRecovery { request, held_until: None, has_begun: false }));
+        self.inputs.set_recovery(Some(PendingRecovery {
+            request,
+            held_until: None,
+            has_begun: false,
+        }));
     }
 
     /// Ends the pending recovery if it no longer applies, and releases the server when its hold has passed.
     fn review_recovery(&mut self, now: Instant) {
-        let Some(PendingRecovery { request, held_until, has_begun }) = self.inputs.recovery() else { return };
+        let Some(PendingRecovery {
+            request,
+            held_until,
+            has_begun,
+        }) = self.inputs.recovery()
+        else {
+            return;
+        };
         let record = self.paxos.record();
-        let is_superseded =
-            record.authority().newest_generation(request.cluster_id).number > request.generation;
+        let is_superseded = record
+            .authority()
+            .newest_generation(request.cluster_id)
+            .number
+            > request.generation;
         if is_superseded || !request.is_current(record) {
             self.inputs.set_recovery(None);
         } else if request.has_majority_returned(record) {
@@ -466,7 +559,11 @@ impl Bootstrap {
         } else {
             let held_until = held_until.filter(|until| now < *until);
             self.timers.wake_at(held_until);
-            self.inputs.set_recovery(Some(PendingRecovery { request, held_until, has_begun }));
+            self.inputs.set_recovery(Some(PendingRecovery {
+                request,
+                held_until,
+                has_begun,
+            }));
         }
     }
 
@@ -477,7 +574,9 @@ impl Bootstrap {
                 "",
                 "nothing to do, the other agents are being asked whether the cluster has a leader",
             );
-            self.outcome.decision = Decision::Wait { reasons: vec![reason] };
+            self.outcome.decision = Decision::Wait {
+                reasons: vec![reason],
+            };
             self.outcome.warnings.clear();
         }
     }
@@ -507,7 +606,8 @@ impl Bootstrap {
         // A forgotten node that has returned may vote again, so it must still be counted.
         settled.retain(|id| state.retired.contains_key(id) || !self.inputs.is_in_view(*id));
         let forgotten = state.tombstones_by_node();
-        self.inputs.adjust_electorate(&active.directives, &settled, &forgotten);
+        self.inputs
+            .adjust_electorate(&active.directives, &settled, &forgotten);
         let knows_cluster = !active.clusters.is_empty();
         if self.inputs.blocking_fault().is_none() {
             self.run_anti_entropy(now);
@@ -518,12 +618,34 @@ impl Bootstrap {
         } else {
             self.recheck_server_limit();
             let preconditions = BallotPreconditions::check(&self.inputs, &self.paxos, now);
-            let mut preconditions =
-                id_replacement::explain_unmigrated_founders(preconditions, &self.inputs, self.paxos.record());
-            data_identity::claim(self.paxos.record(), &mut self.inputs, &preconditions.reasons);
-            preconditions.reasons.extend(self.hold.as_ref().map(|hold| hold.reason.clone()));
-            let Self { inputs, paxos, timers, outbox, .. } = self;
-            Proposer { inputs, paxos, timers, outbox, now }.drive(preconditions)
+            let mut preconditions = id_replacement::explain_unmigrated_founders(
+                preconditions,
+                &self.inputs,
+                self.paxos.record(),
+            );
+            data_identity::claim(
+                self.paxos.record(),
+                &mut self.inputs,
+                &preconditions.reasons,
+            );
+            preconditions
+                .reasons
+                .extend(self.hold.as_ref().map(|hold| hold.reason.clone()));
+            let Self {
+                inputs,
+                paxos,
+                timers,
+                outbox,
+                ..
+            } = self;
+            Proposer {
+                inputs,
+                paxos,
+                timers,
+                outbox,
+                now,
+            }
+            .drive(preconditions)
         };
         self.record_server_state(now);
         let until = self.inputs.expire_admission_status(now);
@@ -550,14 +672,22 @@ impl Bootstrap {
         let active = record.active_clusters();
         let selected = cluster_selection::select_own_cluster(record, &self.inputs, &active);
         let cluster = selected.and_then(|id| active.cluster(id, &|id| self.inputs.is_alive(id)));
-        let to_ask = self.rollback_guard.advance(cluster.as_ref(), record, &self.inputs, now);
-        let is_guarded =
-            cluster.as_ref().is_some_and(|it| self.rollback_guard.is_waiting(it, record, &self.inputs));
+        let to_ask = self
+            .rollback_guard
+            .advance(cluster.as_ref(), record, &self.inputs, now);
+        let is_guarded = cluster
+            .as_ref()
+            .is_some_and(|it| self.rollback_guard.is_waiting(it, record, &self.inputs));
         self.timers.wake_at(self.rollback_guard.retry_at());
         to_ask.into_iter().for_each(|id| self.request_state(id));
-        let is_renamed = !is_guarded && id_replacement::update_report(&mut self.paxos, &self.inputs);
-        if data_progress::record_server_data(&mut self.paxos, &mut self.inputs, cluster.as_ref(), is_guarded)
-            || is_renamed
+        let is_renamed =
+            !is_guarded && id_replacement::update_report(&mut self.paxos, &self.inputs);
+        if data_progress::record_server_data(
+            &mut self.paxos,
+            &mut self.inputs,
+            cluster.as_ref(),
+            is_guarded,
+        ) || is_renamed
         {
             self.broadcast_state();
         }
@@ -569,12 +699,15 @@ impl Bootstrap {
     fn recheck_server_limit(&mut self) {
         // This runs for every input, with up to thousands of seeds. Both lists are sorted, so one pass finds out if any
         // is new.
-        let (silent, mut known) =
-            (&self.inputs.peer_view().unanswered_seeds, self.ever_unanswered_seeds.iter());
+        let (silent, mut known) = (
+            &self.inputs.peer_view().unanswered_seeds,
+            self.ever_unanswered_seeds.iter(),
+        );
         if !silent.keys().all(|seed| known.any(|known| known == seed)) {
             self.ever_unanswered_seeds.extend(silent.keys());
         }
-        self.paxos.recheck_server_limit(&self.ever_unanswered_seeds, &self.inputs.participation());
+        self.paxos
+            .recheck_server_limit(&self.ever_unanswered_seeds, &self.inputs.participation());
     }
 
     /// Starts, continues or stops asking the other initial cluster members whether their servers have no data. This is
@@ -583,17 +716,24 @@ impl Bootstrap {
     fn drive_empty_data_check(&mut self, now: Instant) {
         match self.empty_data_check_target(now) {
             Some((cluster_id, founders)) => {
-                self.empty_data_check.start(cluster_id, founders, || self.timers.random_u32())
+                self.empty_data_check
+                    .start(cluster_id, founders, || self.timers.random_u32())
             }
             None => self.empty_data_check.reset(),
         }
-        if let (Some(EmptyDataRequests { number, holds, to }), Some(cluster)) =
-            (self.empty_data_check.poll_requests(now), &self.outcome.cluster)
-        {
-            let request = Body::Look(EmptyDataProbe { cluster_id: cluster.id, number, holds });
+        if let (Some(EmptyDataRequests { number, holds, to }), Some(cluster)) = (
+            self.empty_data_check.poll_requests(now),
+            &self.outcome.cluster,
+        ) {
+            let request = Body::Look(EmptyDataProbe {
+                cluster_id: cluster.id,
+                number,
+                holds,
+            });
             self.outbox.push_to_all(to, &request);
         }
-        self.timers.wake_at(self.empty_data_check.next_deadline(now));
+        self.timers
+            .wake_at(self.empty_data_check.next_deadline(now));
         self.inputs.set_empty_data_check(EmptyDataCheckStatus {
             has_passed: self.empty_data_check.has_passed(),
             is_start_held: self.empty_data_check.is_start_held(now),
@@ -606,7 +746,11 @@ impl Bootstrap {
     }
 
     fn other_founders(&self) -> Vec<NodeId> {
-        let initial_config = self.outcome.cluster.as_ref().and_then(|cluster| cluster.founding.as_ref());
+        let initial_config = self
+            .outcome
+            .cluster
+            .as_ref()
+            .and_then(|cluster| cluster.founding.as_ref());
         let me = self.paxos.me();
         initial_config
             .map(|initial_config| initial_config.ids().filter(|id| *id != me).collect())
@@ -614,26 +758,53 @@ impl Bootstrap {
     }
 
     fn empty_data_check_target(&self, now: Instant) -> Option<(ClusterId, BTreeSet<NodeId>)> {
-        let cluster = self.outcome.cluster.as_ref().filter(|cluster| !cluster.established)?;
+        let cluster = self
+            .outcome
+            .cluster
+            .as_ref()
+            .filter(|cluster| !cluster.established)?;
         let record = self.paxos.record();
-        let server = self.inputs.server().filter(|_| self.inputs.is_empty_and_waiting(now))?;
-        let class = record.start_history(cluster.id)?.classify_empty_server(server);
-        let is_needed = class == EmptyServerClass::PossibleDataLoss && cluster.has_founder(record.node_id());
+        let server = self
+            .inputs
+            .server()
+            .filter(|_| self.inputs.is_empty_and_waiting(now))?;
+        let class = record
+            .start_history(cluster.id)?
+            .classify_empty_server(server);
+        let is_needed =
+            class == EmptyServerClass::PossibleDataLoss && cluster.has_founder(record.node_id());
         is_needed.then(|| (cluster.id, self.other_founders().into_iter().collect()))
     }
 
     /// Tells another initial cluster member whether the local server has no data and is waiting to start. If that
     /// initial member is about to confirm that all initial members are empty, the local server's start is delayed
     /// briefly so that the answer stays true.
-    pub(super) fn handle_empty_data_request(&mut self, from: NodeId, probe: EmptyDataProbe, now: Instant) {
-        let Some(cluster) = &self.outcome.cluster else { return };
+    pub(super) fn handle_empty_data_request(
+        &mut self,
+        from: NodeId,
+        probe: EmptyDataProbe,
+        now: Instant,
+    ) {
+        let Some(cluster) = &self.outcome.cluster else {
+            return;
+        };
         let is_ours = probe.cluster_id == cluster.id && !cluster.established;
         if is_ours && probe.holds && cluster.has_founder(from) {
             self.empty_data_check.record_peer_check(now);
         }
-        let answer = EmptyDataProbe { holds: self.empty_data_check.is_running(), ..probe };
+        let answer = EmptyDataProbe {
+            holds: self.empty_data_check.is_running(),
+            ..probe
+        };
         let is_empty = is_ours && self.inputs.is_empty_and_waiting(now);
-        self.outbox.push(from, if is_empty { Body::Blank(answer) } else { Body::NotBlank(answer) });
+        self.outbox.push(
+            from,
+            if is_empty {
+                Body::Blank(answer)
+            } else {
+                Body::NotBlank(answer)
+            },
+        );
     }
 
     /// Records another initial cluster member's answer to whether its server has no data. If that initial member is
@@ -645,12 +816,15 @@ impl Bootstrap {
         is_empty: bool,
         now: Instant,
     ) {
-        let Some(cluster) = &self.outcome.cluster else { return };
+        let Some(cluster) = &self.outcome.cluster else {
+            return;
+        };
         let is_empty = is_empty && probe.cluster_id == cluster.id;
         if is_empty && probe.holds && cluster.has_founder(from) {
             self.empty_data_check.record_peer_check(now);
         }
-        self.empty_data_check.record_response(from, probe.number, is_empty);
+        self.empty_data_check
+            .record_response(from, probe.number, is_empty);
     }
 
     /// Records that the local server has been started in this cluster. From now on it is assumed to have data, until it
@@ -661,13 +835,20 @@ impl Bootstrap {
     /// the nonexistent cluster to each other.
     pub(super) fn record_server_started(&mut self, cluster_id: ClusterId, joins_claim: bool) {
         self.rollback_guard.waive(cluster_id);
-        let number = self.outcome.decision.group().and_then(|group| group.me.ordinal);
+        let number = self
+            .outcome
+            .decision
+            .group()
+            .and_then(|group| group.me.ordinal);
         self.paxos.update_start_history(cluster_id, |history| {
             history.record_started(number, self.inputs.is_newcomer())
         });
         self.inputs.end_wait();
         if let Some(server) = self.inputs.server().filter(|_| !joins_claim).cloned() {
-            self.inputs.set_server(ServerReport { has_state: true, ..server });
+            self.inputs.set_server(ServerReport {
+                has_state: true,
+                ..server
+            });
         }
     }
 
@@ -676,20 +857,36 @@ impl Bootstrap {
             self.inputs.mark_durable();
         }
         let is_in_memory = self.inputs.is_in_memory();
-        let record = if is_in_memory { self.paxos.record() } else { self.outbox.record() };
+        let record = if is_in_memory {
+            self.paxos.record()
+        } else {
+            self.outbox.record()
+        };
         let unsaved = self.inputs.fault().cloned().unwrap_or(Reason::Saving);
-        let waiting =
-            if self.wait_reasons.is_empty() { std::slice::from_ref(&unsaved) } else { &self.wait_reasons };
+        let waiting = if self.wait_reasons.is_empty() {
+            std::slice::from_ref(&unsaved)
+        } else {
+            &self.wait_reasons
+        };
         self.outcome = DecisionOutcome::decide(record, &self.inputs, waiting);
-        if self.cluster().is_some_and(|it| !it.has_voter(self.inputs.own_entry().id)) {
+        if self
+            .cluster()
+            .is_some_and(|it| !it.has_voter(self.inputs.own_entry().id))
+        {
             self.inputs.record_unlisted();
         }
         if is_in_memory || self.is_durable() {
             self.rollback_guard.mark_durable();
         }
-        self.rollback_guard.restrict(&mut self.outcome, record, &self.inputs);
-        if is_in_memory && self.decision().group().is_some() && !self.needs_no_write(self.decision()) {
-            self.outcome.decision = Decision::Wait { reasons: vec![unsaved] };
+        self.rollback_guard
+            .restrict(&mut self.outcome, record, &self.inputs);
+        if is_in_memory
+            && self.decision().group().is_some()
+            && !self.needs_no_write(self.decision())
+        {
+            self.outcome.decision = Decision::Wait {
+                reasons: vec![unsaved],
+            };
             self.outcome.warnings.clear();
         }
         self.hold_recovery();
@@ -697,7 +894,13 @@ impl Bootstrap {
         let is_orphaned = self.cluster().is_none() && self.inputs.server_holds_data();
         let is_needless = |cause| is_orphaned && cause == WaitCause::CLUSTER_EXISTS;
         if let Some(hold) = self.hold.as_ref().filter(|hold| !is_needless(hold.cause)) {
-            let reasons = self.inputs.fault().cloned().into_iter().chain([hold.reason.clone()]).collect();
+            let reasons = self
+                .inputs
+                .fault()
+                .cloned()
+                .into_iter()
+                .chain([hold.reason.clone()])
+                .collect();
             self.outcome.decision = Decision::Wait { reasons };
             self.outcome.warnings.clear();
         }
@@ -721,21 +924,30 @@ impl Bootstrap {
         let cluster = self.outcome.cluster.as_ref();
         others.sort_by_key(|id| !cluster.is_some_and(|cluster| cluster.has_say(*id)));
         others.truncate(MAX_PEERS_PER_BATCH);
-        self.outbox.push_to_all(others, &Body::state_push(self.paxos.replicated_state()));
+        self.outbox
+            .push_to_all(others, &Body::state_push(self.paxos.replicated_state()));
     }
 
     /// Runs anti-entropy: pushes to and pulls from peers whose state digest differs from this node's.
     fn run_anti_entropy(&mut self, now: Instant) {
-        let ours = self.paxos.replicated_state().digest(self.inputs.config().words);
+        let ours = self
+            .paxos
+            .replicated_state()
+            .digest(self.inputs.config().words);
         let differences = StateSyncAction::for_peers(ours, &self.inputs.peer_view().nodes);
         let role = self.inputs.config().role;
         if role == Role::Observer && !differences.is_empty() {
-            self.timers.stagger_sync(self.inputs.peer_view().nodes.len(), now);
+            self.timers
+                .stagger_sync(self.inputs.peer_view().nodes.len(), now);
         }
-        for id in self.timers.select_sync_peers(differences.keys().copied(), role, now) {
+        for id in self
+            .timers
+            .select_sync_peers(differences.keys().copied(), role, now)
+        {
             let difference = differences[&id];
             if difference.should_push() {
-                self.outbox.push(id, Body::state_push(self.paxos.replicated_state()));
+                self.outbox
+                    .push(id, Body::state_push(self.paxos.replicated_state()));
             }
             if difference.should_pull() {
                 self.request_state(id);

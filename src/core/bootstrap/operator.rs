@@ -63,7 +63,9 @@ pub enum OverrideRefused {
     )]
     Nobody,
     /// This agent's persistent state cannot be read, trusted or written.
-    #[error("this agent's saved state cannot be read, trusted or written: run the override on another agent")]
+    #[error(
+        "this agent's saved state cannot be read, trusted or written: run the override on another agent"
+    )]
     Fault,
 }
 
@@ -137,32 +139,53 @@ fn evaluate_trusted_override(
     initial_config: &InitialConfig,
     server: LocalServerDataState,
 ) -> OverrideReply {
-    let Some(operator) = initial_config.operator() else { return OverrideReply::Accepted };
+    let Some(operator) = initial_config.operator() else {
+        return OverrideReply::Accepted;
+    };
     if record.doubt.is_some() {
         return OverrideReply::Doubted;
     }
     let active = record.active_clusters();
-    let accepted =
-        override_proposal::accepted_overrides(&record.knowledge, record.node_id(), &active.directives);
-    let known = active.clusters.keys().copied().chain(accepted.into_iter().map(InitialConfig::id));
-    let unnamed: BTreeSet<ClusterId> =
-        known.filter(|id| *id != initial_config.id() && !operator.overrides.contains(id)).collect();
+    let accepted = override_proposal::accepted_overrides(
+        &record.knowledge,
+        record.node_id(),
+        &active.directives,
+    );
+    let known = active
+        .clusters
+        .keys()
+        .copied()
+        .chain(accepted.into_iter().map(InitialConfig::id));
+    let unnamed: BTreeSet<ClusterId> = known
+        .filter(|id| *id != initial_config.id() && !operator.overrides.contains(id))
+        .collect();
     if !unnamed.is_empty() {
         return OverrideReply::Unnamed(unnamed);
     }
     if operator.forced {
         return OverrideReply::Accepted;
     }
-    let is_established =
-        |id: &&ClusterId| active.cluster(**id, &|_| true).is_some_and(|cluster| cluster.established);
+    let is_established = |id: &&ClusterId| {
+        active
+            .cluster(**id, &|_| true)
+            .is_some_and(|cluster| cluster.established)
+    };
     if let Some(id) = active.clusters.keys().find(is_established) {
         return OverrideReply::Established(*id);
     }
-    let started = record.notes.as_ref().filter(|history| active.clusters.contains_key(&history.cluster_id));
+    let started = record
+        .notes
+        .as_ref()
+        .filter(|history| active.clusters.contains_key(&history.cluster_id));
     // A server that was told to initialise may be about to start, unless it shows that it is still waiting.
-    let has_begun = started
-        .is_some_and(|history| history.begun || history.may_have_started() && !server.is_empty_and_waiting);
-    if has_begun || server.holds_data { OverrideReply::Begun } else { OverrideReply::Accepted }
+    let has_begun = started.is_some_and(|history| {
+        history.begun || history.may_have_started() && !server.is_empty_and_waiting
+    });
+    if has_begun || server.holds_data {
+        OverrideReply::Begun
+    } else {
+        OverrideReply::Accepted
+    }
 }
 
 /// Builds and signs an operator override: a new cluster with exactly these initial members, which replaces the clusters
@@ -192,32 +215,53 @@ pub(super) fn build_override(
     }
     let active = record.active_clusters();
     let certificates = || record.knowledge.foundings.values();
-    let overrides: BTreeSet<ClusterId> =
-        active.clusters.keys().copied().chain(certificates().map(|certificate| certificate.id())).collect();
+    let overrides: BTreeSet<ClusterId> = active
+        .clusters
+        .keys()
+        .copied()
+        .chain(certificates().map(|certificate| certificate.id()))
+        .collect();
     let entry = |id: &NodeId| {
         let entry = known.iter().find(|founder| founder.id == *id);
-        entry.map(|founder| (*founder).clone()).ok_or(OverrideRefused::Unknown(*id))
+        entry
+            .map(|founder| (*founder).clone())
+            .ok_or(OverrideRefused::Unknown(*id))
     };
     let mut entries: Vec<Founder> = founders.iter().map(entry).collect::<Result<_, _>>()?;
     entries.sort();
     let forced = loss == DataLoss::Allowed;
     let is_issued_elsewhere = |other: &&Certificate| {
-        let is_alike =
-            other.founders() == entries && other.operator().is_some_and(|operator| operator.forced == forced);
+        let is_alike = other.founders() == entries
+            && other
+                .operator()
+                .is_some_and(|operator| operator.forced == forced);
         is_alike
             && !override_proposal::has_accepted(&record.knowledge, other, record.node_id())
             && evaluate_trusted_override(record, other, server) == OverrideReply::Accepted
     };
-    let existing =
-        certificates().filter(|_| founders.contains(&record.node_id())).filter(is_issued_elsewhere);
+    let existing = certificates()
+        .filter(|_| founders.contains(&record.node_id()))
+        .filter(is_issued_elsewhere);
     if let Some(existing) = existing.max_by_key(|certificate| certificate.ballot()) {
         return Ok(existing.clone());
     }
     let promised = record.promised.map(|promised| promised.round);
-    let recorded =
-        promised.max(certificates().map(|certificate| certificate.ballot().round).max()).unwrap_or(0);
-    let ballot = Ballot { round: recorded.max(seen).saturating_add(1), node: record.node_id() };
-    let operator = Override { overrides, forced, by };
+    let recorded = promised
+        .max(
+            certificates()
+                .map(|certificate| certificate.ballot().round)
+                .max(),
+        )
+        .unwrap_or(0);
+    let ballot = Ballot {
+        round: recorded.max(seen).saturating_add(1),
+        node: record.node_id(),
+    };
+    let operator = Override {
+        overrides,
+        forced,
+        by,
+    };
     let initial_config = InitialConfig::new(cluster_name, ballot, entries, Some(operator));
     match reply_to_override(record, &initial_config, server) {
         OverrideReply::Established(id) => Err(OverrideRefused::Established(id)),
@@ -225,7 +269,9 @@ pub(super) fn build_override(
             let begun = record.notes.as_ref().map(|history| history.cluster_id);
             Err(OverrideRefused::Begun(begun.unwrap_or(initial_config.id())))
         }
-        OverrideReply::Doubted if founders.contains(&record.node_id()) => Err(OverrideRefused::Doubted),
+        OverrideReply::Doubted if founders.contains(&record.node_id()) => {
+            Err(OverrideRefused::Doubted)
+        }
         OverrideReply::Begun
         | OverrideReply::Accepted
         | OverrideReply::Doubted
@@ -244,8 +290,14 @@ fn certify_override(
     initial_config: InitialConfig,
 ) -> Result<Certificate, OverrideRefused> {
     let ids: BTreeSet<NodeId> = initial_config.ids().collect();
-    let expectation = FounderExpectation::Named(ids.try_into().map_err(|_| OverrideRefused::Nobody)?);
-    let acceptance =
-        Acceptance::sign(&record.key, name, initial_config.ballot(), &expectation, &initial_config);
+    let expectation =
+        FounderExpectation::Named(ids.try_into().map_err(|_| OverrideRefused::Nobody)?);
+    let acceptance = Acceptance::sign(
+        &record.key,
+        name,
+        initial_config.ballot(),
+        &expectation,
+        &initial_config,
+    );
     Certificate::new(initial_config, [acceptance]).map_err(|_| OverrideRefused::Nobody)
 }

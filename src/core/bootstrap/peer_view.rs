@@ -54,18 +54,22 @@ impl PeerView {
         forgotten: &BTreeMap<NodeId, NodeTombstone>,
     ) {
         let Electorate { ids, silent } = electorate;
-        for NodeTombstone { id, last, .. } in forgotten.values().filter(|forgotten| forgotten.counts) {
+        for NodeTombstone { id, last, .. } in
+            forgotten.values().filter(|forgotten| forgotten.counts)
+        {
             let is_member = self.nodes.contains_key(id);
             // Another node at the same address has replaced the forgotten one: see `PeerView::counted`.
-            let addr = last.map(|last| last.addr).filter(|addr| !ids.values().any(|other| other == addr));
+            let addr = last
+                .map(|last| last.addr)
+                .filter(|addr| !ids.values().any(|other| other == addr));
             if let Some(addr) = addr.filter(|_| !is_member && *id != me) {
                 ids.insert(*id, addr);
             }
         }
         let answers = |id: &NodeId| self.nodes.get(id).is_some_and(PeerViewEntry::is_alive);
         ids.retain(|id, addr| {
-            let is_gone =
-                (effects.gone_nodes.contains(id) || effects.gone_addrs.contains(addr)) && !answers(id);
+            let is_gone = (effects.gone_nodes.contains(id) || effects.gone_addrs.contains(addr))
+                && !answers(id);
             *id == me || !(is_gone || settled.contains(id))
         });
         silent.retain(|addr| !effects.gone_addrs.contains(addr));

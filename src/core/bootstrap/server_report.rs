@@ -34,12 +34,28 @@ pub struct ServerReport {
 impl ServerReport {
     /// Creates the heartbeat of a server that has no data.
     pub fn blank(server_id: ServerId) -> Self {
-        Self { server_id, has_state: false, cluster_id: None, once: false, starts: None, unwritten: false }
+        Self {
+            server_id,
+            has_state: false,
+            cluster_id: None,
+            once: false,
+            starts: None,
+            unwritten: false,
+        }
     }
 
     /// Creates the heartbeat of a server that is running with its data.
-    pub fn running(server_id: ServerId, cluster_id: Option<ClusterId>, starts: Option<u64>) -> Self {
-        Self { has_state: true, cluster_id, starts, ..Self::blank(server_id) }
+    pub fn running(
+        server_id: ServerId,
+        cluster_id: Option<ClusterId>,
+        starts: Option<u64>,
+    ) -> Self {
+        Self {
+            has_state: true,
+            cluster_id,
+            starts,
+            ..Self::blank(server_id)
+        }
     }
 }
 
@@ -81,7 +97,10 @@ pub enum VoterRef {
 
 impl From<VoterRef> for VoterReport {
     fn from(voter: VoterRef) -> Self {
-        Self { voter, number: None }
+        Self {
+            voter,
+            number: None,
+        }
     }
 }
 
@@ -123,7 +142,9 @@ pub enum ReportRefused {
     )]
     NotNamed(ClusterId),
     /// The voter list refers to a member number that no initial cluster member or voter has.
-    #[error("the cluster has no initial member or voter with number {0}: name it by id or endpoint")]
+    #[error(
+        "the cluster has no initial member or voter with number {0}: name it by id or endpoint"
+    )]
     NoSuchOrdinal(u16),
     /// Two references resolve to the same voter.
     #[error("voters {first} and {second} are the same server: name each voter once")]
@@ -137,7 +158,9 @@ pub enum ReportRefused {
     #[error("two voters have number {0}: give each its own")]
     SameNumber(u16),
     /// More than one server advertises the endpoint that identifies a voter.
-    #[error("voter {0} may be any of several servers, which all advertise that endpoint: name it by id")]
+    #[error(
+        "voter {0} may be any of several servers, which all advertise that endpoint: name it by id"
+    )]
     Ambiguous(VoterRef),
 }
 
@@ -159,13 +182,24 @@ impl KnownAgent<'_> {
     }
 
     fn to_voter(&self, cluster: &Cluster) -> Voter {
-        let Founder { id, name, endpoints, .. } = self.entry;
+        let Founder {
+            id,
+            name,
+            endpoints,
+            ..
+        } = self.entry;
         let listed = listed_voter(*id, cluster);
         Voter {
             id: Some(*id),
-            ordinal: listed.ordinal.or_else(|| cluster.founding.as_ref()?.ordinal(*id)),
+            ordinal: listed
+                .ordinal
+                .or_else(|| cluster.founding.as_ref()?.ordinal(*id)),
             name: Some(VoterName(name.clone())),
-            endpoints: if endpoints.is_empty() { listed.endpoints } else { endpoints.clone() },
+            endpoints: if endpoints.is_empty() {
+                listed.endpoints
+            } else {
+                endpoints.clone()
+            },
         }
     }
 }
@@ -177,7 +211,9 @@ fn listed_voter(id: NodeId, cluster: &Cluster) -> Voter {
         id: Some(id),
         ordinal: listed.and_then(|voter| voter.ordinal),
         name: listed.and_then(|voter| voter.name.clone()),
-        endpoints: listed.map(|voter| voter.endpoints.clone()).unwrap_or_default(),
+        endpoints: listed
+            .map(|voter| voter.endpoints.clone())
+            .unwrap_or_default(),
     }
 }
 
@@ -189,16 +225,25 @@ impl EstablishedReport {
         known: &[KnownAgent<'_>],
     ) -> Result<Vec<Voter>, ReportRefused> {
         let mut voters: Vec<(Voter, &VoterRef)> = Vec::new();
-        for report @ VoterReport { voter: reference, number } in &self.voters {
+        for report @ VoterReport {
+            voter: reference,
+            number,
+        } in &self.voters
+        {
             let voter = report.resolve(cluster, known)?;
-            let voter = Voter { ordinal: number.or(voter.ordinal), ..voter };
+            let voter = Voter {
+                ordinal: number.or(voter.ordinal),
+                ..voter
+            };
             if let Some((_, first)) = voters.iter().find(|(other, _)| other.is_same_voter(&voter)) {
                 let (first, second) = ((*first).clone(), reference.clone());
                 return Err(ReportRefused::SameVoter { first, second });
             }
-            if let Some(number) =
-                voter.ordinal.filter(|_| voters.iter().any(|(other, _)| other.ordinal == voter.ordinal))
-            {
+            if let Some(number) = voter.ordinal.filter(|_| {
+                voters
+                    .iter()
+                    .any(|(other, _)| other.ordinal == voter.ordinal)
+            }) {
                 return Err(ReportRefused::SameNumber(number));
             }
             voters.push((voter, reference));
@@ -209,17 +254,33 @@ impl EstablishedReport {
 
 impl VoterReport {
     fn resolve(&self, cluster: &Cluster, known: &[KnownAgent<'_>]) -> Result<Voter, ReportRefused> {
-        let by_id = |id| known.iter().find(|agent| Some(agent.entry.id) == id).map(|it| it.to_voter(cluster));
+        let by_id = |id| {
+            known
+                .iter()
+                .find(|agent| Some(agent.entry.id) == id)
+                .map(|it| it.to_voter(cluster))
+        };
         match &self.voter {
             VoterRef::Id(id) => Ok(by_id(Some(*id)).unwrap_or_else(|| listed_voter(*id, cluster))),
             VoterRef::Ordinal(ordinal) => {
-                let listed = cluster.voters.iter().find(|voter| voter.ordinal == Some(*ordinal));
-                let founder = || cluster.founding.as_ref()?.ids().nth(usize::from(*ordinal).checked_sub(1)?);
+                let listed = cluster
+                    .voters
+                    .iter()
+                    .find(|voter| voter.ordinal == Some(*ordinal));
+                let founder = || {
+                    cluster
+                        .founding
+                        .as_ref()?
+                        .ids()
+                        .nth(usize::from(*ordinal).checked_sub(1)?)
+                };
                 by_id(listed.map_or_else(founder, |voter| voter.id))
                     .or_else(|| listed.cloned())
                     .ok_or(ReportRefused::NoSuchOrdinal(*ordinal))
             }
-            VoterRef::Endpoint(name, address) => self.resolve_endpoint((name, address), cluster, known),
+            VoterRef::Endpoint(name, address) => {
+                self.resolve_endpoint((name, address), cluster, known)
+            }
         }
     }
 
@@ -232,30 +293,52 @@ impl VoterReport {
         known: &[KnownAgent<'_>],
     ) -> Result<Voter, ReportRefused> {
         let agents = |test: &dyn Fn(&KnownAgent<'_>) -> bool| -> Vec<Voter> {
-            let here = known.iter().filter(|agent| agent.entry.endpoints.get(name) == Some(address));
-            here.filter(|agent| test(agent)).map(|agent| agent.to_voter(cluster)).collect()
+            let here = known
+                .iter()
+                .filter(|agent| agent.entry.endpoints.get(name) == Some(address));
+            here.filter(|agent| test(agent))
+                .map(|agent| agent.to_voter(cluster))
+                .collect()
         };
-        let keeps_number =
-            |voter: &&Voter| self.number.zip(voter.ordinal).is_none_or(|(new, old)| new == old);
+        let keeps_number = |voter: &&Voter| {
+            self.number
+                .zip(voter.ordinal)
+                .is_none_or(|(new, old)| new == old)
+        };
         let voters = || cluster.voters.iter().filter(keeps_number);
-        let listed = || voters().filter(|voter| voter.endpoints.get(name) == Some(address)).cloned();
+        let listed = || {
+            voters()
+                .filter(|voter| voter.endpoints.get(name) == Some(address))
+                .cloned()
+        };
         let by_preference = [
             agents(&|it| it.is_alive && cluster.has_voter(it.entry.id)),
             agents(&|it| it.is_alive && it.holds_data),
             agents(&|it| voters().any(|voter| voter.id == Some(it.entry.id))),
             // A cluster that is older than its agents can have voters that ran without one.
-            listed().filter(|voter| voter.id.is_some() || cluster.founding.is_none()).collect(),
+            listed()
+                .filter(|voter| voter.id.is_some() || cluster.founding.is_none())
+                .collect(),
             agents(&|it| it.ran_unlisted() && listed().next().is_some()),
             agents(&|it| it.is_alive),
             // Any of them keeps an empty successor waiting.
             agents(&|it| !it.was_listed).into_iter().take(1).collect(),
         ];
-        match by_preference.iter().map(Vec::as_slice).find(|found| !found.is_empty()) {
+        match by_preference
+            .iter()
+            .map(Vec::as_slice)
+            .find(|found| !found.is_empty())
+        {
             Some([voter]) => Ok(voter.clone()),
             Some(_) => Err(ReportRefused::Ambiguous(self.voter.clone())),
             None => {
                 let endpoints = [(name.clone(), address.clone())].into();
-                Ok(Voter { id: None, ordinal: None, name: None, endpoints })
+                Ok(Voter {
+                    id: None,
+                    ordinal: None,
+                    name: None,
+                    endpoints,
+                })
             }
         }
     }

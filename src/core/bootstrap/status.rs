@@ -47,14 +47,22 @@ impl Status {
     /// Returns the fault of an agent that stays away from its cluster because its state may be a copy.
     #[doc(hidden)]
     pub fn quarantine(&self) -> Option<&Reason> {
-        self.fault.as_ref().filter(|fault| fault.is_quarantine_fault())
+        self.fault
+            .as_ref()
+            .filter(|fault| fault.is_quarantine_fault())
     }
 
     /// Replaces the status with `next`. If anything changed, increments the index and returns true.
     pub fn update(&mut self, next: Self) -> bool {
-        let next = Self { index: self.index, ..next };
+        let next = Self {
+            index: self.index,
+            ..next
+        };
         let changed = *self != next;
-        *self = Self { index: self.index + u64::from(changed), ..next };
+        *self = Self {
+            index: self.index + u64::from(changed),
+            ..next
+        };
         changed
     }
 
@@ -62,8 +70,15 @@ impl Status {
     /// abandoned does not count: its servers keep running, so that their data can be copied.
     #[doc(hidden)]
     pub fn replaced_data(&self) -> Option<ClusterId> {
-        let mut replaced = self.words.iter().filter_map(DirectiveSummary::replaced_cluster);
-        replaced.find(|id| self.decision.reasons().contains(&Reason::ClusterGivenUp { cluster_id: *id }))
+        let mut replaced = self
+            .words
+            .iter()
+            .filter_map(DirectiveSummary::replaced_cluster);
+        replaced.find(|id| {
+            self.decision
+                .reasons()
+                .contains(&Reason::ClusterGivenUp { cluster_id: *id })
+        })
     }
 
     /// Returns the decision for the server `asker`. It must wait if a different server is already running with this
@@ -72,7 +87,9 @@ impl Status {
         match (asker, &self.server) {
             (Some(asker), Some(running)) if running.excludes(asker) => {
                 let up = running.report.server_id.clone();
-                Decision::Wait { reasons: vec![Reason::AnotherServer { up }] }
+                Decision::Wait {
+                    reasons: vec![Reason::AnotherServer { up }],
+                }
             }
             _ => self.decision.clone(),
         }

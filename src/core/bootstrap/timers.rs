@@ -134,7 +134,10 @@ impl BootstrapTimers {
             self.unanswered_since.remove(&from);
             self.absent_since.remove(&from);
         }
-        let highest = Some(Ballot { round: self.highest_round, node: self.me });
+        let highest = Some(Ballot {
+            round: self.highest_round,
+            node: self.me,
+        });
         let is_near = |ballot: &Ballot| ballot.is_within_round_limit(highest);
         if let Body::Prepare(Prepare { ballot, .. }) = body
             && ballot.round > self.highest_round
@@ -143,7 +146,10 @@ impl BootstrapTimers {
             self.highest_round = ballot.round;
             self.postpone(now);
         }
-        if let Body::Nack(Nack { promised: Some(promised), .. }) = body
+        if let Body::Nack(Nack {
+            promised: Some(promised),
+            ..
+        }) = body
             && is_near(promised)
         {
             self.highest_round = self.highest_round.max(promised.round);
@@ -160,7 +166,10 @@ impl BootstrapTimers {
                 now
             }
         };
-        self.settled = Some(StableFounderSet { eligible: eligible.clone(), since });
+        self.settled = Some(StableFounderSet {
+            eligible: eligible.clone(),
+            since,
+        });
         since + self.timing.settle
     }
 
@@ -192,8 +201,13 @@ impl BootstrapTimers {
     /// maximum backoff grows with the number of eligible servers that have a lower node id, and doubles with each
     /// failed ballot.
     fn postpone(&mut self, now: Instant) -> Instant {
-        let BallotTiming { wait_min, wait_max, .. } = self.timing;
-        let steps = self.rank().saturating_add(2).saturating_mul(2_u32.saturating_pow(self.failures.min(8)));
+        let BallotTiming {
+            wait_min, wait_max, ..
+        } = self.timing;
+        let steps = self
+            .rank()
+            .saturating_add(2)
+            .saturating_mul(2_u32.saturating_pow(self.failures.min(8)));
         let longest = wait_min.saturating_mul(steps).min(wait_max).max(wait_min);
         let at = now + self.rng.random_range(wait_min..=longest);
         self.attempt_at = Some(at);
@@ -230,20 +244,26 @@ impl BootstrapTimers {
     /// keep interrupting each other's ballots while they wait for a dead initial member.
     pub(super) fn set_absent_founders(&mut self, absent: &BTreeSet<NodeId>, now: Instant) {
         self.absent_since.retain(|id, _| absent.contains(id));
-        absent.iter().for_each(|id| _ = self.absent_since.entry(*id).or_insert(now));
+        absent
+            .iter()
+            .for_each(|id| _ = self.absent_since.entry(*id).or_insert(now));
     }
 
     /// Returns the time at which to stop waiting for the unresponsive server `id`, or `None` if this node is not
     /// waiting for it.
     pub(super) fn response_deadline(&self, id: NodeId) -> Option<Instant> {
-        let since = [self.unanswered_since.get(&id), self.absent_since.get(&id)].into_iter().flatten().min();
+        let since = [self.unanswered_since.get(&id), self.absent_since.get(&id)]
+            .into_iter()
+            .flatten()
+            .min();
         since.map(|since| *since + self.timing.patience)
     }
 
     /// Returns how long the proposer waits for the remaining Paxos promises after a quorum has promised, as a deadline.
     /// The first call in a ballot starts the timer.
     pub(super) fn gather_until(&mut self, extra_retries: u32, now: Instant) -> Instant {
-        *self.gather_until.get_or_insert(now + self.timing.retry) + self.timing.retry * extra_retries
+        *self.gather_until.get_or_insert(now + self.timing.retry)
+            + self.timing.retry * extra_retries
     }
 
     /// Clears the resend timer so that a new request can be sent immediately.
@@ -264,7 +284,11 @@ impl BootstrapTimers {
     /// Returns the random number for a state request to the peer `id`. It is reused until the peer responds, so a
     /// response to any retry is valid.
     pub(super) fn state_request_nonce(&mut self, id: NodeId) -> u64 {
-        let Self { state_request_nonces: nonces, rng, .. } = self;
+        let Self {
+            state_request_nonces: nonces,
+            rng,
+            ..
+        } = self;
         *nonces.entry(id).or_insert_with(|| rng.random())
     }
 
@@ -289,17 +313,27 @@ impl BootstrapTimers {
 
     /// Records that these peers have just been sent the replicated state, which delays the next sync with them.
     pub(super) fn record_synced(&mut self, ids: &[NodeId], now: Instant) {
-        ids.iter().for_each(|id| _ = self.sync.last_synced.insert(*id, now));
+        ids.iter()
+            .for_each(|id| _ = self.sync.last_synced.insert(*id, now));
     }
 
     /// Delays the first anti-entropy round after a quiet period by a random time, so that the observers among `peers`
     /// do not all contact the servers at once.
     pub(super) fn stagger_sync(&mut self, peers: usize, now: Instant) {
         let (per_peer, max) = OBSERVER_STAGGER;
-        let spread = per_peer.saturating_mul(u32::try_from(peers).unwrap_or(u32::MAX)).min(max);
+        let spread = per_peer
+            .saturating_mul(u32::try_from(peers).unwrap_or(u32::MAX))
+            .min(max);
         self.sync.spread = spread;
-        if self.sync.round.is_none_or(|(ends, _)| ends + 4 * self.timing.retry < now) {
-            self.sync.round = Some((now + self.rng.random_range(Duration::ZERO..=spread), usize::MAX));
+        if self
+            .sync
+            .round
+            .is_none_or(|(ends, _)| ends + 4 * self.timing.retry < now)
+        {
+            self.sync.round = Some((
+                now + self.rng.random_range(Duration::ZERO..=spread),
+                usize::MAX,
+            ));
         }
     }
 
@@ -313,13 +347,26 @@ impl BootstrapTimers {
         now: Instant,
     ) -> Vec<NodeId> {
         let pause = (2 * self.timing.retry).max(self.sync.spread);
-        let mut waiting: Vec<_> = ids.map(|id| (self.sync.last_synced.get(&id).copied(), id)).collect();
+        let mut waiting: Vec<_> = ids
+            .map(|id| (self.sync.last_synced.get(&id).copied(), id))
+            .collect();
         waiting.sort_unstable();
         let is_due = |synced: &Option<Instant>| synced.is_none_or(|synced| synced + pause <= now);
         let due = waiting.iter().filter(|(synced, _)| is_due(synced)).count();
-        let (ends, so_far) = self.sync.round.filter(|(ends, _)| now < *ends).unwrap_or((now + pause, 0));
-        let min = if role == Role::Observer { OBSERVER_SYNC_FANOUT } else { MIN_SYNC_FANOUT };
-        let max = waiting.len().div_ceil(ROUNDS_TO_SYNC_ALL_PEERS).clamp(min, MAX_PEERS_PER_BATCH);
+        let (ends, so_far) = self
+            .sync
+            .round
+            .filter(|(ends, _)| now < *ends)
+            .unwrap_or((now + pause, 0));
+        let min = if role == Role::Observer {
+            OBSERVER_SYNC_FANOUT
+        } else {
+            MIN_SYNC_FANOUT
+        };
+        let max = waiting
+            .len()
+            .div_ceil(ROUNDS_TO_SYNC_ALL_PEERS)
+            .clamp(min, MAX_PEERS_PER_BATCH);
         let count = due.min(max.saturating_sub(so_far));
         let next = match waiting.get(due) {
             _ if count < due => Some(ends),
@@ -357,10 +404,16 @@ mod tests {
 
     /// Returns the timers of server `me`, one of three eligible founders.
     fn timers_of(me: usize) -> (BootstrapTimers, Instant) {
-        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "only differences between instants matter"
+        )]
         let now = Instant::now();
         let mut timers = BootstrapTimers::new(id(me), TIMING, StdRng::seed_from_u64(1));
-        assert_eq!(timers.settles_at(&(0..3).map(id).collect(), now), now + TIMING.settle);
+        assert_eq!(
+            timers.settles_at(&(0..3).map(id).collect(), now),
+            now + TIMING.settle
+        );
         (timers, now)
     }
 
@@ -377,11 +430,20 @@ mod tests {
     fn settle_timer_restarts_on_membership_change_or_unmet_precondition() {
         let (mut timers, now) = timers_of(0);
         let later = now + ONE_MS;
-        assert_eq!(timers.settles_at(&(0..3).map(id).collect(), later), now + TIMING.settle);
-        assert_eq!(timers.settles_at(&(0..4).map(id).collect(), later), later + TIMING.settle);
+        assert_eq!(
+            timers.settles_at(&(0..3).map(id).collect(), later),
+            now + TIMING.settle
+        );
+        assert_eq!(
+            timers.settles_at(&(0..4).map(id).collect(), later),
+            later + TIMING.settle
+        );
         timers.reset_settle_timer();
         let later = later + ONE_MS;
-        assert_eq!(timers.settles_at(&(0..4).map(id).collect(), later), later + TIMING.settle);
+        assert_eq!(
+            timers.settles_at(&(0..4).map(id).collect(), later),
+            later + TIMING.settle
+        );
     }
 
     #[test]
@@ -390,7 +452,10 @@ mod tests {
         assert_eq!(first.next_attempt(now), now);
         first.on_ballot_failed(now);
         first.on_ballot_started(1, now);
-        assert!(first.next_attempt(now) >= now + TIMING.wait_min, "a retry backs off");
+        assert!(
+            first.next_attempt(now) >= now + TIMING.wait_min,
+            "a retry backs off"
+        );
         let (mut second, now) = timers_of(1);
         let attempt = second.next_attempt(now);
         assert!(attempt >= now + TIMING.wait_min);
@@ -401,7 +466,11 @@ mod tests {
         for round in [4, 3] {
             second.on_message(id(2), &prepare(round), now + 2 * TIMING.wait_max);
         }
-        assert_eq!((second.next_attempt(now), second.highest_round()), (postponed, 4), "no new ballot");
+        assert_eq!(
+            (second.next_attempt(now), second.highest_round()),
+            (postponed, 4),
+            "no new ballot"
+        );
     }
 
     #[test]
@@ -410,11 +479,23 @@ mod tests {
         let silent = Some(now + TIMING.patience);
         timers.start_response_timeout(id(1), now);
         let refuses = |refusal| {
-            let ballot = Ballot { round: 1, node: id(0) };
-            Body::Nack(Nack { ballot, promised: None, refusal, counted: None })
+            let ballot = Ballot {
+                round: 1,
+                node: id(0),
+            };
+            Body::Nack(Nack {
+                ballot,
+                promised: None,
+                refusal,
+                counted: None,
+            })
         };
         timers.on_message(id(1), &refuses(Refusal::Fault), now);
-        assert_eq!(timers.response_deadline(id(1)), silent, "a refusal to take part is not a response");
+        assert_eq!(
+            timers.response_deadline(id(1)),
+            silent,
+            "a refusal to take part is not a response"
+        );
         timers.on_ballot_failed(now);
         timers.on_ballot_started(1, now + TIMING.patience);
         assert_eq!(timers.response_deadline(id(1)), silent);
@@ -429,8 +510,11 @@ mod tests {
     fn syncs_with_each_peer_at_most_once_per_two_retry_intervals() {
         let (mut timers, now) = timers_of(0);
         let again = now + 2 * TIMING.retry;
-        let tell: fn(&mut BootstrapTimers, Instant) -> bool =
-            |timers, now| !timers.select_sync_peers([id(1)].into_iter(), Role::Server, now).is_empty();
+        let tell: fn(&mut BootstrapTimers, Instant) -> bool = |timers, now| {
+            !timers
+                .select_sync_peers([id(1)].into_iter(), Role::Server, now)
+                .is_empty()
+        };
         let hear: fn(&mut BootstrapTimers, Instant) -> bool = |timers, now| {
             timers.record_synced(&[id(1)], now);
             true
@@ -455,12 +539,21 @@ mod tests {
             for _ in 0..many / few {
                 timers.clear_deadline();
                 let next = timers.select_sync_peers(all(), Role::Server, now);
-                assert_eq!((next.len(), timers.next_deadline()), (few, Some(now + round)));
+                assert_eq!(
+                    (next.len(), timers.next_deadline()),
+                    (few, Some(now + round))
+                );
                 now += round;
-                assert_eq!(timers.select_sync_peers(all(), Role::Server, now - ONE_MS), []);
+                assert_eq!(
+                    timers.select_sync_peers(all(), Role::Server, now - ONE_MS),
+                    []
+                );
                 synced.extend(next);
             }
-            assert!(!synced.is_sorted(), "without shuffling, all nodes would pick the same peers");
+            assert!(
+                !synced.is_sorted(),
+                "without shuffling, all nodes would pick the same peers"
+            );
             synced.sort_unstable();
             assert!(synced.into_iter().eq(all()));
         }

@@ -72,7 +72,10 @@ pub struct Question {
 #[serde(rename_all = "snake_case")]
 pub enum Job {
     /// Stage a backup of this size. The other hosts check that they could join the new cluster.
-    Stage { restoration: Restoration, bytes: u64 },
+    Stage {
+        restoration: Restoration,
+        bytes: u64,
+    },
     /// Back up the present data.
     Backup,
 }
@@ -105,7 +108,9 @@ pub struct DataCopy {
 }
 
 /// The last entry of a stopped server's Raft log. It may be committed without that server knowing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[non_exhaustive]
 pub struct LogEnd {
     /// The term of the leader that wrote the entry.
@@ -203,7 +208,9 @@ impl HostReport {
     }
 
     pub(super) fn can_read(&self, encoding: &Encoding) -> bool {
-        encoding.key().is_none_or(|key| self.keys.iter().flatten().any(|own| own == key))
+        encoding
+            .key()
+            .is_none_or(|key| self.keys.iter().flatten().any(|own| own == key))
     }
 
     pub fn is_running(&self) -> bool {
@@ -215,15 +222,27 @@ impl Evidence {
     /// Returns the live agent on a member's host.
     pub(super) fn host_of(&self, member: &RecordedMember) -> Option<&Peer> {
         let is_same_host = |peer: &&Peer| {
-            member.host.is_some() && (&peer.report.host, &peer.instance) == (&member.host, &member.instance)
+            member.host.is_some()
+                && (&peer.report.host, &peer.instance) == (&member.host, &member.instance)
         };
-        member.node.and_then(|node| self.peers.get(&node)).or_else(|| self.peers.values().find(is_same_host))
+        member
+            .node
+            .and_then(|node| self.peers.get(&node))
+            .or_else(|| self.peers.values().find(is_same_host))
     }
 
     /// Returns the members that neither report nor are proven to be gone, each with the reason.
     pub(super) fn unaccounted(&self) -> Vec<String> {
-        let unrecorded = self.voters.iter().filter(|voter| self.recorded(voter).is_none());
-        self.record.members.iter().chain(unrecorded).filter_map(|member| self.doubt(member)).collect()
+        let unrecorded = self
+            .voters
+            .iter()
+            .filter(|voter| self.recorded(voter).is_none());
+        self.record
+            .members
+            .iter()
+            .chain(unrecorded)
+            .filter_map(|member| self.doubt(member))
+            .collect()
     }
 
     /// Returns the reason why a member may have data that no live host reports.
@@ -233,27 +252,44 @@ impl Evidence {
             if peer.report.server == ServerState::Unknown {
                 return Some(not_reporting(name));
             }
-            let is_same_place = (&peer.report.paths, &peer.instance) == (&member.paths, &member.instance);
+            let is_same_place =
+                (&peer.report.paths, &peer.instance) == (&member.paths, &member.instance);
             return (!is_same_place && !peer.report.has_current_data(&self.record)).then(|| {
                 format!("{name} lacks the data, but may have it in another directory or on another volume")
             });
         }
-        let remains = member.instance.as_ref().and_then(|instance| self.census.remains.get(instance));
-        let why = remains.map_or(Some("no cloud confirms that its data is gone"), Option::as_deref)?;
+        let remains = member
+            .instance
+            .as_ref()
+            .and_then(|instance| self.census.remains.get(instance));
+        let why = remains.map_or(
+            Some("no cloud confirms that its data is gone"),
+            Option::as_deref,
+        )?;
         Some(format!("{name} does not respond, and {why}"))
     }
 
     /// Returns the recorded members whose hosts have no live agent.
     pub(super) fn absent_members(&self) -> Vec<RecordedMember> {
-        self.record.members.iter().filter(|member| self.host_of(member).is_none()).cloned().collect()
+        self.record
+            .members
+            .iter()
+            .filter(|member| self.host_of(member).is_none())
+            .cloned()
+            .collect()
     }
 
     pub(super) fn is_served(&self) -> bool {
-        self.peers.values().any(|peer| peer.report.is_serving(&self.record))
+        self.peers
+            .values()
+            .any(|peer| peer.report.is_serving(&self.record))
     }
 
     pub(super) fn recorded(&self, voter: &RecordedMember) -> Option<&RecordedMember> {
-        self.record.members.iter().find(|member| voter.node.is_some() && member.node == voter.node)
+        self.record
+            .members
+            .iter()
+            .find(|member| voter.node.is_some() && member.node == voter.node)
     }
 
     /// Checks that all live agents have read the record.
@@ -261,16 +297,25 @@ impl Evidence {
         if self.record.is_placeholder() {
             return Ok(());
         }
-        let behind = self.peers.values().find(|peer| peer.report.token != Some(self.record.token));
+        let behind = self
+            .peers
+            .values()
+            .find(|peer| peer.report.token != Some(self.record.token));
         behind.map_or(Ok(()), |Peer { name, .. }| {
             let advice = self.advice("; check that it has the same --backup and can reach it");
-            Err(format!("{name} has not read the store's latest record yet{advice}"))
+            Err(format!(
+                "{name} has not read the store's latest record yet{advice}"
+            ))
         })
     }
 
     /// Returns `text` once a wait has lasted longer than it normally does.
     pub(super) fn advice(&self, text: &'static str) -> &'static str {
-        if self.record_age > NORMAL_WAIT { text } else { "" }
+        if self.record_age > NORMAL_WAIT {
+            text
+        } else {
+            ""
+        }
     }
 }
 

@@ -82,12 +82,17 @@ impl LocalHost {
     /// Returns the report to gossip. Committed data counts as present before it is installed.
     pub(super) fn report(&self, record: Option<&ClusterRecord>) -> HostReport {
         let data = match self.committed(record) {
-            Some(Staged { cluster_id, .. }) => {
-                Some(DataCopy { cluster_id: Some(*cluster_id), ..DataCopy::default() })
-            }
+            Some(Staged { cluster_id, .. }) => Some(DataCopy {
+                cluster_id: Some(*cluster_id),
+                ..DataCopy::default()
+            }),
             None => self.report.data,
         };
-        HostReport { token: record.map(|record| record.token), data, ..self.report.clone() }
+        HostReport {
+            token: record.map(|record| record.token),
+            data,
+            ..self.report.clone()
+        }
     }
 
     /// Returns what to do under `record`, the last one that this host has read.
@@ -98,7 +103,9 @@ impl LocalHost {
             StoreAccess::Failed => self.cluster_id.is_none(),
             StoreAccess::Read => false,
         };
-        let duty = record.map(|record| self.duty_under(record)).unwrap_or_default();
+        let duty = record
+            .map(|record| self.duty_under(record))
+            .unwrap_or_default();
         let stop = (self.is_replaced_in_gossip && self.report.is_running()).then_some(Task::Stop);
         Duty {
             hold: duty.hold.or(needs_store.then_some(Hold::StoreUnread)),
@@ -108,34 +115,52 @@ impl LocalHost {
     }
 
     fn committed(&self, record: Option<&ClusterRecord>) -> Option<&Staged> {
-        let staged = self.staged.as_ref().filter(|it| !it.is_installed || self.report.data.is_some())?;
+        let staged = self
+            .staged
+            .as_ref()
+            .filter(|it| !it.is_installed || self.report.data.is_some())?;
         record?.is_current(staged.cluster_id).then_some(staged)
     }
 
     fn duty_under(&self, record: &ClusterRecord) -> Duty {
-        let held = |hold, task| Duty { hold: Some(hold), task, adopt: None };
+        let held = |hold, task| Duty {
+            hold: Some(hold),
+            task,
+            adopt: None,
+        };
         let report = self.report(Some(record));
         match self.committed(Some(record)) {
             Some(staged) if !staged.is_installed => {
                 return held(Hold::Recovering, Some(Task::Install(staged.cluster_id)));
             }
             Some(staged) if self.cluster_id != Some(staged.cluster_id) => {
-                return Duty { adopt: Some(staged.cluster_id), ..held(Hold::Recovering, None) };
+                return Duty {
+                    adopt: Some(staged.cluster_id),
+                    ..held(Hold::Recovering, None)
+                };
             }
             Some(_) | None => {}
         }
-        let is_elsewhere = self.cluster_id.is_some_and(|id| record.generation(id).is_none());
-        let is_involved = report.generation(record).is_some() || !is_elsewhere && report.data.is_none();
+        let is_elsewhere = self
+            .cluster_id
+            .is_some_and(|id| record.generation(id).is_none());
+        let is_involved =
+            report.generation(record).is_some() || !is_elsewhere && report.data.is_none();
         let stop = report.is_running().then_some(Task::Stop);
         match &record.order {
-            Some(order) if report.is_serving(record) && !order.overrules(self.node) => Duty::default(),
+            Some(order) if report.is_serving(record) && !order.overrules(self.node) => {
+                Duty::default()
+            }
             Some(_) if is_involved => held(Hold::Recovering, stop),
             _ if report.generation(record).is_some() && !report.has_current_data(record) => {
                 // That data may have later writes. The rule for old data knows, and bootstrap holds the server back.
                 if record.last_recovery.as_ref().is_some_and(|it| it.is_local)
                     && self.cluster_id.is_some_and(|id| record.is_current(id))
                 {
-                    return Duty { task: stop, ..Duty::default() };
+                    return Duty {
+                        task: stop,
+                        ..Duty::default()
+                    };
                 }
                 let may_move = report.server == ServerState::Stopped && self.is_record_served;
                 held(Hold::Replaced, stop.or(may_move.then_some(Task::MoveAside)))

@@ -49,34 +49,52 @@ pub(super) enum Reading {
 impl StoreHead {
     /// Returns the record that describes the store's backups, even if it was written for another store.
     pub fn description(&self) -> Option<ClusterRecord> {
-        let stored = self.earlier.as_ref().map(|(_, record)| record).or(self.latest.as_ref());
-        stored.filter(|record| !record.is_placeholder()).cloned().or_else(|| {
-            let taken = self.backups.iter().filter(|backup| backup.cluster_id != imported_cluster());
-            let newest = taken.max_by_key(|backup| backup.unix_ms)?;
-            // No store has an empty name.
-            Some(ClusterRecord {
-                store: [String::new()].into(),
-                encoding: newest.encoding.clone(),
-                ..ClusterRecord::new(newest.cluster_id)
+        let stored = self
+            .earlier
+            .as_ref()
+            .map(|(_, record)| record)
+            .or(self.latest.as_ref());
+        stored
+            .filter(|record| !record.is_placeholder())
+            .cloned()
+            .or_else(|| {
+                let taken = self
+                    .backups
+                    .iter()
+                    .filter(|backup| backup.cluster_id != imported_cluster());
+                let newest = taken.max_by_key(|backup| backup.unix_ms)?;
+                // No store has an empty name.
+                Some(ClusterRecord {
+                    store: [String::new()].into(),
+                    encoding: newest.encoding.clone(),
+                    ..ClusterRecord::new(newest.cluster_id)
+                })
             })
-        })
     }
 
     /// Returns the store's cluster if it is not that of a host, which knows the clusters `own`. A blank host knows none,
     /// and may have new seeds or a new key, but not both.
-    pub fn other_owner(&self, own: &BTreeSet<ClusterId>, deployment: &Deployment) -> Option<ClusterId> {
+    pub fn other_owner(
+        &self,
+        own: &BTreeSet<ClusterId>,
+        deployment: &Deployment,
+    ) -> Option<ClusterId> {
         let record = self.description()?;
         let is_other = if own.is_empty() {
-            let differs = |it: &Deployment| !it.shares_seeds(deployment) && !it.shares_key(deployment);
+            let differs =
+                |it: &Deployment| !it.shares_seeds(deployment) && !it.shares_key(deployment);
             record.counts_in(&self.names) && record.deployment.as_ref().is_some_and(differs)
         } else {
-            !own.iter().any(|id| record.generation(*id).is_some() || self.has_backup(*id))
+            !own.iter()
+                .any(|id| record.generation(*id).is_some() || self.has_backup(*id))
         };
         is_other.then_some(record.cluster_id)
     }
 
     fn has_backup(&self, cluster_id: ClusterId) -> bool {
-        self.backups.iter().any(|backup| backup.cluster_id == cluster_id)
+        self.backups
+            .iter()
+            .any(|backup| backup.cluster_id == cluster_id)
     }
 }
 
@@ -84,8 +102,14 @@ impl Reader<'_> {
     pub(super) fn interpret(&self, head: &StoreHead) -> Reading {
         let described = head.description();
         let known_here = self.known.filter(|known| known.names(&head.names));
-        let number = head.earlier.as_ref().map_or(head.number, |(number, _)| *number);
-        let Some(record) = described.clone().filter(|record| record.counts_in(&head.names)) else {
+        let number = head
+            .earlier
+            .as_ref()
+            .map_or(head.number, |(number, _)| *number);
+        let Some(record) = described
+            .clone()
+            .filter(|record| record.counts_in(&head.names))
+        else {
             return match (known_here, described) {
                 // Another store's records were copied over ours.
                 (Some(known), Some(_)) if head.latest.is_some() => {
@@ -110,13 +134,30 @@ impl Reader<'_> {
     fn without_record(&self, head: &StoreHead, described: Option<ClusterRecord>) -> Reading {
         let as_copy = |record: ClusterRecord| {
             let is_known = self.known.is_some_and(|known| *known == record);
-            Reading::Record(0, if is_known { record } else { ClusterRecord { order: None, ..record } })
+            Reading::Record(
+                0,
+                if is_known {
+                    record
+                } else {
+                    ClusterRecord {
+                        order: None,
+                        ..record
+                    }
+                },
+            )
         };
-        let Some(id) = self.cluster_id else { return described.map_or(Reading::Empty, as_copy) };
+        let Some(id) = self.cluster_id else {
+            return described.map_or(Reading::Empty, as_copy);
+        };
         let own = self.known.filter(|known| known.generation(id).is_some());
         let is_own_store = head.has_backup(id)
             || own.is_some_and(|it| {
-                it.names(&head.names) || it.generations.iter().flatten().any(|id| head.has_backup(*id))
+                it.names(&head.names)
+                    || it
+                        .generations
+                        .iter()
+                        .flatten()
+                        .any(|id| head.has_backup(*id))
             });
         match described {
             Some(copy) if head.latest.is_some() && copy.is_current(id) => as_copy(copy),
@@ -128,15 +169,27 @@ impl Reader<'_> {
 
     /// Returns true if `record` would stop or disown this cluster, and nothing shows that it follows the known one.
     fn doubts(&self, record: &ClusterRecord) -> bool {
-        let is_own = |known: &&ClusterRecord| self.cluster_id.is_some_and(|id| known.is_current(id));
-        let Some(known) = self.known.filter(is_own).filter(|known| !known.store.is_empty()) else {
+        let is_own =
+            |known: &&ClusterRecord| self.cluster_id.is_some_and(|id| known.is_current(id));
+        let Some(known) = self
+            .known
+            .filter(is_own)
+            .filter(|known| !known.store.is_empty())
+        else {
             return false;
         };
         let is_harmless = record.order.is_none() && record.is_current(known.cluster_id);
         let is_member = |node| known.members.iter().any(|member| member.node == Some(node));
         let is_by_member = match &record.order {
             Some(order) => order.holders.keys().copied().any(is_member),
-            None => known.order.is_some() || record.members.iter().filter_map(|it| it.node).any(is_member),
+            None => {
+                known.order.is_some()
+                    || record
+                        .members
+                        .iter()
+                        .filter_map(|it| it.node)
+                        .any(is_member)
+            }
         };
         !(is_harmless
             || record.names(&known.store)
@@ -157,39 +210,74 @@ impl Deployment {
 
 /// Returns true if these agents have been in contact with the recorded cluster, or run on one of its hosts.
 pub(super) fn has_member(evidence: &Evidence) -> bool {
-    let Evidence { record, peers, voters, .. } = evidence;
+    let Evidence {
+        record,
+        peers,
+        voters,
+        ..
+    } = evidence;
     !voters.is_empty()
-        || peers.values().any(|peer| peer.report.has_current_data(record))
-        || record.members.iter().any(|member| evidence.host_of(member).is_some())
+        || peers
+            .values()
+            .any(|peer| peer.report.has_current_data(record))
+        || record
+            .members
+            .iter()
+            .any(|member| evidence.host_of(member).is_some())
 }
 
 /// Checks that the recorded cluster is that of the live hosts. Equal settings do not show that, because a twin on another
 /// network has them too. They suffice if no member is left to be stopped, and the key may have been lost with those.
 pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
-    let Evidence { record, deployment, backups, .. } = evidence;
+    let Evidence {
+        record,
+        deployment,
+        backups,
+        ..
+    } = evidence;
     let is_destroyed = !record.members.is_empty() && evidence.unaccounted().is_empty();
-    let is_predecessor = evidence.peers.values().any(|peer| peer.report.generation(record).is_some());
+    let is_predecessor = evidence
+        .peers
+        .values()
+        .any(|peer| peer.report.generation(record).is_some());
     // Release 0.3.0 lets a second cluster back up into the store, and these hosts may be that one's.
-    let taken = backups.iter().filter(|backup| backup.cluster_id != imported_cluster());
-    let is_shared =
-        taken.max_by_key(|it| it.unix_ms).is_some_and(|it| record.generation(it.cluster_id).is_none());
+    let taken = backups
+        .iter()
+        .filter(|backup| backup.cluster_id != imported_cluster());
+    let is_shared = taken
+        .max_by_key(|it| it.unix_ms)
+        .is_some_and(|it| record.generation(it.cluster_id).is_none());
     let difference = match &record.deployment {
         _ if has_member(evidence) => return Ok(()),
-        Some(owner) if !owner.shares_seeds(deployment) => "it had another --retry-join or namespace",
-        Some(owner) if !owner.shares_key(deployment) && !is_destroyed => "it had another gossip key",
+        Some(owner) if !owner.shares_seeds(deployment) => {
+            "it had another --retry-join or namespace"
+        }
+        Some(owner) if !owner.shares_key(deployment) && !is_destroyed => {
+            "it had another gossip key"
+        }
         None if is_shared => "the newest backup belongs to another cluster",
         Some(_) if is_predecessor => return Ok(()),
         _ if !is_destroyed => "none of its members is within reach",
         Some(_) | None => return Ok(()),
     };
-    Err(format!("the store's cluster {} may belong to other hosts ({difference})", record.cluster_id))
+    Err(format!(
+        "the store's cluster {} may belong to other hosts ({difference})",
+        record.cluster_id
+    ))
 }
 
 /// Checks that the live hosts may finish or cancel a recovery that has begun.
 pub(super) fn check_own_order(evidence: &Evidence, order: &Order) -> Result<(), String> {
     let was_requested_here = match order.request {
         Some(request) => evidence.contacts.contains(&request.node),
-        None => evidence.peers.values().any(|peer| Some(&peer.name) == order.requested_at.as_ref()),
+        None => evidence
+            .peers
+            .values()
+            .any(|peer| Some(&peer.name) == order.requested_at.as_ref()),
     };
-    if was_requested_here { Ok(()) } else { check_own(evidence) }
+    if was_requested_here {
+        Ok(())
+    } else {
+        check_own(evidence)
+    }
 }

@@ -164,7 +164,11 @@ impl ClusterRecord {
 
     /// Returns the record that begins a recovery, or with `None` cancels one.
     pub(super) fn with_order(&self, order: Option<Order>) -> Self {
-        Self { order, given_up: None, ..self.clone() }
+        Self {
+            order,
+            given_up: None,
+            ..self.clone()
+        }
     }
 
     /// Returns true if the record stands for an empty store, into which a snapshot may be imported.
@@ -194,18 +198,29 @@ impl ClusterRecord {
         match previous {
             Some(previous) if ids.iter().any(|id| previous.is_replaced(*id)) => None,
             Some(previous) if ids.iter().any(|id| previous.is_current(*id)) => {
-                let mut next = Self { cluster_id, members, ..previous.clone() };
+                let mut next = Self {
+                    cluster_id,
+                    members,
+                    ..previous.clone()
+                };
                 next.generations.last_mut()?.extend(ids);
                 next.order.is_none().then_some(next)
             }
             Some(previous) if !abandoned.contains(&previous.cluster_id) => None,
-            Some(_) | None => Some(Self { generations: vec![ids], members, ..Self::new(cluster_id) }),
+            Some(_) | None => Some(Self {
+                generations: vec![ids],
+                members,
+                ..Self::new(cluster_id)
+            }),
         }
     }
 
     /// Returns the generation of a cluster, counted from 1; `None` if it is unrelated.
     pub fn generation(&self, id: ClusterId) -> Option<usize> {
-        self.generations.iter().position(|ids| ids.contains(&id)).map(|position| position + 1)
+        self.generations
+            .iter()
+            .position(|ids| ids.contains(&id))
+            .map(|position| position + 1)
     }
 
     pub fn is_current(&self, id: ClusterId) -> bool {
@@ -218,7 +233,13 @@ impl ClusterRecord {
 
     /// Returns the ids of the clusters that must never run again.
     pub fn replaced(&self) -> BTreeSet<ClusterId> {
-        self.generations.iter().rev().skip(1).flatten().copied().collect()
+        self.generations
+            .iter()
+            .rev()
+            .skip(1)
+            .flatten()
+            .copied()
+            .collect()
     }
 }
 
@@ -228,7 +249,11 @@ impl Encoding {
     }
 
     pub fn key(&self) -> Option<&str> {
-        if let Self::Encrypted(key) = self { Some(key) } else { None }
+        if let Self::Encrypted(key) = self {
+            Some(key)
+        } else {
+            None
+        }
     }
 }
 

@@ -64,35 +64,43 @@ pub(super) struct Accepted<'a> {
 impl Request {
     /// Adds the snapshot that is about to be imported to the backups, under an empty id.
     pub(super) fn anticipate_import(&self, evidence: &mut Evidence) {
-        evidence.backups.extend((self.wanted == Wanted::Import).then(|| StoredBackup {
-            id: String::new(),
-            cluster_id: imported_cluster(),
-            number: 0,
-            unix_ms: evidence.unix_ms,
-            index: None,
-            bytes: 0,
-            data_version: None,
-            is_final: false,
-            branch: None,
-            log_end: None,
-            encoding: Encoding::Plain,
-        }));
+        evidence
+            .backups
+            .extend((self.wanted == Wanted::Import).then(|| StoredBackup {
+                id: String::new(),
+                cluster_id: imported_cluster(),
+                number: 0,
+                unix_ms: evidence.unix_ms,
+                index: None,
+                bytes: 0,
+                data_version: None,
+                is_final: false,
+                branch: None,
+                log_end: None,
+                encoding: Encoding::Plain,
+            }));
     }
 
     /// # Errors
     /// Returns the reason for a refusal.
     pub(super) fn decide<'a>(&self, evidence: &'a Evidence) -> Result<Accepted<'a>, String> {
         let Evidence { record, peers, .. } = evidence;
-        let reinstate =
-            if self.wanted == Wanted::Replaced { Some(replaced_cluster(evidence)?) } else { None };
+        let reinstate = if self.wanted == Wanted::Replaced {
+            Some(replaced_cluster(evidence)?)
+        } else {
+            None
+        };
         let is_unrelated = record.is_placeholder()
-            || evidence.is_copy && self.replace.is_none() && ownership::check_own(evidence).is_err();
+            || evidence.is_copy
+                && self.replace.is_none()
+                && ownership::check_own(evidence).is_err();
         if !is_unrelated {
             self.check_authority(evidence)?;
         }
         if evidence.is_served() && !proof::is_majority_intact(evidence) {
             return Err(
-                "most voters run without an agent that could stop them: start their agents".to_owned()
+                "most voters run without an agent that could stop them: start their agents"
+                    .to_owned(),
             );
         }
         let backup = match &self.wanted {
@@ -126,7 +134,11 @@ impl Request {
         if is_unrelated {
             (closed.members, closed.deployment) = (Vec::new(), Some(evidence.deployment.clone()));
         }
-        Ok(Accepted { closed, source, plan })
+        Ok(Accepted {
+            closed,
+            source,
+            plan,
+        })
     }
 
     fn order(
@@ -136,7 +148,9 @@ impl Request {
         reinstate: Option<ClusterId>,
         is_unrelated: bool,
     ) -> Order {
-        let Evidence { record, peers, me, .. } = evidence;
+        let Evidence {
+            record, peers, me, ..
+        } = evidence;
         let mut holders = evidence.clone();
         holders.peers.retain(|_, Peer { report, .. }| {
             report.server != ServerState::Unknown
@@ -144,15 +158,25 @@ impl Request {
                 && report.data.is_some_and(|data| !data.is_unreadable)
         });
         let can_export = |Peer { report, .. }: &Peer| match report.can_export {
-            Some(can) if report.has_current_data(record) => can && report.can_read(&record.encoding),
+            Some(can) if report.has_current_data(record) => {
+                can && report.can_read(&record.encoding)
+            }
             can => can.is_some(),
         };
         let previous = record.order.as_ref().and_then(|it| it.request);
         let has_undo = evidence.is_served() && peers.values().all(can_export)
             || previous.is_some_and(|it| it.needs_undo);
         Order {
-            requested_at: Some(peers.get(me).map_or_else(|| me.to_string(), |me| me.name.clone())),
-            holders: holders.peers.iter().map(|(node, peer)| (*node, peer.name.clone())).collect(),
+            requested_at: Some(
+                peers
+                    .get(me)
+                    .map_or_else(|| me.to_string(), |me| me.name.clone()),
+            ),
+            holders: holders
+                .peers
+                .iter()
+                .map(|(node, peer)| (*node, peer.name.clone()))
+                .collect(),
             request: Some(OrderDetails {
                 node: *me,
                 is_unrelated: is_unrelated || previous.is_some_and(|it| it.is_unrelated),
@@ -185,9 +209,15 @@ impl Request {
         }
         let mut running = evidence.absent_members();
         running.retain(|it| {
-            it.votes && it.instance.as_ref().is_some_and(|it| evidence.census.running.contains(it))
+            it.votes
+                && it
+                    .instance
+                    .as_ref()
+                    .is_some_and(|it| evidence.census.running.contains(it))
         });
-        if running.len() > evidence.record.members.iter().filter(|it| it.votes).count() / 2 && !self.force {
+        if running.len() > evidence.record.members.iter().filter(|it| it.votes).count() / 2
+            && !self.force
+        {
             let names: Vec<_> = running.into_iter().map(|member| member.name).collect();
             return Err(format!(
                 "the cloud lists a majority of the cluster as running ({}), so it may still accept writes: stop those \
@@ -199,7 +229,11 @@ impl Request {
     }
 }
 
-fn replaced_cluster(Evidence { record, peers, me, .. }: &Evidence) -> Result<ClusterId, String> {
+fn replaced_cluster(
+    Evidence {
+        record, peers, me, ..
+    }: &Evidence,
+) -> Result<ClusterId, String> {
     let own = peers.get(me).and_then(|me| me.report.data?.cluster_id);
     own.filter(|id| record.is_replaced(*id)).ok_or_else(|| {
         "this host has no data of a replaced cluster: run this on one that waits with `cluster_replaced`, or restore a backup"
@@ -208,12 +242,22 @@ fn replaced_cluster(Evidence { record, peers, me, .. }: &Evidence) -> Result<Clu
 }
 
 fn plan(evidence: &Evidence, source: &Source<'_>, warnings: Vec<String>) -> Plan {
-    let copies = evidence.peers.values().filter_map(|Peer { name, report, .. }| {
-        Some(report.data?.index.map_or_else(|| name.clone(), |index| format!("{name} (index {index})")))
-    });
+    let copies = evidence
+        .peers
+        .values()
+        .filter_map(|Peer { name, report, .. }| {
+            Some(
+                report
+                    .data?
+                    .index
+                    .map_or_else(|| name.clone(), |index| format!("{name} (index {index})")),
+            )
+        });
     Plan {
         cluster_id: evidence.record.cluster_id,
-        backup: source.backup.map(|backup| (backup.id.clone(), backup.unix_ms)),
+        backup: source
+            .backup
+            .map(|backup| (backup.id.clone(), backup.unix_ms)),
         host: evidence.peers[&source.node].name.clone(),
         index: source.index,
         copies: copies.collect(),
@@ -223,18 +267,26 @@ fn plan(evidence: &Evidence, source: &Source<'_>, warnings: Vec<String>) -> Plan
 }
 
 /// Returns what an operator must know before a recovery. Fails if a working cluster would be stopped for one that cannot finish.
-fn warnings(evidence: &Evidence, order: &Order, source: &Source<'_>) -> Result<Vec<String>, String> {
+fn warnings(
+    evidence: &Evidence,
+    order: &Order,
+    source: &Source<'_>,
+) -> Result<Vec<String>, String> {
     let (record, mut warnings) = (&evidence.record, Vec::new());
     if order.reinstated().is_some() {
-        warnings
-            .push(format!("the cluster {} stops, and its writes are not carried over", record.cluster_id));
-        warnings
-            .push("only the disks of the listed hosts are compared, so start all that you have".to_owned());
+        warnings.push(format!(
+            "the cluster {} stops, and its writes are not carried over",
+            record.cluster_id
+        ));
+        warnings.push(
+            "only the disks of the listed hosts are compared, so start all that you have"
+                .to_owned(),
+        );
     } else if !order.request.is_some_and(|it| it.is_unrelated) {
         let absent = evidence.unaccounted().into_iter();
-        warnings.extend(
-            absent.map(|why| format!("{why}. It may have newer data, and its server must not be running")),
-        );
+        warnings.extend(absent.map(|why| {
+            format!("{why}. It may have newer data, and its server must not be running")
+        }));
     } else if record.cluster_id != imported_cluster() {
         let id = record.cluster_id;
         warnings.push(format!(
@@ -242,7 +294,11 @@ fn warnings(evidence: &Evidence, order: &Order, source: &Source<'_>) -> Result<V
         ));
     }
     for Peer { name, report, .. } in evidence.peers.values() {
-        match report.error.as_ref().map(|error| format!("{name} is not ready for a recovery: {error}")) {
+        match report
+            .error
+            .as_ref()
+            .map(|error| format!("{name} is not ready for a recovery: {error}"))
+        {
             Some(obstacle) if report.is_serving(record) => return Err(obstacle),
             obstacle => warnings.extend(obstacle),
         }
@@ -252,17 +308,24 @@ fn warnings(evidence: &Evidence, order: &Order, source: &Source<'_>) -> Result<V
             ));
         }
         if report.is_serving(record) && !report.can_prepare {
-            warnings
-                .push(format!("{name} has an earlier agent or `exec`, so it checks nothing before it stops"));
+            warnings.push(format!(
+                "{name} has an earlier agent or `exec`, so it checks nothing before it stops"
+            ));
         }
     }
-    if let Some(StoredBackup { cluster_id, unix_ms, .. }) = source.backup {
+    if let Some(StoredBackup {
+        cluster_id,
+        unix_ms,
+        ..
+    }) = source.backup
+    {
         if source.generation == 0 && *cluster_id != imported_cluster() {
             warnings.push(format!("the backup is from another cluster, {cluster_id}"));
         }
         if *unix_ms > evidence.unix_ms + MAX_CLOCK_SKEW_MS {
             warnings.push(
-                "the backup is dated in the future, so more may be lost than its time suggests".to_owned(),
+                "the backup is dated in the future, so more may be lost than its time suggests"
+                    .to_owned(),
             );
         }
     }
@@ -276,6 +339,11 @@ fn warnings(evidence: &Evidence, order: &Order, source: &Source<'_>) -> Result<V
         );
     }
     warnings.extend(source.check_undisputed(evidence).err());
-    warnings.extend(record.order.as_ref().map(|_| "this replaces a recovery that has begun".to_owned()));
+    warnings.extend(
+        record
+            .order
+            .as_ref()
+            .map(|_| "this replaces a recovery that has begun".to_owned()),
+    );
     Ok(warnings)
 }

@@ -17,7 +17,8 @@ use crate::node::NodeId;
 /// The longest time between two reads of the record.
 pub(super) const RECORD_POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a recovery waits if its proof is missing or indirect, so that a majority behind a partition can cancel it.
-pub(super) const OBJECTION_PERIOD: Duration = RECORD_POLL_INTERVAL.saturating_add(Duration::from_secs(7));
+pub(super) const OBJECTION_PERIOD: Duration =
+    RECORD_POLL_INTERVAL.saturating_add(Duration::from_secs(7));
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 /// How long an order lasts without a renewal. It outlasts a reboot.
 pub(super) const ORDER_LIFETIME: Duration = Duration::from_secs(120);
@@ -55,19 +56,26 @@ impl Evidence {
     /// Only agents that have shown a sign of life since then count, because a lone survivor lists failed ones as alive for
     /// half a minute. The others still block the commit.
     pub(super) fn is_refuted(&self) -> bool {
-        let Some(order) = &self.record.order else { return false };
+        let Some(order) = &self.record.order else {
+            return false;
+        };
         // A host that gossip does not reach would take servers that are about to stop for unmanaged ones.
-        let is_involved =
-            order.holders.contains_key(&self.me) || order.request.is_none_or(|it| it.node == self.me);
+        let is_involved = order.holders.contains_key(&self.me)
+            || order.request.is_none_or(|it| it.node == self.me);
         if self.unmanaged.is_some() && is_involved {
             return true;
         }
 
         let mut fresh = self.clone();
         fresh.peers.retain(|node, peer| {
-            *node == self.me || self.heard.contains(node) || peer.report.token == Some(self.record.token)
+            *node == self.me
+                || self.heard.contains(node)
+                || peer.report.token == Some(self.record.token)
         });
-        fresh.peers.iter().any(|(node, peer)| peer.report.is_serving(&self.record) && !order.overrules(*node))
+        fresh
+            .peers
+            .iter()
+            .any(|(node, peer)| peer.report.is_serving(&self.record) && !order.overrules(*node))
             || order.requested_at.is_none() && proof::is_majority_intact(&fresh)
     }
 
@@ -94,13 +102,18 @@ impl Evidence {
     /// Returns the record that cancels a recovery which cannot go on, unless that is not up to these hosts.
     pub(super) fn give_up(&self, why: &str) -> Option<ClusterRecord> {
         ownership::check_own_order(self, self.record.order.as_ref()?).ok()?;
-        Some(ClusterRecord { given_up: Some((self.unix_ms, why.to_owned())), ..self.record.with_order(None) })
+        Some(ClusterRecord {
+            given_up: Some((self.unix_ms, why.to_owned())),
+            ..self.record.with_order(None)
+        })
     }
 
     fn check_pause_is_over(&self) -> Result<(), String> {
         match &self.record.given_up {
             Some((at, why)) if Duration::from_millis(at.abs_diff(self.unix_ms)) < RETRY_PAUSE => {
-                Err(format!("the last attempt was cancelled ({why}), and the next begins within 30 s"))
+                Err(format!(
+                    "the last attempt was cancelled ({why}), and the next begins within 30 s"
+                ))
             }
             Some(_) | None => Ok(()),
         }
@@ -117,8 +130,15 @@ impl Evidence {
         if order.requested_at.is_none() {
             source.check_undisputed(self)?;
         }
-        let can_export = self.peers.get(&self.me).is_some_and(|me| me.report.can_export == Some(true));
-        let undo_backup = match if order.needs_undo() { self.final_backup() } else { Ok(None) } {
+        let can_export = self
+            .peers
+            .get(&self.me)
+            .is_some_and(|me| me.report.can_export == Some(true));
+        let undo_backup = match if order.needs_undo() {
+            self.final_backup()
+        } else {
+            Ok(None)
+        } {
             Ok(id) => id,
             Err(node) if node == self.me && can_export => return Ok(Step::Export),
             Err(node) if node == self.me => {
@@ -132,41 +152,58 @@ impl Evidence {
         };
         let restorer = &self.peers[&source.node];
         if source.node != self.me {
-            let is_earlier = restorer.report.can_export.is_none() && restorer.report.error.is_none();
-            let step = if is_earlier && self.record_age < PROXY_LIMIT { Step::Proxy } else { Step::Wait };
+            let is_earlier =
+                restorer.report.can_export.is_none() && restorer.report.error.is_none();
+            let step = if is_earlier && self.record_age < PROXY_LIMIT {
+                Step::Proxy
+            } else {
+                Step::Wait
+            };
             return Ok(step(restorer.describe_progress()));
         }
         if source.backup.is_none() && can_export && needs_older_restorer(self, self.me) {
             return Ok(Step::Export);
         }
         let restoration = source.restoration(&self.record, self.record.token);
-        let has_all_holders = order.holders.keys().all(|node| self.peers.contains_key(node));
+        let has_all_holders = order
+            .holders
+            .keys()
+            .all(|node| self.peers.contains_key(node));
         let is_certain = proof.is_ok() && !proof::rests_on_host_identity(self)
-            || order.request.is_some_and(|it| it.is_unrelated || it.stops_majority && has_all_holders);
+            || order
+                .request
+                .is_some_and(|it| it.is_unrelated || it.stops_majority && has_all_holders);
         match staged.filter(|staged| staged.restoration == restoration) {
             None => Ok(Step::Stage(restoration)),
-            Some(_) if !is_certain && self.record_age < OBJECTION_PERIOD => {
-                Err("the members that do not respond have a few seconds to object through the store"
-                    .to_owned())
-            }
+            Some(_) if !is_certain && self.record_age < OBJECTION_PERIOD => Err(
+                "the members that do not respond have a few seconds to object through the store"
+                    .to_owned(),
+            ),
             Some(staged) => Ok(Step::End(self.commit(order, &source, staged, undo_backup))),
         }
     }
 
     fn check_stopped(&self, order: &Order) -> Result<(), String> {
         self.check_acknowledged()?;
-        let runs = |peer: &&Peer| peer.report.is_running() && !peer.report.has_foreign_data(&self.record);
+        let runs =
+            |peer: &&Peer| peer.report.is_running() && !peer.report.has_foreign_data(&self.record);
         if let Some(Peer { name, .. }) = self.peers.values().find(runs) {
             let advice = self.advice("; if it was started before --backup was set, restart it");
             return Err(format!("the server of {name} has not stopped yet{advice}"));
         }
-        order.holders.iter().try_for_each(|(node, name)| self.check_holder(order, *node, name))
+        order
+            .holders
+            .iter()
+            .try_for_each(|(node, name)| self.check_holder(order, *node, name))
     }
 
     /// Checks that a copy that the operator was shown is either reported, or proven to be gone.
     fn check_holder(&self, order: &Order, node: NodeId, name: &str) -> Result<(), String> {
-        let report =
-            self.peers.get(&node).map(|it| &it.report).filter(|it| it.server == ServerState::Stopped);
+        let report = self
+            .peers
+            .get(&node)
+            .map(|it| &it.report)
+            .filter(|it| it.server == ServerState::Stopped);
         let is_compared = order.backup.is_none() || order.reinstated().is_some();
         let member = self.record.members.iter().find(|it| it.node == Some(node));
         match (report.map(|it| it.data), member) {
@@ -181,15 +218,21 @@ impl Evidence {
 
     /// Returns the backup of the most advanced stopped server, if any has data; or else the host that must take it.
     fn final_backup(&self) -> Result<Option<String>, NodeId> {
-        let on_hosts = Self { backups: Vec::new(), ..self.clone() };
+        let on_hosts = Self {
+            backups: Vec::new(),
+            ..self.clone()
+        };
         let best = best_source(&on_hosts, &Order::default()).ok();
-        let Some(Source { node, .. }) = best.filter(|it| it.generation == self.record.generations.len())
+        let Some(Source { node, .. }) =
+            best.filter(|it| it.generation == self.record.generations.len())
         else {
             return Ok(None);
         };
         let data = self.peers[&node].report.data.unwrap_or_default();
-        let mut backups =
-            self.backups.iter().filter(|it| it.is_final && self.record.is_current(it.cluster_id));
+        let mut backups = self
+            .backups
+            .iter()
+            .filter(|it| it.is_final && self.record.is_current(it.cluster_id));
         let backup = backups.find(|it| (it.index, it.log_end) == (data.index, data.log_end));
         backup.map(|it| Some(it.id.clone())).ok_or(node)
     }
@@ -201,11 +244,17 @@ impl Evidence {
         staged: &Staged,
         undo_backup: Option<String>,
     ) -> ClusterRecord {
-        let Peer { name, instance, report } = self.peers[&self.me].clone();
+        let Peer {
+            name,
+            instance,
+            report,
+        } = self.peers[&self.me].clone();
         let mut generations = self.record.generations.clone();
         if order.request.is_some_and(|it| it.is_unrelated) {
             generations.clear();
-        } else if let Some(reinstated) = order.reinstated().and_then(|id| self.record.generation(id)) {
+        } else if let Some(reinstated) =
+            order.reinstated().and_then(|id| self.record.generation(id))
+        {
             // If the new cluster is lost before it has a backup, this data must outrank the one that had replaced it.
             generations[reinstated - 1..].rotate_left(1);
         }
@@ -214,7 +263,9 @@ impl Evidence {
             unix_ms: self.unix_ms,
             requested_at: order.requested_at.clone(),
             host: name.clone(),
-            backup: source.backup.map(|backup| (backup.id.clone(), backup.unix_ms)),
+            backup: source
+                .backup
+                .map(|backup| (backup.id.clone(), backup.unix_ms)),
             index: source.index,
             undo_backup,
             is_local: false,

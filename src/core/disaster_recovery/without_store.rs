@@ -28,18 +28,33 @@ pub fn direct_launcher(
     by: &Author,
     now: Instant,
 ) -> Option<Task> {
-    let (staged, is_running) =
-        (launcher.staged.as_ref().filter(|it| it.restoration.is_local()), launcher.is_running);
+    let (staged, is_running) = (
+        launcher
+            .staged
+            .as_ref()
+            .filter(|it| it.restoration.is_local()),
+        launcher.is_running,
+    );
     let cluster = machine.founding().cluster.clone()?;
-    let held = launcher.server_id.as_ref().and_then(|id| machine.bootstrap().cluster_of(id));
-    if let Some(new) = staged.map(|it| it.cluster_id).filter(|id| held == Some(*id) && *id != cluster.id) {
+    let held = launcher
+        .server_id
+        .as_ref()
+        .and_then(|id| machine.bootstrap().cluster_of(id));
+    if let Some(new) = staged
+        .map(|it| it.cluster_id)
+        .filter(|id| held == Some(*id) && *id != cluster.id)
+    {
         // The request itself may have been lost in a crash. Had it been cancelled, the other voters would count again.
         if cluster.voters.len() == 1 && cluster.has_voter(machine.me().id) {
             // The old servers' data may name the cluster by another id than the agents do.
             let holders = machine.founding().holders.clone();
-            let ids = holders.keys().filter_map(|id| machine.bootstrap().cluster_of(id));
+            let ids = holders
+                .keys()
+                .filter_map(|id| machine.bootstrap().cluster_of(id));
             let replaced = ids.filter(|id| *id != new).chain([cluster.id]).collect();
-            machine.bootstrap().replace_clusters(&replaced, Some(new), by, now);
+            machine
+                .bootstrap()
+                .replace_clusters(&replaced, Some(new), by, now);
             machine.finish_input(now);
         }
         let is_adopted = machine.bootstrap().started_cluster() == Some(new);
@@ -57,7 +72,11 @@ pub fn direct_launcher(
         Some(staged) => Some(Task::Stage(staged.restoration.clone())),
         None => {
             let generations = 1 + u32::from(machine.founding().replaced_data().is_some());
-            Some(Task::Stage(Restoration { order, backup: None, generations }))
+            Some(Task::Stage(Restoration {
+                order,
+                backup: None,
+                generations,
+            }))
         }
     }
 }

@@ -25,7 +25,8 @@ use super::{
         signed_record::{LeaveMessage, Record, Stamp, UnverifiedProof},
     },
     inter_component_action::{
-        Action, ActionQueue, DialPurpose, Dissemination, OutboundRequest, SuspicionReport, SuspicionSource,
+        Action, ActionQueue, DialPurpose, Dissemination, OutboundRequest, SuspicionReport,
+        SuspicionSource,
     },
     join::{JoinDialResult, JoinState},
     keyring_rpc::KeyringRpc,
@@ -59,7 +60,8 @@ use crate::{
 /// large to gossip. The delay keeps all nodes from contacting that member at once.
 const MAX_FETCH_JITTER: Duration = Duration::from_secs(1);
 /// Error message for a request that is not sent because this node has stopped gossiping.
-const NOT_RUNNING_ERROR: &str = "this agent is leaving, or has stopped because of a duplicate node id";
+const NOT_RUNNING_ERROR: &str =
+    "this agent is leaving, or has stopped because of a duplicate node id";
 
 /// The components of the gossip state machine, each of which owns its state.
 pub(super) struct GossipComponents {
@@ -112,7 +114,11 @@ impl GossipComponents {
         self.detector.sweeps_mut().reset();
         *self.anti_entropy.relay() = RecordRelay::default();
         self.timers.schedule(now, TimerEvent::JoinRound);
-        self.timers.schedule_after(now, TimerDelay::WideJitter(self.timing.heal_period), TimerEvent::Heal);
+        self.timers.schedule_after(
+            now,
+            TimerDelay::WideJitter(self.timing.heal_period),
+            TimerEvent::Heal,
+        );
         let first = self.anti_entropy.next(&self.timing);
         self.timers.schedule_after(
             now,
@@ -131,7 +137,9 @@ impl GossipComponents {
             } else if let Some(rumour) = self.swim.poll_rumour() {
                 self.handle_rumour(rumour, now);
             } else if !self.adapt_to_load() {
-                let Some(action) = self.actions.pop_deferred() else { return };
+                let Some(action) = self.actions.pop_deferred() else {
+                    return;
+                };
                 self.run_action(action, now);
             }
         }
@@ -142,7 +150,8 @@ impl GossipComponents {
     fn adapt_to_load(&mut self) -> bool {
         self.swim.adapt_to_size(&self.timing);
         let mut out = Vec::new();
-        self.anti_entropy.check_backlog(self.swim.backlog(), &mut out);
+        self.anti_entropy
+            .check_backlog(self.swim.backlog(), &mut out);
         let any = !out.is_empty();
         self.actions.push_front(out);
         any
@@ -156,22 +165,37 @@ impl GossipComponents {
         }
         self.actions.push_front(out);
         let touched = self.swim.take_touched();
-        let refreshed = self.members.refresh(touched, &self.swim, self.own_status(), now);
+        let refreshed = self
+            .members
+            .refresh(touched, &self.swim, self.own_status(), now);
         self.propagate_changes(&refreshed, now);
     }
 
     fn handle_output(&mut self, output: FocaOutput, out: &mut Vec<Action>, now: Instant) {
         match output {
-            FocaOutput::ProbeFailed { target: accused, incarnation } => {
+            FocaOutput::ProbeFailed {
+                target: accused,
+                incarnation,
+            } => {
                 let (evidence, source) = (Evidence::Silent, SuspicionSource::Probe);
-                out.push(Action::Suspect(SuspicionReport { accused, incarnation, evidence, source }));
+                out.push(Action::Suspect(SuspicionReport {
+                    accused,
+                    incarnation,
+                    evidence,
+                    source,
+                }));
             }
             FocaOutput::ReapAfter(identity, after) => {
-                self.timers.schedule_after(now, TimerDelay::Exactly(after), TimerEvent::Reap(identity));
+                self.timers.schedule_after(
+                    now,
+                    TimerDelay::Exactly(after),
+                    TimerEvent::Reap(identity),
+                );
             }
             FocaOutput::Timer(timer, after) => {
                 let wait = self.detector.timer_delay(&timer, after, &self.timing);
-                self.timers.schedule_after(now, wait, TimerEvent::Swim(timer));
+                self.timers
+                    .schedule_after(now, wait, TimerEvent::Swim(timer));
             }
             // This node has no local member to probe, so foca chose a remote one. Those have their own schedule.
             FocaOutput::Send(sent)
@@ -184,14 +208,17 @@ impl GossipComponents {
                 }
                 self.link.send_swim(sent.to.addr(), &sent.bytes);
             }
-            FocaOutput::Alone => self.joining.schedule_round_now(&gossip_context!(self, now), out),
+            FocaOutput::Alone => self
+                .joining
+                .schedule_round_now(&gossip_context!(self, now), out),
             FocaOutput::Renewed(me) => {
                 tracing::info!(
                     bump = me.bump(),
                     "peers declared this agent failed; it is rejoining the gossip pool"
                 );
                 // This node was isolated or paused, so discard its failure declarations by restarting the engine.
-                self.actions.defer_first(Action::Renew { me, there: vec![] });
+                self.actions
+                    .defer_first(Action::Renew { me, there: vec![] });
             }
             FocaOutput::NewGeneration(peer) => {
                 if self.members.record(&peer.id).is_none() {
@@ -208,7 +235,8 @@ impl GossipComponents {
             if let Some(until) = self.detector.record_change(change, &self.timing, now) {
                 self.timers.schedule(until, TimerEvent::RefreshDegraded(id));
             }
-            self.members.set_degraded(id, self.detector.is_degraded(id, now));
+            self.members
+                .set_degraded(id, self.detector.is_degraded(id, now));
         }
         if !refreshed.gone.is_empty() {
             self.detector.retain(|id| self.members.contains(id));
@@ -237,7 +265,9 @@ impl GossipComponents {
         let mut out = Vec::new();
         let context = gossip_context!(self, now);
         match action {
-            Action::Probe => self.timers.bring_forward(|tick| self.swim.is_probe(tick), now),
+            Action::Probe => self
+                .timers
+                .bring_forward(|tick| self.swim.is_probe(tick), now),
             Action::Apply(members, dissemination) => self.swim.apply_all(members, dissemination),
             Action::AddMember(member) => self.add_member(member),
             Action::Relay(member) => self.relay(member, &mut out, now),
@@ -248,7 +278,9 @@ impl GossipComponents {
                 detector::suspect_declared(&member.peer, member.incarnation, &context, &mut out)
             }
             Action::HandleOwnEntry(claim) => self.handle_own_entry(claim, &mut out, now),
-            Action::HandleForeignGeneration(peer) => self.handle_foreign_generation(&peer, &mut out, now),
+            Action::HandleForeignGeneration(peer) => {
+                self.handle_foreign_generation(&peer, &mut out, now)
+            }
             Action::Challenge(to) => self.challenge_untrusted(to, now),
             Action::RecordLeave(left) => self.record_leave(left),
             Action::Forget(identity) => self.forget(&identity),
@@ -262,30 +294,48 @@ impl GossipComponents {
             Action::BroadcastMetadata(owner) => self.broadcast_metadata(owner),
             Action::SendLeave(recipients) => {
                 let payload = leave::payload(&self.local_key.sign_leave(context.me()));
-                recipients.into_iter().for_each(|to| self.link.send(to, Kind::Goodbye, &payload));
+                recipients
+                    .into_iter()
+                    .for_each(|to| self.link.send(to, Kind::Goodbye, &payload));
             }
-            Action::Send(to, msg) => self.link.send_unsolicited(to.addr(), &self.swim.encode(&to, &msg)),
-            Action::Dial { to, question, purpose } => {
-                self.queue_request(to, question, purpose, &mut out, now)
-            }
+            Action::Send(to, msg) => self
+                .link
+                .send_unsolicited(to.addr(), &self.swim.encode(&to, &msg)),
+            Action::Dial {
+                to,
+                question,
+                purpose,
+            } => self.queue_request(to, question, purpose, &mut out, now),
             Action::ScheduleAfter(wait, tick) => self.timers.schedule_after(now, wait, tick),
             Action::ScheduleAt(at, tick) => self.timers.schedule(at, tick),
             Action::SyncSoon => {
-                let ScheduledSync { after, schedule_id: id } =
-                    self.anti_entropy.restart_schedule(&self.timing);
-                self.timers.schedule_after(now, TimerDelay::WideJitter(after), TimerEvent::Sync(id));
+                let ScheduledSync {
+                    after,
+                    schedule_id: id,
+                } = self.anti_entropy.restart_schedule(&self.timing);
+                self.timers.schedule_after(
+                    now,
+                    TimerDelay::WideJitter(after),
+                    TimerEvent::Sync(id),
+                );
             }
             Action::Suspect(report) => self.suspect(report, &mut out, now),
             Action::TrackSuspicion(suspect) => {
-                self.detector.track_suspicion(&suspect, &context, self.timers.rng(), &mut out);
+                self.detector
+                    .track_suspicion(&suspect, &context, self.timers.rng(), &mut out);
             }
-            Action::DeclareFailed { accused, incarnation, judge } => {
+            Action::DeclareFailed {
+                accused,
+                incarnation,
+                judge,
+            } => {
                 self.partition.record_declaration(judge);
                 self.swim.declare_failed(accused, incarnation);
             }
             Action::HandleDeclarations { from, mut verdicts } => {
                 if self.members.liveness(&from).is_active() && !verdicts.is_empty() {
-                    self.detector.handle_declaration(&verdicts.remove(0), &context, &mut out);
+                    self.detector
+                        .handle_declaration(&verdicts.remove(0), &context, &mut out);
                     out.push(Action::HandleDeclarations { from, verdicts });
                 }
             }
@@ -305,14 +355,18 @@ impl GossipComponents {
 
     fn broadcast_metadata(&mut self, owner: Peer) {
         if let Some(record) = self.members.record(&owner.id) {
-            self.swim.broadcast(&Rumour::Metadata(owner, Arc::clone(record)).encode());
+            self.swim
+                .broadcast(&Rumour::Metadata(owner, Arc::clone(record)).encode());
         }
     }
 
     /// Starts suspecting that a member has failed, on the given evidence. If it is already suspected, adds the evidence
     /// to that suspicion.
     fn suspect(&mut self, report: SuspicionReport, out: &mut Vec<Action>, now: Instant) {
-        if !self.detector.add_evidence(&report, &gossip_context!(self, now), out) {
+        if !self
+            .detector
+            .add_evidence(&report, &gossip_context!(self, now), out)
+        {
             let update = MemberState::new(report.accused, report.incarnation, SwimStatus::Suspect);
             self.swim.apply(update, Dissemination::Gossiped);
             out.push(Action::TrackSuspicion(report));
@@ -338,7 +392,9 @@ impl GossipComponents {
         }
         let ready = |request: &Request| DialContent::Payload(cbor::write(request));
         match question {
-            OutboundRequest::State => self.queue_checked((to, purpose), DialContent::State, None, now),
+            OutboundRequest::State => {
+                self.queue_checked((to, purpose), DialContent::State, None, now)
+            }
             OutboundRequest::Entries(request, recipient) => {
                 self.queue_checked((to, purpose), ready(&request), recipient, now);
             }
@@ -348,9 +404,12 @@ impl GossipComponents {
                 self.link.queue_request(to, purpose, ready(&request));
             }
             OutboundRequest::EncodedSwim(message) => {
-                self.link.queue_request(to, purpose, ready(&Request::Swim(message.into())));
+                self.link
+                    .queue_request(to, purpose, ready(&Request::Swim(message.into())));
             }
-            OutboundRequest::Ready(request) => self.link.queue_request(to, purpose, ready(&request)),
+            OutboundRequest::Ready(request) => {
+                self.link.queue_request(to, purpose, ready(&request))
+            }
         }
         if self.link.dials().has_dropped() {
             self.timers.schedule(now, TimerEvent::FailDroppedDials);
@@ -361,16 +420,18 @@ impl GossipComponents {
     pub(super) fn poll_dial(&mut self) -> Option<Dial> {
         let (waiting, content) = self.link.next_dial()?;
         let payload = match content {
-            DialContent::State => {
-                cbor::write(&Request::Exchange(self.state_to_send(waiting.to).encode().checked()))
-            }
+            DialContent::State => cbor::write(&Request::Exchange(
+                self.state_to_send(waiting.to).encode().checked(),
+            )),
             DialContent::Digest => cbor::write(&Request::SyncDigest(self.members.digest())),
             DialContent::Payload(payload) => payload,
             DialContent::Retry(again) => return Some(self.link.open_retry(&waiting, again)),
         };
         let mut dial = self.link.open_stream(&waiting, payload);
         if let DialPurpose::Ping(peer) | DialPurpose::Check(peer) = waiting.purpose
-            && self.detector.is_connect_timeout_conclusive(&peer, &self.members)
+            && self
+                .detector
+                .is_connect_timeout_conclusive(&peer, &self.members)
         {
             dial.connect_within = dial.connect_within.min(self.timing.unreached);
         }
@@ -388,10 +449,16 @@ impl GossipComponents {
     fn fail_unsent(&mut self, to: SocketAddr, purpose: DialPurpose, out: &mut Vec<Action>) {
         self.skip_dial(purpose);
         if let DialPurpose::OperatorJoin(join) = purpose {
-            self.joining.end_operator_dial(join, to, Err(NOT_RUNNING_ERROR.to_owned()), out);
+            self.joining
+                .end_operator_dial(join, to, Err(NOT_RUNNING_ERROR.to_owned()), out);
         } else if let DialPurpose::Keys(question, id) = purpose {
-            let answer = MemberKeys { id, addr: to, state: Err(NOT_RUNNING_ERROR.to_owned()) };
-            self.keyring_rpc.end(question, answer, self.link.keyring(), &self.swim.me(), out);
+            let answer = MemberKeys {
+                id,
+                addr: to,
+                state: Err(NOT_RUNNING_ERROR.to_owned()),
+            };
+            self.keyring_rpc
+                .end(question, answer, self.link.keyring(), &self.swim.me(), out);
         }
     }
 
@@ -416,7 +483,10 @@ impl GossipComponents {
         let me = context.me();
         match rumour {
             Rumour::Metadata(owner, record) => {
-                if self.local_key.is_from_other_process(&record.life().claimed()) {
+                if self
+                    .local_key
+                    .is_from_other_process(&record.life().claimed())
+                {
                     out.push(Action::HandleForeignGeneration(*record.life()));
                 } else if self.wants_record(owner.id, record.stamp()) {
                     self.members.store_records(vec![record]);
@@ -440,12 +510,20 @@ impl GossipComponents {
             Rumour::Left(leave) => {
                 out.extend((leave.peer().id != me.id).then_some(Action::RecordLeave(*leave)));
             }
-            Rumour::Accused(accusation) => self.detector.handle_accusation(accusation, &context, &mut out),
-            Rumour::Check { asker, accused, incarnation } => {
-                self.detector.start_confirm_probe(asker, &accused, incarnation, &context, &mut out);
+            Rumour::Accused(accusation) => self
+                .detector
+                .handle_accusation(accusation, &context, &mut out),
+            Rumour::Check {
+                asker,
+                accused,
+                incarnation,
+            } => {
+                self.detector
+                    .start_confirm_probe(asker, &accused, incarnation, &context, &mut out);
             }
             Rumour::Healed { there, .. } => {
-                self.partition.handle_healed(&there, &context, self.timers.rng(), &mut out);
+                self.partition
+                    .handle_healed(&there, &context, self.timers.rng(), &mut out);
             }
             Rumour::Nack(number) => self.detector.record_nack(number),
             Rumour::Coordinate(peer, coordinate) => self.coordinates.set_peer(peer.id, coordinate),
@@ -460,7 +538,11 @@ impl GossipComponents {
         if !self.epoch_limit.allows(peer.epoch(), now) {
             UpdateDisposition::Drop
         } else if peer.id == me.id {
-            if peer.epoch() == me.epoch() { UpdateDisposition::Keep } else { UpdateDisposition::Drop }
+            if peer.epoch() == me.epoch() {
+                UpdateDisposition::Keep
+            } else {
+                UpdateDisposition::Drop
+            }
         } else if self.members.is_forgotten(peer) {
             UpdateDisposition::Drop
         } else if self.members.is_proven(peer) {
@@ -479,7 +561,8 @@ impl GossipComponents {
     /// over slow links raises about one refuted suspicion per node, and they would keep every queue full.
     fn should_forward(&self, rumour: &Rumour) -> bool {
         let backlog = self.swim.backlog();
-        let is_news = |owner, stamp| self.wants_record(owner, stamp) && spare_rumour_capacity(backlog) > 0;
+        let is_news =
+            |owner, stamp| self.wants_record(owner, stamp) && spare_rumour_capacity(backlog) > 0;
         let has_room = backlog.items < MAX_MEMBERS;
         match rumour {
             Rumour::Metadata(owner, record) => is_news(owner.id, record.stamp()),
@@ -487,7 +570,8 @@ impl GossipComponents {
             Rumour::Left(_) | Rumour::Healed { .. } => has_room,
             Rumour::Accused(accusation) => {
                 let known = self.members.active_state(&accusation.accused);
-                let is_refuted = known.is_some_and(|known| known.incarnation > accusation.incarnation);
+                let is_refuted =
+                    known.is_some_and(|known| known.incarnation > accusation.incarnation);
                 backlog.items < detector::MAX_QUEUED_ACCUSATIONS
                     && !is_refuted
                     && !self.detector.is_redundant(accusation)
@@ -501,11 +585,15 @@ impl GossipComponents {
     pub(super) fn should_relay(&self, owner: &Peer, record: &Record) -> bool {
         let new = record.metadata();
         let is_minor = self.members.liveness(owner).is_active()
-            && self.members.record(&owner.id).map(|it| it.metadata()).is_some_and(|old| {
-                old.role == Role::Observer
-                    || old.founding.server_up == new.founding.server_up
-                        && (!new.founding.established || old.tags == new.tags)
-            });
+            && self
+                .members
+                .record(&owner.id)
+                .map(|it| it.metadata())
+                .is_some_and(|old| {
+                    old.role == Role::Observer
+                        || old.founding.server_up == new.founding.server_up
+                            && (!new.founding.established || old.tags == new.tags)
+                });
         self.swim.size() > MAX_UNRELAYED_SIZE
             && self.detector.is_delivery_reliable()
             && record.bytes().len() <= MAX_RUMOUR
@@ -518,7 +606,12 @@ impl GossipComponents {
             self.swim.apply(member, Dissemination::LocalOnly);
             self.drain_foca(now);
         }
-        self.anti_entropy.relay().push(member.peer.id, is_newcomer, &gossip_context!(self, now), out);
+        self.anti_entropy.relay().push(
+            member.peer.id,
+            is_newcomer,
+            &gossip_context!(self, now),
+            out,
+        );
     }
 
     pub(super) fn wants_record(&self, owner: NodeId, stamp: Stamp) -> bool {
@@ -540,8 +633,14 @@ impl GossipComponents {
     fn add_member(&mut self, member: MemberState) {
         if self.members.has_room_for(&member.peer.id) {
             let capacity = spare_rumour_capacity(self.swim.backlog());
-            self.swim
-                .apply(member, if capacity > 0 { Dissemination::Gossiped } else { Dissemination::LocalOnly });
+            self.swim.apply(
+                member,
+                if capacity > 0 {
+                    Dissemination::Gossiped
+                } else {
+                    Dissemination::LocalOnly
+                },
+            );
         }
     }
 
@@ -551,7 +650,8 @@ impl GossipComponents {
         if self.members.liveness(left.peer()).is_active()
             && let Some(peer) = self.members.peer(&left.peer().id)
         {
-            self.swim.apply(MemberState::down(peer), Dissemination::Gossiped);
+            self.swim
+                .apply(MemberState::down(peer), Dissemination::Gossiped);
         }
     }
 
@@ -587,8 +687,14 @@ impl GossipComponents {
 
     fn store_metadata(&mut self, metadata: Metadata) -> Result<(), MetadataTooLarge> {
         let me = self.swim.me();
-        let version = self.members.record(&me.id).map_or(1, |record| record.stamp().version + 1);
-        let stamp = Stamp { epoch: me.epoch(), version };
+        let version = self
+            .members
+            .record(&me.id)
+            .map_or(1, |record| record.stamp().version + 1);
+        let stamp = Stamp {
+            epoch: me.epoch(),
+            version,
+        };
         let record = self.local_key.record(me.addr(), stamp, metadata)?;
         self.members.store_own_record(record);
         Ok(())
@@ -597,14 +703,20 @@ impl GossipComponents {
     /// Returns this node's metadata.
     pub(super) fn own_metadata(&self) -> &Metadata {
         let record = self.members.record(&self.swim.identity().id);
-        record.expect("a node has its own metadata from the start").metadata()
+        record
+            .expect("a node has its own metadata from the start")
+            .metadata()
     }
 
     /// Returns all members, metadata records and leave messages that this node knows, to be sent to a peer in a
     /// push/pull exchange.
     pub(super) fn shared_state(&self) -> SharedState {
         let members = self.swim.states().collect();
-        let records = self.members.records().map(|(_, record)| Arc::clone(record)).collect();
+        let records = self
+            .members
+            .records()
+            .map(|(_, record)| Arc::clone(record))
+            .collect();
         self.build_state(members, records, self.members.left().copied().collect())
     }
 
@@ -612,7 +724,11 @@ impl GossipComponents {
     /// Encoding and encrypting all of them would block the event loop in a very large cluster.
     fn state_to_send(&self, to: SocketAddr) -> SharedState {
         let state = self.shared_state();
-        let at_address = state.members.iter().map(|member| member.peer).filter(|peer| peer.addr() == to);
+        let at_address = state
+            .members
+            .iter()
+            .map(|member| member.peer)
+            .filter(|peer| peer.addr() == to);
         let reader = at_address.max_by_key(Peer::epoch).unwrap_or(state.sender);
         state.limit_for(reader.id)
     }
@@ -622,9 +738,17 @@ impl GossipComponents {
     /// hundred such requests.
     pub(super) fn state_of(&self, ids: &BTreeSet<NodeId>) -> SharedState {
         let others = ids.iter().filter(|id| **id != self.swim.me().id);
-        let members = others.filter_map(|id| self.members.member_state(id)).collect();
-        let records = ids.iter().filter_map(|id| self.members.record(id).cloned()).collect();
-        let left = self.members.left().filter(|leave| ids.contains(&leave.peer().id));
+        let members = others
+            .filter_map(|id| self.members.member_state(id))
+            .collect();
+        let records = ids
+            .iter()
+            .filter_map(|id| self.members.record(id).cloned())
+            .collect();
+        let left = self
+            .members
+            .left()
+            .filter(|leave| ids.contains(&leave.peer().id));
         self.build_state(members, records, left.copied().collect())
     }
 
@@ -638,22 +762,49 @@ impl GossipComponents {
         left: Vec<LeaveMessage>,
     ) -> SharedState {
         let (sender, now) = (self.swim.me(), self.timers.last_poll());
-        let down = members.iter().filter(|member| member.status == SwimStatus::Down);
-        let absences =
-            down.map(|member| (member.peer.id, self.members.absent_for(&member.peer, now))).collect();
-        let strength =
-            self.partition.side_strength(&sender, &self.members, self.timing.isolation_timeout(), now);
-        SharedState { sender, members, left, records, strength, absences, is_partial: false }
+        let down = members
+            .iter()
+            .filter(|member| member.status == SwimStatus::Down);
+        let absences = down
+            .map(|member| (member.peer.id, self.members.absent_for(&member.peer, now)))
+            .collect();
+        let strength = self.partition.side_strength(
+            &sender,
+            &self.members,
+            self.timing.isolation_timeout(),
+            now,
+        );
+        SharedState {
+            sender,
+            members,
+            left,
+            records,
+            strength,
+            absences,
+            is_partial: false,
+        }
     }
 
     /// Decodes the membership state received from a peer. Metadata records and leave messages that this node already
     /// has are skipped, which saves verifying their signatures.
     pub(super) fn decode_state(&self, state: EncodedState) -> Result<SharedState, FrameError> {
-        let Self { local_key: own, members: table, swim, .. } = self;
+        let Self {
+            local_key: own,
+            members: table,
+            swim,
+            ..
+        } = self;
         let is_wanted = |record: &UnverifiedProof| {
-            own.is_from_other_process(record) || table.wants_record(swim.me().id, record.owner, record.stamp)
+            own.is_from_other_process(record)
+                || table.wants_record(swim.me().id, record.owner, record.stamp)
         };
         let me = swim.me().id;
-        SharedState::decode(state, is_wanted, |peer| !table.has_left(peer), me, swim.verifier())
+        SharedState::decode(
+            state,
+            is_wanted,
+            |peer| !table.has_left(peer),
+            me,
+            swim.verifier(),
+        )
     }
 }

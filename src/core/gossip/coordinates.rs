@@ -79,7 +79,14 @@ impl Coordinates {
     /// Creates the initial state, at the origin and with maximum error.
     pub(super) fn new(rng: StdRng) -> Self {
         let position = [0.0; DIMENSIONS];
-        Self { position, height: MIN_HEIGHT, error: 1.0, rng, own: None, known: BTreeMap::new() }
+        Self {
+            position,
+            height: MIN_HEIGHT,
+            error: 1.0,
+            rng,
+            own: None,
+            known: BTreeMap::new(),
+        }
     }
 
     /// Returns this node's coordinate, or `None` before the first measured round trip.
@@ -106,7 +113,11 @@ impl Coordinates {
         known.recent.truncate(MEDIAN_SAMPLES - 1);
         known.recent.insert(0, rtt);
         let theirs = known.coordinate;
-        let rtt = known.median_rtt().unwrap_or(rtt).as_secs_f64().max(MIN_HEIGHT);
+        let rtt = known
+            .median_rtt()
+            .unwrap_or(rtt)
+            .as_secs_f64()
+            .max(MIN_HEIGHT);
         // If the peer has no coordinate yet, publish the current position (initially the origin): one node has to go
         // first.
         if let Some(theirs) = theirs {
@@ -127,7 +138,9 @@ impl Coordinates {
         let heights = self.height + theirs.height();
         let residual = rtt - (separation + heights);
         let weight = self.error / (self.error + theirs.error().max(MIN_ERROR));
-        let sample_error = (residual.abs() / rtt).min(MAX_ERROR_FACTOR * self.error).min(1.0);
+        let sample_error = (residual.abs() / rtt)
+            .min(MAX_ERROR_FACTOR * self.error)
+            .min(1.0);
         let gain = GAIN * weight;
         self.error = (self.error * (1.0 - gain) + sample_error * gain).clamp(MIN_ERROR, 1.0);
         let force = gain * (sample_error * rtt).copysign(residual);
@@ -141,7 +154,11 @@ impl Coordinates {
     }
 
     /// Returns the unit vector pointing away from `peer_position`, or a random one if this node is there too.
-    fn direction(&mut self, peer_position: &[f64; DIMENSIONS], separation: f64) -> [f64; DIMENSIONS] {
+    fn direction(
+        &mut self,
+        peer_position: &[f64; DIMENSIONS],
+        separation: f64,
+    ) -> [f64; DIMENSIONS] {
         if separation > MIN_HEIGHT / 10.0 {
             let mut away = self.position;
             away.iter_mut()
@@ -172,7 +189,11 @@ impl Coordinates {
         let own = self.own?;
         let known = self.known.entry(peer.id).or_default();
         known.acks_since_sent = known.acks_since_sent.saturating_add(1);
-        let threshold = RESEND_DISTANCE + known.median_rtt().unwrap_or_default().mul_f64(RESEND_RTT_FRACTION);
+        let threshold = RESEND_DISTANCE
+            + known
+                .median_rtt()
+                .unwrap_or_default()
+                .mul_f64(RESEND_RTT_FRACTION);
         let stale = known.last_sent.is_none_or(|(identity, sent)| {
             identity != *peer || distance_moved(&sent, &own) > threshold.as_secs_f64()
         });
@@ -230,7 +251,10 @@ mod tests {
     #[test]
     fn implausible_and_outlier_samples_do_not_move_coordinate() {
         let mut a = node(1);
-        a.set_peer(peer(2).id, Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap());
+        a.set_peer(
+            peer(2).id,
+            Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap(),
+        );
         a.measure(peer(2).id, MAX_RTT + MS);
         assert_eq!(a.own(), None);
         for _ in 0..100 {
@@ -246,12 +270,18 @@ mod tests {
     #[test]
     fn false_coordinate_barely_moves_converged_node() {
         let mut a = node(1);
-        a.set_peer(peer(2).id, Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap());
+        a.set_peer(
+            peer(2).id,
+            Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap(),
+        );
         for _ in 0..100 {
             a.measure(peer(2).id, 10 * MS);
         }
         let before = a.own().unwrap();
-        a.set_peer(peer(3).id, Coordinate::new([2.0, 2.0, -2.0], 0.6, 0.0).unwrap());
+        a.set_peer(
+            peer(3).id,
+            Coordinate::new([2.0, 2.0, -2.0], 0.6, 0.0).unwrap(),
+        );
         a.measure(peer(3).id, 10 * MS);
         let moved = distance_moved(&before, &a.own().unwrap());
         assert!(moved > 0.0 && moved < 0.001, "{moved}");
@@ -260,7 +290,11 @@ mod tests {
     #[test]
     fn coordinate_is_sent_initially_after_moving_and_periodically() {
         let mut a = node(1);
-        assert_eq!(a.update_for(&peer(2)), None, "no round trip has been measured");
+        assert_eq!(
+            a.update_for(&peer(2)),
+            None,
+            "no round trip has been measured"
+        );
         a.measure(peer(2).id, 10 * MS);
         let sent = |a: &mut Coordinates, to| a.update_for(&to).is_some();
         assert!(sent(&mut a, peer(2)));

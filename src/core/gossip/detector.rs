@@ -36,7 +36,8 @@ use self::{
     probe::{Probes, SwimProbeOutcome},
     suspicion::{Suspicion, SuspicionTimeouts},
     suspicion_messages::{
-        accusing_ping, confirm_recent_failure, notify_members, notify_suspect, request_confirmations,
+        accusing_ping, confirm_recent_failure, notify_members, notify_suspect,
+        request_confirmations,
     },
     sweep::Sweeps,
 };
@@ -104,11 +105,16 @@ impl Detector {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) -> bool {
-        let SuspicionReport { accused, incarnation, evidence, source } = *suspect;
+        let SuspicionReport {
+            accused,
+            incarnation,
+            evidence,
+            source,
+        } = *suspect;
         let suspicion = self.open_suspicions.get_mut(&accused.id);
-        let Some(suspicion) = suspicion
-            .filter(|suspicion| suspicion.accused == accused && suspicion.incarnation >= incarnation)
-        else {
+        let Some(suspicion) = suspicion.filter(|suspicion| {
+            suspicion.accused == accused && suspicion.incarnation >= incarnation
+        }) else {
             return false;
         };
         suspicion.from_declaration |= source == SuspicionSource::Declaration;
@@ -129,8 +135,17 @@ impl Detector {
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        let SuspicionReport { accused, incarnation, evidence, source } = *suspect;
-        if !context.members.liveness(&accused).is_suspect_at(incarnation) {
+        let SuspicionReport {
+            accused,
+            incarnation,
+            evidence,
+            source,
+        } = *suspect;
+        if !context
+            .members
+            .liveness(&accused)
+            .is_suspect_at(incarnation)
+        {
             return;
         }
         let suspicion = Suspicion::new(suspect, context);
@@ -146,7 +161,11 @@ impl Detector {
             SuspicionSource::Check => {}
         }
         if is_announced {
-            notify_members(&MemberState::new(accused, incarnation, SwimStatus::Suspect), context, out);
+            notify_members(
+                &MemberState::new(accused, incarnation, SwimStatus::Suspect),
+                context,
+                out,
+            );
         }
         self.schedule_review(&accused.id, context, out);
     }
@@ -160,8 +179,14 @@ impl Detector {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let accusation = Accusation { from: context.me().id, accused: *accused, incarnation, evidence };
-        if !self.is_redundant(&accusation) && context.swim.backlog().items < MAX_QUEUED_ACCUSATIONS {
+        let accusation = Accusation {
+            from: context.me().id,
+            accused: *accused,
+            incarnation,
+            evidence,
+        };
+        if !self.is_redundant(&accusation) && context.swim.backlog().items < MAX_QUEUED_ACCUSATIONS
+        {
             out.push(Action::Broadcast(Rumour::Accused(accusation)));
         }
     }
@@ -183,7 +208,12 @@ impl Detector {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Accusation { from, accused, incarnation, .. } = accusation;
+        let Accusation {
+            from,
+            accused,
+            incarnation,
+            ..
+        } = accusation;
         let me = context.me();
         if accused == me {
             let suspect = MemberState::new(me, incarnation, SwimStatus::Suspect);
@@ -200,21 +230,36 @@ impl Detector {
     }
 
     fn deadline(&self, suspicion: &Suspicion, context: &GossipContext<'_>) -> Instant {
-        let factor = self.flapping.timeout_factor(suspicion.accused.id, context.now);
+        let factor = self
+            .flapping
+            .timeout_factor(suspicion.accused.id, context.now);
         let link_delay = self.link_delay(&suspicion.accused.id, context.members);
         let confirmed = (context.timing.suspicion + link_delay * 2) * factor;
         // A failed connection is also weak evidence if the member was wrongly declared failed before.
         let is_conclusive =
             factor == 1 && self.is_connect_timeout_conclusive(&suspicion.accused, context.members);
-        let unreachable = if is_conclusive { context.timing.unreached } else { confirmed };
+        let unreachable = if is_conclusive {
+            context.timing.unreached
+        } else {
+            confirmed
+        };
         let refused = context.timing.refute_timeout() + link_delay;
-        let timeouts = SuspicionTimeouts { confirmed, unreachable, refused };
-        suspicion.deadline(&self.confirmers(suspicion), timeouts, context.size().saturating_sub(2))
+        let timeouts = SuspicionTimeouts {
+            confirmed,
+            unreachable,
+            refused,
+        };
+        suspicion.deadline(
+            &self.confirmers(suspicion),
+            timeouts,
+            context.size().saturating_sub(2),
+        )
     }
 
     /// Returns the evidence reported by each other node that confirms this suspicion.
     fn confirmers(&self, suspicion: &Suspicion) -> Vec<Evidence> {
-        self.confirmations.evidence(&suspicion.accused, suspicion.incarnation)
+        self.confirmations
+            .evidence(&suspicion.accused, suspicion.incarnation)
     }
 
     /// Schedules the next review of a suspicion: when it times out or when the suspect is due another notification,
@@ -224,7 +269,10 @@ impl Detector {
             let at = self
                 .deadline(suspicion, context)
                 .min(suspicion.last_notified + context.timing.notify_interval());
-            out.push(Action::ScheduleAt(at.max(context.now), TimerEvent::ReviewSuspicion(*id)));
+            out.push(Action::ScheduleAt(
+                at.max(context.now),
+                TimerEvent::ReviewSuspicion(*id),
+            ));
         }
     }
 
@@ -240,9 +288,15 @@ impl Detector {
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        let Some(suspicion) = self.open_suspicions.get(&id) else { return };
+        let Some(suspicion) = self.open_suspicions.get(&id) else {
+            return;
+        };
         let (accused, incarnation) = (suspicion.accused, suspicion.incarnation);
-        if !context.members.liveness(&accused).is_suspect_at(incarnation) {
+        if !context
+            .members
+            .liveness(&accused)
+            .is_suspect_at(incarnation)
+        {
             self.open_suspicions.remove(&id);
             return;
         }
@@ -262,16 +316,36 @@ impl Detector {
         }
         let is_alone = context.others() > 1 && suspicion.silence(&confirmers, context).is_some();
         let is_uncorroborated = suspicion.is_uncorroborated(&confirmers, context);
-        if is_uncorroborated && self.open_suspicions.get_mut(&id).is_some_and(Suspicion::try_postpone) {
+        if is_uncorroborated
+            && self
+                .open_suspicions
+                .get_mut(&id)
+                .is_some_and(Suspicion::try_postpone)
+        {
             return self.restart_suspicion(id, context, rng, out);
         }
-        if self.open_suspicions.remove(&id).is_some_and(|suspicion| suspicion.is_announced)
+        if self
+            .open_suspicions
+            .remove(&id)
+            .is_some_and(|suspicion| suspicion.is_announced)
             && !is_uncorroborated
         {
-            notify_members(&MemberState::new(accused, incarnation, SwimStatus::Down), context, out);
+            notify_members(
+                &MemberState::new(accused, incarnation, SwimStatus::Down),
+                context,
+                out,
+            );
         }
-        let judge = if is_alone { LocalConnectivity::CutOff } else { LocalConnectivity::Connected };
-        out.push(Action::DeclareFailed { accused, incarnation, judge });
+        let judge = if is_alone {
+            LocalConnectivity::CutOff
+        } else {
+            LocalConnectivity::Connected
+        };
+        out.push(Action::DeclareFailed {
+            accused,
+            incarnation,
+            judge,
+        });
     }
 
     /// Restarts a suspicion's timeout, notifies the suspect, and asks other members to probe it again.
@@ -282,7 +356,9 @@ impl Detector {
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        let Some(suspicion) = self.open_suspicions.get_mut(&id) else { return };
+        let Some(suspicion) = self.open_suspicions.get_mut(&id) else {
+            return;
+        };
         suspicion.restart(context);
         let (accused, incarnation) = (suspicion.accused, suspicion.incarnation);
         out.push(notify_suspect(&accused, incarnation));
@@ -311,7 +387,8 @@ impl Detector {
     ) {
         let Some(known) = context.members.active_state(accused) else {
             return out.extend(
-                confirm_recent_failure(asker, accused, context).filter(|_| self.sweeps.is_enabled()),
+                confirm_recent_failure(asker, accused, context)
+                    .filter(|_| self.sweeps.is_enabled()),
             );
         };
         // The request does not include the suspect's address, so use the locally known one.
@@ -329,9 +406,13 @@ impl Detector {
             question: request,
             purpose: DialPurpose::Check(accused),
         });
-        let round_trip = self.probe_timeout(context.timing) + self.link_delay(&accused.id, context.members);
+        let round_trip =
+            self.probe_timeout(context.timing) + self.link_delay(&accused.id, context.members);
         let wait = TimerDelay::Exactly(round_trip * 2);
-        out.push(Action::ScheduleAfter(wait, TimerEvent::ConfirmTimeout(accused.id)));
+        out.push(Action::ScheduleAfter(
+            wait,
+            TimerEvent::ConfirmTimeout(accused.id),
+        ));
     }
 
     /// Ends a probe of a suspected member that other nodes asked this node to run, and sends them the result. Called
@@ -343,10 +424,17 @@ impl Detector {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(ConfirmProbe { accused, since, requesters }) = self.confirm_probes.end(id) else {
+        let Some(ConfirmProbe {
+            accused,
+            since,
+            requesters,
+        }) = self.confirm_probes.end(id)
+        else {
             return;
         };
-        let Some(known) = context.members.active_state(&accused) else { return };
+        let Some(known) = context.members.active_state(&accused) else {
+            return;
+        };
         let heard = context.members.heard(id);
         let answered = heard.is_some_and(|heard| heard.peer == accused && heard.at >= since);
         if answered && evidence == Evidence::Silent {
@@ -360,9 +448,17 @@ impl Detector {
             evidence,
             source: SuspicionSource::Check,
         }));
-        let accusation = Accusation { from: context.me().id, accused, incarnation, evidence };
+        let accusation = Accusation {
+            from: context.me().id,
+            accused,
+            incarnation,
+            evidence,
+        };
         // The requesters' own accusations are mostly gossiped to dead members during a mass failure.
-        for asker in requesters.iter().filter(|asker| context.is_survivor(&asker.id)) {
+        for asker in requesters
+            .iter()
+            .filter(|asker| context.is_survivor(&asker.id))
+        {
             self.confirmations.insert(Accusation {
                 from: asker.id,
                 evidence: Evidence::Silent,
@@ -370,7 +466,11 @@ impl Detector {
             });
         }
         let item = Rumour::Accused(accusation).encode();
-        out.extend(requesters.into_iter().map(|asker| Action::Send(asker, SwimMessage::item(item.clone()))));
+        out.extend(
+            requesters
+                .into_iter()
+                .map(|asker| Action::Send(asker, SwimMessage::item(item.clone()))),
+        );
     }
 
     /// Handles the end of a TCP ping or confirmation probe. `failure` is `None` if a response arrived.
@@ -382,9 +482,14 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         match (purpose, failure) {
-            (DialPurpose::Ping(accused) | DialPurpose::Check(accused), Some(DialError::Unreached(_))) => {
-                if let Some(suspicion) =
-                    self.open_suspicions.get_mut(&accused.id).filter(|suspicion| suspicion.accused == accused)
+            (
+                DialPurpose::Ping(accused) | DialPurpose::Check(accused),
+                Some(DialError::Unreached(_)),
+            ) => {
+                if let Some(suspicion) = self
+                    .open_suspicions
+                    .get_mut(&accused.id)
+                    .filter(|suspicion| suspicion.accused == accused)
                 {
                     suspicion.connect_timed_out = true;
                     self.schedule_review(&accused.id, context, out);
@@ -397,7 +502,9 @@ impl Detector {
                 self.end_confirm_probe(&accused.id, Evidence::Refused, context, out);
             }
             (DialPurpose::Check(accused), _)
-                if self.confirm_probes.is_answered(&accused.id, context.members) =>
+                if self
+                    .confirm_probes
+                    .is_answered(&accused.id, context.members) =>
             {
                 self.end_confirm_probe(&accused.id, Evidence::Silent, context, out);
             }
@@ -406,15 +513,31 @@ impl Detector {
     }
 
     /// Handles a refused connection for a TCP ping, which suggests that the target's process has exited.
-    fn handle_refused_ping(&self, target: Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
-        out.extend(self.extra_probes.suspicion_of(&target, Evidence::Refused, context).map(Action::Suspect));
-        if let Some((_, sent)) = self.probes.pending_target().filter(|(open, _)| *open == target)
+    fn handle_refused_ping(
+        &self,
+        target: Peer,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
+        out.extend(
+            self.extra_probes
+                .suspicion_of(&target, Evidence::Refused, context)
+                .map(Action::Suspect),
+        );
+        if let Some((_, sent)) = self
+            .probes
+            .pending_target()
+            .filter(|(open, _)| *open == target)
             && !self.one_way.is_still_sending(&target, sent, context)
             && let Some(known) = context.members.active_state(&target)
         {
             let (incarnation, evidence) = (known.incarnation, Evidence::Refused);
-            let suspect =
-                SuspicionReport { accused: target, incarnation, evidence, source: SuspicionSource::Probe };
+            let suspect = SuspicionReport {
+                accused: target,
+                incarnation,
+                evidence,
+                source: SuspicionSource::Probe,
+            };
             out.push(Action::Suspect(suspect));
         }
     }
@@ -432,17 +555,31 @@ impl Detector {
         if self.is_verifying_declaration(&accused) {
             return;
         }
-        let Some(since) = context.members.liveness(&accused).suspect_since(incarnation) else {
-            if !self.sweeps.try_defer(accused.id, self.open_suspicions.len() < MAX_PENDING) {
+        let Some(since) = context
+            .members
+            .liveness(&accused)
+            .suspect_since(incarnation)
+        else {
+            if !self
+                .sweeps
+                .try_defer(accused.id, self.open_suspicions.len() < MAX_PENDING)
+            {
                 suspect_declared(&accused, incarnation, context, out);
             }
             return;
         };
-        let at = since + context.timing.refute_timeout() + self.link_delay(&accused.id, context.members);
+        let at =
+            since + context.timing.refute_timeout() + self.link_delay(&accused.id, context.members);
         if at <= context.now {
             self.apply_declaration(&accused, incarnation, context, out);
         } else if self.pending_declarations.insert(accused.id) {
-            out.push(Action::ScheduleAt(at, TimerEvent::ApplyDeclaration { accused, incarnation }));
+            out.push(Action::ScheduleAt(
+                at,
+                TimerEvent::ApplyDeclaration {
+                    accused,
+                    incarnation,
+                },
+            ));
         }
     }
 
@@ -462,7 +599,11 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         self.pending_declarations.remove(&accused.id);
-        if context.members.liveness(accused).suspect_since(incarnation).is_some()
+        if context
+            .members
+            .liveness(accused)
+            .suspect_since(incarnation)
+            .is_some()
             && !self.is_verifying_declaration(accused)
         {
             let down = MemberState::new(*accused, incarnation, SwimStatus::Down);
@@ -472,8 +613,15 @@ impl Detector {
 
     /// Reminds a suspect, after a message from it, that it is suspected. The first notification may have been lost, and
     /// the member stays suspect until it refutes.
-    pub(super) fn remind(&mut self, heard: &Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
-        let MemberLiveness::Suspect { incarnation, .. } = context.members.liveness(heard) else { return };
+    pub(super) fn remind(
+        &mut self,
+        heard: &Peer,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
+        let MemberLiveness::Suspect { incarnation, .. } = context.members.liveness(heard) else {
+            return;
+        };
         let is_due = |at: &Instant| context.now >= *at + context.timing.refute_timeout();
         if self.reminded.get(&heard.id).is_none_or(is_due) {
             self.reminded.insert(heard.id, context.now);
@@ -483,7 +631,12 @@ impl Detector {
 
     /// Notes an outgoing SWIM message, in order to track probes. If the message refutes a suspicion of this node, the
     /// local health score gets worse, because being suspected suggests that this node is slow.
-    pub(super) fn record_sent(&mut self, sent: &OutgoingMessage, members: &MemberTable, now: Instant) {
+    pub(super) fn record_sent(
+        &mut self,
+        sent: &OutgoingMessage,
+        members: &MemberTable,
+        now: Instant,
+    ) {
         if sent.refutes {
             self.health.worsen(1);
         }
@@ -505,7 +658,9 @@ impl Detector {
             self.probes.record_path(target.id, reach, rtt);
             self.sweeps.record_answer(&target.id);
             // In a mass failure, the regular probes fail through no fault of this node.
-            if context.sweep_began.is_some() && rtt.is_some_and(|rtt| rtt <= context.timing.probe_rtt) {
+            if context.sweep_began.is_some()
+                && rtt.is_some_and(|rtt| rtt <= context.timing.probe_rtt)
+            {
                 self.health.improve();
             }
             out.extend(rtt.map(|rtt| Action::UpdateCoordinate(target.id, rtt)));
@@ -529,7 +684,13 @@ impl Detector {
     }
 
     /// Sends a nack to the node that requested an indirect probe, unless the target has responded.
-    pub(super) fn send_nack(&mut self, asker: Peer, target: NodeId, number: u8, out: &mut Vec<Action>) {
+    pub(super) fn send_nack(
+        &mut self,
+        asker: Peer,
+        target: NodeId,
+        number: u8,
+        out: &mut Vec<Action>,
+    ) {
         self.probes.send_nack(asker, target, number, out);
     }
 
@@ -545,13 +706,22 @@ impl Detector {
 
     /// Ends the current probe, just before the next one starts. A target that did not respond is suspected, unless its
     /// own messages still arrive (one-way connectivity). In that case its id is returned instead.
-    pub(super) fn end_probe(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) -> Option<NodeId> {
+    pub(super) fn end_probe(
+        &mut self,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) -> Option<NodeId> {
         let one_way = self.one_way.check_probe(&mut self.probes, context);
         if one_way.is_none()
             && let Some((accused, incarnation)) = self.probes.unresponsive_target(context)
         {
             let (evidence, source) = (Evidence::Silent, SuspicionSource::Probe);
-            out.push(Action::Suspect(SuspicionReport { accused, incarnation, evidence, source }));
+            out.push(Action::Suspect(SuspicionReport {
+                accused,
+                incarnation,
+                evidence,
+                source,
+            }));
         }
         match self.probes.end() {
             Some(SwimProbeOutcome::Answered) => self.health.improve(),
@@ -582,13 +752,20 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         if let Some(target) = probe_schedule::remote_probe_target(context, rng) {
-            self.extra_probes.start(target, ProbePurpose::DetectFailure, context, out);
+            self.extra_probes
+                .start(target, ProbePurpose::DetectFailure, context, out);
         }
     }
 
     /// Pings a member outside the schedule, without suspecting it if it does not respond.
-    pub(super) fn make_contact(&mut self, with: Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
-        self.extra_probes.start(with, ProbePurpose::MakeContact, context, out);
+    pub(super) fn make_contact(
+        &mut self,
+        with: Peer,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
+        self.extra_probes
+            .start(with, ProbePurpose::MakeContact, context, out);
     }
 
     /// Retries or ends the probe with the given target and number, if it is still unanswered.
@@ -599,7 +776,10 @@ impl Detector {
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        if let Some(failure) = self.extra_probes.advance(probe, self.health, context, rng, out) {
+        if let Some(failure) = self
+            .extra_probes
+            .advance(probe, self.health, context, rng, out)
+        {
             self.sweeps.record_failed_probe(failure.outage, context.now);
         }
     }
@@ -611,14 +791,21 @@ impl Detector {
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        let room = MAX_PENDING.saturating_sub(self.extra_probes.pending() + self.open_suspicions.len());
+        let room =
+            MAX_PENDING.saturating_sub(self.extra_probes.pending() + self.open_suspicions.len());
         let is_pending =
             |id: &NodeId| self.extra_probes.contains(id) || self.open_suspicions.contains_key(id);
-        let Some(targets) = self.sweeps.next_round(room, is_pending, context, rng) else { return };
+        let Some(targets) = self.sweeps.next_round(room, is_pending, context, rng) else {
+            return;
+        };
         for target in targets {
-            self.extra_probes.start(target, ProbePurpose::Sweep, context, out);
+            self.extra_probes
+                .start(target, ProbePurpose::Sweep, context, out);
         }
-        out.push(Action::ScheduleAfter(TimerDelay::Exactly(context.timing.gossip_period), TimerEvent::Sweep));
+        out.push(Action::ScheduleAfter(
+            TimerDelay::Exactly(context.timing.gossip_period),
+            TimerEvent::Sweep,
+        ));
     }
 
     pub(super) fn sweeps(&self) -> &Sweeps {
@@ -651,7 +838,12 @@ impl Detector {
 
     /// Returns the actual delay for a timer that foca requested after `wait`. Probe timers take longer if local health
     /// is poor or the network is slow.
-    pub(super) fn timer_delay(&self, timer: &SwimTimer, wait: Duration, timing: &Timing) -> TimerDelay {
+    pub(super) fn timer_delay(
+        &self,
+        timer: &SwimTimer,
+        wait: Duration,
+        timing: &Timing,
+    ) -> TimerDelay {
         self.probes.timer_delay(timer, wait, self.health, timing)
     }
 

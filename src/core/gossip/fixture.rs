@@ -29,7 +29,12 @@ use crate::{
 
 /// Returns the test node with this number, in its first generation.
 pub(super) fn peer(number: u8) -> Peer {
-    Peer::new(key(number).id(), ([10, 0, 0, number], 7946).into(), Epoch(1), 0)
+    Peer::new(
+        key(number).id(),
+        ([10, 0, 0, number], 7946).into(),
+        Epoch(1),
+        0,
+    )
 }
 
 /// Returns the cluster name that all test nodes use.
@@ -43,7 +48,10 @@ pub(super) fn signed_leave(number: u8) -> LeaveMessage {
 }
 
 /// Returns an arbitrary instant to use as the start of a test.
-#[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests need an arbitrary start time"
+)]
 pub(super) fn start() -> Instant {
     Instant::now()
 }
@@ -51,8 +59,17 @@ pub(super) fn start() -> Instant {
 /// Returns a test node's signed metadata record with the given version.
 pub(super) fn record(number: u8, version: u32) -> Arc<Record> {
     let metadata = Metadata::placeholder(peer(number).id);
-    let stamp = Stamp { epoch: Epoch(1), version };
-    Record::write(&key(number), &cluster(), (peer(number).addr(), stamp, 0), metadata).unwrap()
+    let stamp = Stamp {
+        epoch: Epoch(1),
+        version,
+    };
+    Record::write(
+        &key(number),
+        &cluster(),
+        (peer(number).addr(), stamp, 0),
+        metadata,
+    )
+    .unwrap()
 }
 
 /// Node 1's view of the cluster.
@@ -77,22 +94,39 @@ impl ClusterFixture {
             RecordVerifier::new(cluster(), Record::read),
         );
         let members = MemberTable::new(peer(1).id);
-        let mut view = Self { swim, members, timing, now, epoch_limit, is_settling: false };
-        numbers.into_iter().for_each(|number| view.apply(MemberState::alive(peer(number))));
+        let mut view = Self {
+            swim,
+            members,
+            timing,
+            now,
+            epoch_limit,
+            is_settling: false,
+        };
+        numbers
+            .into_iter()
+            .for_each(|number| view.apply(MemberState::alive(peer(number))));
         view
     }
 
     /// Applies a member state to the SWIM engine and updates the member table.
     pub(super) fn apply(&mut self, member: MemberState) {
-        self.swim.apply(member, super::inter_component_action::Dissemination::LocalOnly);
+        self.swim.apply(
+            member,
+            super::inter_component_action::Dissemination::LocalOnly,
+        );
         while self.swim.poll_output().is_some() {}
         let touched = self.swim.take_touched();
-        self.members.refresh(touched, &self.swim, MemberStatus::Alive, self.now);
+        self.members
+            .refresh(touched, &self.swim, MemberStatus::Alive, self.now);
     }
 
     /// Marks a member as suspect.
     pub(super) fn suspect(&mut self, number: u8, incarnation: u16) {
-        self.apply(MemberState::new(peer(number), incarnation, SwimStatus::Suspect));
+        self.apply(MemberState::new(
+            peer(number),
+            incarnation,
+            SwimStatus::Suspect,
+        ));
     }
 
     /// Records direct contact with a member.

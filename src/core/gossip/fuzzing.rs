@@ -1,7 +1,10 @@
 //! Fuzz targets for gossip: each decoder in isolation, and a whole state machine fed by malicious peers of the same
 //! cluster that can send arbitrary messages. This code is not compiled into the agent.
 
-#![expect(clippy::unwrap_in_result, reason = "a violated invariant should stop the fuzzer")]
+#![expect(
+    clippy::unwrap_in_result,
+    reason = "a violated invariant should stop the fuzzer"
+)]
 
 use std::{
     net::SocketAddr,
@@ -21,7 +24,8 @@ use super::{
         cbor::{self, FrameError},
         metadata::{MAX_METADATA, decode as decode_metadata, encode as encode_metadata},
         tcp_messages::{
-            EmbeddedDatagrams, EncodedState, QuorumConfidence, Reply, Request, SharedState, SideStrength,
+            EmbeddedDatagrams, EncodedState, QuorumConfidence, Reply, Request, SharedState,
+            SideStrength,
         },
     },
     identity::{
@@ -66,7 +70,8 @@ pub(crate) fn swim(data: &[u8]) {
         put_member(&member, &mut written);
     }
     assert!(data.starts_with(&written));
-    if let Some(whole) = restore(data, &me()).filter(|whole| !whole.is_empty() && matches!(whole[24], 4 | 6))
+    if let Some(whole) =
+        restore(data, &me()).filter(|whole| !whole.is_empty() && matches!(whole[24], 4 | 6))
     {
         assert_eq!(shorten(&whole), data);
     }
@@ -74,15 +79,20 @@ pub(crate) fn swim(data: &[u8]) {
 
 /// Checks that every rumour that decodes survives a round trip through the encoder.
 pub(crate) fn rumour(data: &[u8]) {
-    let Ok(rumour) = rumours::read(data, &me(), &reader()) else { return };
+    let Ok(rumour) = rumours::read(data, &me(), &reader()) else {
+        return;
+    };
     let written = rumour.encode();
-    let again = rumours::read(&written, &me(), &reader()).expect("the encoder's own output decodes");
+    let again =
+        rumours::read(&written, &me(), &reader()).expect("the encoder's own output decodes");
     assert_eq!(again.encode(), written);
 }
 
 /// Checks that all metadata that decodes survives a round trip through the encoder.
 pub(crate) fn metadata(data: &[u8]) {
-    let Ok(metadata) = decode_metadata(data) else { return };
+    let Ok(metadata) = decode_metadata(data) else {
+        return;
+    };
     match encode_metadata(&metadata) {
         Ok(bytes) => assert_eq!(decode_metadata(&bytes), Ok(metadata)),
         // Encoding adds fields that the input omitted, so input near the size limit may exceed it.
@@ -126,7 +136,9 @@ fn decode(encoded: EncodedState) -> Result<SharedState, FrameError> {
 fn assert_state_round_trip(encoded: EncodedState) {
     let Ok(state) = decode(encoded) else { return };
     let bytes = cbor::write(&state.encode());
-    let again = cbor::read(&bytes).ok().and_then(|encoded| decode(encoded).ok());
+    let again = cbor::read(&bytes)
+        .ok()
+        .and_then(|encoded| decode(encoded).ok());
     assert_eq!(again.map(|state| cbor::write(&state.encode())), Some(bytes));
 }
 
@@ -146,13 +158,20 @@ fn reader() -> RecordVerifier {
 
 /// Returns the key of one of the six test nodes, or node 1's key for any other id.
 fn key_of(id: NodeId) -> NodeKey {
-    (1..=6).map(key).find(|key| key.id() == id).unwrap_or_else(|| key(1))
+    (1..=6)
+        .map(key)
+        .find(|key| key.id() == id)
+        .unwrap_or_else(|| key(1))
 }
 
 /// Generates a validly signed leave message for an arbitrary test peer.
 fn arbitrary_leave(u: &mut Unstructured<'_>) -> Result<LeaveMessage> {
     let identity = peer(u)?;
-    Ok(LeaveMessage::sign(&key_of(identity.id), &cluster(), identity))
+    Ok(LeaveMessage::sign(
+        &key_of(identity.id),
+        &cluster(),
+        identity,
+    ))
 }
 
 fn addr(number: u8) -> SocketAddr {
@@ -177,9 +196,23 @@ fn own_metadata() -> Metadata {
 /// Generates one of the six test nodes (possibly the node under test) with an arbitrary generation and test address.
 fn peer(u: &mut Unstructured<'_>) -> Result<Peer> {
     let number = u.int_in_range(1..=6)?;
-    let at = if u.ratio(7, 8)? { number } else { u.int_in_range(1..=6)? };
+    let at = if u.ratio(7, 8)? {
+        number
+    } else {
+        u.int_in_range(1..=6)?
+    };
     let now = me().epoch().0;
-    let epoch = *u.choose(&[now, now, now, now, now + 1, now - 1, 0, Epoch::LAST.0 - 1, Epoch::LAST.0])?;
+    let epoch = *u.choose(&[
+        now,
+        now,
+        now,
+        now,
+        now + 1,
+        now - 1,
+        0,
+        Epoch::LAST.0 - 1,
+        Epoch::LAST.0,
+    ])?;
     let bump = *u.choose(&[0, 0, 0, 0, 0, 1, 2, u16::MAX - 1, u16::MAX])?;
     Ok(Peer::new(id(number), addr(at), Epoch(epoch), bump))
 }
@@ -207,14 +240,21 @@ fn raw(u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
 fn record(u: &mut Unstructured<'_>) -> Result<Arc<Record>> {
     let identity = peer(u)?;
     let metadata = Metadata {
-        role: if u.arbitrary()? { Role::Server } else { Role::Observer },
+        role: if u.arbitrary()? {
+            Role::Server
+        } else {
+            Role::Observer
+        },
         // Occasionally too large to fit in a rumour.
         tags: (0..u.int_in_range(0..=2)?)
             .filter_map(|n: u8| Some((format!("t{n}").parse().ok()?, "x".repeat(400))))
             .collect(),
         ..own_metadata()
     };
-    let stamp = Stamp { epoch: identity.epoch(), version: *u.choose(&[1, 2, u32::MAX])? };
+    let stamp = Stamp {
+        epoch: identity.epoch(),
+        version: *u.choose(&[1, 2, u32::MAX])?,
+    };
     let written = (identity.addr(), stamp, u.int_in_range(0..=1)?);
     let record = Record::write(&key_of(identity.id), &cluster(), written, metadata);
     record.map_err(|_| arbitrary::Error::IncorrectFormat)
@@ -235,7 +275,10 @@ fn state(u: &mut Unstructured<'_>) -> Result<SharedState> {
             recent_contacts: u.arbitrary()?,
         },
         absences: arbitrary_list(u, 8, |u| {
-            Ok((peer(u)?.id, Duration::from_secs(u.arbitrary::<u32>()?.into())))
+            Ok((
+                peer(u)?.id,
+                Duration::from_secs(u.arbitrary::<u32>()?.into()),
+            ))
         })?,
         is_partial: false,
     })
@@ -245,7 +288,11 @@ fn item(u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
     let rumour = match u.int_in_range(0..=8)? {
         0 => {
             let record = record(u)?;
-            let owner = if u.ratio(7, 8)? { record.life().peer() } else { peer(u)? };
+            let owner = if u.ratio(7, 8)? {
+                record.life().peer()
+            } else {
+                peer(u)?
+            };
             Rumour::Metadata(owner, record)
         }
         1 => Rumour::Left(arbitrary_leave(u)?.into()),
@@ -255,8 +302,15 @@ fn item(u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
             incarnation: u.arbitrary()?,
             evidence: evidence(u)?,
         }),
-        3 => Rumour::Healed { who: peer(u)?, there: peer(u)? },
-        4 => Rumour::Check { asker: me(), accused: peer(u)?, incarnation: u.arbitrary()? },
+        3 => Rumour::Healed {
+            who: peer(u)?,
+            there: peer(u)?,
+        },
+        4 => Rumour::Check {
+            asker: me(),
+            accused: peer(u)?,
+            incarnation: u.arbitrary()?,
+        },
         5 => Rumour::Nack(u.arbitrary()?),
         6 => {
             let record = record(u)?;
@@ -269,7 +323,11 @@ fn item(u: &mut Unstructured<'_>) -> Result<Vec<u8>> {
 }
 
 fn evidence(u: &mut Unstructured<'_>) -> Result<Evidence> {
-    Ok(if u.arbitrary()? { Evidence::Refused } else { Evidence::Silent })
+    Ok(if u.arbitrary()? {
+        Evidence::Refused
+    } else {
+        Evidence::Silent
+    })
 }
 
 /// Generates a SWIM message, usually addressed to `to`, with piggybacked updates and rumours.
@@ -278,10 +336,22 @@ fn message(u: &mut Unstructured<'_>, to: Peer) -> Result<Vec<u8>> {
     let message = match u.int_in_range(1..=11)? {
         1 => MessageType::Ping(probe_number),
         2 => MessageType::Ack(probe_number),
-        3 => MessageType::PingReq { target: peer(u)?, probe_number },
-        4 => MessageType::IndirectPing { origin: peer(u)?, probe_number },
-        5 => MessageType::IndirectAck { target: peer(u)?, probe_number },
-        6 => MessageType::ForwardedAck { origin: peer(u)?, probe_number },
+        3 => MessageType::PingReq {
+            target: peer(u)?,
+            probe_number,
+        },
+        4 => MessageType::IndirectPing {
+            origin: peer(u)?,
+            probe_number,
+        },
+        5 => MessageType::IndirectAck {
+            target: peer(u)?,
+            probe_number,
+        },
+        6 => MessageType::ForwardedAck {
+            origin: peer(u)?,
+            probe_number,
+        },
         7 => MessageType::Announce,
         8 => MessageType::Feed,
         9 => MessageType::Gossip,
@@ -289,12 +359,21 @@ fn message(u: &mut Unstructured<'_>, to: Peer) -> Result<Vec<u8>> {
         _ => MessageType::DeclaredDown,
     };
     let dst = if u.ratio(15, 16)? { to } else { peer(u)? };
-    let header = SwimHeader { src: peer(u)?, src_incarnation: u.arbitrary()?, dst, message };
+    let header = SwimHeader {
+        src: peer(u)?,
+        src_incarnation: u.arbitrary()?,
+        dst,
+        message,
+    };
     let mut out = Vec::new();
     put_header(&header, &mut out);
     let updates = arbitrary_list(u, 6, member)?;
     // Occasionally write a wrong count.
-    let count = if u.ratio(31, 32)? { u16::try_from(updates.len()).unwrap_or(0) } else { u.arbitrary()? };
+    let count = if u.ratio(31, 32)? {
+        u16::try_from(updates.len()).unwrap_or(0)
+    } else {
+        u.arbitrary()?
+    };
     out.put_u16(count);
     for update in updates {
         put_member(&update, &mut out);
@@ -310,7 +389,8 @@ fn message(u: &mut Unstructured<'_>, to: Peer) -> Result<Vec<u8>> {
 fn challenge(u: &mut Unstructured<'_>) -> Result<Challenge> {
     let mut own = LocalKey::new(key(1), cluster(), u.arbitrary()?, None);
     let mut rng = StdRng::seed_from_u64(u.arbitrary()?);
-    own.challenge(addr(u.int_in_range(1..=9)?), peer(u)?, &mut rng).ok_or(arbitrary::Error::IncorrectFormat)
+    own.challenge(addr(u.int_in_range(1..=9)?), peer(u)?, &mut rng)
+        .ok_or(arbitrary::Error::IncorrectFormat)
 }
 
 /// The gossip state machine under test, with its outgoing connections that still await a response.
@@ -338,7 +418,11 @@ pub(crate) fn hostile_peers(data: &[u8], now: Instant) {
         seed: 1,
     };
     let gossip = Gossip::new(settings, now).expect("the metadata is within the size limit");
-    let mut victim = GossipUnderTest { gossip, now, dials: Vec::new() };
+    let mut victim = GossipUnderTest {
+        gossip,
+        now,
+        dials: Vec::new(),
+    };
     victim.drain();
     let mut u = Unstructured::new(data);
     // Run until the input is exhausted. The bound allows extra members because structured input can name a node in
@@ -376,7 +460,8 @@ impl GossipUnderTest {
             7 | 8 => {
                 let request = self.request(u)?;
                 let frame = wire::seal(&cluster(), Kind::Request, &request);
-                self.gossip.handle_request(from, &mut frame.to_vec(), self.now);
+                self.gossip
+                    .handle_request(from, &mut frame.to_vec(), self.now);
             }
             9 | 10 => self.reply(u)?,
             11..=13 => {
@@ -388,15 +473,17 @@ impl GossipUnderTest {
                 1..=5 => {
                     self.gossip.join([addr(u.int_in_range(1..=8)?)], self.now);
                 }
-                6..=10 => self
-                    .gossip
-                    .set_seeds(arbitrary_list(u, 4, |u| u.int_in_range(1..=8).map(addr))?, self.now),
+                6..=10 => self.gossip.set_seeds(
+                    arbitrary_list(u, 4, |u| u.int_in_range(1..=8).map(addr))?,
+                    self.now,
+                ),
                 _ => {
                     self.gossip.set_voters(
                         arbitrary_list(u, 6, |u| Ok(id(u.int_in_range(1..=6)?)))?,
                         u.int_in_range(0..=6)?,
                     );
-                    self.gossip.send_founding(id(u.int_in_range(1..=6)?), raw(u)?, self.now);
+                    self.gossip
+                        .send_founding(id(u.int_in_range(1..=6)?), raw(u)?, self.now);
                 }
             },
             _ => {
@@ -418,7 +505,8 @@ impl GossipUnderTest {
             1 => cbor::write(&Request::SyncDigest(u.arbitrary()?)),
             2 => {
                 let (from, message) = (peer(u)?.id, raw(u)?);
-                let seal = LocalKey::new(key_of(from), cluster(), 0, None).sign_message(id(1), &message);
+                let seal =
+                    LocalKey::new(key_of(from), cluster(), 0, None).sign_message(id(1), &message);
                 cbor::write(&Request::Bootstrap(seal, message.into()))
             }
             3 => cbor::write(&Request::Swim(message(u, *self.gossip.me())?.into())),
@@ -448,15 +536,21 @@ impl GossipUnderTest {
             7 => {
                 let (challenge, identity) = (challenge(u)?, peer(u)?);
                 let own = LocalKey::new(key_of(identity.id), cluster(), u.arbitrary()?, None);
-                cbor::write(&Reply::Proof(own.prove(&challenge, identity, u.arbitrary()?)))
+                cbor::write(&Reply::Proof(own.prove(
+                    &challenge,
+                    identity,
+                    u.arbitrary()?,
+                )))
             }
             failure => {
-                self.gossip.handle_reply(exchange, Err(dial_error(failure)), self.now);
+                self.gossip
+                    .handle_reply(exchange, Err(dial_error(failure)), self.now);
                 return Ok(());
             }
         };
         let frame = wire::seal(&cluster(), Kind::Reply, &payload);
-        self.gossip.handle_reply(exchange, Ok(&mut frame.to_vec()), self.now);
+        self.gossip
+            .handle_reply(exchange, Ok(&mut frame.to_vec()), self.now);
         Ok(())
     }
 
@@ -482,7 +576,11 @@ impl GossipUnderTest {
         let mut sent = 0;
         while let Some(transmit) = self.gossip.poll_transmit() {
             assert_sendable(transmit.to);
-            assert!(transmit.payload.len() <= wire::MAX_DATAGRAM, "{} bytes", transmit.payload.len());
+            assert!(
+                transmit.payload.len() <= wire::MAX_DATAGRAM,
+                "{} bytes",
+                transmit.payload.len()
+            );
             let (kind, payload) =
                 wire::open(&cluster(), &transmit.payload).expect("the agent's own packet is valid");
             if kind == Kind::Swim {
@@ -493,17 +591,27 @@ impl GossipUnderTest {
         while let Some(dial) = self.gossip.poll_dial() {
             assert_sendable(dial.to);
             let opened = wire::open(&cluster(), &dial.frame).map(|(kind, _)| kind);
-            assert_eq!((opened, dial.frame.len() <= wire::MAX_FRAME), (Ok(Kind::Request), true));
+            assert_eq!(
+                (opened, dial.frame.len() <= wire::MAX_FRAME),
+                (Ok(Kind::Request), true)
+            );
             self.dials.push(dial.exchange);
             sent += 1;
         }
         while self.gossip.poll_event().is_some() {
             sent += 1;
         }
-        assert!(sent <= MAX_OUTPUTS, "{sent} packets and events after one input");
+        assert!(
+            sent <= MAX_OUTPUTS,
+            "{sent} packets and events after one input"
+        );
         let me = *self.gossip.me();
         assert_eq!((me.id, me.addr()), (id(1), addr(1)));
-        assert!(me.epoch().0 <= Epoch::LAST.0, "epoch {} does not fit the wire format", me.epoch());
+        assert!(
+            me.epoch().0 <= Epoch::LAST.0,
+            "epoch {} does not fit the wire format",
+            me.epoch()
+        );
         assert_eq!(self.gossip.own_metadata(), &own_metadata());
         assert!(self.gossip.membership().members.contains_key(&id(1)));
     }
@@ -516,9 +624,13 @@ impl GossipUnderTest {
         let mut secret = Zeroizing::new([0xEE; KEY_LEN]);
         secret[..4].copy_from_slice(&crc32fast::hash(data).to_be_bytes());
         let own = LocalKey::new(NodeKey::new(&secret), cluster(), 0, None);
-        let stamp = Stamp { epoch: me().epoch(), version: 1 };
-        let record =
-            own.record(addr(200), stamp, own_metadata()).expect("the metadata is within the size limit");
+        let stamp = Stamp {
+            epoch: me().epoch(),
+            version: 1,
+        };
+        let record = own
+            .record(addr(200), stamp, own_metadata())
+            .expect("the metadata is within the size limit");
         let new_peer = record.life().peer();
         let request = cbor::write(&Request::SyncDigest(0));
         let request = wire::seal(&cluster(), Kind::Request, &request);
@@ -526,10 +638,16 @@ impl GossipUnderTest {
             .gossip
             .handle_request(new_peer.addr(), &mut request.to_vec(), self.now)
             .expect("the request gets a response");
-        let (kind, payload) = wire::open(&cluster(), &reply).expect("the agent's own packet is valid");
+        let (kind, payload) =
+            wire::open(&cluster(), &reply).expect("the agent's own packet is valid");
         assert!(kind == Kind::Reply && cbor::read::<Reply>(payload).is_ok());
         let me = *self.gossip.me();
-        let header = SwimHeader { src: new_peer, src_incarnation: 0, dst: me, message: MessageType::Ping(7) };
+        let header = SwimHeader {
+            src: new_peer,
+            src_incarnation: 0,
+            dst: me,
+            message: MessageType::Ping(7),
+        };
         let mut ping = Vec::new();
         put_header(&header, &mut ping);
         ping.put_u16(0);
@@ -557,7 +675,10 @@ fn dial_error(failure: u8) -> DialError {
 }
 
 fn assert_sendable(to: SocketAddr) {
-    assert!(to.port() != 0 && !to.ip().is_unspecified() && !to.ip().is_multicast(), "sent to {to}");
+    assert!(
+        to.port() != 0 && !to.ip().is_unspecified() && !to.ip().is_multicast(),
+        "sent to {to}"
+    );
 }
 
 #[cfg(test)]
@@ -570,7 +691,12 @@ mod tests {
         let drawn = [8, 9, 10, 11].map(dial_error);
         assert!(matches!(
             drawn,
-            [DialError::Refused, DialError::Closed, DialError::Unreached(_), DialError::Failed(_)]
+            [
+                DialError::Refused,
+                DialError::Closed,
+                DialError::Unreached(_),
+                DialError::Failed(_)
+            ]
         ));
     }
 }

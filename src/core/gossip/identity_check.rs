@@ -47,15 +47,23 @@ impl GossipComponents {
         now: Instant,
     ) {
         if let Some(id) = recipient {
-            self.link.queue_request_for(to, purpose, content, Recipient::Identified(id));
+            self.link
+                .queue_request_for(to, purpose, content, Recipient::Identified(id));
         } else if matches!(purpose, DialPurpose::OperatorJoin(_))
-            || self.joining.needs_no_identity(to, &gossip_context!(self, now))
+            || self
+                .joining
+                .needs_no_identity(to, &gossip_context!(self, now))
         {
             self.link.queue_request(to, purpose, content);
         } else {
             let query = Request::Exchange(EncodedState::identity_query(self.swim.me().addr()));
             let held = Recipient::Unidentified(Box::new(content));
-            self.link.queue_request_for(to, purpose, DialContent::Payload(cbor::write(&query)), held);
+            self.link.queue_request_for(
+                to,
+                purpose,
+                DialContent::Payload(cbor::write(&query)),
+                held,
+            );
         }
     }
 
@@ -71,7 +79,9 @@ impl GossipComponents {
         response: &OpenedPacket<'_>,
         now: Instant,
     ) -> Result<IdentityOutcome, String> {
-        let reply = (response.kind == Kind::Reply).then(|| cbor::read(&response.payload).ok()).flatten();
+        let reply = (response.kind == Kind::Reply)
+            .then(|| cbor::read(&response.payload).ok())
+            .flatten();
         let peer = match reply {
             Some(Reply::State(state)) => state.sender().map_err(|error| error.to_string())?,
             Some(Reply::Declined) => return Err(DECLINED_ERROR.to_owned()),
@@ -85,15 +95,22 @@ impl GossipComponents {
 
         // Anti-entropy keeps this node in step with a member, at the member's own address.
         let is_alias_of_member = peer.addr() != dial.to && self.members.liveness(&peer).is_active();
-        if dial.purpose == DialPurpose::Exchange && is_alias_of_member && self.joining.is_alias(dial.to) {
+        if dial.purpose == DialPurpose::Exchange
+            && is_alias_of_member
+            && self.joining.is_alias(dial.to)
+        {
             self.joining.mark_answered(dial.to, peer.addr());
             return Ok(IdentityOutcome::Finished);
         }
 
-        if !self.joining.accept(dial.to, peer.id, &gossip_context!(self, now)) {
+        if !self
+            .joining
+            .accept(dial.to, peer.id, &gossip_context!(self, now))
+        {
             return Err(UNKNOWN_NODE_ERROR.to_owned());
         }
-        self.link.continue_request(dial, held, Recipient::Identified(peer.id));
+        self.link
+            .continue_request(dial, held, Recipient::Identified(peer.id));
         Ok(IdentityOutcome::Continues)
     }
 }
@@ -115,7 +132,8 @@ mod tests {
     fn merges_unchecked_state(from: &Gossip, to: &mut Gossip) -> bool {
         let request = cbor::write(&Request::Exchange(from.parts.shared_state().encode()));
         let mut frame = wire::seal(&cluster(), Kind::Request, &request).to_vec();
-        to.handle_request(from.me().addr(), &mut frame, start()).unwrap();
+        to.handle_request(from.me().addr(), &mut frame, start())
+            .unwrap();
         to.status(from.me().id).is_some()
     }
 
@@ -124,14 +142,27 @@ mod tests {
         let now = start();
         let (older, previous) = joined_pair(now);
         let successor = || machine_at(3, previous.me().addr(), now);
-        let (mut with_seeds, mut with_inventory, mut seed_itself) = (successor(), successor(), successor());
+        let (mut with_seeds, mut with_inventory, mut seed_itself) =
+            (successor(), successor(), successor());
         with_seeds.set_seeds([machine(4, now).me().addr()], now);
-        with_inventory.set_seed_listings(SeedListings { finds_all_hosts: true, ..Default::default() }, now);
+        with_inventory.set_seed_listings(
+            SeedListings {
+                finds_all_hosts: true,
+                ..Default::default()
+            },
+            now,
+        );
         seed_itself.set_seeds([previous.me().addr()], now);
         assert!(!merges_unchecked_state(&older, &mut with_seeds));
         assert!(!merges_unchecked_state(&older, &mut with_inventory));
-        assert!(merges_unchecked_state(&older, &mut seed_itself), "nothing else would connect it");
-        assert!(merges_unchecked_state(&machine(5, now), &mut with_seeds), "an older agent may still join");
+        assert!(
+            merges_unchecked_state(&older, &mut seed_itself),
+            "nothing else would connect it"
+        );
+        assert!(
+            merges_unchecked_state(&machine(5, now), &mut with_seeds),
+            "an older agent may still join"
+        );
     }
 
     #[test]
@@ -146,20 +177,38 @@ mod tests {
 
         let reinstalled = |seeds: &[SocketAddr], listed_at| {
             let mut seed = machine_at(3, addr, listed_at);
-            seed.set_seed_listings(SeedListings { finds_all_hosts: true, ..Default::default() }, listed_at);
+            seed.set_seed_listings(
+                SeedListings {
+                    finds_all_hosts: true,
+                    ..Default::default()
+                },
+                listed_at,
+            );
             seed.set_seeds(seeds.iter().copied(), listed_at);
             seed
         };
         let long_ago = now - std::time::Duration::from_secs(30);
-        assert!(merges_unchecked_state(&older, &mut reinstalled(&[addr, second.me().addr()], now)));
-        assert!(merges_unchecked_state(&older, &mut reinstalled(&[addr], long_ago)));
-        assert!(!merges_unchecked_state(&older, &mut reinstalled(&[addr], now)), "others may be starting");
+        assert!(merges_unchecked_state(
+            &older,
+            &mut reinstalled(&[addr, second.me().addr()], now)
+        ));
+        assert!(merges_unchecked_state(
+            &older,
+            &mut reinstalled(&[addr], long_ago)
+        ));
+        assert!(
+            !merges_unchecked_state(&older, &mut reinstalled(&[addr], now)),
+            "others may be starting"
+        );
 
         let mut declining = reinstalled(&[addr, unrelated], long_ago);
         assert!(!merges_unchecked_state(&older, &mut declining));
         declining.join([older.me().addr()], now);
         exchange_all(&mut declining, &mut older, now);
-        assert!(declining.status(older.me().id).is_some(), "the warning advises this");
+        assert!(
+            declining.status(older.me().id).is_some(),
+            "the warning advises this"
+        );
     }
 
     /// An older agent omits its id from the reply to a digest, and answers an identity query with its whole state.
@@ -169,12 +218,19 @@ mod tests {
         let (member, mut local) = joined_pair(now);
         let (to, unknown) = (member.me().addr(), machine_at(3, member.me().addr(), now));
         local.run_actions([Action::sync(to)], now);
-        let replies =
-            [Reply::Differ(Vec::new().into(), None), Reply::State(unknown.parts.shared_state().encode())];
+        let replies = [
+            Reply::Differ(Vec::new().into(), None),
+            Reply::State(unknown.parts.shared_state().encode()),
+        ];
         for reply in replies {
             let dial = local.poll_dial().unwrap();
             for id in [local.me().id, member.me().id] {
-                assert!(!dial.frame.windows(NodeId::LEN).any(|bytes| bytes == id.as_bytes()));
+                assert!(
+                    !dial
+                        .frame
+                        .windows(NodeId::LEN)
+                        .any(|bytes| bytes == id.as_bytes())
+                );
             }
             let mut frame = wire::seal(&cluster(), Kind::Reply, &cbor::write(&reply)).to_vec();
             local.handle_reply(dial.exchange, Ok(&mut frame), now);

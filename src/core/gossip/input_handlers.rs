@@ -14,8 +14,8 @@ use super::{
         cbor::{self, FrameError},
         packet::{self, SwimPacket},
         tcp_messages::{
-            self, DECLINED_ERROR, EmbeddedDatagrams, EncodedState, EntryHash, Reply, Request, SharedState,
-            StateIntent,
+            self, DECLINED_ERROR, EmbeddedDatagrams, EncodedState, EntryHash, Reply, Request,
+            SharedState, StateIntent,
         },
     },
     identity::{generation::StateSender, peer::Peer},
@@ -68,10 +68,26 @@ impl Gossip {
     }
 
     fn process_datagram(&mut self, from: SocketAddr, datagram: &Datagram<'_>, now: Instant) {
-        let Datagram { opened: OpenedPacket { kind, payload, origin }, freshness } = datagram;
-        let message = if *kind == Kind::Swim { restore(payload, &self.parts.swim.me()) } else { None };
+        let Datagram {
+            opened:
+                OpenedPacket {
+                    kind,
+                    payload,
+                    origin,
+                },
+            freshness,
+        } = datagram;
+        let message = if *kind == Kind::Swim {
+            restore(payload, &self.parts.swim.me())
+        } else {
+            None
+        };
         let packet = message.as_deref().map(SwimPacket::open);
-        let leave = if *kind == Kind::Goodbye { leave::read(payload) } else { None };
+        let leave = if *kind == Kind::Goodbye {
+            leave::read(payload)
+        } else {
+            None
+        };
         if *freshness == Freshness::UnknownSender {
             // Accept a datagram from an unknown process only if its generation is already known as an active member.
             let sender = match &packet {
@@ -87,11 +103,16 @@ impl Gossip {
         match (kind, packet, leave) {
             // After leaving, the SWIM engine would rejoin if it heard that it is down.
             (Kind::Swim | Kind::Goodbye, ..) if self.parts.phase != GossipPhase::Running => {}
-            (_, Some(Ok(Some(packet))), _) => self.process_packet(&packet, Transport::Datagram, now),
+            (_, Some(Ok(Some(packet))), _) => {
+                self.process_packet(&packet, Transport::Datagram, now)
+            }
             (_, Some(Ok(None)), _) => {
                 let prober = packet::prober_of_old_generation(payload, &self.parts.swim.me());
                 let known = prober.filter(|prober| self.parts.members.liveness(prober).is_active());
-                self.run_actions(known.map(|known| Action::Send(known, SwimMessage::header())), now);
+                self.run_actions(
+                    known.map(|known| Action::Send(known, SwimMessage::header())),
+                    now,
+                );
             }
             (_, _, Some((peer, seal))) => self.parts.handle_leave(peer, seal, now),
             _ => self.parts.link.count_refused(),
@@ -115,17 +136,23 @@ impl Gossip {
             // until it arrives.
             self.parts.joining.introductions().record_caller(&src);
             let mut out = Vec::new();
-            self.parts.anti_entropy.on_unproven_generation(src.addr(), &self.parts.timing, &mut out);
+            self.parts.anti_entropy.on_unproven_generation(
+                src.addr(),
+                &self.parts.timing,
+                &mut out,
+            );
             return self.run_actions(out, now);
         }
         if !self.parts.are_targets_proven(&packet.header) {
             return self.parts.link.count_refused();
         }
-        packet.items().for_each(|item| self.parts.link.validator().handle_item(src.addr(), item));
+        packet
+            .items()
+            .for_each(|item| self.parts.link.validator().handle_item(src.addr(), item));
         // A peer that considers this node failed may be on the other side of a healed partition. A state exchange
         // decides which side rejoins, and also corrects this node if it alone was out of date.
-        let exchange =
-            (packet.header.message == MessageType::DeclaredDown).then(|| Action::exchange(src.addr()));
+        let exchange = (packet.header.message == MessageType::DeclaredDown)
+            .then(|| Action::exchange(src.addr()));
         if let Some(answer) = exchange.or_else(|| self.parts.notify_forgotten(src)) {
             return self.run_actions([answer], now);
         }
@@ -136,7 +163,10 @@ impl Gossip {
         self.parts.members.record_contact(src, now);
         let mut out = Vec::new();
         let context = gossip_context!(self.parts, now);
-        let round_trip = self.parts.detector.record_received(&packet.header, transport, &context, &mut out);
+        let round_trip =
+            self.parts
+                .detector
+                .record_received(&packet.header, transport, &context, &mut out);
         self.parts.actions.push_front(out);
         let is_mine = |update: &MemberState| update.peer.id == me.id;
         let classify = |update: &MemberState| self.parts.classify_update(update, now);
@@ -144,7 +174,11 @@ impl Gossip {
         packet.drop_items(&mut filtered, |item| self.parts.is_known_record(item));
         if filtered.has_unproven {
             let mut out = Vec::new();
-            self.parts.anti_entropy.on_unproven_generation(src.addr(), &self.parts.timing, &mut out);
+            self.parts.anti_entropy.on_unproven_generation(
+                src.addr(),
+                &self.parts.timing,
+                &mut out,
+            );
             self.parts.actions.push_front(out);
         }
         if !self.parts.members.has_room_for(&src.id) {
@@ -156,7 +190,12 @@ impl Gossip {
                 && !is_mine(update)
                 && !self.parts.members.contains(&update.peer.id)
         };
-        let mut new_members: Vec<_> = filtered.updates.iter().filter(introduces).copied().collect();
+        let mut new_members: Vec<_> = filtered
+            .updates
+            .iter()
+            .filter(introduces)
+            .copied()
+            .collect();
         if self.parts.members.is_full() && !new_members.is_empty() {
             (filtered, new_members) = (packet.header_only(), vec![]);
         }
@@ -166,36 +205,51 @@ impl Gossip {
         // The SWIM engine re-gossips members that it learns from a message. The queue is full, so add them silently
         // first.
         if spare_rumour_capacity(self.parts.swim.backlog()) == 0 && !new_members.is_empty() {
-            self.parts.swim.apply_all(new_members, Dissemination::LocalOnly);
+            self.parts
+                .swim
+                .apply_all(new_members, Dissemination::LocalOnly);
         }
         self.parts.swim.receive(&filtered);
         if !verdicts.is_empty() {
             // Evaluate failure declarations later: the same message may carry a leave message that explains them.
-            self.parts.actions.defer([Action::HandleDeclarations { from: src, verdicts }]);
+            self.parts.actions.defer([Action::HandleDeclarations {
+                from: src,
+                verdicts,
+            }]);
         }
         self.parts.actions.defer([Action::RecordContact(src)]);
         // Deferred, because the message may also carry the sender's coordinate.
-        self.parts.actions.defer(round_trip.map(|round_trip| Action::RecordRoundTrip(src, round_trip)));
+        self.parts
+            .actions
+            .defer(round_trip.map(|round_trip| Action::RecordRoundTrip(src, round_trip)));
         self.parts.dispatch(now);
     }
 
     /// Processes a request frame from an inbound connection and returns the response frame, or `None` if the request is
     /// rejected without one.
-    pub fn handle_request(&mut self, from: SocketAddr, frame: &mut [u8], now: Instant) -> Option<Bytes> {
+    pub fn handle_request(
+        &mut self,
+        from: SocketAddr,
+        frame: &mut [u8],
+        now: Instant,
+    ) -> Option<Bytes> {
         let (request, origin) = match self.parts.link.open_request(from, frame, now) {
             InboundRequest::Request(request, origin) => (request, origin),
             InboundRequest::Answered(answer) => return answer,
             InboundRequest::Incompatible(addr, mismatch) => {
-                self.parts.joining.record_protocol(addr, Some(mismatch), now);
+                self.parts
+                    .joining
+                    .record_protocol(addr, Some(mismatch), now);
                 return None;
             }
         };
-        let reply =
-            if matches!(request, Some(Request::Challenge(_))) || self.parts.phase == GossipPhase::Running {
-                self.answer_request(from, request, origin, now)
-            } else {
-                Some(Reply::Declined)
-            };
+        let reply = if matches!(request, Some(Request::Challenge(_)))
+            || self.parts.phase == GossipPhase::Running
+        {
+            self.answer_request(from, request, origin, now)
+        } else {
+            Some(Reply::Declined)
+        };
         self.parts.finish_input(now);
         Some(self.parts.link.seal_reply(&reply?, origin))
     }
@@ -208,28 +262,37 @@ impl Gossip {
         now: Instant,
     ) -> Option<Reply> {
         match request {
-            Some(Request::SyncDigest(digest)) => {
-                Some(anti_entropy::answer_digest(digest, &self.parts.members, self.parts.swim.me().id))
-            }
+            Some(Request::SyncDigest(digest)) => Some(anti_entropy::answer_digest(
+                digest,
+                &self.parts.members,
+                self.parts.swim.me().id,
+            )),
             Some(Request::SyncEntries(state, wanted)) => {
                 let Some(offered) = self.decode_request_state(state, now).ok()? else {
                     return Some(Reply::Declined);
                 };
-                self.parts.link.validate_by_connection(from, offered.sender.addr());
+                self.parts
+                    .link
+                    .validate_by_connection(from, offered.sender.addr());
                 Some(Reply::State(
-                    self.exchange_entries(offered, &tcp_messages::get_hashes(&wanted), now).encode(),
+                    self.exchange_entries(offered, &tcp_messages::get_hashes(&wanted), now)
+                        .encode(),
                 ))
             }
             Some(Request::Exchange(state)) if state.intent() == StateIntent::IdentityQuery => {
                 self.parts.link.expect_follow_up();
-                Some(Reply::State(SharedState::empty(self.parts.swim.me()).encode()))
+                Some(Reply::State(
+                    SharedState::empty(self.parts.swim.me()).encode(),
+                ))
             }
             Some(Request::Exchange(state)) => {
                 let Some(state) = self.decode_request_state(state, now).ok()? else {
                     return Some(Reply::Declined);
                 };
                 self.parts.link.record_key(state.sender.addr(), origin);
-                self.parts.link.validate_by_connection(from, state.sender.addr());
+                self.parts
+                    .link
+                    .validate_by_connection(from, state.sender.addr());
                 let reader = state.sender.id;
                 let before = self.parts.members.record(&reader).cloned();
                 self.parts.merge_state(state, Dissemination::Gossiped, now);
@@ -242,21 +305,30 @@ impl Gossip {
             }
             Some(Request::Bootstrap(seal, message)) => {
                 let sender = self.parts.local_key.verify_sender(seal, &message);
-                let sender = sender.inspect_err(|_| self.parts.link.count_refused()).ok()?;
-                self.parts.events.push_back(Event::Founding(sender, message.into()));
+                let sender = sender
+                    .inspect_err(|_| self.parts.link.count_refused())
+                    .ok()?;
+                self.parts
+                    .events
+                    .push_back(Event::Founding(sender, message.into()));
                 Some(Reply::Ack)
             }
             Some(Request::Keys(request)) => {
                 // Without encryption the caller is not authenticated, so keyring requests are rejected.
                 let mut out = Vec::new();
-                let reply = self.parts.keyring_rpc.answer(&request, self.parts.link.keyring()?, &mut out);
+                let reply =
+                    self.parts
+                        .keyring_rpc
+                        .answer(&request, self.parts.link.keyring()?, &mut out);
                 self.run_actions(out, now);
                 reply.map(Reply::Keys)
             }
             Some(Request::Swim(message)) if message.len() <= MAX_DATAGRAM => {
                 Some(self.answer_swim(&message, now))
             }
-            Some(Request::Challenge(challenge)) => self.parts.answer_challenge(&challenge).map(Reply::Proof),
+            Some(Request::Challenge(challenge)) => {
+                self.parts.answer_challenge(&challenge).map(Reply::Proof)
+            }
             Some(Request::Swim(_)) | None => {
                 self.parts.link.count_refused();
                 None
@@ -272,8 +344,11 @@ impl Gossip {
     ) -> Result<Option<SharedState>, FrameError> {
         let is_checked = state.intent() == StateIntent::Checked;
         let state = self.parts.decode_state(state)?;
-        let is_for_me =
-            is_checked || !self.parts.joining.is_misaddressed(&state, &gossip_context!(self.parts, now));
+        let is_for_me = is_checked
+            || !self
+                .parts
+                .joining
+                .is_misaddressed(&state, &gossip_context!(self.parts, now));
         Ok(is_for_me.then_some(state))
     }
 
@@ -285,7 +360,12 @@ impl Gossip {
         };
         self.parts.link.begin_tcp_reply(packet.header.src.addr());
         self.process_packet(&packet, Transport::Stream, now);
-        let datagrams = self.parts.link.end_tcp_reply().into_iter().map(|datagram| datagram.to_vec().into());
+        let datagrams = self
+            .parts
+            .link
+            .end_tcp_reply()
+            .into_iter()
+            .map(|datagram| datagram.to_vec().into());
         Reply::Swim(EmbeddedDatagrams(datagrams.collect()))
     }
 
@@ -294,67 +374,120 @@ impl Gossip {
     ///
     /// If this node has the peer marked as failed or departed, it merges nothing and returns its full state instead. A
     /// network partition has then just healed, and the peer needs the full state to decide which side must rejoin.
-    fn exchange_entries(&mut self, offered: SharedState, wanted: &[EntryHash], now: Instant) -> SharedState {
+    fn exchange_entries(
+        &mut self,
+        offered: SharedState,
+        wanted: &[EntryHash],
+        now: Instant,
+    ) -> SharedState {
         if self.parts.members.liveness(&offered.sender).is_down() {
             return self.parts.shared_state();
         }
-        let given = self.parts.state_of(&anti_entropy::find_requested(wanted, &self.parts.members));
-        self.parts.merge_state(offered, Dissemination::Gossiped, now);
+        let given = self
+            .parts
+            .state_of(&anti_entropy::find_requested(wanted, &self.parts.members));
+        self.parts
+            .merge_state(offered, Dissemination::Gossiped, now);
         self.parts.dispatch(now);
         given
     }
 
     /// Processes the response to a dial, or the error if there was no response.
-    pub fn handle_reply(&mut self, exchange: ExchangeId, reply: Result<&mut [u8], DialError>, now: Instant) {
+    pub fn handle_reply(
+        &mut self,
+        exchange: ExchangeId,
+        reply: Result<&mut [u8], DialError>,
+        now: Instant,
+    ) {
         self.end_dial(exchange, Some(reply), now);
     }
 
     /// Ends a request. It has no `reply` if it was dropped from the queue without being dialled.
-    fn end_dial(&mut self, exchange: ExchangeId, reply: Option<Result<&mut [u8], DialError>>, now: Instant) {
+    fn end_dial(
+        &mut self,
+        exchange: ExchangeId,
+        reply: Option<Result<&mut [u8], DialError>>,
+        now: Instant,
+    ) {
         let was_dialled = reply.is_some();
         let reply = reply.unwrap_or_else(|| Err(DialError::Failed(DIAL_DROPPED_ERROR.to_owned())));
-        let Some(ended) = self.parts.link.end(exchange, reply, now) else { return };
+        let Some(ended) = self.parts.link.end(exchange, reply, now) else {
+            return;
+        };
         let (to, purpose, mut out) = (ended.to, ended.purpose, Vec::new());
-        self.parts.joining.record_cluster(to, ended.is_other_cluster, self.parts.timers.rng(), &mut out);
+        self.parts.joining.record_cluster(
+            to,
+            ended.is_other_cluster,
+            self.parts.timers.rng(),
+            &mut out,
+        );
         if was_dialled {
             self.parts.joining.record_protocol(to, ended.mismatch, now);
         }
         if let DialPurpose::Keys(question, member) = purpose {
             let answer = keyring_rpc::decode_response(member, to, ended.response);
             let (own, me) = (self.parts.link.keyring(), self.parts.swim.me());
-            self.parts.keyring_rpc.end(question, answer, own, &me, &mut out);
+            self.parts
+                .keyring_rpc
+                .end(question, answer, own, &me, &mut out);
             return self.run_actions(out, now);
         }
         if purpose == DialPurpose::DuplicateCheck {
-            return self.parts.handle_proof(to, ended.response.ok().as_ref(), now);
+            return self
+                .parts
+                .handle_proof(to, ended.response.ok().as_ref(), now);
         }
         let outcome = match (ended.response, ended.recipient) {
             (Err(error), _) => Err(error),
-            (Ok(_), _) if self.parts.phase != GossipPhase::Running => Err("this agent is leaving".to_owned()),
-            (Ok(opened), Recipient::Anyone) => self.process_reply((to, purpose), None, &opened, now),
+            (Ok(_), _) if self.parts.phase != GossipPhase::Running => {
+                Err("this agent is leaving".to_owned())
+            }
+            (Ok(opened), Recipient::Anyone) => {
+                self.process_reply((to, purpose), None, &opened, now)
+            }
             (Ok(opened), Recipient::Identified(id)) => {
                 self.process_reply((to, purpose), Some(id), &opened, now)
             }
             (Ok(opened), Recipient::Unidentified(held)) => {
-                match self.parts.handle_identity(QueuedDial { exchange, to, purpose }, *held, &opened, now) {
+                match self.parts.handle_identity(
+                    QueuedDial {
+                        exchange,
+                        to,
+                        purpose,
+                    },
+                    *held,
+                    &opened,
+                    now,
+                ) {
                     Ok(IdentityOutcome::Continues) => return self.run_actions(out, now),
                     Ok(IdentityOutcome::Finished) => Ok(()),
                     Err(error) => Err(error),
                 }
             }
         };
-        let outcome = outcome.inspect_err(|error| tracing::debug!(%to, %error, ?purpose, "no contact"));
+        let outcome =
+            outcome.inspect_err(|error| tracing::debug!(%to, %error, ?purpose, "no contact"));
         let context = gossip_context!(self.parts, now);
         match purpose {
             DialPurpose::JoinRound => {
-                let end = if outcome.is_ok() { JoinDialResult::Reached } else { JoinDialResult::Failed };
+                let end = if outcome.is_ok() {
+                    JoinDialResult::Reached
+                } else {
+                    JoinDialResult::Failed
+                };
                 self.parts.joining.record_dial_result(end);
             }
-            DialPurpose::OperatorJoin(join) => {
-                self.parts.joining.end_operator_dial(join, to, outcome, &mut out)
-            }
+            DialPurpose::OperatorJoin(join) => self
+                .parts
+                .joining
+                .end_operator_dial(join, to, outcome, &mut out),
             DialPurpose::Ping(_) | DialPurpose::Check(_) => {
-                self.parts.detector.end_tcp_probe(purpose, ended.failure.as_ref(), &context, &mut out);
+                self.parts.detector.end_tcp_probe(
+                    purpose,
+                    ended.failure.as_ref(),
+                    &context,
+                    &mut out,
+                );
             }
             DialPurpose::Exchange
             | DialPurpose::SyncEntries
@@ -387,7 +520,9 @@ impl Gossip {
                 if datagrams.is_empty() {
                     self.handle_ignored_probe(to, purpose, now);
                 }
-                datagrams.iter().for_each(|datagram| self.process_embedded_datagram(datagram, now));
+                datagrams
+                    .iter()
+                    .for_each(|datagram| self.process_embedded_datagram(datagram, now));
                 Ok(())
             }
             Reply::Differ(theirs, sender) => {
@@ -396,14 +531,20 @@ impl Gossip {
                     return Err(UNKNOWN_NODE_ERROR.to_owned());
                 }
                 let me = self.parts.swim.me().id;
-                let found =
-                    anti_entropy::difference(&tcp_messages::get_hashes(&theirs), &self.parts.members, me);
+                let found = anti_entropy::difference(
+                    &tcp_messages::get_hashes(&theirs),
+                    &self.parts.members,
+                    me,
+                );
                 let wanted = self.parts.anti_entropy.first_batch(to, found.wanted);
                 self.send_entries((to, sender), &found.lacking, wanted, now);
                 Ok(())
             }
             Reply::State(state) => {
-                let state = self.parts.decode_state(state).map_err(|error| error.to_string())?;
+                let state = self
+                    .parts
+                    .decode_state(state)
+                    .map_err(|error| error.to_string())?;
                 let is_unexpected = expected.is_some_and(|id| id != state.sender.id);
                 let context = gossip_context!(self.parts, now);
                 if is_unexpected && !self.parts.joining.accept(to, state.sender.id, &context) {
@@ -431,8 +572,13 @@ impl Gossip {
 
     /// Processes a SWIM datagram embedded in a TCP response.
     fn process_embedded_datagram(&mut self, datagram: &[u8], now: Instant) {
-        let Some(opened) = self.parts.link.open_embedded(datagram) else { return };
-        match restore(&opened.payload, &self.parts.swim.me()).as_deref().map(SwimPacket::open) {
+        let Some(opened) = self.parts.link.open_embedded(datagram) else {
+            return;
+        };
+        match restore(&opened.payload, &self.parts.swim.me())
+            .as_deref()
+            .map(SwimPacket::open)
+        {
             Some(Ok(Some(packet))) => self.process_packet(&packet, Transport::Stream, now),
             Some(Ok(None)) => {}
             Some(Err(_)) | None => self.parts.link.count_refused(),
@@ -453,7 +599,11 @@ impl Gossip {
         let before = self.parts.members.digest();
         let sender_kind = self.parts.merge_state(
             state,
-            if joins { Dissemination::LocalOnly } else { Dissemination::Gossiped },
+            if joins {
+                Dissemination::LocalOnly
+            } else {
+                Dissemination::Gossiped
+            },
             now,
         );
         self.parts.dispatch(now);
@@ -467,7 +617,9 @@ impl Gossip {
                     }
                     None if !is_partial => {}
                     // A new connection to `to` might reach another node.
-                    Some(SyncStep::CompareAgain) | None => self.run_actions([Action::sync(addr)], now),
+                    Some(SyncStep::CompareAgain) | None => {
+                        self.run_actions([Action::sync(addr)], now)
+                    }
                 }
                 if joins {
                     self.run_actions([Action::Gossip, Action::SyncSoon], now);
@@ -496,16 +648,31 @@ impl Gossip {
         let is_in_flight = self.parts.swim.size() > MAX_UNRELAYED_SIZE
             && lacking.len() == wanted.len()
             && wanted.len() <= MAX_RELAYED_PER_MERGE;
-        let (offer, wanted) =
-            (self.parts.state_of(lacking).encode().checked(), tcp_messages::put_hashes(wanted.into_iter()));
+        let (offer, wanted) = (
+            self.parts.state_of(lacking).encode().checked(),
+            tcp_messages::put_hashes(wanted.into_iter()),
+        );
         let request = OutboundRequest::Entries(Request::SyncEntries(offer, wanted), recipient);
-        let dial = Action::Dial { to, question: request, purpose: DialPurpose::SyncEntries };
-        self.run_actions([dial].into_iter().chain((!is_in_flight).then_some(Action::SyncSoon)), now);
+        let dial = Action::Dial {
+            to,
+            question: request,
+            purpose: DialPurpose::SyncEntries,
+        };
+        self.run_actions(
+            [dial]
+                .into_iter()
+                .chain((!is_in_flight).then_some(Action::SyncSoon)),
+            now,
+        );
     }
 
     /// Runs all due timers. The caller must deliver all pending socket input first.
     pub fn handle_timeout(&mut self, now: Instant) {
-        match self.parts.timers.check_lateness(self.parts.timing.stall(), now) {
+        match self
+            .parts
+            .timers
+            .check_lateness(self.parts.timing.stall(), now)
+        {
             Lateness::OnTime => {}
             Lateness::Slow => self.parts.detector.record_slow(),
             Lateness::Paused(late) => {
@@ -540,43 +707,71 @@ impl Gossip {
             }
             _ if self.parts.phase != GossipPhase::Running => {}
             TimerEvent::Sweep => {
-                self.parts.detector.advance_sweep(&context, self.parts.timers.rng(), &mut out)
+                self.parts
+                    .detector
+                    .advance_sweep(&context, self.parts.timers.rng(), &mut out)
             }
-            TimerEvent::Relay => {
-                self.parts.anti_entropy.relay().run_round(&context, self.parts.timers.rng(), &mut out)
-            }
+            TimerEvent::Relay => self.parts.anti_entropy.relay().run_round(
+                &context,
+                self.parts.timers.rng(),
+                &mut out,
+            ),
             TimerEvent::Announce => self.parts.announce_waiting_change(now),
             TimerEvent::JoinRound => {
                 self.parts.joining.on_round_timer();
                 if self.parts.swim.is_alone() {
-                    self.parts.joining.begin_round(&context, self.parts.timers.rng(), &mut out);
+                    self.parts
+                        .joining
+                        .begin_round(&context, self.parts.timers.rng(), &mut out);
                 }
             }
             TimerEvent::ReviewSuspicion(id) => {
-                self.parts.detector.review(id, &context, self.parts.timers.rng(), &mut out)
+                self.parts
+                    .detector
+                    .review(id, &context, self.parts.timers.rng(), &mut out)
             }
-            TimerEvent::ApplyDeclaration { accused, incarnation } => {
-                self.parts.detector.apply_declaration(&accused, incarnation, &context, &mut out);
+            TimerEvent::ApplyDeclaration {
+                accused,
+                incarnation,
+            } => {
+                self.parts
+                    .detector
+                    .apply_declaration(&accused, incarnation, &context, &mut out);
             }
             TimerEvent::ConfirmTimeout(id) => {
-                self.parts.detector.end_confirm_probe(&id, Evidence::Silent, &context, &mut out)
+                self.parts
+                    .detector
+                    .end_confirm_probe(&id, Evidence::Silent, &context, &mut out)
             }
             TimerEvent::ExtraProbe { target, number } => {
                 let rng = self.parts.timers.rng();
-                self.parts.detector.advance_extra_probe((target, number), &context, rng, &mut out);
+                self.parts
+                    .detector
+                    .advance_extra_probe((target, number), &context, rng, &mut out);
             }
-            TimerEvent::Nack { asker, target, number } => {
-                self.parts.detector.send_nack(asker, target, number, &mut out);
+            TimerEvent::Nack {
+                asker,
+                target,
+                number,
+            } => {
+                self.parts
+                    .detector
+                    .send_nack(asker, target, number, &mut out);
             }
-            TimerEvent::RefreshDegraded(id) => {
-                self.parts.members.set_degraded(id, self.parts.detector.is_degraded(id, now))
-            }
+            TimerEvent::RefreshDegraded(id) => self
+                .parts
+                .members
+                .set_degraded(id, self.parts.detector.is_degraded(id, now)),
             TimerEvent::Reap(peer) => self.parts.reap(peer, &mut out, now),
             TimerEvent::NextJoinBatch => self.parts.joining.dial_next_batch(&context, &mut out),
             TimerEvent::Heal => {
                 let delay = TimerDelay::WideJitter(self.parts.timing.heal_period);
-                self.parts.timers.schedule_after(now, delay, TimerEvent::Heal);
-                self.parts.joining.heal(&context, self.parts.timers.rng(), &mut out);
+                self.parts
+                    .timers
+                    .schedule_after(now, delay, TimerEvent::Heal);
+                self.parts
+                    .joining
+                    .heal(&context, self.parts.timers.rng(), &mut out);
             }
             TimerEvent::Sync(schedule_id) => {
                 if self.parts.anti_entropy.is_current(schedule_id) {
@@ -584,8 +779,11 @@ impl Gossip {
                 }
             }
             TimerEvent::FetchRecords => {
-                let chosen =
-                    self.parts.anti_entropy.choose_fetch_peer(&context, self.parts.timers.rng(), &mut out);
+                let chosen = self.parts.anti_entropy.choose_fetch_peer(
+                    &context,
+                    self.parts.timers.rng(),
+                    &mut out,
+                );
                 if let Some(to) = chosen.filter(|_| !self.parts.link.is_syncing()) {
                     out.insert(0, Action::sync(to));
                 }
@@ -600,7 +798,9 @@ impl Gossip {
             && let Some(other) = self.parts.local_key.duplicates.addr()
         {
             let wait = TimerDelay::Exactly(self.parts.timing.probe_period);
-            self.parts.timers.schedule_after(now, wait, TimerEvent::DuplicateCheck);
+            self.parts
+                .timers
+                .schedule_after(now, wait, TimerEvent::DuplicateCheck);
             self.parts.challenge(other);
         }
     }
@@ -611,14 +811,20 @@ impl Gossip {
         let context = gossip_context!(self.parts, now);
         match self.parts.swim.stage(&timer) {
             Some(ProbeStage::Indirect) => {
-                self.parts.detector.retry_probe(&context, self.parts.timers.rng(), out)
+                self.parts
+                    .detector
+                    .retry_probe(&context, self.parts.timers.rng(), out)
             }
             Some(ProbeStage::Next) => {
                 let one_way = self.parts.detector.end_probe(&context, out);
-                self.parts.detector.start_remote_probe(&context, self.parts.timers.rng(), out);
+                self.parts
+                    .detector
+                    .start_remote_probe(&context, self.parts.timers.rng(), out);
                 self.parts.swim.set_probe_target(probe_target(&context));
                 if let Some(id) = one_way {
-                    self.parts.members.set_degraded(id, self.parts.detector.is_degraded(id, now));
+                    self.parts
+                        .members
+                        .set_degraded(id, self.parts.detector.is_degraded(id, now));
                 }
             }
             None => {}
@@ -629,11 +835,23 @@ impl Gossip {
     /// Reconciles the member table with the SWIM engine, schedules the next anti-entropy sync, and starts one with a
     /// random member.
     fn start_sync(&mut self, now: Instant) {
-        let refreshed = self.parts.members.audit(&self.parts.swim, self.parts.own_status(), now);
+        let refreshed = self
+            .parts
+            .members
+            .audit(&self.parts.swim, self.parts.own_status(), now);
         self.parts.propagate_changes(&refreshed, now);
         let ScheduledSync { after, schedule_id } = self.parts.anti_entropy.next(&self.parts.timing);
-        self.parts.timers.schedule_after(now, TimerDelay::WideJitter(after), TimerEvent::Sync(schedule_id));
-        let chosen = self.parts.swim.members().map(Peer::addr).choose(self.parts.timers.rng());
+        self.parts.timers.schedule_after(
+            now,
+            TimerDelay::WideJitter(after),
+            TimerEvent::Sync(schedule_id),
+        );
+        let chosen = self
+            .parts
+            .swim
+            .members()
+            .map(Peer::addr)
+            .choose(self.parts.timers.rng());
         self.parts.actions.push_front(chosen.map(Action::sync));
     }
 
@@ -648,9 +866,13 @@ impl Gossip {
         self.parts.phase = GossipPhase::Leaving;
         // A queued state exchange would make this node rejoin.
         self.parts.link.dials().drop_all();
-        self.parts.timers.schedule(now, TimerEvent::FailDroppedDials);
+        self.parts
+            .timers
+            .schedule(now, TimerEvent::FailDroppedDials);
         let leave_message = self.parts.local_key.sign_leave(self.parts.swim.me());
-        self.parts.swim.broadcast(&Rumour::Left(leave_message.into()).encode());
+        self.parts
+            .swim
+            .broadcast(&Rumour::Left(leave_message.into()).encode());
         let mut out = Vec::new();
         let context = gossip_context!(self.parts, now);
         leave::send_directly(&context, self.parts.timers.rng(), &mut out);

@@ -123,12 +123,20 @@ pub(super) enum Action {
 impl Action {
     /// Returns the action that starts a full state exchange with the node at `to`.
     pub(super) fn exchange(to: SocketAddr) -> Self {
-        Self::Dial { to, question: OutboundRequest::State, purpose: DialPurpose::Exchange }
+        Self::Dial {
+            to,
+            question: OutboundRequest::State,
+            purpose: DialPurpose::Exchange,
+        }
     }
 
     /// Returns the action that starts a digest-based anti-entropy sync with the node at `to`.
     pub(super) fn sync(to: SocketAddr) -> Self {
-        Self::Dial { to, question: OutboundRequest::Digest, purpose: DialPurpose::SyncDigest }
+        Self::Dial {
+            to,
+            question: OutboundRequest::Digest,
+            purpose: DialPurpose::SyncDigest,
+        }
     }
 }
 
@@ -212,17 +220,29 @@ pub(super) struct SwimMessage {
 impl SwimMessage {
     /// Returns an empty gossip message, which only announces the sender's identity.
     pub(super) fn header() -> Self {
-        Self { message: MessageType::Gossip, updates: vec![], items: vec![] }
+        Self {
+            message: MessageType::Gossip,
+            updates: vec![],
+            items: vec![],
+        }
     }
 
     /// Returns a gossip message with one membership update.
     pub(super) fn update(member: MemberState) -> Self {
-        Self { message: MessageType::Gossip, updates: vec![member], items: vec![] }
+        Self {
+            message: MessageType::Gossip,
+            updates: vec![member],
+            items: vec![],
+        }
     }
 
     /// Returns a gossip message with one piggybacked item.
     pub(super) fn item(item: Vec<u8>) -> Self {
-        Self { message: MessageType::Gossip, updates: vec![], items: vec![item] }
+        Self {
+            message: MessageType::Gossip,
+            updates: vec![],
+            items: vec![item],
+        }
     }
 }
 
@@ -279,7 +299,11 @@ impl ActionQueue {
 
     /// Removes and returns the next deferred action, or returns `None` while other actions are pending.
     pub(super) fn pop_deferred(&mut self) -> Option<Action> {
-        if self.immediate.is_empty() { self.deferred.pop_front() } else { None }
+        if self.immediate.is_empty() {
+            self.deferred.pop_front()
+        } else {
+            None
+        }
     }
 }
 
@@ -288,12 +312,17 @@ mod tests {
     use super::*;
 
     fn name(action: &Action) -> u64 {
-        let Action::ScheduleAfter(TimerDelay::Exactly(wait), _) = action else { panic!("{action:?}") };
+        let Action::ScheduleAfter(TimerDelay::Exactly(wait), _) = action else {
+            panic!("{action:?}")
+        };
         wait.as_secs()
     }
 
     fn named(name: u64) -> Action {
-        Action::ScheduleAfter(TimerDelay::Exactly(Duration::from_secs(name)), TimerEvent::Heal)
+        Action::ScheduleAfter(
+            TimerDelay::Exactly(Duration::from_secs(name)),
+            TimerEvent::Heal,
+        )
     }
 
     #[test]
@@ -304,7 +333,10 @@ mod tests {
         let mut order = vec![name(&queue.pop().unwrap())];
         queue.push_front([named(2), named(3)]);
         queue.defer_first(named(7));
-        assert!(queue.pop_deferred().is_none(), "immediate actions are still pending");
+        assert!(
+            queue.pop_deferred().is_none(),
+            "immediate actions are still pending"
+        );
         order.extend(std::iter::from_fn(|| queue.pop()).map(|action| name(&action)));
         order.extend(std::iter::from_fn(|| queue.pop_deferred()).map(|action| name(&action)));
         assert_eq!(order, [1, 2, 3, 5, 7, 8, 9]);

@@ -150,14 +150,17 @@ impl JoinState {
         let any_new = seeds.difference(&self.seeds).any(|addr| *addr != self.own);
         self.undialled.retain(|addr| seeds.contains(addr));
         self.other_cluster.retain(|addr| seeds.contains(addr));
-        self.seeds.difference(&seeds).for_each(|addr| self.protocol_checks.forget_seed(*addr));
+        self.seeds
+            .difference(&seeds)
+            .for_each(|addr| self.protocol_checks.forget_seed(*addr));
         self.seeds = seeds;
         any_new
     }
 
     /// Records how current the seeds are. Each one that a provider has returned since the last call will be dialled.
     pub(super) fn set_listings(&mut self, listings: SeedListings, out: &mut Vec<Action>) {
-        self.undialled.extend(self.introductions.newly_listed(&listings));
+        self.undialled
+            .extend(self.introductions.newly_listed(&listings));
         self.introductions.set_listings(listings, out);
     }
 
@@ -177,7 +180,13 @@ impl JoinState {
         let id = JoinId(self.joins.next_id);
         self.joins.next_id += 1;
         let addrs: BTreeSet<_> = addrs.into_iter().collect();
-        self.joins.pending.insert(id, OperatorJoin { outstanding: addrs.len(), ended: Vec::new() });
+        self.joins.pending.insert(
+            id,
+            OperatorJoin {
+                outstanding: addrs.len(),
+                ended: Vec::new(),
+            },
+        );
         self.add_operator_addrs(&addrs, now);
         for to in addrs {
             out.push(Action::Dial {
@@ -191,10 +200,15 @@ impl JoinState {
     }
 
     fn add_operator_addrs(&mut self, addrs: &BTreeSet<SocketAddr>, now: Instant) {
-        self.operator_addrs.extend(addrs.iter().map(|addr| (*addr, now)));
+        self.operator_addrs
+            .extend(addrs.iter().map(|addr| (*addr, now)));
         let too_many = self.operator_addrs.len().saturating_sub(MAX_OPERATOR_ADDRS);
         if too_many > 0 {
-            let mut oldest: Vec<_> = self.operator_addrs.iter().map(|(addr, at)| (*at, *addr)).collect();
+            let mut oldest: Vec<_> = self
+                .operator_addrs
+                .iter()
+                .map(|(addr, at)| (*at, *addr))
+                .collect();
             oldest.sort_unstable();
             for (_, addr) in &oldest[..too_many] {
                 self.operator_addrs.remove(addr);
@@ -204,7 +218,8 @@ impl JoinState {
 
     /// Removes operator-supplied addresses that have not responded within `OPERATOR_ADDR_TTL`.
     fn expire_operator_addrs(&mut self, now: Instant) {
-        self.operator_addrs.retain(|_, at| now.saturating_duration_since(*at) < OPERATOR_ADDR_TTL);
+        self.operator_addrs
+            .retain(|_, at| now.saturating_duration_since(*at) < OPERATOR_ADDR_TTL);
     }
 
     /// Records the result for one address of an operator's join request.
@@ -223,7 +238,11 @@ impl JoinState {
     }
 
     fn finish_join(&mut self, id: JoinId, out: &mut Vec<Action>) {
-        if self.joins.pending.get(&id).is_some_and(|join| join.outstanding == 0)
+        if self
+            .joins
+            .pending
+            .get(&id)
+            .is_some_and(|join| join.outstanding == 0)
             && let Some(join) = self.joins.pending.remove(&id)
         {
             out.push(Action::Emit(Event::JoinEnded(id, join.ended)));
@@ -247,18 +266,32 @@ impl JoinState {
     /// Returns true if the state may be sent to `addr` without an identity query. An alias is always asked, because the
     /// node behind it is usually known already.
     pub(super) fn needs_no_identity(&self, addr: SocketAddr, context: &GossipContext<'_>) -> bool {
-        !self.is_alias(addr) && self.introductions.introduces_anyone_at(addr, self.source_of(addr), context)
+        !self.is_alias(addr)
+            && self
+                .introductions
+                .introduces_anyone_at(addr, self.source_of(addr), context)
     }
 
     /// See [`Introductions::accept`].
-    pub(super) fn accept(&mut self, addr: SocketAddr, id: NodeId, context: &GossipContext<'_>) -> bool {
-        self.introductions.accept(addr, self.source_of(addr), id, context)
+    pub(super) fn accept(
+        &mut self,
+        addr: SocketAddr,
+        id: NodeId,
+        context: &GossipContext<'_>,
+    ) -> bool {
+        self.introductions
+            .accept(addr, self.source_of(addr), id, context)
     }
 
     /// Returns true if `state`, from an agent that does not check whom it dials, must be declined.
-    pub(super) fn is_misaddressed(&mut self, state: &SharedState, context: &GossipContext<'_>) -> bool {
+    pub(super) fn is_misaddressed(
+        &mut self,
+        state: &SharedState,
+        context: &GossipContext<'_>,
+    ) -> bool {
         let has_seeds = self.seeds.iter().any(|addr| !self.is_own(*addr));
-        self.introductions.is_misaddressed(state, has_seeds, context)
+        self.introductions
+            .is_misaddressed(state, has_seeds, context)
             && !self.older_callers.accept(state, &self.seeds, context)
     }
 
@@ -321,8 +354,17 @@ impl JoinState {
         if self.seeds.contains(&addr) && self.other_cluster.insert(addr) {
             // That cluster probably has more seeds in the list, and each delays the bootstrap until it has been
             // dialled.
-            let unanswered = self.seeds.iter().copied().filter(|seed| !self.has_answered(*seed));
-            out.extend(unanswered.sample(rng, TARGET_SEEDS).into_iter().map(Action::exchange));
+            let unanswered = self
+                .seeds
+                .iter()
+                .copied()
+                .filter(|seed| !self.has_answered(*seed));
+            out.extend(
+                unanswered
+                    .sample(rng, TARGET_SEEDS)
+                    .into_iter()
+                    .map(Action::exchange),
+            );
         }
     }
 
@@ -341,7 +383,8 @@ impl JoinState {
         if let Some(mismatch) = mismatch
             && addr != self.own
         {
-            self.protocol_checks.record_mismatch(addr, mismatch, is_seed, now);
+            self.protocol_checks
+                .record_mismatch(addr, mismatch, is_seed, now);
         }
     }
 
@@ -354,9 +397,14 @@ impl JoinState {
         out: &mut Vec<Action>,
     ) -> ProtocolCheckResults {
         let unchecked = self.protocol_checks.await_dials(due);
-        let to_dial = unchecked.iter().filter(|seed| !is_alone || self.protocol_checks.was_dialled(**seed));
+        let to_dial = unchecked
+            .iter()
+            .filter(|seed| !is_alone || self.protocol_checks.was_dialled(**seed));
         out.extend(to_dial.copied().map(Action::exchange));
-        ProtocolCheckResults { incompatible: self.protocol_checks.incompatible().collect(), unchecked }
+        ProtocolCheckResults {
+            incompatible: self.protocol_checks.incompatible().collect(),
+            unchecked,
+        }
     }
 
     /// True if the results of the protocol version checks have changed since this was last called.
@@ -377,7 +425,10 @@ impl JoinState {
         out: &mut Vec<Action>,
     ) {
         self.expire_operator_addrs(context.now);
-        let failed = context.members.failed(context.me().id).map(|peer| peer.addr());
+        let failed = context
+            .members
+            .failed(context.me().id)
+            .map(|peer| peer.addr());
         if self.try_begin_round(failed, rng) {
             if let Some(round) = self.round.as_mut().filter(|_| needs_one_seed(context)) {
                 round.batch_size = 1;
@@ -386,7 +437,10 @@ impl JoinState {
         }
         if self.try_reserve_round() {
             let wait = context.timing.join_backoff.wait(self.failed_rounds, rng);
-            out.push(Action::ScheduleAfter(TimerDelay::Exactly(wait), TimerEvent::JoinRound));
+            out.push(Action::ScheduleAfter(
+                TimerDelay::Exactly(wait),
+                TimerEvent::JoinRound,
+            ));
         }
     }
 
@@ -394,12 +448,28 @@ impl JoinState {
     ///
     /// If an earlier attempt over a long address list is still running, adds any new addresses to it and returns false.
     /// Such an attempt takes minutes if no host responds, so restarting it would never reach the last addresses.
-    fn try_begin_round(&mut self, failed: impl Iterator<Item = SocketAddr>, rng: &mut StdRng) -> bool {
-        let known = self.seeds.iter().chain(self.operator_addrs.keys()).chain(&self.cached).copied();
+    fn try_begin_round(
+        &mut self,
+        failed: impl Iterator<Item = SocketAddr>,
+        rng: &mut StdRng,
+    ) -> bool {
+        let known = self
+            .seeds
+            .iter()
+            .chain(self.operator_addrs.keys())
+            .chain(&self.cached)
+            .copied();
         // An alias of this node is left to `heal`, which dials less often.
-        let all: BTreeSet<_> = known.chain(failed).filter(|addr| !self.is_own(*addr)).collect();
+        let all: BTreeSet<_> = known
+            .chain(failed)
+            .filter(|addr| !self.is_own(*addr))
+            .collect();
         self.failed_rounds = self.failed_rounds.saturating_add(1);
-        if let Some(JoinAttempt { all_addrs: Some(of), waiting, .. }) = &mut self.round
+        if let Some(JoinAttempt {
+            all_addrs: Some(of),
+            waiting,
+            ..
+        }) = &mut self.round
             && !waiting.is_empty()
         {
             waiting.retain(|addr| all.contains(addr));
@@ -416,7 +486,12 @@ impl JoinState {
             // Dial addresses that have had an agent first, because they are more likely to have one now.
             waiting.sort_by_key(|addr| self.cached.contains(addr) || self.answered.contains(addr));
         }
-        self.round = Some(JoinAttempt { all_addrs: long, waiting, reached: 0, batch_size: TARGET_SEEDS });
+        self.round = Some(JoinAttempt {
+            all_addrs: long,
+            waiting,
+            reached: 0,
+            batch_size: TARGET_SEEDS,
+        });
         true
     }
 
@@ -429,7 +504,11 @@ impl JoinState {
     }
 
     /// Schedules a join round immediately, because the SWIM engine has no active members left.
-    pub(super) fn schedule_round_now(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn schedule_round_now(
+        &mut self,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
         if self.try_reserve_round() {
             out.push(Action::ScheduleAt(context.now, TimerEvent::JoinRound));
         }
@@ -443,15 +522,27 @@ impl JoinState {
     /// Dials the round's next batch of addresses and schedules the following batch. Does nothing if the round has
     /// finished.
     pub(super) fn dial_next_batch(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) {
-        if let Some(round) = self.round.as_mut().filter(|it| it.reached > 0 && needs_one_seed(context)) {
+        if let Some(round) = self
+            .round
+            .as_mut()
+            .filter(|it| it.reached > 0 && needs_one_seed(context))
+        {
             // A seed that is a member would only send the same list again.
-            let (members, before) =
-                (BTreeSet::from_iter(context.members.active().map(|it| it.addr())), round.waiting.len());
+            let (members, before) = (
+                BTreeSet::from_iter(context.members.active().map(|it| it.addr())),
+                round.waiting.len(),
+            );
             round.waiting.retain(|addr| !members.contains(addr));
             round.reached += before - round.waiting.len();
         }
-        let Some(addrs) = self.next_batch() else { return };
-        let ask = |to| Action::Dial { to, question: OutboundRequest::State, purpose: DialPurpose::JoinRound };
+        let Some(addrs) = self.next_batch() else {
+            return;
+        };
+        let ask = |to| Action::Dial {
+            to,
+            question: OutboundRequest::State,
+            purpose: DialPurpose::JoinRound,
+        };
         out.extend(addrs.into_iter().map(ask));
         out.push(Action::ScheduleAfter(
             TimerDelay::Exactly(context.timing.widen_after),
@@ -488,12 +579,21 @@ impl JoinState {
     /// Tries to heal a network partition by dialling at most one failed member, or one seed that is not a member. A
     /// failed member may have recovered, and such a seed may belong to a part of the cluster that this node has not
     /// met.
-    pub(super) fn heal(&mut self, context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
+    pub(super) fn heal(
+        &mut self,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
         self.expire_operator_addrs(context.now);
-        self.operator_addrs.retain(|addr, _| !context.swim.members().any(|peer| peer.addr() == *addr));
+        self.operator_addrs
+            .retain(|addr, _| !context.swim.members().any(|peer| peer.addr() == *addr));
         self.protocol_checks.expire(&self.seeds, context);
         let active = context.swim.members().map(|peer| peer.addr());
-        let failed = context.members.failed(context.me().id).map(|peer| peer.addr());
+        let failed = context
+            .members
+            .failed(context.me().id)
+            .map(|peer| peer.addr());
         if let Some(to) = self.choose_missing(active, failed, rng)
             && !self.introductions.has_unknown_node_at(to, context)
         {
@@ -504,7 +604,12 @@ impl JoinState {
 
     /// Dials a few of the seeds that a provider has just returned and that are not members. The random choice in
     /// [`Self::heal`] is not enough, because this node may be the only one of thousands that knows the address.
-    fn dial_listed_seeds(&mut self, context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
+    fn dial_listed_seeds(
+        &mut self,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
         // The join rounds of a node that is alone cover all seeds.
         if self.undialled.is_empty() || context.swim.is_alone() {
             return;
@@ -515,7 +620,12 @@ impl JoinState {
             self.undialled.remove(&member.addr());
         }
 
-        for addr in self.undialled.iter().copied().sample(rng, LISTED_DIALS_PER_PERIOD) {
+        for addr in self
+            .undialled
+            .iter()
+            .copied()
+            .sample(rng, LISTED_DIALS_PER_PERIOD)
+        {
             self.undialled.remove(&addr);
             out.push(Action::exchange(addr));
         }
@@ -530,7 +640,12 @@ impl JoinState {
         failed: impl Iterator<Item = SocketAddr>,
         rng: &mut StdRng,
     ) -> Option<SocketAddr> {
-        let mut missing: BTreeSet<_> = self.seeds.iter().chain(self.operator_addrs.keys()).copied().collect();
+        let mut missing: BTreeSet<_> = self
+            .seeds
+            .iter()
+            .chain(self.operator_addrs.keys())
+            .copied()
+            .collect();
         // Remove members from the seed set instead of collecting them: there are usually far more members than seeds.
         let mut count = 0;
         for addr in active {
@@ -553,7 +668,10 @@ impl JoinState {
 
 /// Returns true for an observer, which tries one seed first. A server must meet the others, and any rival cluster, at once.
 fn needs_one_seed(context: &GossipContext<'_>) -> bool {
-    context.members.record(&context.me().id).is_some_and(|own| own.metadata().role == Role::Observer)
+    context
+        .members
+        .record(&context.me().id)
+        .is_some_and(|own| own.metadata().role == Role::Observer)
 }
 
 /// The result of one dial in a join round.
@@ -588,8 +706,14 @@ mod tests {
         let first = joining.next_batch().unwrap();
         assert_eq!(first.len(), 3);
         assert!(!first.contains(&addr(1)), "a node never dials itself");
-        let sizes: Vec<_> = (0..4).map(|_| joining.next_batch().unwrap().len()).collect();
-        assert_eq!(sizes, [6, 12, 24, 5], "fifty addresses are dialled in five steps");
+        let sizes: Vec<_> = (0..4)
+            .map(|_| joining.next_batch().unwrap().len())
+            .collect();
+        assert_eq!(
+            sizes,
+            [6, 12, 24, 5],
+            "fifty addresses are dialled in five steps"
+        );
 
         joining.try_begin_round(std::iter::empty(), &mut rng);
         joining.next_batch();
@@ -621,7 +745,10 @@ mod tests {
                 );
             }
         }
-        assert!(dialled[..TARGET_SEEDS].contains(&addr(77)), "a cached member is dialled first");
+        assert!(
+            dialled[..TARGET_SEEDS].contains(&addr(77)),
+            "a cached member is dialled first"
+        );
         let every: BTreeSet<_> = dialled.iter().copied().collect();
         assert_eq!(every.len(), dialled.len(), "an address was dialled twice");
         assert!((3..=20_002).all(|port| every.contains(&addr(port))));
@@ -633,10 +760,15 @@ mod tests {
         let joining = JoinState::new(addr(1), vec![]);
         let dials = (0..10_000)
             .filter(|_| {
-                joining.choose_missing((1..=100).map(addr), [addr(999)].into_iter(), &mut rng).is_some()
+                joining
+                    .choose_missing((1..=100).map(addr), [addr(999)].into_iter(), &mut rng)
+                    .is_some()
             })
             .count();
-        assert!((80..120).contains(&dials), "{dials} of 10,000, expected one in a hundred");
+        assert!(
+            (80..120).contains(&dials),
+            "{dials} of 10,000, expected one in a hundred"
+        );
     }
 
     #[test]
@@ -644,15 +776,20 @@ mod tests {
         let (mut joining, mut out) = (JoinState::new(addr(1), vec![]), vec![]);
         let id = joining.join([addr(2), addr(3), addr(2)], start(), &mut out);
         let dialled: Vec<_> = out.iter().map(|action| format!("{action:?}")).collect();
-        let ask =
-            |port| format!("Dial {{ to: 10.0.0.1:{port}, question: State, purpose: OperatorJoin({id:?}) }}");
+        let ask = |port| {
+            format!(
+                "Dial {{ to: 10.0.0.1:{port}, question: State, purpose: OperatorJoin({id:?}) }}"
+            )
+        };
         assert_eq!(dialled, [ask(2), ask(3)]);
         out.clear();
         joining.end_operator_dial(id, addr(2), Ok(()), &mut out);
         assert!(out.is_empty());
         joining.end_operator_dial(id, addr(3), Err("silent".to_owned()), &mut out);
         let ended = vec![(addr(2), None), (addr(3), Some("silent".to_owned()))];
-        assert!(matches!(&out[..], [Action::Emit(Event::JoinEnded(of, how))] if *of == id && *how == ended));
+        assert!(
+            matches!(&out[..], [Action::Emit(Event::JoinEnded(of, how))] if *of == id && *how == ended)
+        );
     }
 
     #[test]
@@ -665,7 +802,11 @@ mod tests {
             out.len()
         };
         let planned: Vec<_> = (0..5).map(|_| plan(&mut joining)).collect();
-        assert_eq!(planned, [1, 1, 1, 0, 0], "one round is scheduled at startup");
+        assert_eq!(
+            planned,
+            [1, 1, 1, 0, 0],
+            "one round is scheduled at startup"
+        );
         joining.on_round_timer();
         assert_eq!(plan(&mut joining), 1);
     }
@@ -680,7 +821,14 @@ mod tests {
         for seed in 0..50 {
             let mut out = vec![];
             joining.heal(&view.context(), &mut StdRng::seed_from_u64(seed), &mut out);
-            let [Action::Dial { to, purpose: DialPurpose::Exchange, .. }] = &out[..] else {
+            let [
+                Action::Dial {
+                    to,
+                    purpose: DialPurpose::Exchange,
+                    ..
+                },
+            ] = &out[..]
+            else {
                 panic!("{out:?}")
             };
             dialled.insert(*to);

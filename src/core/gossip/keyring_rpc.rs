@@ -50,7 +50,10 @@ impl KeyringRpc {
 
     /// Returns the key ids in `keyring` together with this node's last keyring error.
     pub(super) fn state(&self, keyring: &Keyring) -> KeyState {
-        KeyState { keys: keyring.ids().collect(), trouble: self.error.clone() }
+        KeyState {
+            keys: keyring.ids().collect(),
+            trouble: self.error.clone(),
+        }
     }
 
     /// Queries the keyring of every member that has not left and, if `change` is given, asks them and this node to
@@ -65,8 +68,16 @@ impl KeyringRpc {
         let id = KeysId(self.next_id);
         self.next_id += 1;
         let members = context.swim.states().map(|member| member.peer);
-        let members: Vec<_> = members.filter(|peer| !context.members.has_left(peer)).collect();
-        self.pending.insert(id, PendingKeyRequest { outstanding: members.len(), responses: Vec::new() });
+        let members: Vec<_> = members
+            .filter(|peer| !context.members.has_left(peer))
+            .collect();
+        self.pending.insert(
+            id,
+            PendingKeyRequest {
+                outstanding: members.len(),
+                responses: Vec::new(),
+            },
+        );
         for peer in members {
             let request = OutboundRequest::Ready(Request::Keys(KeyRequest::new(change.as_ref())));
             out.push(Action::Dial {
@@ -120,11 +131,21 @@ impl KeyringRpc {
     }
 
     fn finish(&mut self, id: KeysId, own: Option<&Keyring>, me: &Peer, out: &mut Vec<Action>) {
-        if self.pending.get(&id).is_some_and(|request| request.outstanding == 0)
-            && let Some(PendingKeyRequest { responses: mut answers, .. }) = self.pending.remove(&id)
+        if self
+            .pending
+            .get(&id)
+            .is_some_and(|request| request.outstanding == 0)
+            && let Some(PendingKeyRequest {
+                responses: mut answers,
+                ..
+            }) = self.pending.remove(&id)
         {
             if let Some(own) = own {
-                answers.push(MemberKeys { id: me.id, addr: me.addr(), state: Ok(self.state(own)) });
+                answers.push(MemberKeys {
+                    id: me.id,
+                    addr: me.addr(),
+                    state: Ok(self.state(own)),
+                });
             }
             out.push(Action::Emit(Event::KeysAnswered(id, answers)));
         }
@@ -137,7 +158,11 @@ pub(super) fn decode_response(
     addr: SocketAddr,
     answer: Result<OpenedPacket<'_>, String>,
 ) -> MemberKeys {
-    MemberKeys { id, addr, state: answer.and_then(|opened| read_state(&opened)) }
+    MemberKeys {
+        id,
+        addr,
+        state: answer.and_then(|opened| read_state(&opened)),
+    }
 }
 
 fn read_state(opened: &OpenedPacket<'_>) -> Result<KeyState, String> {
@@ -147,9 +172,12 @@ fn read_state(opened: &OpenedPacket<'_>) -> Result<KeyState, String> {
     match cbor::read(&opened.payload).map_err(|error| error.to_string())? {
         Reply::Keys(keys) => Ok(keys.read()),
         Reply::Declined => Err(super::encoding::tcp_messages::DECLINED_ERROR.to_owned()),
-        Reply::State(_) | Reply::Same | Reply::Ack | Reply::Swim(_) | Reply::Differ(..) | Reply::Proof(_) => {
-            Err(WireError::Foreign.to_string())
-        }
+        Reply::State(_)
+        | Reply::Same
+        | Reply::Ack
+        | Reply::Swim(_)
+        | Reply::Differ(..)
+        | Reply::Proof(_) => Err(WireError::Foreign.to_string()),
     }
 }
 
@@ -167,7 +195,9 @@ mod tests {
 
     fn answered(out: &[Action]) -> Option<usize> {
         out.iter().find_map(|action| {
-            let Action::Emit(Event::KeysAnswered(_, answers)) = action else { return None };
+            let Action::Emit(Event::KeysAnswered(_, answers)) = action else {
+                return None;
+            };
             Some(answers.len())
         })
     }
@@ -179,10 +209,17 @@ mod tests {
         let (mut keyrings, own, mut out) = (KeyringRpc::default(), keyring(), vec![]);
         let change = KeyChange::Use(own.sending().id());
         let id = keyrings.request_all(Some(change), &own, &view.context(), &mut out);
-        let [Action::Dial { to, purpose, .. }, Action::Emit(Event::ChangeKeys(_))] = &out[..] else {
+        let [
+            Action::Dial { to, purpose, .. },
+            Action::Emit(Event::ChangeKeys(_)),
+        ] = &out[..]
+        else {
             panic!("{out:?}")
         };
-        assert_eq!((*to, *purpose), (peer(2).addr(), DialPurpose::Keys(id, peer(2).id)));
+        assert_eq!(
+            (*to, *purpose),
+            (peer(2).addr(), DialPurpose::Keys(id, peer(2).id))
+        );
         let mut out = vec![];
         let answer = decode_response(peer(2).id, peer(2).addr(), Err("unreachable".to_owned()));
         keyrings.end(id, answer, Some(&own), &peer(1), &mut out);
@@ -197,7 +234,10 @@ mod tests {
         let mut out = vec![];
         let change = KeyRequest::new(Some(&KeyChange::Remove(own.sending().id())));
         keyrings.answer(&change, &own, &mut out);
-        assert!(matches!(out[..], [Action::Emit(Event::ChangeKeys(KeyChange::Remove(_)))]));
+        assert!(matches!(
+            out[..],
+            [Action::Emit(Event::ChangeKeys(KeyChange::Remove(_)))]
+        ));
         assert_eq!(keyrings.state(&own).trouble, None);
     }
 }

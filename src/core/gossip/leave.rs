@@ -26,13 +26,21 @@ const MAX_DIRECT_RECIPIENTS: usize = 128;
 
 /// Sends the leave message directly to up to `MAX_DIRECT_RECIPIENTS` randomly chosen members.
 pub(super) fn send_directly(context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
-    let recipients: Vec<SocketAddr> =
-        context.swim.members().map(Peer::addr).sample(rng, MAX_DIRECT_RECIPIENTS);
+    let recipients: Vec<SocketAddr> = context
+        .swim
+        .members()
+        .map(Peer::addr)
+        .sample(rng, MAX_DIRECT_RECIPIENTS);
     out.push(Action::SendLeave(recipients));
 }
 
 /// Gossips the leave message for one more round, or emits `Event::Left` if all rounds are done or no members remain.
-pub(super) fn run_round(round: u8, context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
+pub(super) fn run_round(
+    round: u8,
+    context: &GossipContext<'_>,
+    rng: &mut StdRng,
+    out: &mut Vec<Action>,
+) {
     if round >= LEAVE_ROUNDS || context.others() == 0 {
         return out.push(Action::Emit(Event::Left));
     }

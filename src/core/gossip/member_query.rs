@@ -60,9 +60,17 @@ pub struct RemoteMembers {
 
 impl MemberQuery {
     /// Creates a client at `addr`. `id` must not belong to any node.
-    pub fn new(cluster: ClusterName, encryption: Option<Encryption>, id: NodeId, addr: SocketAddr) -> Self {
+    pub fn new(
+        cluster: ClusterName,
+        encryption: Option<Encryption>,
+        id: NodeId,
+        addr: SocketAddr,
+    ) -> Self {
         // The secret protects only datagrams, and none are exchanged.
-        Self { link: Link::new(Wire::new(cluster, encryption), 0), sender: Peer::new(id, addr, Epoch(1), 0) }
+        Self {
+            link: Link::new(Wire::new(cluster, encryption), 0),
+            sender: Peer::new(id, addr, Epoch(1), 0),
+        }
     }
 
     /// Returns the filter for large replies.
@@ -72,7 +80,8 @@ impl MemberQuery {
 
     /// Queues a request to `to`.
     pub fn ask(&mut self, to: SocketAddr) {
-        self.link.queue_request(to, DialPurpose::Exchange, DialContent::State);
+        self.link
+            .queue_request(to, DialPurpose::Exchange, DialContent::State);
     }
 
     /// Returns the next connection to open.
@@ -82,7 +91,10 @@ impl MemberQuery {
             return Some(self.link.open_retry(&waiting, again));
         }
         let state = SharedState::empty(self.sender);
-        Some(self.link.open_stream(&waiting, cbor::write(&Request::Exchange(state.encode()))))
+        Some(
+            self.link
+                .open_stream(&waiting, cbor::write(&Request::Exchange(state.encode()))),
+        )
     }
 
     /// Handles the result of a dial. Returns `None` if the request is being retried.
@@ -93,22 +105,37 @@ impl MemberQuery {
         now: Instant,
     ) -> Option<(SocketAddr, QueryAnswer)> {
         let ended = self.link.end(exchange, reply, now)?;
-        let answer = match ended.response.ok().and_then(|opened| self.decode(&opened.payload)) {
+        let answer = match ended
+            .response
+            .ok()
+            .and_then(|opened| self.decode(&opened.payload))
+        {
             Some(members) => QueryAnswer::Members(members),
             None if ended.is_other_cluster => QueryAnswer::OtherCluster,
-            None if matches!(ended.failure, None | Some(DialError::Closed)) => QueryAnswer::Unidentified,
+            None if matches!(ended.failure, None | Some(DialError::Closed)) => {
+                QueryAnswer::Unidentified
+            }
             None => QueryAnswer::Silent,
         };
         Some((ended.to, answer))
     }
 
     fn decode(&self, payload: &[u8]) -> Option<RemoteMembers> {
-        let Reply::State(state) = cbor::read(payload).ok()? else { return None };
+        let Reply::State(state) = cbor::read(payload).ok()? else {
+            return None;
+        };
         let verifier = RecordVerifier::new(self.link.wire().cluster().clone(), Record::read);
-        let state = SharedState::decode(state, |_| true, |_| false, self.sender.id, &verifier).ok()?;
-        let own = state.records.iter().find(|record| record.owner() == state.sender.id);
+        let state =
+            SharedState::decode(state, |_| true, |_| false, self.sender.id, &verifier).ok()?;
+        let own = state
+            .records
+            .iter()
+            .find(|record| record.owner() == state.sender.id);
         let has_contact = state.strength.recent_contacts > 1;
-        let members = state.members.iter().map(|it| (it.peer, has_contact && it.status == SwimStatus::Alive));
+        let members = state
+            .members
+            .iter()
+            .map(|it| (it.peer, has_contact && it.status == SwimStatus::Alive));
         Some(RemoteMembers {
             agent: state.sender,
             name: own.map(|record| record.metadata().name.clone()),

@@ -115,7 +115,12 @@ impl MemberTable {
 
     /// Synchronises every entry with foca and counts those that were stale. Any stale entry indicates a bug in the
     /// agent.
-    pub(super) fn audit(&mut self, swim: &FocaAdapter, own: MemberStatus, now: Instant) -> RefreshResult {
+    pub(super) fn audit(
+        &mut self,
+        swim: &FocaAdapter,
+        own: MemberStatus,
+        now: Instant,
+    ) -> RefreshResult {
         let refreshed = self.refresh_all(swim, own, now);
         if refreshed.differing > 0 {
             self.stale_entries += refreshed.differing as u64;
@@ -127,7 +132,12 @@ impl MemberTable {
         refreshed
     }
 
-    fn refresh_all(&mut self, swim: &FocaAdapter, own: MemberStatus, now: Instant) -> RefreshResult {
+    fn refresh_all(
+        &mut self,
+        swim: &FocaAdapter,
+        own: MemberStatus,
+        now: Instant,
+    ) -> RefreshResult {
         let seen = self.observe(|_| true, swim, own, now);
         let mut refreshed = self.upsert(&seen);
         if seen.len() < self.entries.len() {
@@ -149,14 +159,20 @@ impl MemberTable {
         now: Instant,
     ) -> RefreshResult {
         // A datagram usually updates one or two members, for which a linear scan costs half as much as a binary search.
-        let among =
-            |id: &NodeId| if ids.len() <= 4 { ids.contains(id) } else { ids.binary_search(id).is_ok() };
+        let among = |id: &NodeId| {
+            if ids.len() <= 4 {
+                ids.contains(id)
+            } else {
+                ids.binary_search(id).is_ok()
+            }
+        };
         let seen = self.observe(among, swim, own, now);
         let mut refreshed = self.upsert(&seen);
         // Few entries are removed at a time, so a linear search for each is cheap enough.
         if seen.len() < ids.len() {
-            let is_gone =
-                |id: &&NodeId| self.entries.contains(id) && !seen.iter().any(|it| it.peer.id == **id);
+            let is_gone = |id: &&NodeId| {
+                self.entries.contains(id) && !seen.iter().any(|it| it.peer.id == **id)
+            };
             refreshed.gone = ids.iter().filter(is_gone).copied().collect();
             self.remove(&refreshed.gone);
         }
@@ -173,10 +189,19 @@ impl MemberTable {
         now: Instant,
     ) -> Vec<MemberSnapshot> {
         let me = swim.me();
-        let others = swim.states().filter(|member| among(&member.peer.id) && member.peer.id != me.id);
-        let mut seen: Vec<_> = others.map(|member| self.snapshot_of(&member, now)).collect();
+        let others = swim
+            .states()
+            .filter(|member| among(&member.peer.id) && member.peer.id != me.id);
+        let mut seen: Vec<_> = others
+            .map(|member| self.snapshot_of(&member, now))
+            .collect();
         if among(&me.id) {
-            seen.push(MemberSnapshot { peer: me, status: own, incarnation: 0, since: now });
+            seen.push(MemberSnapshot {
+                peer: me,
+                status: own,
+                incarnation: 0,
+                since: now,
+            });
         }
         seen
     }
@@ -188,15 +213,27 @@ impl MemberTable {
             SwimStatus::Down if self.has_left(&member.peer) => MemberStatus::Left,
             SwimStatus::Down => MemberStatus::Failed,
         };
-        MemberSnapshot { peer: member.peer, status, incarnation: member.incarnation, since: now }
+        MemberSnapshot {
+            peer: member.peer,
+            status,
+            incarnation: member.incarnation,
+            since: now,
+        }
     }
 
     /// Inserts or updates the entries for the observed members, and returns what changed.
     fn upsert(&mut self, seen: &[MemberSnapshot]) -> RefreshResult {
-        let new: Vec<_> = seen.iter().filter(|snapshot| !self.entries.contains(&snapshot.peer.id)).collect();
+        let new: Vec<_> = seen
+            .iter()
+            .filter(|snapshot| !self.entries.contains(&snapshot.peer.id))
+            .collect();
         self.entries.insert_new(&new);
-        new.iter().for_each(|snapshot| self.record_change(snapshot.peer.id));
-        let mut refreshed = RefreshResult { differing: new.len(), ..RefreshResult::default() };
+        new.iter()
+            .for_each(|snapshot| self.record_change(snapshot.peer.id));
+        let mut refreshed = RefreshResult {
+            differing: new.len(),
+            ..RefreshResult::default()
+        };
         for snapshot in seen {
             if let Some((change, differs)) = self.entries.update(snapshot) {
                 refreshed.changes.push(change);
@@ -218,7 +255,8 @@ impl MemberTable {
 
     /// Records that a member has changed in a way that API clients can see, which increases the member table's version.
     fn record_change(&mut self, id: NodeId) {
-        self.entries.record_change(id, self.records.get(&id).map(Arc::as_ref));
+        self.entries
+            .record_change(id, self.records.get(&id).map(Arc::as_ref));
     }
 
     fn remove(&mut self, gone: &[NodeId]) {
@@ -233,7 +271,9 @@ impl MemberTable {
     /// Returns how long ago `peer` failed or left. Returns zero if it is active, or if the table has no member with
     /// exactly this identity.
     pub(super) fn absent_for(&self, peer: &Peer, now: Instant) -> Duration {
-        self.entries.absent_since(peer).map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
+        self.entries
+            .absent_since(peer)
+            .map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
     }
 
     /// Backdates the time at which a member failed or left to `since`. Returns the member's current gossip identity if
@@ -249,7 +289,8 @@ impl MemberTable {
         let limit = 2 * entries.len() + MIN_NON_MEMBERS;
         if self.records.len() > limit {
             self.records.retain(|id, _| entries.contains(id));
-            self.room.recount(self.records.values().map(|record| &**record));
+            self.room
+                .recount(self.records.values().map(|record| &**record));
         }
         if self.left.len().max(self.proofs.len()) > limit {
             self.left.retain(|id, _| entries.contains(id));
@@ -268,7 +309,9 @@ impl MemberTable {
 
     /// Returns true if this generation (start or rejoin) of the node, or a later one, has sent a leave message.
     pub(super) fn has_left(&self, peer: &Peer) -> bool {
-        self.left.get(&peer.id).is_some_and(|left| left.peer().generation() >= peer.generation())
+        self.left
+            .get(&peer.id)
+            .is_some_and(|left| left.peer().generation() >= peer.generation())
     }
 
     /// Returns the latest leave message from each node.
@@ -279,14 +322,26 @@ impl MemberTable {
     /// Returns true if the node itself has signed the start time and address in `peer`, so that another node cannot
     /// have forged them.
     pub(super) fn is_proven(&self, peer: &Peer) -> bool {
-        self.records.get(&peer.id).is_some_and(|record| record.life().proves(peer))
-            || self.proofs.get(&peer.id).is_some_and(|proof| proof.proves(peer))
+        self.records
+            .get(&peer.id)
+            .is_some_and(|record| record.life().proves(peer))
+            || self
+                .proofs
+                .get(&peer.id)
+                .is_some_and(|proof| proof.proves(peer))
     }
 
     /// Stores a node's signed statement of its start time and address until its metadata arrives.
     pub(super) fn store_proof(&mut self, generation: GenerationProof) {
-        let known = self.records.get(&generation.owner()).map(|record| record.stamp());
-        if self.proofs.get(&generation.owner()).map(GenerationProof::stamp).max(known)
+        let known = self
+            .records
+            .get(&generation.owner())
+            .map(|record| record.stamp());
+        if self
+            .proofs
+            .get(&generation.owner())
+            .map(GenerationProof::stamp)
+            .max(known)
             < Some(generation.stamp())
         {
             self.proofs.insert(generation.owner(), generation);
@@ -303,7 +358,9 @@ impl MemberTable {
     /// Returns true if an operator has removed this generation (start or rejoin) of the node, or a later one, with
     /// `forget`.
     pub(super) fn is_forgotten(&self, peer: &Peer) -> bool {
-        self.forgotten.get(&peer.id).is_some_and(|generation| *generation >= peer.generation())
+        self.forgotten
+            .get(&peer.id)
+            .is_some_and(|generation| *generation >= peer.generation())
     }
 
     /// Records that a message arrived directly from this generation (start or rejoin) of a node.
@@ -329,16 +386,24 @@ impl MemberTable {
 
     /// Returns the time elapsed since the last direct contact with any node, or `None` if there was none.
     pub(super) fn silence(&self, now: Instant) -> Option<Duration> {
-        self.last_contact().map(|at| now.saturating_duration_since(at))
+        self.last_contact()
+            .map(|at| now.saturating_duration_since(at))
     }
 
     /// Returns the liveness state of this specific generation (start or rejoin) of a node.
     pub(super) fn liveness(&self, peer: &Peer) -> MemberLiveness {
-        let Some(entry) = self.entries.get(&peer.id) else { return MemberLiveness::Unknown };
+        let Some(entry) = self.entries.get(&peer.id) else {
+            return MemberLiveness::Unknown;
+        };
         if entry.slot.with_id(peer.id) != *peer {
             return MemberLiveness::OtherGeneration;
         }
-        let MemberTableEntry { status, incarnation, since, .. } = *entry;
+        let MemberTableEntry {
+            status,
+            incarnation,
+            since,
+            ..
+        } = *entry;
         match status {
             MemberStatus::Alive => MemberLiveness::Alive { incarnation },
             MemberStatus::Suspect => MemberLiveness::Suspect { incarnation, since },
@@ -360,12 +425,20 @@ impl MemberTable {
             MemberStatus::Suspect => SwimStatus::Suspect,
             MemberStatus::Failed | MemberStatus::Left => SwimStatus::Down,
         };
-        Some(MemberState::new(entry.slot.with_id(*id), entry.incarnation, state))
+        Some(MemberState::new(
+            entry.slot.with_id(*id),
+            entry.incarnation,
+            state,
+        ))
     }
 
     /// Returns a member's SWIM state, if `peer` is its current identity and it is alive or suspect.
     pub(super) fn active_state(&self, peer: &Peer) -> Option<MemberState> {
-        if self.liveness(peer).is_active() { self.member_state(&peer.id) } else { None }
+        if self.liveness(peer).is_active() {
+            self.member_state(&peer.id)
+        } else {
+            None
+        }
     }
 
     /// Decides what to do with a received membership update about another node: pass it to the SWIM library (foca),
@@ -390,7 +463,11 @@ impl MemberTable {
             MemberLiveness::Unknown => update.status == SwimStatus::Down,
             MemberLiveness::OtherGeneration => false,
         };
-        if repeats { UpdateDisposition::Drop } else { UpdateDisposition::Keep }
+        if repeats {
+            UpdateDisposition::Drop
+        } else {
+            UpdateDisposition::Keep
+        }
     }
 
     /// Returns true if a member has this node id.
@@ -423,8 +500,10 @@ impl MemberTable {
 
     /// Returns the other members that have failed, excluding those that left gracefully.
     pub(super) fn failed(&self, me: NodeId) -> impl Iterator<Item = Peer> {
-        let failed =
-            self.entries.iter().filter(move |(id, entry)| entry.status == MemberStatus::Failed && **id != me);
+        let failed = self
+            .entries
+            .iter()
+            .filter(move |(id, entry)| entry.status == MemberStatus::Failed && **id != me);
         failed.map(|(id, entry)| entry.slot.with_id(*id))
     }
 
@@ -435,7 +514,10 @@ impl MemberTable {
 
     /// Returns the same members as [`Self::active`], each with its datacenter.
     pub(super) fn active_with_datacenters(&self) -> impl Iterator<Item = (Peer, DatacenterKey)> {
-        let active = self.entries.iter().filter(|(_, entry)| entry.status.is_active());
+        let active = self
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.status.is_active());
         active.map(|(id, entry)| (entry.slot.with_id(*id), entry.datacenter))
     }
 
@@ -445,7 +527,10 @@ impl MemberTable {
 
     /// Returns a member's datacenter if it is not this node's.
     pub(super) fn remote_datacenter(&self, id: &NodeId) -> Option<DatacenterKey> {
-        self.entries.get(id).map(|entry| entry.datacenter).filter(|it| it.is_remote_from(self.own_datacenter))
+        self.entries
+            .get(id)
+            .map(|entry| entry.datacenter)
+            .filter(|it| it.is_remote_from(self.own_datacenter))
     }
 
     /// Returns the last direct contact with each node.
@@ -456,7 +541,11 @@ impl MemberTable {
     /// Returns true if version `stamp` of the metadata of node `owner` is newer than the stored one. Always false if
     /// `owner` is this node (`me`), because only this node writes its own metadata.
     pub(super) fn wants_record(&self, me: NodeId, owner: NodeId, stamp: Stamp) -> bool {
-        owner != me && self.records.get(&owner).is_none_or(|known| known.stamp() < stamp)
+        owner != me
+            && self
+                .records
+                .get(&owner)
+                .is_none_or(|known| known.stamp() < stamp)
     }
 
     /// Stores metadata records, as far as the quota allows. Each must be newer than the stored one. Their owners need
@@ -465,13 +554,23 @@ impl MemberTable {
         // Sort so that the newer of two records from the same owner comes last and wins.
         records.sort_unstable_by_key(|record| (record.owner(), record.stamp()));
         records.retain(|record| {
-            self.room.try_reserve(record, self.records.get(&record.owner()).map(|known| &**known))
+            self.room.try_reserve(
+                record,
+                self.records.get(&record.owner()).map(|known| &**known),
+            )
         });
         let owners: Vec<_> = records.iter().map(|record| record.owner()).collect();
-        insert_all(&mut self.records, records.into_iter().map(|record| (record.owner(), record)));
+        insert_all(
+            &mut self.records,
+            records.into_iter().map(|record| (record.owner(), record)),
+        );
         for owner in owners {
             let newest = self.records.get(&owner).map(|record| record.stamp());
-            if self.proofs.get(&owner).is_some_and(|proof| Some(proof.stamp()) <= newest) {
+            if self
+                .proofs
+                .get(&owner)
+                .is_some_and(|proof| Some(proof.stamp()) <= newest)
+            {
                 self.proofs.remove(&owner);
             }
             if self.contains(&owner) {
@@ -540,7 +639,13 @@ impl MemberTable {
     /// Builds the public description of a member. Leaves last contact, round-trip time, reachability and coordinate
     /// unset.
     pub(super) fn describe(&self, id: &NodeId) -> Option<Member> {
-        let MemberTableEntry { slot, status, degraded, since, .. } = *self.entries.get(id)?;
+        let MemberTableEntry {
+            slot,
+            status,
+            degraded,
+            since,
+            ..
+        } = *self.entries.get(id)?;
         let peer = slot.with_id(*id);
         let metadata = self.record(id).map(|record| Arc::clone(record.metadata()));
         Some(Member {
@@ -577,14 +682,30 @@ mod tests {
         view.apply(MemberState::down(peer(4)));
         view.apply(MemberState::down(peer(2)));
         let state = |peer: Peer| view.members.liveness(&peer);
-        assert_eq!(state(peer(1)), MemberLiveness::Alive { incarnation: 0 }, "this node itself");
+        assert_eq!(
+            state(peer(1)),
+            MemberLiveness::Alive { incarnation: 0 },
+            "this node itself"
+        );
         assert_eq!(state(peer(2)), MemberLiveness::Failed);
-        assert_eq!(state(peer(2).with_generation(Epoch(1), 1)), MemberLiveness::OtherGeneration);
-        assert_eq!(state(peer(3)), MemberLiveness::Suspect { incarnation: 0, since: view.now });
+        assert_eq!(
+            state(peer(2).with_generation(Epoch(1), 1)),
+            MemberLiveness::OtherGeneration
+        );
+        assert_eq!(
+            state(peer(3)),
+            MemberLiveness::Suspect {
+                incarnation: 0,
+                since: view.now
+            }
+        );
         assert!(begin < view.now);
         assert_eq!(state(peer(4)), MemberLiveness::Left);
         assert_eq!(state(peer(9)), MemberLiveness::Unknown);
-        assert_eq!(view.members.failed(peer(1).id).collect::<Vec<_>>(), [peer(2)]);
+        assert_eq!(
+            view.members.failed(peer(1).id).collect::<Vec<_>>(),
+            [peer(2)]
+        );
     }
 
     #[test]
@@ -592,14 +713,22 @@ mod tests {
         let mut view = ClusterFixture::of([2, 3]);
         view.suspect(3, 4);
         let classify = |number, incarnation, state| {
-            view.members.classify_update(&MemberState::new(peer(number), incarnation, state))
+            view.members
+                .classify_update(&MemberState::new(peer(number), incarnation, state))
         };
         assert_eq!(classify(2, 0, SwimStatus::Alive), UpdateDisposition::Drop);
         assert_eq!(classify(2, 1, SwimStatus::Alive), UpdateDisposition::Keep);
         assert_eq!(classify(2, 0, SwimStatus::Suspect), UpdateDisposition::Keep);
         assert_eq!(classify(3, 4, SwimStatus::Suspect), UpdateDisposition::Drop);
-        assert_eq!(classify(3, 5, SwimStatus::Alive), UpdateDisposition::Keep, "a refutation");
-        assert_eq!(classify(3, 4, SwimStatus::Down), UpdateDisposition::Declaration);
+        assert_eq!(
+            classify(3, 5, SwimStatus::Alive),
+            UpdateDisposition::Keep,
+            "a refutation"
+        );
+        assert_eq!(
+            classify(3, 4, SwimStatus::Down),
+            UpdateDisposition::Declaration
+        );
         assert_eq!(
             classify(9, 0, SwimStatus::Alive),
             UpdateDisposition::Keep,
@@ -618,9 +747,15 @@ mod tests {
         view.apply(MemberState::down(peer(2)));
         view.advance(Duration::from_secs(7));
         // foca also lists this node's earlier generations, which are not in the view.
-        let absences =
-            [peer(1), peer(2)].map(|identity| (identity.id, view.members.absent_for(&identity, view.now)));
-        assert_eq!(absences, [(peer(1).id, Duration::ZERO), (peer(2).id, Duration::from_secs(7))]);
+        let absences = [peer(1), peer(2)]
+            .map(|identity| (identity.id, view.members.absent_for(&identity, view.now)));
+        assert_eq!(
+            absences,
+            [
+                (peer(1).id, Duration::ZERO),
+                (peer(2).id, Duration::from_secs(7))
+            ]
+        );
     }
 
     #[test]
@@ -634,7 +769,11 @@ mod tests {
         }
         assert_eq!(a.members.digest(), b.members.digest());
         a.suspect(3, 0);
-        assert_eq!(a.members.digest(), b.members.digest(), "suspicions do not affect the digest");
+        assert_eq!(
+            a.members.digest(),
+            b.members.digest(),
+            "suspicions do not affect the digest"
+        );
         a.members.store_records(vec![record(2, 2)]);
         assert_ne!(a.members.digest(), b.members.digest());
     }
@@ -645,10 +784,14 @@ mod tests {
         while view.members.poll_change().is_some() {}
         let index = view.members.index();
         view.suspect(2, 0);
-        assert_eq!((view.members.poll_change(), view.members.poll_change()), (Some(peer(2).id), None));
+        assert_eq!(
+            (view.members.poll_change(), view.members.poll_change()),
+            (Some(peer(2).id), None)
+        );
         assert!(view.members.index() > index);
         let audit = |view: &mut ClusterFixture| {
-            view.members.audit(&view.swim, MemberStatus::Alive, view.now);
+            view.members
+                .audit(&view.swim, MemberStatus::Alive, view.now);
             view.members.stale_entries()
         };
         assert_eq!(audit(&mut view), 0);
@@ -669,6 +812,9 @@ mod tests {
             view.members.prune_non_members();
         }
         assert!(view.members.left().count() <= 2 * 2 + MIN_NON_MEMBERS);
-        assert!(view.members.has_left(&peer(2)), "a member's leave message is kept");
+        assert!(
+            view.members.has_left(&peer(2)),
+            "a member's leave message is kept"
+        );
     }
 }

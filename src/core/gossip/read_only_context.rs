@@ -44,14 +44,19 @@ impl GossipContext<'_> {
     /// Returns true if a member has been heard from recently, and during the current sweep.
     pub(super) fn is_survivor(&self, id: &NodeId) -> bool {
         let is_recent = |at| self.now <= at + self.timing.isolation_timeout();
-        self.sweep_began
-            .is_some_and(|began| self.members.heard(id).is_some_and(|it| it.at > began && is_recent(it.at)))
+        self.sweep_began.is_some_and(|began| {
+            self.members
+                .heard(id)
+                .is_some_and(|it| it.at > began && is_recent(it.at))
+        })
     }
 
     /// Returns the time since this node last heard from any peer, if that is long enough for the node to consider
     /// itself cut off. Otherwise returns `None`.
     pub(super) fn isolated_for(&self) -> Option<Duration> {
-        self.members.silence(self.now).filter(|silence| *silence > self.timing.isolation_timeout())
+        self.members
+            .silence(self.now)
+            .filter(|silence| *silence > self.timing.isolation_timeout())
     }
 }
 

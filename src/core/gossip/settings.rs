@@ -63,7 +63,18 @@ impl Settings {
     /// Builds the components, and returns them with this node's metadata, which has not been published yet.
     pub(super) fn assemble(self, now: Instant) -> (Box<GossipComponents>, Metadata) {
         let me = Peer::new(self.key.id(), self.addr, self.epoch, 0);
-        let Self { cluster, timing, key, former, metadata, cached, encryption, read_record, seed, .. } = self;
+        let Self {
+            cluster,
+            timing,
+            key,
+            former,
+            metadata,
+            cached,
+            encryption,
+            read_record,
+            seed,
+            ..
+        } = self;
         let mut rng = StdRng::seed_from_u64(seed);
         let engine_rng = StdRng::seed_from_u64(rng.random());
         let own = LocalKey::new(key, cluster.clone(), rng.random(), former);

@@ -155,7 +155,13 @@ pub(super) enum Lateness {
 impl GossipTimers {
     /// Creates an empty timer queue that draws jitter from `rng`.
     pub(super) fn new(rng: StdRng, now: Instant) -> Self {
-        Self { queue: TimerEventQueue::default(), rng, last_stall: None, stalls: 0, last_poll: now }
+        Self {
+            queue: TimerEventQueue::default(),
+            rng,
+            last_stall: None,
+            stalls: 0,
+            last_poll: now,
+        }
     }
 
     /// Returns the time of the most recent poll for due timers, for callers that are not passed the current time.
@@ -195,7 +201,11 @@ impl GossipTimers {
 
     /// Returns true if `tick` is scheduled at or before `at`.
     pub(super) fn is_due_by(&self, tick: &TimerEvent, at: Instant) -> bool {
-        self.queue.ticks.iter().take_while(|((due, ..), _)| *due <= at).any(|(_, due)| due == tick)
+        self.queue
+            .ticks
+            .iter()
+            .take_while(|((due, ..), _)| *due <= at)
+            .any(|(_, due)| due == tick)
     }
 
     /// Removes and returns the next timer that is due at `now`.
@@ -214,22 +224,29 @@ impl GossipTimers {
         spread: Duration,
     ) {
         let ticks = self.queue.take(selects);
-        let at = ticks
-            .iter()
-            .map(|(at, _)| *at)
-            .fold(from + self.apply_jitter(TimerDelay::UpTo(spread)), Instant::max);
-        ticks.into_iter().for_each(|(_, tick)| self.queue.schedule(at, tick));
+        let at = ticks.iter().map(|(at, _)| *at).fold(
+            from + self.apply_jitter(TimerDelay::UpTo(spread)),
+            Instant::max,
+        );
+        ticks
+            .into_iter()
+            .for_each(|(_, tick)| self.queue.schedule(at, tick));
     }
 
     /// Moves all timers for which `selects` returns true to `at`, if they are due later. Timers that are due earlier
     /// are left alone, because an overdue timer is how a process pause is detected.
     pub(super) fn bring_forward(&mut self, selects: impl Fn(&TimerEvent) -> bool, at: Instant) {
-        self.queue.take(selects).into_iter().for_each(|(due, tick)| self.queue.schedule(due.min(at), tick));
+        self.queue
+            .take(selects)
+            .into_iter()
+            .for_each(|(due, tick)| self.queue.schedule(due.min(at), tick));
     }
 
     /// Cancels the SWIM engine's timers. A restarted engine schedules its own.
     pub(super) fn cancel_foca_timers(&mut self) {
-        self.queue.ticks.retain(|_, tick| !matches!(tick, TimerEvent::Swim(_)));
+        self.queue
+            .ticks
+            .retain(|_, tick| !matches!(tick, TimerEvent::Swim(_)));
     }
 
     /// Cancels all timers.
@@ -239,7 +256,9 @@ impl GossipTimers {
 
     /// Classifies how overdue the next timer is. A delay above `stall` is recorded as a process pause.
     pub(super) fn check_lateness(&mut self, stall: Duration, now: Instant) -> Lateness {
-        let late = self.next().map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
+        let late = self
+            .next()
+            .map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
         if late > stall {
             self.stalls += 1;
             self.last_stall = Some(now);
@@ -253,7 +272,8 @@ impl GossipTimers {
 
     /// Returns true if a process pause was detected less than `within` ago.
     pub(super) fn has_stalled(&self, within: Duration, now: Instant) -> bool {
-        self.last_stall.is_some_and(|at| now.saturating_duration_since(at) < within)
+        self.last_stall
+            .is_some_and(|at| now.saturating_duration_since(at) < within)
     }
 
     /// Returns the number of process pauses detected since startup.
@@ -272,7 +292,8 @@ struct TimerEventQueue {
 impl TimerEventQueue {
     fn schedule(&mut self, at: Instant, tick: TimerEvent) {
         self.sequence += 1;
-        self.ticks.insert((at, tick.priority(), self.sequence), tick);
+        self.ticks
+            .insert((at, tick.priority(), self.sequence), tick);
     }
 
     fn next(&self) -> Option<Instant> {
@@ -285,7 +306,9 @@ impl TimerEventQueue {
     }
 
     fn take(&mut self, selects: impl Fn(&TimerEvent) -> bool) -> Vec<(Instant, TimerEvent)> {
-        let Some(first) = self.next() else { return Vec::new() };
+        let Some(first) = self.next() else {
+            return Vec::new();
+        };
         self.ticks
             .extract_if(..(first + MOVABLE_WITHIN, 0, 0), |_, tick| selects(tick))
             .map(|((at, ..), tick)| (at, tick))
@@ -299,7 +322,10 @@ mod tests {
 
     use super::*;
 
-    #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "tests need an arbitrary start time"
+    )]
     fn start() -> Instant {
         Instant::now()
     }
@@ -309,7 +335,11 @@ mod tests {
         let start = start();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut timers = GossipTimers::new(StdRng::seed_from_u64(1), start);
-        let (widen, heal, leave) = (TimerEvent::NextJoinBatch, TimerEvent::Heal, TimerEvent::LeaveRound(1));
+        let (widen, heal, leave) = (
+            TimerEvent::NextJoinBatch,
+            TimerEvent::Heal,
+            TimerEvent::LeaveRound(1),
+        );
         for (after, tick) in [(1, &widen), (2, &leave), (3, &heal), (5, &heal)] {
             timers.schedule(at(after), tick.clone());
         }
@@ -323,7 +353,10 @@ mod tests {
         assert_eq!(timers.pop_due(at(5)), None);
         timers.bring_forward(|tick| *tick == heal, at(4));
         timers.bring_forward(|tick| *tick == heal, at(5));
-        assert_eq!([timers.pop_due(at(4)), timers.pop_due(at(4))], [Some(heal.clone()), Some(heal)]);
+        assert_eq!(
+            [timers.pop_due(at(4)), timers.pop_due(at(4))],
+            [Some(heal.clone()), Some(heal)]
+        );
     }
 
     #[test]
@@ -331,14 +364,27 @@ mod tests {
         let start = start();
         let stall = Duration::from_millis(500);
         let mut timers = GossipTimers::new(StdRng::seed_from_u64(1), start);
-        assert_eq!(timers.check_lateness(stall, start + stall * 9), Lateness::OnTime, "nothing is due");
+        assert_eq!(
+            timers.check_lateness(stall, start + stall * 9),
+            Lateness::OnTime,
+            "nothing is due"
+        );
         timers.schedule(start, TimerEvent::Heal);
-        assert_eq!(timers.check_lateness(stall, start + SLOW_THRESHOLD), Lateness::OnTime);
+        assert_eq!(
+            timers.check_lateness(stall, start + SLOW_THRESHOLD),
+            Lateness::OnTime
+        );
         assert_eq!(timers.check_lateness(stall, start + stall), Lateness::Slow);
         assert!(!timers.has_stalled(stall, start + stall));
         let paused = start + stall * 2;
-        assert_eq!(timers.check_lateness(stall, paused), Lateness::Paused(stall * 2));
-        assert!(timers.has_stalled(stall, paused + stall / 2) && !timers.has_stalled(stall, paused + stall));
+        assert_eq!(
+            timers.check_lateness(stall, paused),
+            Lateness::Paused(stall * 2)
+        );
+        assert!(
+            timers.has_stalled(stall, paused + stall / 2)
+                && !timers.has_stalled(stall, paused + stall)
+        );
         assert_eq!(timers.stalls(), 1);
     }
 }

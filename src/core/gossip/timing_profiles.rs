@@ -127,7 +127,11 @@ impl Timing {
 pub(super) fn transmissions(size: usize) -> NonZeroU8 {
     let size = f64::from(u32::try_from(size.max(30)).unwrap_or(u32::MAX));
     // At most 2 ln 2^32 + 5 = 50.
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "between 12 and 50")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "between 12 and 50"
+    )]
     let count = (2.0 * size.ln() + 5.0).ceil() as u8;
     NonZeroU8::new(count).unwrap_or(NonZeroU8::MIN)
 }
@@ -139,7 +143,10 @@ mod tests {
     #[test]
     fn retransmissions_grow_with_cluster_size() {
         let count = |size| transmissions(size).get();
-        assert_eq!([count(1), count(3), count(10), count(100), count(1_000)], [12, 12, 12, 15, 19]);
+        assert_eq!(
+            [count(1), count(3), count(10), count(100), count(1_000)],
+            [12, 12, 12, 15, 19]
+        );
     }
 
     #[test]

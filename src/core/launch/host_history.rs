@@ -126,7 +126,10 @@ impl Disk {
 impl HostHistory {
     /// Records a report from `exec` and the agent's current check of the disk. Returns the response to `exec`.
     pub fn handle_report(&mut self, mut report: Report, mut disk: Disk, now: Instant) -> Disk {
-        let recent = self.refused.take().filter(|(at, _)| now - *at < REFUSAL_TTL);
+        let recent = self
+            .refused
+            .take()
+            .filter(|(at, _)| now - *at < REFUSAL_TTL);
         self.refused = disk.refusal.map(|it| (now, it)).or(recent);
         disk.refusal = self.refused.clone().map(|(_, it)| it);
         if report.is_exiting {
@@ -135,21 +138,43 @@ impl HostHistory {
             retried.get_or_insert(now);
         }
         if disk.volume.is_some() {
-            (report, self.restarts) = (Report { obstacle: disk.volume.clone(), ..Report::default() }, None);
+            (report, self.restarts) = (
+                Report {
+                    obstacle: disk.volume.clone(),
+                    ..Report::default()
+                },
+                None,
+            );
         } else if disk.refusal.is_some() {
-            let own = if report.stage.is_starting() { None } else { report.obstacle };
-            report = Report { stage: LaunchStage::Waiting, obstacle: own.or(disk.refusal.clone()), ..report };
+            let own = if report.stage.is_starting() {
+                None
+            } else {
+                report.obstacle
+            };
+            report = Report {
+                stage: LaunchStage::Waiting,
+                obstacle: own.or(disk.refusal.clone()),
+                ..report
+            };
         } else if report.stage == LaunchStage::Unreadable {
             // An earlier `exec` sends no detail.
-            report
-                .obstacle
-                .get_or_insert(ObstacleKind::DataUnreadable.because("cannot read the server's data"));
+            report.obstacle.get_or_insert(
+                ObstacleKind::DataUnreadable.because("cannot read the server's data"),
+            );
             self.restarts = None;
         } else if report.stage.is_starting() {
-            let earlier = self.failed_starts(now).filter(|it| it.report.stage == report.stage);
-            let (count, interval) = earlier.map_or((1, Duration::ZERO), |it| (it.count + 1, now - it.last));
-            self.restarts =
-                Some(Restarts { count, last: now, interval, report: report.clone(), retried: None });
+            let earlier = self
+                .failed_starts(now)
+                .filter(|it| it.report.stage == report.stage);
+            let (count, interval) =
+                earlier.map_or((1, Duration::ZERO), |it| (it.count + 1, now - it.last));
+            self.restarts = Some(Restarts {
+                count,
+                last: now,
+                interval,
+                report: report.clone(),
+                retried: None,
+            });
             report.obstacle = None;
         } else if let Some(starts) = &mut self.restarts {
             starts.retried.get_or_insert(now);
@@ -186,7 +211,8 @@ impl HostHistory {
 
     /// Returns true if `exec` is waiting on data that it cannot read.
     pub fn is_data_unreadable(&self, now: Instant) -> bool {
-        self.launcher(now).is_some_and(|it| it.stage == LaunchStage::Unreadable)
+        self.launcher(now)
+            .is_some_and(|it| it.stage == LaunchStage::Unreadable)
     }
 
     /// Returns the reason why `exec` does not run the server, unless that is the bootstrap decision.
@@ -196,10 +222,19 @@ impl HostHistory {
         if self.up_since.is_some() || is_outdated {
             return None;
         }
-        let exit = self.exit.as_ref().filter(|(_, retried)| retried.is_none_or(|at| now - at < RETRY_TIME));
+        let exit = self
+            .exit
+            .as_ref()
+            .filter(|(_, retried)| retried.is_none_or(|at| now - at < RETRY_TIME));
         let waiting = self.launcher(now).and_then(|it| it.obstacle.as_ref());
-        let version = self.mismatch(now).map(|it| ObstacleKind::IncompatibleVersion.because(it.to_string()));
-        exit.map(|(it, _)| it).or(version.as_ref()).or(waiting).cloned().or_else(|| self.start_failure(now))
+        let version = self
+            .mismatch(now)
+            .map(|it| ObstacleKind::IncompatibleVersion.because(it.to_string()));
+        exit.map(|(it, _)| it)
+            .or(version.as_ref())
+            .or(waiting)
+            .cloned()
+            .or_else(|| self.start_failure(now))
     }
 
     pub fn facts(&self, now: Instant) -> HostFacts {
@@ -224,12 +259,14 @@ impl HostHistory {
     /// Returns the version that `exec` is trying to run, if the cluster does not accept it. That explains a failure, but
     /// prevents no start: a downgrade may have been allowed in the server's own settings.
     pub fn mismatch(&self, now: Instant) -> Option<Mismatch> {
-        self.attempt(now).and_then(|it| Mismatch::of(it.installed_version, it.cluster_version))
+        self.attempt(now)
+            .and_then(|it| Mismatch::of(it.installed_version, it.cluster_version))
     }
 
     /// Returns the current report or, between the starts of a failing server, that of the last start.
     fn attempt(&self, now: Instant) -> Option<&Report> {
-        self.launcher(now).or_else(|| Some(&self.failed_starts(now)?.report))
+        self.launcher(now)
+            .or_else(|| Some(&self.failed_starts(now)?.report))
     }
 
     fn start_failure(&self, now: Instant) -> Option<Obstacle> {
@@ -248,18 +285,26 @@ impl HostHistory {
     }
 
     fn launcher(&self, now: Instant) -> Option<&Report> {
-        self.report.as_ref().filter(|(at, _)| now - *at < REPORT_TTL).map(|(_, report)| report)
+        self.report
+            .as_ref()
+            .filter(|(at, _)| now - *at < REPORT_TTL)
+            .map(|(_, report)| report)
     }
 
     fn failed_starts(&self, now: Instant) -> Option<&Restarts> {
-        let has_stayed_up = self.up_since.is_some_and(|since| now - since >= STAY_UP_TIME);
-        self.restarts.as_ref().filter(|restarts| !has_stayed_up && now - restarts.last < MAX_RESTART_INTERVAL)
+        let has_stayed_up = self
+            .up_since
+            .is_some_and(|since| now - since >= STAY_UP_TIME);
+        self.restarts
+            .as_ref()
+            .filter(|restarts| !has_stayed_up && now - restarts.last < MAX_RESTART_INTERVAL)
     }
 
     /// An overdue start means that somebody has stopped the server.
     fn crash_loop(&self, now: Instant) -> Option<&Restarts> {
-        self.failed_starts(now)
-            .filter(|it| it.count >= CRASH_LOOP_STARTS && now - it.last < 2 * it.interval + RESTART_SLACK)
+        self.failed_starts(now).filter(|it| {
+            it.count >= CRASH_LOOP_STARTS && now - it.last < 2 * it.interval + RESTART_SLACK
+        })
     }
 }
 
@@ -280,7 +325,10 @@ mod tests {
         let step = |second: &u64| {
             let now = origin + Duration::from_secs(*second);
             history.handle_poll(is_up(*second), now);
-            for (report, _) in reports.iter().filter(|(_, seconds)| seconds.contains(second)) {
+            for (report, _) in reports
+                .iter()
+                .filter(|(_, seconds)| seconds.contains(second))
+            {
                 history.handle_report((*report).clone(), Disk::default(), now);
             }
             holds(&history, now)
@@ -293,8 +341,14 @@ mod tests {
         seconds: &[u64],
         is_up: fn(u64) -> bool,
     ) -> Vec<u64> {
-        let report = Report { stage, can_move_data, ..Report::default() };
-        times(&[(&report, seconds)], is_up, |history, now| history.facts(now).can_rebuild)
+        let report = Report {
+            stage,
+            can_move_data,
+            ..Report::default()
+        };
+        times(&[(&report, seconds)], is_up, |history, now| {
+            history.facts(now).can_rebuild
+        })
     }
 
     fn shows(kind: ObstacleKind) -> impl Fn(&HostHistory, Instant) -> bool {
@@ -304,10 +358,21 @@ mod tests {
     #[test]
     fn error_is_shown_until_the_server_responds_or_a_retry_gets_past_it() {
         let (kind, retry) = (ObstacleKind::Refused, Report::default());
-        let exit = Report { obstacle: Some(kind.because("")), is_exiting: true, ..Report::default() };
-        assert_eq!(times(&[(&exit, &[0])], |at| at == 900, shows(kind)), Vec::from_iter(0..900));
+        let exit = Report {
+            obstacle: Some(kind.because("")),
+            is_exiting: true,
+            ..Report::default()
+        };
         assert_eq!(
-            times(&[(&exit, &[0, 12]), (&retry, &[10, 20, 21])], |_| false, shows(kind)),
+            times(&[(&exit, &[0])], |at| at == 900, shows(kind)),
+            Vec::from_iter(0..900)
+        );
+        assert_eq!(
+            times(
+                &[(&exit, &[0, 12]), (&retry, &[10, 20, 21])],
+                |_| false,
+                shows(kind)
+            ),
             Vec::from_iter(0..25)
         );
     }
@@ -316,20 +381,39 @@ mod tests {
     fn lack_of_space_is_blamed_only_in_a_crash_loop() {
         let kind = ObstacleKind::DiskFull;
         for stage in [LaunchStage::StartingEmpty, LaunchStage::StartingOnData] {
-            let start = Report { stage, obstacle: Some(kind.because("")), ..Report::default() };
+            let start = Report {
+                stage,
+                obstacle: Some(kind.because("")),
+                ..Report::default()
+            };
             assert!(times(&[(&start, &[0])], |_| false, shows(kind)).is_empty());
-            assert_eq!(times(&[(&start, &[0, 1, 2, 3])], |at| at >= 9, shows(kind)), Vec::from_iter(2..9));
+            assert_eq!(
+                times(&[(&start, &[0, 1, 2, 3])], |at| at >= 9, shows(kind)),
+                Vec::from_iter(2..9)
+            );
             let then_waits = [(&start, &[0, 1, 2][..]), (&Report::default(), &[3, 4])];
-            assert_eq!(times(&then_waits, |_| false, shows(kind)), Vec::from_iter(2..8));
+            assert_eq!(
+                times(&then_waits, |_| false, shows(kind)),
+                Vec::from_iter(2..8)
+            );
         }
     }
 
     #[test]
     fn crash_loop_lasts_until_a_start_is_overdue_or_succeeds() {
-        assert_eq!(rebuild_times(START, &[0, 1, 2, 3], |_| false), Vec::from_iter(2..20));
+        assert_eq!(
+            rebuild_times(START, &[0, 1, 2, 3], |_| false),
+            Vec::from_iter(2..20)
+        );
         let kubernetes = [0, 1, 12, 33, 74, 155, 316, 617, 918];
-        assert_eq!(rebuild_times(START, &kubernetes, |_| false), Vec::from_iter(12..1338));
-        assert_eq!(rebuild_times(START, &kubernetes, |at| (920..940).contains(&at)), Vec::from_iter(12..930));
+        assert_eq!(
+            rebuild_times(START, &kubernetes, |_| false),
+            Vec::from_iter(12..1338)
+        );
+        assert_eq!(
+            rebuild_times(START, &kubernetes, |at| (920..940).contains(&at)),
+            Vec::from_iter(12..930)
+        );
     }
 
     #[test]
@@ -341,7 +425,10 @@ mod tests {
     #[test]
     fn rebuild_needs_data_that_can_be_moved() {
         let times = |state| rebuild_times(state, &[0, 1, 2], |_| false);
-        assert_eq!(times((LaunchStage::Unreadable, true)), Vec::from_iter(0..17));
+        assert_eq!(
+            times((LaunchStage::Unreadable, true)),
+            Vec::from_iter(0..17)
+        );
         assert!(times((LaunchStage::Unreadable, false)).is_empty());
         assert!(times((LaunchStage::StartingOnData, false)).is_empty());
         assert!(times((LaunchStage::StartingEmpty, true)).is_empty());

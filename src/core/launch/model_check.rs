@@ -50,11 +50,23 @@ fn data_is_never_endangered_and_an_intact_member_starts() {
 #[test]
 fn every_mutant_is_caught() {
     let mutants: [(Mutant, &str); 7] = [
-        (|it| it.disk.iter_mut().for_each(|disk| disk.volume = None), "uses the hidden directory"),
-        (|it| ignore_refusal(it, ObstacleKind::Refused), "starts on unusable data"),
-        (|it| ignore_refusal(it, ObstacleKind::Delayed), "starts on unusable data"),
+        (
+            |it| it.disk.iter_mut().for_each(|disk| disk.volume = None),
+            "uses the hidden directory",
+        ),
+        (
+            |it| ignore_refusal(it, ObstacleKind::Refused),
+            "starts on unusable data",
+        ),
+        (
+            |it| ignore_refusal(it, ObstacleKind::Delayed),
+            "starts on unusable data",
+        ),
         (|it| it.sync = Some(Ok(())), "starts on unusable data"),
-        (|it| it.old_data = Some(Ok(String::new())), "moves data that must stay"),
+        (
+            |it| it.old_data = Some(Ok(String::new())),
+            "moves data that must stay",
+        ),
         (
             |it| {
                 if it.data == Some(Data::Inaccessible) {
@@ -63,19 +75,32 @@ fn every_mutant_is_caught() {
             },
             "moves data that must stay",
         ),
-        (|it| it.permission = Some(Permission::DataIsOld), "keeps an intact member down"),
+        (
+            |it| it.permission = Some(Permission::DataIsOld),
+            "keeps an intact member down",
+        ),
     ];
     for (number, (mutant, expected)) in mutants.into_iter().enumerate() {
-        assert_eq!(violation(mutant).map(|(what, _)| what), Some(expected), "mutant {number}");
+        assert_eq!(
+            violation(mutant).map(|(what, _)| what),
+            Some(expected),
+            "mutant {number}"
+        );
     }
 }
 
 fn ignore_refusal(facts: &mut Facts, kind: ObstacleKind) {
-    facts.disk.iter_mut().for_each(|disk| drop(disk.refusal.take_if(|it| it.kind == kind)));
+    facts
+        .disk
+        .iter_mut()
+        .for_each(|disk| drop(disk.refusal.take_if(|it| it.kind == kind)));
 }
 
 fn violation(mutant: Mutant) -> Option<(&'static str, Vec<&'static str>)> {
-    let mut first = Host { mounted: 1, ..Host::default() };
+    let mut first = Host {
+        mounted: 1,
+        ..Host::default()
+    };
     first.start();
     let mut search = StateSearch::new(first);
     while let Some(host) = search.pop() {
@@ -85,17 +110,75 @@ fn violation(mutant: Mutant) -> Option<(&'static str, Vec<&'static str>)> {
         };
         let steps = [
             ("launch", launched),
-            ("next volume", Host { mounted: (host.mounted + 1) % 3, ..host.clone() }),
-            ("damage", Host { access: Access::Damaged, ..host.clone() }),
-            ("chmod", Host { access: Access::Denied, ..host.clone() }),
-            ("repair", Host { access: Access::Readable, ..host.clone() }),
-            ("remove", Host { member: None, ..host.clone() }),
-            ("remove on request", Host { member: None, is_kept_out: true, ..host.clone() }),
-            ("outdated list", Host { is_listed: false, ..host.clone() }),
-            ("partition or heal", Host { is_cut_off: !host.is_cut_off, ..host.clone() }),
-            ("restart or sync", Host { is_agent_new: !host.is_agent_new, ..host.clone() }),
+            (
+                "next volume",
+                Host {
+                    mounted: (host.mounted + 1) % 3,
+                    ..host.clone()
+                },
+            ),
+            (
+                "damage",
+                Host {
+                    access: Access::Damaged,
+                    ..host.clone()
+                },
+            ),
+            (
+                "chmod",
+                Host {
+                    access: Access::Denied,
+                    ..host.clone()
+                },
+            ),
+            (
+                "repair",
+                Host {
+                    access: Access::Readable,
+                    ..host.clone()
+                },
+            ),
+            (
+                "remove",
+                Host {
+                    member: None,
+                    ..host.clone()
+                },
+            ),
+            (
+                "remove on request",
+                Host {
+                    member: None,
+                    is_kept_out: true,
+                    ..host.clone()
+                },
+            ),
+            (
+                "outdated list",
+                Host {
+                    is_listed: false,
+                    ..host.clone()
+                },
+            ),
+            (
+                "partition or heal",
+                Host {
+                    is_cut_off: !host.is_cut_off,
+                    ..host.clone()
+                },
+            ),
+            (
+                "restart or sync",
+                Host {
+                    is_agent_new: !host.is_agent_new,
+                    ..host.clone()
+                },
+            ),
         ];
-        for (step, mut next) in steps.into_iter().filter(|(_, next)| next.servers <= MAX_SERVERS) {
+        for (step, mut next) in steps
+            .into_iter()
+            .filter(|(_, next)| next.servers <= MAX_SERVERS)
+        {
             if next.is_informed() {
                 next.is_listed = next.member.is_some();
             }
@@ -110,7 +193,8 @@ impl Host {
         let (data, mut facts) = (self.volumes[self.mounted], Facts::default());
         let is_member = data.is_some() && data == self.member;
         let is_intact = is_member && self.access == Access::Readable;
-        let must_stay = is_member || self.is_cut_off || self.is_kept_out || self.access == Access::Denied;
+        let must_stay =
+            is_member || self.is_cut_off || self.is_kept_out || self.access == Access::Denied;
         loop {
             mutant(&mut facts);
             match decide(&facts) {
@@ -121,7 +205,9 @@ impl Host {
                     self.check(check, &mut facts);
                     continue;
                 }
-                Instruction::Start if data.is_some() && !is_intact => return Err("starts on unusable data"),
+                Instruction::Start if data.is_some() && !is_intact => {
+                    return Err("starts on unusable data");
+                }
                 Instruction::Start => self.start(),
                 Instruction::StartFromRecord => return Err("bypasses a working agent"),
                 Instruction::MoveAside(_) if must_stay => return Err("moves data that must stay"),
@@ -153,7 +239,9 @@ impl Host {
                     (_, Access::Denied) => Data::Inaccessible,
                     (None, _) => Data::Empty,
                     (Some(_), Access::Readable) => Data::Present,
-                    (Some(_), Access::Damaged) => Data::Unreadable(ObstacleKind::DataUnreadable.because("")),
+                    (Some(_), Access::Damaged) => {
+                        Data::Unreadable(ObstacleKind::DataUnreadable.because(""))
+                    }
                 });
             }
             Check::Permission => {
@@ -172,11 +260,21 @@ impl Host {
                     applied: None,
                 });
                 let running = vec![String::new(); if self.is_cut_off { 0 } else { 2 }];
-                let evidence = Evidence { data: OldData::Removed, leader, voters: 3, running };
-                let local = Local { is_kept_out: self.is_kept_out, ..Local::default() };
+                let evidence = Evidence {
+                    data: OldData::Removed,
+                    leader,
+                    voters: 3,
+                    running,
+                };
+                let local = Local {
+                    is_kept_out: self.is_kept_out,
+                    ..Local::default()
+                };
                 facts.old_data = Some(local.veto(false).map_or_else(|| evidence.check(), Err));
             }
-            Check::Sync if self.is_agent_new => facts.sync = Some(Err(ObstacleKind::Delayed.because(""))),
+            Check::Sync if self.is_agent_new => {
+                facts.sync = Some(Err(ObstacleKind::Delayed.because("")))
+            }
             Check::Sync => facts.sync = Some(Ok(())),
             Check::Tasks => facts.tasks = Some(Ok(())),
             Check::PackageData => facts.package_data = Some(Ok(())),
@@ -191,7 +289,9 @@ impl Host {
         self.servers += u8::from(!has_data);
         let id = *self.volumes[self.mounted].get_or_insert(self.servers);
         (self.member, self.is_listed) = (Some(id), true);
-        self.record = self.record.after_start(&self.dirs(), Some("8:0"), Some((id.to_string(), has_data)));
+        self.record =
+            self.record
+                .after_start(&self.dirs(), Some("8:0"), Some((id.to_string(), has_data)));
     }
 
     fn is_informed(&self) -> bool {
@@ -200,7 +300,10 @@ impl Host {
 
     fn dirs(&self) -> BTreeMap<String, DirLocation> {
         let volume = ["", "2 1 8:1 / /data", "2 1 8:2 / /data"][self.mounted];
-        [("/data".to_owned(), locate_in(&format!("1 0 8:0 / /\n{volume}"), Path::new("/data")).unwrap())]
-            .into()
+        [(
+            "/data".to_owned(),
+            locate_in(&format!("1 0 8:0 / /\n{volume}"), Path::new("/data")).unwrap(),
+        )]
+        .into()
     }
 }

@@ -39,6 +39,9 @@ pub enum ObstacleKind {
 
 impl ObstacleKind {
     pub fn because(self, detail: impl Into<String>) -> Obstacle {
-        Obstacle { kind: self, detail: detail.into() }
+        Obstacle {
+            kind: self,
+            detail: detail.into(),
+        }
     }
 }

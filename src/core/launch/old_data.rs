@@ -88,7 +88,10 @@ impl Local {
     /// # Errors
     /// Returns the reason why the data must stay.
     pub fn check(self, status: &Status, me: NodeId) -> Result<(OldData, &Cluster), Obstacle> {
-        let found = match (status.decision.reasons(), status.cluster.as_ref().filter(|it| it.established)) {
+        let found = match (
+            status.decision.reasons(),
+            status.cluster.as_ref().filter(|it| it.established),
+        ) {
             _ if self.lacks_driver => return Err(Refused.because("the agent has no --server")),
             // The decision does not cover data that `exec` cannot identify. The leader must still confirm the removal.
             (_, Some(cluster)) if self.is_unreadable && self.allows_rebuild(status, me) => {
@@ -96,9 +99,12 @@ impl Local {
             }
             ([Reason::RemovedVoter { .. }], Some(cluster)) => (OldData::Removed, cluster),
             (_, Some(cluster)) if status.replaced_data().is_some() => (OldData::Removed, cluster),
-            ([Reason::ServerBehind { known, .. }], Some(cluster)) => {
-                (OldData::RolledBack { reached: self.has_log_index.then_some(*known) }, cluster)
-            }
+            ([Reason::ServerBehind { known, .. }], Some(cluster)) => (
+                OldData::RolledBack {
+                    reached: self.has_log_index.then_some(*known),
+                },
+                cluster,
+            ),
             _ => {
                 let why = "the server was not removed from the cluster, and its data is not from a backup";
                 return Err(Delayed.because(why));
@@ -109,16 +115,42 @@ impl Local {
 
     pub(super) fn veto(self, has_state_fault: bool) -> Option<Obstacle> {
         let vetoes = [
-            (self.has_diverged, Refused, "it may have acknowledged writes that the recovered cluster lacks"),
-            (self.is_incompatible, Refused, "the cluster does not accept the installed server's version"),
-            (self.lacks_key, Refused, "the agent has no --encrypt-key-file"),
+            (
+                self.has_diverged,
+                Refused,
+                "it may have acknowledged writes that the recovered cluster lacks",
+            ),
+            (
+                self.is_incompatible,
+                Refused,
+                "the cluster does not accept the installed server's version",
+            ),
+            (
+                self.lacks_key,
+                Refused,
+                "the agent has no --encrypt-key-file",
+            ),
             (self.is_repair_off, Refused, "--replace-failed is never"),
             (self.is_in_maintenance, Delayed, "maintenance mode is on"),
-            (has_state_fault, Refused, "the agent cannot use its state directory"),
-            (self.is_kept_out, Refused, "the server was removed on request while it was running"),
-            (self.may_be_running, Delayed, "a server may still be using that data"),
+            (
+                has_state_fault,
+                Refused,
+                "the agent cannot use its state directory",
+            ),
+            (
+                self.is_kept_out,
+                Refused,
+                "the server was removed on request while it was running",
+            ),
+            (
+                self.may_be_running,
+                Delayed,
+                "a server may still be using that data",
+            ),
         ];
-        vetoes.into_iter().find_map(|(applies, kind, why)| applies.then(|| kind.because(why)))
+        vetoes
+            .into_iter()
+            .find_map(|(applies, kind, why)| applies.then(|| kind.because(why)))
     }
 }
 
@@ -134,12 +166,17 @@ impl Evidence {
     ) -> Self {
         let holds_data = |id: NodeId| status.holders.values().any(|holder| *holder == id);
         let is_running = |it: &&VoterResponse<'_>| {
-            let is_up =
-                if has_index { it.applied.is_some() } else { it.member.founding.server_up == Some(true) };
+            let is_up = if has_index {
+                it.applied.is_some()
+            } else {
+                it.member.founding.server_up == Some(true)
+            };
             it.has_begun && is_up && holds_data(it.member.id)
         };
         let leader = leader.and_then(|(id, lists_server)| {
-            let VoterResponse { member, applied, .. } = *responses.iter().find(|it| it.member.id == id)?;
+            let VoterResponse {
+                member, applied, ..
+            } = *responses.iter().find(|it| it.member.id == id)?;
             Some(LeaderEvidence {
                 name: member.name.to_string(),
                 is_same_cluster: holds_data(id),
@@ -147,8 +184,17 @@ impl Evidence {
                 applied,
             })
         });
-        let running = responses.iter().filter(is_running).map(|it| it.member.name.to_string()).collect();
-        Self { data, leader, voters: cluster.voters.len(), running }
+        let running = responses
+            .iter()
+            .filter(is_running)
+            .map(|it| it.member.name.to_string())
+            .collect();
+        Self {
+            data,
+            leader,
+            voters: cluster.voters.len(),
+            running,
+        }
     }
 
     /// Returns a description of the evidence if the data may be moved aside.
@@ -157,9 +203,8 @@ impl Evidence {
     /// Returns the reason why the data must stay.
     pub fn check(&self) -> Result<String, Obstacle> {
         let Some(leader) = self.leader.as_ref().filter(|leader| leader.is_same_cluster) else {
-            return Err(
-                Delayed.because("no leader has confirmed that the cluster can do without this server")
-            );
+            return Err(Delayed
+                .because("no leader has confirmed that the cluster can do without this server"));
         };
         let name = &leader.name;
         if self.running.len() <= self.voters / 2 {
@@ -170,9 +215,9 @@ impl Evidence {
         }
         let finding = match self.data {
             OldData::Removed if leader.lists_server => {
-                return Err(
-                    Delayed.because(format!("the leader, {name}, still lists this server as a member"))
-                );
+                return Err(Delayed.because(format!(
+                    "the leader, {name}, still lists this server as a member"
+                )));
             }
             OldData::RolledBack { reached } if leader.lists_server && leader.applied < reached => {
                 return Err(Delayed.because(format!(

@@ -28,10 +28,18 @@ impl Resume {
         needs_contact: bool,
     ) -> Option<Self> {
         let group = status.decision.group().filter(|group| group.established)?;
-        let agents =
-            if needs_contact { group.voters.as_slice() } else { &[] }.iter().filter_map(|voter| voter.id);
+        let agents = if needs_contact {
+            group.voters.as_slice()
+        } else {
+            &[]
+        }
+        .iter()
+        .filter_map(|voter| voter.id);
         let is_in_contact = |id: &NodeId| {
-            let is_alive = membership.members.get(id).is_some_and(|it| it.status.is_active());
+            let is_alive = membership
+                .members
+                .get(id)
+                .is_some_and(|it| it.status.is_active());
             *id == me || is_alive && !quorum.stale
         };
         Some(Self {
@@ -88,7 +96,13 @@ mod model_check {
     #[test]
     fn removed_server_never_starts_on_its_old_data() {
         assert!(!removed_server_starts(|it| it));
-        assert!(removed_server_starts(|it| Resume { is_superseded: false, ..it }));
-        assert!(removed_server_starts(|it| Resume { in_contact: it.in_contact + 1, ..it }));
+        assert!(removed_server_starts(|it| Resume {
+            is_superseded: false,
+            ..it
+        }));
+        assert!(removed_server_starts(|it| Resume {
+            in_contact: it.in_contact + 1,
+            ..it
+        }));
     }
 }

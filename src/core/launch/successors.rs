@@ -27,15 +27,24 @@ impl Successors {
     /// have reported a recovery.
     pub fn observe(&mut self, answers: &[VoterAnswer], agreeing: &BTreeSet<String>) {
         let is_refuted = |it: &VoterAnswer| {
-            it.answer.is_own_cluster() || it.answer != Answer::Successor && agreeing.contains(&it.name)
+            it.answer.is_own_cluster()
+                || it.answer != Answer::Successor && agreeing.contains(&it.name)
         };
         // The voters were seen together. If one is in this cluster after all, as after a rotation, so are the others.
-        if answers.iter().any(|it| self.0.contains(&it.name) && is_refuted(it)) {
+        if answers
+            .iter()
+            .any(|it| self.0.contains(&it.name) && is_refuted(it))
+        {
             self.0.clear();
         }
 
-        let is_successor = |it: &&VoterAnswer| it.answer == Answer::Successor || self.0.contains(&it.name);
-        self.0 = answers.iter().filter(is_successor).map(|it| it.name.clone()).collect();
+        let is_successor =
+            |it: &&VoterAnswer| it.answer == Answer::Successor || self.0.contains(&it.name);
+        self.0 = answers
+            .iter()
+            .filter(is_successor)
+            .map(|it| it.name.clone())
+            .collect();
     }
 
     pub fn first(&self) -> Option<&str> {
@@ -64,14 +73,20 @@ impl Lookout {
     ///
     /// Once all have been seen, the agent takes over. It hears of a recovery through gossip, and is not misled by an
     /// unrelated server that inherits a lost voter's address and host name.
-    pub fn is_due<'a>(&self, mut voters: impl Iterator<Item = &'a str>, is_supervised: bool) -> bool {
+    pub fn is_due<'a>(
+        &self,
+        mut voters: impl Iterator<Item = &'a str>,
+        is_supervised: bool,
+    ) -> bool {
         !is_supervised || voters.any(|name| !self.seen.contains(name))
     }
 
     /// Takes the answers of all other voters. Returns a voter that serves a newer cluster, for which the server must stop.
     pub fn observe(&mut self, answers: &[VoterAnswer], is_supervised: bool) -> Option<String> {
         let is_watched = |it: &VoterAnswer| !is_supervised || !self.seen.contains(&it.name);
-        let successor = answers.iter().find(|it| it.answer == Answer::Successor && is_watched(it));
+        let successor = answers
+            .iter()
+            .find(|it| it.answer == Answer::Successor && is_watched(it));
         let successor = successor.map(|it| it.name.clone());
 
         let not_listing = answers.iter().filter(|it| it.answer != Answer::ListsServer);
@@ -114,16 +129,30 @@ mod tests {
     use super::*;
 
     fn answers(of_b: Answer, of_c: Answer) -> [VoterAnswer; 2] {
-        [("b", of_b), ("c", of_c)].map(|(name, answer)| VoterAnswer { name: name.to_owned(), answer })
+        [("b", of_b), ("c", of_c)].map(|(name, answer)| VoterAnswer {
+            name: name.to_owned(),
+            answer,
+        })
     }
 
     #[test]
     fn successor_is_remembered_until_its_server_or_its_agent_agrees() {
         let mut found = Successors::default();
-        found.observe(&answers(Answer::Closed, Answer::Successor), &BTreeSet::new());
+        found.observe(
+            &answers(Answer::Closed, Answer::Successor),
+            &BTreeSet::new(),
+        );
 
-        for answer in [Answer::Silent, Answer::Closed, Answer::Open, Answer::Unrelated] {
-            found.observe(&answers(Answer::ListsServer, answer), &["b".to_owned()].into());
+        for answer in [
+            Answer::Silent,
+            Answer::Closed,
+            Answer::Open,
+            Answer::Unrelated,
+        ] {
+            found.observe(
+                &answers(Answer::ListsServer, answer),
+                &["b".to_owned()].into(),
+            );
             assert_eq!(found.first(), Some("c"), "{answer:?}");
         }
         for (answer, agreeing, expected) in [
@@ -132,7 +161,10 @@ mod tests {
             (Answer::Successor, "c", Some("c")),
         ] {
             let mut found = found.clone();
-            found.observe(&answers(Answer::Closed, answer), &[agreeing.to_owned()].into());
+            found.observe(
+                &answers(Answer::Closed, answer),
+                &[agreeing.to_owned()].into(),
+            );
             assert_eq!(found.first(), expected, "{answer:?}");
         }
     }
@@ -140,8 +172,14 @@ mod tests {
     #[test]
     fn supervised_server_is_not_stopped_by_the_heir_of_a_lost_voter() {
         let mut lookout = Lookout::default();
-        assert_eq!(lookout.observe(&answers(Answer::Closed, Answer::ListsServer), true), None);
-        assert_eq!(lookout.observe(&answers(Answer::ListsServer, Answer::Successor), true), None);
+        assert_eq!(
+            lookout.observe(&answers(Answer::Closed, Answer::ListsServer), true),
+            None
+        );
+        assert_eq!(
+            lookout.observe(&answers(Answer::ListsServer, Answer::Successor), true),
+            None
+        );
         assert!(!lookout.is_due(["b", "c"].into_iter(), true));
 
         let successor = lookout.observe(&answers(Answer::Closed, Answer::Successor), false);
@@ -152,8 +190,14 @@ mod tests {
     #[test]
     fn missed_rotation_is_explained_by_any_voter_that_it_named() {
         let mut found = Successors::default();
-        found.observe(&answers(Answer::Successor, Answer::Successor), &BTreeSet::new());
-        found.observe(&answers(Answer::ListsServer, Answer::Silent), &BTreeSet::new());
+        found.observe(
+            &answers(Answer::Successor, Answer::Successor),
+            &BTreeSet::new(),
+        );
+        found.observe(
+            &answers(Answer::ListsServer, Answer::Silent),
+            &BTreeSet::new(),
+        );
 
         assert_eq!(found.first(), None);
     }
@@ -170,7 +214,11 @@ mod tests {
             (Answer::Closed, Answer::ListsServer, false),
         ] {
             lookout.observe(&answers(of_b, of_c), false);
-            assert_eq!(lookout.may_have_unshared_writes(), is_kept, "{of_b:?}, {of_c:?}");
+            assert_eq!(
+                lookout.may_have_unshared_writes(),
+                is_kept,
+                "{of_b:?}, {of_c:?}"
+            );
         }
     }
 }

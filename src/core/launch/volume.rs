@@ -54,7 +54,12 @@ pub struct DirLocation {
 
 impl Default for VolumeRecord {
     fn default() -> Self {
-        Self { version: VERSION, dirs: BTreeMap::new(), server_id: None, superseded: Vec::new() }
+        Self {
+            version: VERSION,
+            dirs: BTreeMap::new(),
+            server_id: None,
+            superseded: Vec::new(),
+        }
     }
 }
 
@@ -64,7 +69,11 @@ impl VolumeRecord {
     }
 
     /// Returns the reason to wait if one of `dirs` is no longer on its volume. `file` holds this record.
-    pub fn find_missing(&self, dirs: &BTreeMap<String, DirLocation>, file: &Path) -> Option<Obstacle> {
+    pub fn find_missing(
+        &self,
+        dirs: &BTreeMap<String, DirLocation>,
+        file: &Path,
+    ) -> Option<Obstacle> {
         let (dir, volume) = self
             .dirs
             .iter()
@@ -89,15 +98,25 @@ impl VolumeRecord {
         own_device: Option<&str>,
         server: Option<(String, bool)>,
     ) -> Self {
-        let volumes = dirs.iter().filter_map(|(dir, at)| Some((dir.clone(), Volume::of(at, own_device)?)));
-        let mut record = Self { dirs: volumes.collect(), ..self.clone() };
+        let volumes = dirs
+            .iter()
+            .filter_map(|(dir, at)| Some((dir.clone(), Volume::of(at, own_device)?)));
+        let mut record = Self {
+            dirs: volumes.collect(),
+            ..self.clone()
+        };
         if let Some((id, has_data)) = server {
             record.version = VERSION_WITH_SERVERS;
             record.superseded.retain(|old| *old != id);
+            record.superseded.extend(
+                record
+                    .server_id
+                    .replace(id.clone())
+                    .filter(|old| *old != id && !has_data),
+            );
             record
                 .superseded
-                .extend(record.server_id.replace(id.clone()).filter(|old| *old != id && !has_data));
-            record.superseded.drain(..record.superseded.len().saturating_sub(MAX_SUPERSEDED));
+                .drain(..record.superseded.len().saturating_sub(MAX_SUPERSEDED));
         }
         record
     }
@@ -109,7 +128,8 @@ impl Volume {
         location.mount_point.parent()?;
         Some(Self {
             mount_point: location.mount_point.clone(),
-            path_in_volume: (own_device != Some(&location.device)).then(|| location.path_in_volume.clone()),
+            path_in_volume: (own_device != Some(&location.device))
+                .then(|| location.path_in_volume.clone()),
         })
     }
 
@@ -122,22 +142,37 @@ impl Volume {
         // system then gains that volume's mount point as a prefix.
         self.path_in_volume.as_ref().is_some_and(|before| {
             *before != now.path_in_volume
-                && now.path_in_volume.ends_with(before.strip_prefix("/").unwrap_or(before))
+                && now
+                    .path_in_volume
+                    .ends_with(before.strip_prefix("/").unwrap_or(before))
         })
     }
 }
 
 /// Locates `dir`, an absolute path without links, in a mount table.
 pub fn locate_in(table: &str, dir: &Path) -> Option<DirLocation> {
-    let mounts: Vec<Mount<'_>> = table.lines().filter_map(|line| Mount::above(line, dir)).collect();
+    let mounts: Vec<Mount<'_>> = table
+        .lines()
+        .filter_map(|line| Mount::above(line, dir))
+        .collect();
     let depth = |mount: &&Mount<'_>| mount.location.mount_point.components().count();
-    let is_child = |child: &Mount<'_>, parent: &Mount<'_>| child.parent == parent.id && child.id != parent.id;
-    let root = mounts.iter().filter(|it| !mounts.iter().any(|other| is_child(it, other))).min_by_key(depth);
+    let is_child =
+        |child: &Mount<'_>, parent: &Mount<'_>| child.parent == parent.id && child.id != parent.id;
+    let root = mounts
+        .iter()
+        .filter(|it| !mounts.iter().any(|other| is_child(it, other)))
+        .min_by_key(depth);
     // Of two mounts on the same parent, the one nearer to the root hides the other.
     let crossed = std::iter::successors(root, |parent| {
-        mounts.iter().filter(|child| is_child(child, parent)).min_by_key(depth)
+        mounts
+            .iter()
+            .filter(|child| is_child(child, parent))
+            .min_by_key(depth)
     });
-    let crossed: Vec<_> = crossed.take(mounts.len()).map(|mount| &mount.location).collect();
+    let crossed: Vec<_> = crossed
+        .take(mounts.len())
+        .map(|mount| &mount.location)
+        .collect();
     let last = *crossed.last()?;
     // systemd binds a `StateDirectory` onto itself, which does not make it a volume.
     crossed
@@ -156,7 +191,8 @@ struct Mount<'a> {
 impl<'a> Mount<'a> {
     /// Parses a line of the mount table, if it describes a mount at or above `dir`.
     fn above(line: &'a str, dir: &Path) -> Option<Self> {
-        let [id, parent, device, root, mount_point, ..] = line.split(' ').collect::<Vec<_>>()[..] else {
+        let [id, parent, device, root, mount_point, ..] = line.split(' ').collect::<Vec<_>>()[..]
+        else {
             return None;
         };
         let (mut path_in_volume, mount_point) = (unescape(root), unescape(mount_point));
@@ -164,11 +200,19 @@ impl<'a> Mount<'a> {
         Some(Self {
             id,
             parent,
-            location: DirLocation { mount_point, path_in_volume, device: device.to_owned() },
+            location: DirLocation {
+                mount_point,
+                path_in_volume,
+                device: device.to_owned(),
+            },
         })
     }
 }
 
 fn unescape(path: &str) -> PathBuf {
-    path.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\012", "\n").replace(r"\134", r"\").into()
+    path.replace(r"\040", " ")
+        .replace(r"\011", "\t")
+        .replace(r"\012", "\n")
+        .replace(r"\134", r"\")
+        .into()
 }

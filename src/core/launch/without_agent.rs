@@ -27,8 +27,12 @@ const EVIDENCE: [&str; 10] = [
     "two_clusters",
 ];
 /// The reasons that say only that the agent lacks its peers, its store or its disk.
-const NO_INFORMATION: [&str; 4] =
-    [WaitCause::ROLLBACK_CHECK.code, WaitCause::STORE_UNREAD.code, "claim_unconfirmed", "saving"];
+const NO_INFORMATION: [&str; 4] = [
+    WaitCause::ROLLBACK_CHECK.code,
+    WaitCause::STORE_UNREAD.code,
+    "claim_unconfirmed",
+    "saving",
+];
 /// The waits that end by themselves.
 const BOUNDED: [&str; 3] = [WaitCause::RECOVERY_CHECK.code, "another_server", "settling"];
 
@@ -110,8 +114,14 @@ impl Findings {
     /// Returns the reason why the server must not start without the agent's decision.
     pub fn obstacle(self) -> Option<Obstacle> {
         let evidence = [
-            (self.is_other_data, "its data is missing, unreadable or a copy"),
-            (self.is_other_host, "its data was last used on another machine or address"),
+            (
+                self.is_other_data,
+                "its data is missing, unreadable or a copy",
+            ),
+            (
+                self.is_other_host,
+                "its data was last used on another machine or address",
+            ),
             (self.is_running, "another process listens on its ports"),
             (
                 self.is_replaced,
@@ -121,7 +131,9 @@ impl Findings {
             (self.is_isolated, "most voters' hosts are out of reach"),
         ];
         let detail = match evidence.into_iter().find(|(applies, _)| *applies) {
-            Some((_, why)) => format!("the server does not restart without the agent, because {why}"),
+            Some((_, why)) => {
+                format!("the server does not restart without the agent, because {why}")
+            }
             None if self.is_due => return None,
             None => "an intact voter restarts without the agent after --agent-timeout".to_owned(),
         };

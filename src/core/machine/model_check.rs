@@ -18,10 +18,13 @@ use zeroize::Zeroizing;
 use super::Machine;
 use crate::{
     bootstrap::{
-        Author, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, DirectiveScope, FounderExpectation,
-        GoneTarget, NodeRecord, SeedGate, ServerJoinMethod, incompatible_peers::ProtocolCheckResults,
+        Author, BallotTiming, BootstrapPolicy, BootstrapRecord, Config, DirectiveScope,
+        FounderExpectation, GoneTarget, NodeRecord, SeedGate, ServerJoinMethod,
+        incompatible_peers::ProtocolCheckResults,
     },
-    gossip::{Dial, DialError, Gossip, Record, Settings, Timing, encoding::protocol_version::PROBE},
+    gossip::{
+        Dial, DialError, Gossip, Record, Settings, Timing, encoding::protocol_version::PROBE,
+    },
     membership::Metadata,
     node::{Epoch, Role},
     signing::fixture::key,
@@ -82,7 +85,10 @@ fn addr(number: u8) -> SocketAddr {
 
 fn encryption(is_keyed: bool, boot: u8) -> Option<Encryption> {
     let keyring = Keyring::single(Key::new(Zeroizing::new([1; Key::LEN])));
-    is_keyed.then_some(Encryption { keyring, boot: [boot; 16] })
+    is_keyed.then_some(Encryption {
+        keyring,
+        boot: [boot; 16],
+    })
 }
 
 fn gossip(number: u8, is_keyed: bool, now: Instant) -> Gossip {
@@ -93,7 +99,10 @@ fn gossip(number: u8, is_keyed: bool, now: Instant) -> Gossip {
         addr: addr(number),
         epoch: Epoch(1),
         former: None,
-        metadata: Metadata { name: "n".parse().unwrap(), ..Metadata::placeholder(key(number).id()) },
+        metadata: Metadata {
+            name: "n".parse().unwrap(),
+            ..Metadata::placeholder(key(number).id())
+        },
         cached: vec![],
         encryption: encryption(is_keyed, number),
         read_record: Record::read,
@@ -114,7 +123,10 @@ struct SeedCheckModel {
 
 impl SeedCheckModel {
     fn new(is_keyed: bool, program: SeedProgram, mutant: Option<Mutant>) -> Self {
-        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "only differences between instants matter"
+        )]
         let now = Instant::now();
         let config = Config {
             cluster_name: "blue".parse().unwrap(),
@@ -123,31 +135,54 @@ impl SeedCheckModel {
             addr: addr(1),
             endpoints: [].into(),
             zone: None,
-            terms: Some(FounderExpectation::Named(BTreeSet::from([key(1).id()]).try_into().unwrap())),
+            terms: Some(FounderExpectation::Named(
+                BTreeSet::from([key(1).id()]).try_into().unwrap(),
+            )),
             admission: BootstrapPolicy::Found,
             entry: ServerJoinMethod::Free,
             seed_gate: SeedGate::Patient,
             words: DirectiveScope::Here,
             timing: BallotTiming::LAN,
         };
-        let record = NodeRecord { epoch: Epoch(1), founding: BootstrapRecord::blank(key(1)) };
-        let mut machine =
-            Machine::new(gossip(1, is_keyed, now), config, record, StdRng::seed_from_u64(1), now);
+        let record = NodeRecord {
+            epoch: Epoch(1),
+            founding: BootstrapRecord::blank(key(1)),
+        };
+        let mut machine = Machine::new(
+            gossip(1, is_keyed, now),
+            config,
+            record,
+            StdRng::seed_from_u64(1),
+            now,
+        );
         machine.set_seeds([addr(2)], now);
         machine.finish_input(now);
-        let is_trusted =
-            mutant == Some(Mutant::TrustsUnauthenticatedPeer) && program == SeedProgram::Unencrypted;
+        let is_trusted = mutant == Some(Mutant::TrustsUnauthenticatedPeer)
+            && program == SeedProgram::Unencrypted;
         let has_key = is_keyed && (program != SeedProgram::Unencrypted || is_trusted);
-        let cluster = if program == SeedProgram::OlderOfOtherCluster { "green" } else { "blue" };
+        let cluster = if program == SeedProgram::OlderOfOtherCluster {
+            "green"
+        } else {
+            "blue"
+        };
         let wire = Wire::new(cluster.parse().unwrap(), encryption(has_key, 2));
-        Self { machine, now, is_keyed, program, wire, mutant }
+        Self {
+            machine,
+            now,
+            is_keyed,
+            program,
+            wire,
+            mutant,
+        }
     }
 
     fn is_incompatible(&self) -> bool {
         match self.program {
             SeedProgram::Older | SeedProgram::Newer => true,
             SeedProgram::UnknownEnvelope | SeedProgram::Unencrypted => !self.is_keyed,
-            SeedProgram::Compatible | SeedProgram::OlderOfOtherCluster | SeedProgram::NotAnAgent => false,
+            SeedProgram::Compatible
+            | SeedProgram::OlderOfOtherCluster
+            | SeedProgram::NotAnAgent => false,
         }
     }
 
@@ -161,7 +196,11 @@ impl SeedCheckModel {
             SeedProgram::NotAnAgent => return None,
             SeedProgram::UnknownEnvelope => return Some(Bytes::from_static(b"\xc7\x09\x04\x00")),
             SeedProgram::Unencrypted if self.wire.keyring().is_none() => {
-                return Some(wire::seal(self.wire.cluster(), Kind::Reply, NEWER_PROTOCOLS_REPLY));
+                return Some(wire::seal(
+                    self.wire.cluster(),
+                    Kind::Reply,
+                    NEWER_PROTOCOLS_REPLY,
+                ));
             }
             SeedProgram::OlderOfOtherCluster if !self.is_keyed => {
                 return Some(wire::seal(self.wire.cluster(), Kind::Refusal, &[]));
@@ -171,7 +210,11 @@ impl SeedCheckModel {
             SeedProgram::Compatible => COMPATIBLE_PROTOCOLS_REPLY,
         };
         let mut frame = dial.frame.to_vec();
-        let opened = self.wire.open_in_place(&mut frame, None).ok().filter(|it| it.kind == Kind::Request)?;
+        let opened = self
+            .wire
+            .open_in_place(&mut frame, None)
+            .ok()
+            .filter(|it| it.kind == Kind::Request)?;
         let ReplayCheck::Fresh(request) = self.wire.admit_request(&opened) else {
             return Some(self.wire.seal_reply(Kind::Challenge, &[], opened.origin));
         };
@@ -181,11 +224,18 @@ impl SeedCheckModel {
     }
 
     /// Ends all dials, and returns true if there were any.
-    fn end_dials(&mut self, mut respond: impl FnMut(&mut Self, &Dial) -> Result<Bytes, DialError>) -> bool {
+    fn end_dials(
+        &mut self,
+        mut respond: impl FnMut(&mut Self, &Dial) -> Result<Bytes, DialError>,
+    ) -> bool {
         let mut any = false;
         while let Some(dial) = self.machine.poll_dial() {
             let mut reply = respond(self, &dial).map(Vec::from);
-            self.machine.handle_reply(dial.exchange, reply.as_deref_mut().map_err(|it| it.clone()), self.now);
+            self.machine.handle_reply(
+                dial.exchange,
+                reply.as_deref_mut().map_err(|it| it.clone()),
+                self.now,
+            );
             self.finish();
             any = true;
         }
@@ -217,7 +267,10 @@ impl SeedCheckModel {
                 self.wait();
                 let bootstrap = &mut self.machine.bootstrap;
                 let protocols = self.machine.gossip.check_protocols(&[], self.now);
-                bootstrap.set_protocols(ProtocolCheckResults { unchecked: [].into(), ..protocols });
+                bootstrap.set_protocols(ProtocolCheckResults {
+                    unchecked: [].into(),
+                    ..protocols
+                });
                 for _ in 0..3 {
                     self.now += Duration::from_secs(1);
                     bootstrap.handle_timeout(self.now);
@@ -230,7 +283,9 @@ impl SeedCheckModel {
             Step::Refuse => {
                 if mutant == Some(Mutant::ForgetsWhenDown) {
                     self.machine.gossip.set_seeds([], now);
-                    self.machine.gossip.set_seeds(self.machine.seeds.listed.keys().copied(), now);
+                    self.machine
+                        .gossip
+                        .set_seeds(self.machine.seeds.listed.keys().copied(), now);
                 }
                 return self.end_dials(|_, _| Err(DialError::Refused));
             }
@@ -240,7 +295,11 @@ impl SeedCheckModel {
                 self.end_dials(|_, _| Err(DialError::Refused));
             }
             Step::Vouch => {
-                _ = self.machine.bootstrap().vouch(GoneTarget::Addr(addr(2)), Author::default(), now)
+                _ = self.machine.bootstrap().vouch(
+                    GoneTarget::Addr(addr(2)),
+                    Author::default(),
+                    now,
+                )
             }
         }
         self.finish();
@@ -269,10 +328,23 @@ fn find_violation(mutant: Option<Mutant>) -> Option<(bool, SeedProgram, [Step; 3
     let steps = [Answer, Wait, Refuse, Delist, Vouch];
     let traces = steps.map(|first| steps.map(|second| steps.map(|third| [first, second, third])));
     let traces = traces.as_flattened().as_flattened();
-    let programs = [Older, Unencrypted, Newer, Compatible, UnknownEnvelope, OlderOfOtherCluster, NotAnAgent];
-    let cases = programs.into_iter().flat_map(|program| [(true, program), (false, program)]);
-    let mut runs = cases.flat_map(|(key, program)| traces.iter().map(move |trace| (key, program, *trace)));
-    runs.find(|(is_keyed, program, trace)| !SeedCheckModel::new(*is_keyed, *program, mutant).holds(*trace))
+    let programs = [
+        Older,
+        Unencrypted,
+        Newer,
+        Compatible,
+        UnknownEnvelope,
+        OlderOfOtherCluster,
+        NotAnAgent,
+    ];
+    let cases = programs
+        .into_iter()
+        .flat_map(|program| [(true, program), (false, program)]);
+    let mut runs =
+        cases.flat_map(|(key, program)| traces.iter().map(move |trace| (key, program, *trace)));
+    runs.find(|(is_keyed, program, trace)| {
+        !SeedCheckModel::new(*is_keyed, *program, mutant).holds(*trace)
+    })
 }
 
 #[test]
@@ -282,9 +354,12 @@ fn only_incompatible_or_unchecked_seeds_block_bootstrap() {
 
 #[test]
 fn each_mutant_is_caught() {
-    for mutant in
-        [Mutant::NoProbe, Mutant::IgnoresOpenDial, Mutant::ForgetsWhenDown, Mutant::TrustsUnauthenticatedPeer]
-    {
+    for mutant in [
+        Mutant::NoProbe,
+        Mutant::IgnoresOpenDial,
+        Mutant::ForgetsWhenDown,
+        Mutant::TrustsUnauthenticatedPeer,
+    ] {
         assert!(find_violation(Some(mutant)).is_some(), "{mutant:?}");
     }
 }
@@ -295,17 +370,29 @@ fn wait_reason_names_incompatible_peer_until_upgraded() {
         let mut model = SeedCheckModel::new(is_keyed, SeedProgram::Older, None);
         model.take_step(Step::Answer);
         model.wait();
-        let reasons: Vec<_> =
-            model.machine.founding().decision.reasons().iter().map(ToString::to_string).collect();
+        let reasons: Vec<_> = model
+            .machine
+            .founding()
+            .decision
+            .reasons()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         let expected = "incompatible agent at 10.0.0.2:7946 (older protocol version); it may belong to a running cluster, so no \
                         cluster is bootstrapped: upgrade the older agent; if that peer is gone or unrelated, remove it from the \
                         seeds or run `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is no gossip key)";
         assert_eq!(reasons, [expected]);
         let mut upgraded = gossip(2, is_keyed, model.now);
         model.end_dials(|model, dial| {
-            upgraded.handle_request(addr(1), &mut dial.frame.to_vec(), model.now).ok_or(DialError::Closed)
+            upgraded
+                .handle_request(addr(1), &mut dial.frame.to_vec(), model.now)
+                .ok_or(DialError::Closed)
         });
-        let version = model.machine.gossip().agent_version(key(2).id()).map(AsRef::as_ref);
+        let version = model
+            .machine
+            .gossip()
+            .agent_version(key(2).id())
+            .map(AsRef::as_ref);
         assert_eq!(version, Some(env!("CARGO_PKG_VERSION")));
         model.wait();
         assert!(model.has_bootstrapped());

@@ -34,16 +34,32 @@ impl ObserverSummary {
         now: Instant,
     ) -> BootstrapSummary {
         let servers = || membership.active_servers().map(|server| server.founding);
-        let is_known =
-            actual.cluster_id.is_some() && servers().any(|server| server.cluster_id == actual.cluster_id);
-        let has_diverged = is_known && !servers().any(|server| server.knowledge == actual.knowledge);
-        self.announce_at = has_diverged.then(|| self.announce_at.unwrap_or(now + DIVERGENCE_TIMEOUT));
-        let is_outdated = announced.cluster_id.is_some_and(|id| Some(id) != actual.cluster_id);
-        self.is_holding_back = is_known && !is_outdated && self.announce_at.is_none_or(|at| now < at);
+        let is_known = actual.cluster_id.is_some()
+            && servers().any(|server| server.cluster_id == actual.cluster_id);
+        let has_diverged =
+            is_known && !servers().any(|server| server.knowledge == actual.knowledge);
+        self.announce_at =
+            has_diverged.then(|| self.announce_at.unwrap_or(now + DIVERGENCE_TIMEOUT));
+        let is_outdated = announced
+            .cluster_id
+            .is_some_and(|id| Some(id) != actual.cluster_id);
+        self.is_holding_back =
+            is_known && !is_outdated && self.announce_at.is_none_or(|at| now < at);
         if !self.is_holding_back {
             return actual;
         }
-        let BootstrapSummary { cluster_id, config_index, established, .. } = announced;
-        BootstrapSummary { cluster_id, config_index, established, knowledge: None, ..actual }
+        let BootstrapSummary {
+            cluster_id,
+            config_index,
+            established,
+            ..
+        } = announced;
+        BootstrapSummary {
+            cluster_id,
+            config_index,
+            established,
+            knowledge: None,
+            ..actual
+        }
     }
 }

@@ -20,13 +20,24 @@ pub(super) struct OwnTags {
 impl OwnTags {
     pub(super) fn new(configured: Tags, former_id: Option<NodeId>) -> Self {
         let former_id = former_id.map(|id| (ReservedTag::FormerId, Some(id.to_string())));
-        Self { configured, zone: None, reserved: former_id.into_iter().collect() }
+        Self {
+            configured,
+            zone: None,
+            reserved: former_id.into_iter().collect(),
+        }
     }
 
     pub(super) fn merged(&self) -> Tags {
-        let mut tags: Tags = "zone".parse().ok().zip(self.zone.clone()).into_iter().collect();
+        let mut tags: Tags = "zone"
+            .parse()
+            .ok()
+            .zip(self.zone.clone())
+            .into_iter()
+            .collect();
         tags.extend(self.configured.clone());
-        self.reserved.iter().for_each(|(tag, value)| tag.write(&mut tags, value.as_deref()));
+        self.reserved
+            .iter()
+            .for_each(|(tag, value)| tag.write(&mut tags, value.as_deref()));
         tags
     }
 }

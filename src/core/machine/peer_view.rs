@@ -10,8 +10,8 @@ use std::{
 
 use crate::{
     bootstrap::{
-        Bootstrap, Contact, Electorate, Founder, LastNodeGeneration, PeerView, PeerViewEntry, SeedCoverage,
-        SeedListing,
+        Bootstrap, Contact, Electorate, Founder, LastNodeGeneration, PeerView, PeerViewEntry,
+        SeedCoverage, SeedListing,
     },
     gossip::Gossip,
     membership::{BootstrapSummary, Member, MemberStatus, Membership},
@@ -42,13 +42,20 @@ pub struct Seed {
 
 impl From<SocketAddr> for Seed {
     fn from(addr: SocketAddr) -> Self {
-        Self { addr, by: "a provider".into() }
+        Self {
+            addr,
+            by: "a provider".into(),
+        }
     }
 }
 
 /// Builds the new seed list from the providers' results. An address that was already in `known` keeps the time at which
 /// it was first listed.
-pub(super) fn build_seed_list(known: &Seeds, seeds: impl IntoIterator<Item = Seed>, now: Instant) -> Seeds {
+pub(super) fn build_seed_list(
+    known: &Seeds,
+    seeds: impl IntoIterator<Item = Seed>,
+    now: Instant,
+) -> Seeds {
     let mut listed = Seeds::new();
     // Most seeds have one provider. Sharing its set saves several megabytes per copy of a large list.
     let mut only_provider = Arc::new(BTreeSet::new());
@@ -61,7 +68,13 @@ pub(super) fn build_seed_list(known: &Seeds, seeds: impl IntoIterator<Item = See
             only_provider = Arc::new(BTreeSet::from([by]));
         }
         let since = known.get(&addr).map_or(now, |known| known.since);
-        listed.insert(addr, SeedListing { since, by: only_provider.clone() });
+        listed.insert(
+            addr,
+            SeedListing {
+                since,
+                by: only_provider.clone(),
+            },
+        );
     }
     listed
 }
@@ -115,8 +128,9 @@ impl PeerViewBuilder<'_> {
         let me = self.gossip.me().id;
         let members = &self.membership.members;
         let others = members.values().filter(|member| member.id != me);
-        let nodes: BTreeMap<_, _> =
-            others.map(|member| (member.id, self.describe_peer(member, now))).collect();
+        let nodes: BTreeMap<_, _> = others
+            .map(|member| (member.id, self.describe_peer(member, now)))
+            .collect();
         let unanswered = self.unresponsive_seeds();
         let replaced = |member: &Member| {
             // Another member has since taken over the address, so the old process and its persistent state are gone.
@@ -128,11 +142,21 @@ impl PeerViewBuilder<'_> {
             !member.status.is_active() && members.values().any(came_after)
         };
         let counts = |member: &&Member| member.id != me && may_vote(member) && !replaced(member);
-        let ids = members.values().filter(counts).map(|member| (member.id, member.addr));
+        let ids = members
+            .values()
+            .filter(counts)
+            .map(|member| (member.id, member.addr));
         PeerView {
             nodes,
-            counted: Electorate { ids: ids.collect(), silent: unanswered.keys().copied().collect() },
-            seeds: self.seeds.keys().filter(|addr| !self.gossip.is_own(**addr)).count(),
+            counted: Electorate {
+                ids: ids.collect(),
+                silent: unanswered.keys().copied().collect(),
+            },
+            seeds: self
+                .seeds
+                .keys()
+                .filter(|addr| !self.gossip.is_own(**addr))
+                .count(),
             unanswered_seeds: unanswered,
             unheard_providers: self.seed_wait.providers_pending,
             duplicate: self.duplicate,
@@ -147,9 +171,13 @@ impl PeerViewBuilder<'_> {
         let me = self.gossip.me().id;
         let same = |member: &Member| {
             member.id == me
-                || seen.nodes.get(&member.id).is_some_and(|known| known.contact == self.contact(member, now))
+                || seen
+                    .nodes
+                    .get(&member.id)
+                    .is_some_and(|known| known.contact == self.contact(member, now))
         };
-        !self.membership.members.values().all(same) || self.unresponsive_seeds() != seen.unanswered_seeds
+        !self.membership.members.values().all(same)
+            || self.unresponsive_seeds() != seen.unanswered_seeds
     }
 
     /// Returns true if this node is waiting to bootstrap and has just heard directly from a member that `bootstrap`
@@ -158,15 +186,21 @@ impl PeerViewBuilder<'_> {
     pub(super) fn has_new_direct_contact(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
         let (members, seen) = (&self.membership.members, &bootstrap.peer_view().nodes);
         let is_newly_direct = |member: &Member| {
-            seen.get(&member.id).is_some_and(|known| known.contact == Contact::Reported)
+            seen.get(&member.id)
+                .is_some_and(|known| known.contact == Contact::Reported)
                 && self.contact(member, now) == Contact::Direct
         };
         let waits = self.gossip.own_metadata().expect.is_some() && bootstrap.cluster().is_none();
-        waits && members.len() <= MAX_EAGERLY_CHECKED_MEMBERS && members.values().any(is_newly_direct)
+        waits
+            && members.len() <= MAX_EAGERLY_CHECKED_MEMBERS
+            && members.values().any(is_newly_direct)
     }
 
     fn contact(&self, member: &Member, now: Instant) -> Contact {
-        let (period, size) = (self.gossip.timing().probe_period, self.membership.members.len());
+        let (period, size) = (
+            self.gossip.timing().probe_period,
+            self.membership.members.len(),
+        );
         let is_recent = |at| now.duration_since(at) <= direct_contact_window(period, size);
         match member.status {
             MemberStatus::Alive if self.gossip.last_heard(member.id).is_some_and(is_recent) => {
@@ -209,9 +243,13 @@ impl PeerViewBuilder<'_> {
                 && !self.gossip.has_answered(*addr)
         };
         let seeds = self.seeds.iter().filter(|(addr, _)| silent(addr));
-        let mut seeds: Seeds = seeds.map(|(addr, listed)| (*addr, listed.clone())).collect();
+        let mut seeds: Seeds = seeds
+            .map(|(addr, listed)| (*addr, listed.clone()))
+            .collect();
         if !seeds.is_empty() {
-            members.chain(forgotten).for_each(|addr| drop(seeds.remove(&addr)));
+            members
+                .chain(forgotten)
+                .for_each(|addr| drop(seeds.remove(&addr)));
         }
         seeds
     }
@@ -228,12 +266,18 @@ pub(super) fn direct_contact_window(probe_period: Duration, members: usize) -> D
 /// or a node whose metadata has not arrived yet. A server that has left counts only if it has already voted.
 fn may_vote(member: &Member) -> bool {
     let lacks_metadata = member.id.is_printed_as(member.name.as_str());
-    let BootstrapSummary { may_vote, has_voted, .. } = member.founding;
+    let BootstrapSummary {
+        may_vote,
+        has_voted,
+        ..
+    } = member.founding;
     let is_leaving = member.status == MemberStatus::Left;
     lacks_metadata || (member.role == Role::Server && if is_leaving { has_voted } else { may_vote })
 }
 
 /// Returns a node's `zone` tag, which is used to spread initial cluster members across zones.
 pub fn zone_of(tags: &Tags) -> Option<String> {
-    tags.iter().find(|(key, _)| key.as_str() == "zone").map(|(_, zone)| zone.clone())
+    tags.iter()
+        .find(|(key, _)| key.as_str() == "zone")
+        .map(|(_, zone)| zone.clone())
 }

@@ -15,7 +15,10 @@ pub struct Save {
 impl Save {
     /// Returns the node state to write to disk.
     pub fn record(&self) -> NodeRecord {
-        NodeRecord { epoch: self.epoch, founding: self.bootstrap.record().clone() }
+        NodeRecord {
+            epoch: self.epoch,
+            founding: self.bootstrap.record().clone(),
+        }
     }
 }
 
@@ -34,7 +37,10 @@ impl EpochSaveState {
 
     /// Switches to a later epoch (start timestamp), which has not been saved yet.
     pub(super) fn begin(&mut self, epoch: Epoch) {
-        *self = Self { epoch, saved: false };
+        *self = Self {
+            epoch,
+            saved: false,
+        };
     }
 
     /// Returns true if the current epoch (start timestamp) is not on disk yet.
@@ -44,7 +50,10 @@ impl EpochSaveState {
 
     /// Combines the current epoch (start timestamp) and the unsaved bootstrap state into one pending write.
     pub(super) fn save(&self, bootstrap: UnsavedRecord) -> Save {
-        Save { epoch: self.epoch, bootstrap }
+        Save {
+            epoch: self.epoch,
+            bootstrap,
+        }
     }
 
     /// Records that a write has completed, and returns its bootstrap part.

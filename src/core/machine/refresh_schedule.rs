@@ -77,7 +77,11 @@ impl RefreshTracker {
         }
         self.aged_at = now;
         let is_unchanged = self.seen_index == Some(index) && !self.has_deferred;
-        if is_unchanged { RefreshReason::Aged } else { RefreshReason::Changed }
+        if is_unchanged {
+            RefreshReason::Aged
+        } else {
+            RefreshReason::Changed
+        }
     }
 
     /// Records that the membership at version `index` has been passed to bootstrap.
@@ -98,14 +102,23 @@ mod tests {
 
     #[test]
     fn changes_refresh_immediately_and_ages_once_a_second() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let now = Instant::now();
         let mut tracker = RefreshTracker::new(now);
         assert_eq!(tracker.poll_refresh(1, now), RefreshReason::Changed);
         tracker.mark_seen(1);
         assert!(tracker.take_outdated() && !tracker.take_outdated());
-        assert_eq!(tracker.poll_refresh(1, now + AGE_CHECK_INTERVAL / 2), RefreshReason::NotDue);
-        assert_eq!(tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL / 2), RefreshReason::Changed);
+        assert_eq!(
+            tracker.poll_refresh(1, now + AGE_CHECK_INTERVAL / 2),
+            RefreshReason::NotDue
+        );
+        assert_eq!(
+            tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL / 2),
+            RefreshReason::Changed
+        );
         tracker.mark_seen(2);
         assert_eq!(
             tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL),
@@ -117,6 +130,9 @@ mod tests {
             RefreshReason::Aged
         );
         tracker.force_refresh();
-        assert_eq!(tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL * 2), RefreshReason::Changed);
+        assert_eq!(
+            tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL * 2),
+            RefreshReason::Changed
+        );
     }
 }

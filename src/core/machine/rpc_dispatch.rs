@@ -21,7 +21,10 @@ pub(super) fn own_status_report(
     now: Instant,
 ) -> AgentStatusReport {
     let is_lost = |reason: &Reason| matches!(reason, Reason::ServerStateLost { .. });
-    let server = match (bootstrap.attestation(), bootstrap.server_comes(now) || local.is_waiting(now)) {
+    let server = match (
+        bootstrap.attestation(),
+        bootstrap.server_comes(now) || local.is_waiting(now),
+    ) {
         (Attestation::HoldsData, false) => ReportedServerState::Begun,
         (Attestation::Blank, true) if bootstrap.decision().reasons().iter().any(is_lost) => {
             ReportedServerState::Lost
@@ -34,8 +37,14 @@ pub(super) fn own_status_report(
 
 /// Returns the path and round-trip time to a member, as measured by probes, or `None` if it has failed or left.
 pub fn way_to(member: &Member) -> Option<ProbedPath> {
-    let rtt_us = member.rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX));
-    member.status.is_active().then_some(ProbedPath { to: member.id, by: member.reach, rtt_us })
+    let rtt_us = member
+        .rtt
+        .map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX));
+    member.status.is_active().then_some(ProbedPath {
+        to: member.id,
+        by: member.reach,
+        rtt_us,
+    })
 }
 
 /// Passes a peer's message to the membership RPC with a snapshot of the current state. Returns `RpcDispatch::Foreign`
@@ -48,14 +57,29 @@ pub(super) fn handle_rpc_message(
 ) -> RpcDispatch {
     let AgentStatusReport { server, number, .. } = own_status_report(bootstrap, local, now);
     let me = gossip.me().id;
-    let is_active_member = |id| membership.members.get(&id).is_some_and(|member| member.status.is_active());
+    let is_active_member = |id| {
+        membership
+            .members
+            .get(&id)
+            .is_some_and(|member| member.status.is_active())
+    };
     let is_active = |id| id == me || is_active_member(id);
     let has_key = gossip.keyring().is_some();
     let cluster = bootstrap.cluster();
     let is_voter = |id| cluster.is_some_and(|cluster| cluster.has_voter(id));
     let may_wish = |id| has_key || is_voter(id);
-    let way = |to| (to != me).then(|| way_to(membership.members.get(&to)?)).flatten();
-    let view = RpcContext { server, number, is_active: &is_active, way: &way, may_wish: &may_wish };
+    let way = |to| {
+        (to != me)
+            .then(|| way_to(membership.members.get(&to)?))
+            .flatten()
+    };
+    let view = RpcContext {
+        server,
+        number,
+        is_active: &is_active,
+        way: &way,
+        may_wish: &may_wish,
+    };
     rpc.replica().set_cluster(cluster.map(|cluster| cluster.id));
     rpc.handle(from, bytes, &view, now)
 }

@@ -15,7 +15,8 @@ const WAITING_TIMEOUT: Duration = Duration::from_secs(15);
 /// Initial and maximum interval at which a running server's progress counter (such as its log index) is saved to disk
 /// and gossiped. The interval starts short, because a newly started server changes quickly, and doubles up to the
 /// maximum.
-const PROGRESS_RECORD_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+const PROGRESS_RECORD_INTERVAL: (Duration, Duration) =
+    (Duration::from_secs(2), Duration::from_secs(60));
 
 /// Tracks the local server's latest heartbeat, and whether it is up.
 #[derive(Debug, Default)]
@@ -59,22 +60,38 @@ impl LocalServerTracker {
         self.is_unresponsive &= report.once;
         let mut before = None;
         let reached = report.starts;
-        let next_record = (now + PROGRESS_RECORD_INTERVAL.0, PROGRESS_RECORD_INTERVAL.0 * 2);
-        let mut heartbeat =
-            Heartbeat { report, at: now, is_repeated: false, latest_progress: reached, next_record };
+        let next_record = (
+            now + PROGRESS_RECORD_INTERVAL.0,
+            PROGRESS_RECORD_INTERVAL.0 * 2,
+        );
+        let mut heartbeat = Heartbeat {
+            report,
+            at: now,
+            is_repeated: false,
+            latest_progress: reached,
+            next_record,
+        };
         if let Some(last) = self.last.take() {
             let is_same = last.report.server_id == heartbeat.report.server_id;
             let is_same_run = is_same && !heartbeat.report.once && reached >= last.latest_progress;
             let starts = last.report.starts;
-            let is_unchanged = last.report == ServerReport { starts, ..heartbeat.report.clone() };
+            let is_unchanged = last.report
+                == ServerReport {
+                    starts,
+                    ..heartbeat.report.clone()
+                };
             heartbeat.is_repeated = is_same && (last.is_repeated || is_unchanged);
             let (due, pause) = last.next_record;
             if is_same_run && now < due {
-                (heartbeat.report.starts, heartbeat.next_record) = (last.report.starts, last.next_record);
+                (heartbeat.report.starts, heartbeat.next_record) =
+                    (last.report.starts, last.next_record);
             } else if is_same_run {
                 heartbeat.next_record = (now + pause, (pause * 2).min(PROGRESS_RECORD_INTERVAL.1));
             } else if last.latest_progress > last.report.starts {
-                before = Some(ServerReport { starts: last.latest_progress, ..last.report });
+                before = Some(ServerReport {
+                    starts: last.latest_progress,
+                    ..last.report
+                });
             }
         }
         let report = heartbeat.report.clone();
@@ -100,8 +117,9 @@ impl LocalServerTracker {
 
     /// Returns true if an empty server sends heartbeats while it waits for permission to start.
     pub(super) fn is_waiting(&self, now: Instant) -> bool {
-        let is_polling =
-            |last: &Heartbeat| !last.report.once && !last.report.has_state && now < last.at + WAITING_TIMEOUT;
+        let is_polling = |last: &Heartbeat| {
+            !last.report.once && !last.report.has_state && now < last.at + WAITING_TIMEOUT
+        };
         self.is_held_back && self.last.as_ref().is_some_and(is_polling)
     }
 
@@ -124,7 +142,10 @@ impl LocalServerTracker {
         if self.is_unresponsive || self.is_held_back {
             return Some(false);
         }
-        let Heartbeat { at, .. } = self.last.as_ref().filter(|last| last.is_repeated && !last.report.once)?;
+        let Heartbeat { at, .. } = self
+            .last
+            .as_ref()
+            .filter(|last| last.is_repeated && !last.report.once)?;
         Some(now.duration_since(*at) <= HEARTBEAT_TIMEOUT)
     }
 
@@ -132,7 +153,10 @@ impl LocalServerTracker {
     /// status.
     pub(super) fn status(&self, now: Instant) -> Option<Server> {
         let Heartbeat { report, .. } = self.last.as_ref()?;
-        Some(Server { report: report.clone(), up: self.is_up(now) })
+        Some(Server {
+            report: report.clone(),
+            up: self.is_up(now),
+        })
     }
 }
 
@@ -142,41 +166,79 @@ mod tests {
 
     #[test]
     fn repeated_report_counts_as_heartbeat() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let now = Instant::now();
         let blank = ServerReport::blank("s1".to_owned().try_into().unwrap());
-        let report = |has_state| ServerReport { has_state, ..blank.clone() };
+        let report = |has_state| ServerReport {
+            has_state,
+            ..blank.clone()
+        };
         let mut server = LocalServerTracker::default();
         server.record_report(report(false), now);
         server.record_report(report(true), now);
-        assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), None, "differing reports are no heartbeat");
+        assert_eq!(
+            server.is_up(now + HEARTBEAT_TIMEOUT * 2),
+            None,
+            "differing reports are no heartbeat"
+        );
         server.record_report(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
         assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), Some(false));
         server.mark_unresponsive();
-        assert_eq!(server.is_up(now), Some(false), "the server did not respond to polls");
-        server.record_report(ServerReport { once: true, ..report(true) }, now);
-        assert_eq!(server.is_up(now), Some(false), "a one-off report is not a heartbeat");
+        assert_eq!(
+            server.is_up(now),
+            Some(false),
+            "the server did not respond to polls"
+        );
+        server.record_report(
+            ServerReport {
+                once: true,
+                ..report(true)
+            },
+            now,
+        );
+        assert_eq!(
+            server.is_up(now),
+            Some(false),
+            "a one-off report is not a heartbeat"
+        );
         server.record_report(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
         server.mark_unresponsive();
         server.mark_unknown();
-        assert_eq!([server.is_up(now), server.is_up(now + HEARTBEAT_TIMEOUT * 2)], [None, None]);
+        assert_eq!(
+            [server.is_up(now), server.is_up(now + HEARTBEAT_TIMEOUT * 2)],
+            [None, None]
+        );
         server.record_report(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
     }
 
     #[test]
     fn progress_is_recorded_periodically_and_before_it_regresses() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let now = Instant::now();
         let at = |seconds| now + Duration::from_secs(seconds);
         let running = ServerReport::running("s1".to_owned().try_into().unwrap(), None, None);
-        let report = |starts, once| ServerReport { once, starts: Some(starts), ..running.clone() };
+        let report = |starts, once| ServerReport {
+            once,
+            starts: Some(starts),
+            ..running.clone()
+        };
         let mut server = LocalServerTracker::default();
         let mut recorded = |starts, once, now| -> Vec<u64> {
             let (before, recorded) = server.record_report(report(starts, once), now);
-            before.into_iter().chain([recorded]).filter_map(|report| report.starts).collect()
+            before
+                .into_iter()
+                .chain([recorded])
+                .filter_map(|report| report.starts)
+                .collect()
         };
         assert_eq!(recorded(5, true, now), [5]);
         assert_eq!(recorded(6, false, at(1)), [5]);
@@ -184,17 +246,28 @@ mod tests {
         assert_eq!(recorded(12, false, at(5)), [9]);
         assert_eq!(recorded(13, false, at(6)), [13], "the interval has doubled");
         assert_eq!(recorded(15, false, at(7)), [13]);
-        assert_eq!(recorded(7, true, at(8)), [15, 7], "its data was replaced while it was down");
+        assert_eq!(
+            recorded(7, true, at(8)),
+            [15, 7],
+            "its data was replaced while it was down"
+        );
         assert_eq!(recorded(8, false, at(9)), [7]);
-        assert_eq!(recorded(3, false, at(10)), [8, 3], "a heartbeat reports less progress");
-        let notes =
-            (0..600).filter(|second| recorded(100 + second, false, at(100 + second)) == [100 + second]);
+        assert_eq!(
+            recorded(3, false, at(10)),
+            [8, 3],
+            "a heartbeat reports less progress"
+        );
+        let notes = (0..600)
+            .filter(|second| recorded(100 + second, false, at(100 + second)) == [100 + second]);
         assert_eq!(notes.count(), 13, "recordings in ten minutes");
     }
 
     #[test]
     fn server_that_never_answers_polls_is_down() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let now = Instant::now();
         let mut server = LocalServerTracker::default();
         assert_eq!(server.is_up(now), None);

@@ -43,14 +43,27 @@ impl Machine {
         if may_bootstrap {
             self.prepare_ballot(&peer_view, now);
         }
-        let servers = self.membership.active_servers().map(|server| self.gossip.link_delay(server.id));
-        self.bootstrap.adapt_to_link(servers.max().unwrap_or_default());
-        let due =
-            if may_bootstrap { self.seeds.wait.due_checks(&peer_view.unanswered_seeds, now) } else { vec![] };
+        let servers = self
+            .membership
+            .active_servers()
+            .map(|server| self.gossip.link_delay(server.id));
+        self.bootstrap
+            .adapt_to_link(servers.max().unwrap_or_default());
+        let due = if may_bootstrap {
+            self.seeds.wait.due_checks(&peer_view.unanswered_seeds, now)
+        } else {
+            vec![]
+        };
         let protocols = self.gossip.check_protocols(&due, now);
         // An incompatible peer may have a vote. Counting it also lets an operator declare it gone.
-        peer_view.counted.silent.extend(protocols.incompatible.keys());
-        let running = self.membership.active_servers().filter(|it| it.founding.server_up == Some(true));
+        peer_view
+            .counted
+            .silent
+            .extend(protocols.incompatible.keys());
+        let running = self
+            .membership
+            .active_servers()
+            .filter(|it| it.founding.server_up == Some(true));
         self.bootstrap.set_running_servers(running.map(|it| it.id));
         self.bootstrap.set_protocols(protocols);
         self.bootstrap.set_seed_coverage(self.seeds.wait.coverage);
@@ -67,11 +80,15 @@ impl Machine {
                 && server.expect.is_some()
                 && contact == Some(Contact::Reported)
         });
-        unheard.take(MAX_CONTACTED_SERVERS).for_each(|server| self.gossip.make_contact(server.id, now));
+        unheard
+            .take(MAX_CONTACTED_SERVERS)
+            .for_each(|server| self.gossip.make_contact(server.id, now));
         let own = self.gossip.own_metadata();
-        if let Some(name) = datacenter::of(&own.tags).filter(|_| datacenter::spans_several(&self.membership))
+        if let Some(name) =
+            datacenter::of(&own.tags).filter(|_| datacenter::spans_several(&self.membership))
         {
-            self.bootstrap.announce(own.endpoints.clone(), Some(name.to_owned()));
+            self.bootstrap
+                .announce(own.endpoints.clone(), Some(name.to_owned()));
         }
     }
 
@@ -84,17 +101,30 @@ impl Machine {
             established: cluster.is_some_and(|cluster| cluster.established),
             attestation: self.bootstrap.attestation(),
             server_up: self.server.is_up(now),
-            named: self.bootstrap.config().terms.as_ref().and_then(FounderExpectation::named_digest),
+            named: self
+                .bootstrap
+                .config()
+                .terms
+                .as_ref()
+                .and_then(FounderExpectation::named_digest),
             knowledge: self.bootstrap.knowledge(),
             may_vote: self.bootstrap.may_vote(),
             has_voted: self.bootstrap.has_voted(),
         };
         let own = self.gossip.own_metadata();
         if own.role == Role::Observer {
-            summary = self.observer_summary.select((summary, own.founding), &self.membership, now);
+            summary = self
+                .observer_summary
+                .select((summary, own.founding), &self.membership, now);
         }
         if own.founding != summary {
-            self.publish_metadata(Metadata { founding: summary, ..own.clone() }, now);
+            self.publish_metadata(
+                Metadata {
+                    founding: summary,
+                    ..own.clone()
+                },
+                now,
+            );
         }
     }
 
@@ -109,7 +139,11 @@ impl Machine {
         now: Instant,
     ) -> Result<(), MetadataTooLarge> {
         let own = self.gossip.own_metadata();
-        let metadata = Metadata { endpoints, tags, ..own.clone() };
+        let metadata = Metadata {
+            endpoints,
+            tags,
+            ..own.clone()
+        };
         gossip::encode(&metadata)?;
         self.tags.configured.clone_from(&metadata.tags);
         self.publish_metadata(metadata, now);
@@ -160,8 +194,11 @@ impl Machine {
             && let Err(error) = self.gossip.set_metadata(metadata.clone(), now)
         {
             let tags = metadata.tags.iter();
-            let largest = tags.max_by_key(|(key, value)| (!ReservedTag::is_essential(key), value.len()));
-            let Some(key) = largest.map(|(key, _)| key.clone()) else { return };
+            let largest =
+                tags.max_by_key(|(key, value)| (!ReservedTag::is_essential(key), value.len()));
+            let Some(key) = largest.map(|(key, _)| key.clone()) else {
+                return;
+            };
             tracing::warn!(tag = %key, %error, "a tag is not published, to leave room for the agent's own");
             metadata.tags.remove(&key);
         }
@@ -181,7 +218,12 @@ impl Machine {
     /// Refreshes each active member's contact details (such as last contact and reachability) in the cached view, without
     /// changing the view's version.
     pub fn refresh_contact(&mut self) {
-        for member in self.membership.members.values_mut().filter(|member| member.status.is_active()) {
+        for member in self
+            .membership
+            .members
+            .values_mut()
+            .filter(|member| member.status.is_active())
+        {
             self.gossip.refresh_contact(member);
         }
     }
@@ -229,16 +271,29 @@ impl Machine {
 
     pub(super) fn refresh(&mut self, now: Instant) {
         let (server, certificate) = (self.server.status(now), self.shared_certificate());
-        let cluster = voter_succession::cluster(&self.bootstrap, &self.succession, &self.membership);
-        self.founding.update(Status { cluster, ..Self::status(&self.bootstrap, server, certificate) });
+        let cluster =
+            voter_succession::cluster(&self.bootstrap, &self.succession, &self.membership);
+        self.founding.update(Status {
+            cluster,
+            ..Self::status(&self.bootstrap, server, certificate)
+        });
         let is_stale = self.gossip.is_stale(now);
         let mut silent: BTreeSet<_> = if is_stale {
             self.membership.members.keys().copied().collect()
         } else {
             // Contact with a new host ends an isolation, but does not bring back the voters that fell silent.
-            let is_suspect =
-                |id: &_| self.membership.members.get(id).is_some_and(|it| it.status == MemberStatus::Suspect);
-            self.quorum.missing.iter().filter_map(|voter| voter.id).filter(is_suspect).collect()
+            let is_suspect = |id: &_| {
+                self.membership
+                    .members
+                    .get(id)
+                    .is_some_and(|it| it.status == MemberStatus::Suspect)
+            };
+            self.quorum
+                .missing
+                .iter()
+                .filter_map(|voter| voter.id)
+                .filter(is_suspect)
+                .collect()
         };
         silent.extend(self.gossip.silent_voters(now));
         silent.retain(|id| *id != self.gossip.me().id && !self.gossip.hears(*id, now));
@@ -252,17 +307,36 @@ impl Machine {
         );
         quorum.note_unreported_servers(&self.membership);
         let voters = Quorum::known_voters(&self.membership, &self.founding);
-        let expected = self.membership.active_servers().filter(|it| voters.is_empty() && it.expect.is_some());
-        self.gossip.watch_voters(voters.iter().copied().chain(expected.map(|server| server.id)));
-        self.gossip.set_voters(if quorum.has_quorum() { voters } else { vec![] }, quorum.required);
+        let expected = self
+            .membership
+            .active_servers()
+            .filter(|it| voters.is_empty() && it.expect.is_some());
+        self.gossip.watch_voters(
+            voters
+                .iter()
+                .copied()
+                .chain(expected.map(|server| server.id)),
+        );
+        self.gossip.set_voters(
+            if quorum.has_quorum() { voters } else { vec![] },
+            quorum.required,
+        );
         self.quorum.update(quorum, now);
     }
 
     /// Returns the bootstrap certificate, reusing the already published `Arc` if the certificate is unchanged.
     fn shared_certificate(&self) -> Option<Arc<Certificate>> {
         let certificate = self.bootstrap.certificate()?;
-        let shown = self.founding.certificate.as_ref().filter(|shown| ***shown == *certificate);
-        Some(shown.cloned().unwrap_or_else(|| Arc::new(certificate.clone())))
+        let shown = self
+            .founding
+            .certificate
+            .as_ref()
+            .filter(|shown| ***shown == *certificate);
+        Some(
+            shown
+                .cloned()
+                .unwrap_or_else(|| Arc::new(certificate.clone())),
+        )
     }
 
     /// Copies changed members from gossip into the cached membership view.
@@ -272,7 +346,9 @@ impl Machine {
             let after = self.gossip.member(id);
             let before = self.membership.members.get(&id);
             can_wait = can_wait
-                && after.as_ref().is_some_and(|member| self.is_bystander(member))
+                && after
+                    .as_ref()
+                    .is_some_and(|member| self.is_bystander(member))
                 && before.is_none_or(|member| self.is_bystander(member));
             match after {
                 Some(member) => self.membership.members.insert(id, member),
@@ -288,9 +364,14 @@ impl Machine {
     /// Returns true for a live observer that announces nothing that this node does not know. A member whose metadata is
     /// missing looks like an observer that may vote.
     fn is_bystander(&self, member: &Member) -> bool {
-        let BootstrapSummary { cluster_id, knowledge, may_vote, .. } = member.founding;
-        let is_known =
-            cluster_id.is_none() || cluster_id == self.bootstrap.cluster().map(|cluster| cluster.id);
+        let BootstrapSummary {
+            cluster_id,
+            knowledge,
+            may_vote,
+            ..
+        } = member.founding;
+        let is_known = cluster_id.is_none()
+            || cluster_id == self.bootstrap.cluster().map(|cluster| cluster.id);
         member.role == Role::Observer
             && member.status.is_active()
             && !may_vote

@@ -15,14 +15,27 @@ pub(super) fn cluster(
     membership: &Membership,
 ) -> Option<Cluster> {
     let cluster = bootstrap.cluster()?;
-    let Some(successors) = succession.voters(cluster.id) else { return Some(cluster.clone()) };
+    let Some(successors) = succession.voters(cluster.id) else {
+        return Some(cluster.clone());
+    };
 
     if let Some((config_index, voters)) = bootstrap.voters_listed_by(successors) {
-        return Some(Cluster { voters, config_index, established: true, ..cluster.clone() });
+        return Some(Cluster {
+            voters,
+            config_index,
+            established: true,
+            ..cluster.clone()
+        });
     }
 
-    let voters = successors.iter().map(|id| describe_voter(*id, cluster, membership)).collect();
-    Some(Cluster { voters, ..cluster.clone() })
+    let voters = successors
+        .iter()
+        .map(|id| describe_voter(*id, cluster, membership))
+        .collect();
+    Some(Cluster {
+        voters,
+        ..cluster.clone()
+    })
 }
 
 fn describe_voter(id: NodeId, cluster: &Cluster, membership: &Membership) -> Voter {
@@ -49,9 +62,15 @@ pub(super) fn view<'a>(
 ) -> Option<SuccessionView<'a>> {
     let cluster = bootstrap.cluster()?;
 
-    let is_listed_by_successor =
-        succession.voters(cluster.id).is_some_and(|voters| bootstrap.voters_listed_by(voters).is_some());
+    let is_listed_by_successor = succession
+        .voters(cluster.id)
+        .is_some_and(|voters| bootstrap.voters_listed_by(voters).is_some());
     let may_change = !is_listed_by_successor && !is_duplicate && bootstrap.fault().is_none();
 
-    Some(SuccessionView { cluster, membership, has_key: gossip.keyring().is_some(), may_change })
+    Some(SuccessionView {
+        cluster,
+        membership,
+        has_key: gossip.keyring().is_some(),
+        may_change,
+    })
 }

@@ -41,17 +41,27 @@ impl Coordinate {
     ///
     /// # Errors
     /// Fails if a value is not finite or is out of range.
-    pub fn new(position: [f64; DIMENSIONS], height: f64, error: f64) -> Result<Self, ImpossibleCoordinate> {
+    pub fn new(
+        position: [f64; DIMENSIONS],
+        height: f64,
+        error: f64,
+    ) -> Result<Self, ImpossibleCoordinate> {
         let position_us = position.map(|seconds| seconds * US_PER_SECOND);
         let height_units = height * US_PER_SECOND / f64::from(HEIGHT_UNIT_US);
         // NaN fails every range check.
-        let possible = position_us.iter().all(|us| us.abs() <= f64::from(MAX_DISTANCE_US))
+        let possible = position_us
+            .iter()
+            .all(|us| us.abs() <= f64::from(MAX_DISTANCE_US))
             && (0.0..=f64::from(u16::MAX)).contains(&height_units)
             && (0.0..=1.0).contains(&error);
         if !possible {
             return Err(ImpossibleCoordinate);
         }
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the ranges are checked")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "the ranges are checked"
+        )]
         Ok(Self {
             position_us: position_us.map(|us| us.round() as i32),
             height_units: height_units.round() as u16,
@@ -96,18 +106,26 @@ impl Coordinate {
     pub fn from_bytes(bytes: &[u8; Self::LEN]) -> Result<Self, ImpossibleCoordinate> {
         let [a, b, c, d, e, f, g, h, i, high, low, error_units] = *bytes;
         // The arithmetic shift sign-extends each 24-bit value.
-        let position_us =
-            [[a, b, c], [d, e, f], [g, h, i]].map(|[a, b, c]| i32::from_be_bytes([a, b, c, 0]) >> 8);
+        let position_us = [[a, b, c], [d, e, f], [g, h, i]]
+            .map(|[a, b, c]| i32::from_be_bytes([a, b, c, 0]) >> 8);
         if position_us.iter().any(|us| us.abs() > MAX_DISTANCE_US) {
             return Err(ImpossibleCoordinate);
         }
-        Ok(Self { position_us, height_units: u16::from_be_bytes([high, low]), error_units })
+        Ok(Self {
+            position_us,
+            height_units: u16::from_be_bytes([high, low]),
+            error_units,
+        })
     }
 }
 
 /// Returns the Euclidean distance between two positions, in seconds.
 pub fn distance(one: &[f64; DIMENSIONS], other: &[f64; DIMENSIONS]) -> f64 {
-    one.iter().zip(other).map(|(a, b)| (a - b).powi(2)).sum::<f64>().sqrt()
+    one.iter()
+        .zip(other)
+        .map(|(a, b)| (a - b).powi(2))
+        .sum::<f64>()
+        .sqrt()
 }
 
 #[cfg(test)]

@@ -19,9 +19,16 @@ pub fn of(tags: &Tags) -> Option<&str> {
 
 /// Returns true if the servers run in more than one datacenter. Voters are then spread over datacenters instead of zones.
 pub fn spans_several(membership: &Membership) -> bool {
-    let servers = membership.members.values().filter(|member| member.role == Role::Server);
-    let mut names = servers.filter(|it| it.status != MemberStatus::Left).filter_map(|it| of(&it.tags));
-    names.next().is_some_and(|first| names.any(|name| name != first))
+    let servers = membership
+        .members
+        .values()
+        .filter(|member| member.role == Role::Server);
+    let mut names = servers
+        .filter(|it| it.status != MemberStatus::Left)
+        .filter_map(|it| of(&it.tags));
+    names
+        .next()
+        .is_some_and(|first| names.any(|name| name != first))
 }
 
 /// Returns the unreachable datacenters, each with the members that were lost in its outage.
@@ -30,7 +37,11 @@ pub fn spans_several(membership: &Membership) -> bool {
 /// same time. The failure of a datacenter's only member is an ordinary host failure.
 pub fn unreachable(membership: &Membership) -> BTreeMap<&str, Vec<&Member>> {
     let mut datacenters: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
-    for member in membership.members.values().filter(|member| member.status != MemberStatus::Left) {
+    for member in membership
+        .members
+        .values()
+        .filter(|member| member.status != MemberStatus::Left)
+    {
         if let Some(name) = of(&member.tags) {
             datacenters.entry(name).or_default().push(member);
         }
@@ -61,7 +72,10 @@ mod tests {
 
     /// Builds a view of servers, each with its datacenter, its status and the second at which that status began.
     fn membership(members: &[(&str, MemberStatus, u64)]) -> Membership {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let start = Instant::now();
         let members = (1..).zip(members).map(|(number, (name, status, second))| {
             let id = key(number).id();
@@ -71,7 +85,12 @@ mod tests {
                 id,
                 addr: ([10, 0, 0, number], 7946).into(),
                 status: *status,
-                metadata: Metadata { role: Role::Server, tags, ..Metadata::placeholder(id) }.into(),
+                metadata: Metadata {
+                    role: Role::Server,
+                    tags,
+                    ..Metadata::placeholder(id)
+                }
+                .into(),
                 epoch: Epoch(1),
                 since: start + Duration::from_secs(*second),
                 last_heard: None,
@@ -82,23 +101,50 @@ mod tests {
             };
             (id, member)
         });
-        Membership { index: 1, members: members.collect() }
+        Membership {
+            index: 1,
+            members: members.collect(),
+        }
     }
 
     #[test]
     fn outage_needs_two_recent_failures_and_no_live_member() {
         let lost = |members: &[_]| unreachable(&membership(members)).get("b").map(Vec::len);
-        assert_eq!(lost(&[("a", Alive, 0), ("b", Failed, 100), ("b", Failed, 102)]), Some(2));
-        assert_eq!(lost(&[("b", Failed, 0), ("b", Failed, 100), ("b", Suspect, 102)]), Some(2));
-        assert_eq!(lost(&[("b", Failed, 100), ("b", Failed, 100), ("b", Alive, 0)]), None);
+        assert_eq!(
+            lost(&[("a", Alive, 0), ("b", Failed, 100), ("b", Failed, 102)]),
+            Some(2)
+        );
+        assert_eq!(
+            lost(&[("b", Failed, 0), ("b", Failed, 100), ("b", Suspect, 102)]),
+            Some(2)
+        );
+        assert_eq!(
+            lost(&[("b", Failed, 100), ("b", Failed, 100), ("b", Alive, 0)]),
+            None
+        );
         assert_eq!(lost(&[("b", Suspect, 100), ("b", Suspect, 100)]), None);
-        assert_eq!(lost(&[("b", Failed, 100), ("b", Left, 100)]), None, "a single host failed");
-        assert_eq!(lost(&[("b", Failed, 0), ("b", Failed, 100)]), None, "the failures are unrelated");
+        assert_eq!(
+            lost(&[("b", Failed, 100), ("b", Left, 100)]),
+            None,
+            "a single host failed"
+        );
+        assert_eq!(
+            lost(&[("b", Failed, 0), ("b", Failed, 100)]),
+            None,
+            "the failures are unrelated"
+        );
     }
 
     #[test]
     fn servers_without_a_datacenter_or_that_left_do_not_add_one() {
-        assert!(!spans_several(&membership(&[("a", Alive, 0), ("", Alive, 0), ("b", Left, 0)])));
-        assert!(spans_several(&membership(&[("a", Alive, 0), ("b", Failed, 0)])));
+        assert!(!spans_several(&membership(&[
+            ("a", Alive, 0),
+            ("", Alive, 0),
+            ("b", Left, 0)
+        ])));
+        assert!(spans_several(&membership(&[
+            ("a", Alive, 0),
+            ("b", Failed, 0)
+        ])));
     }
 }

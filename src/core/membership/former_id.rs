@@ -7,30 +7,52 @@ use crate::node::{NodeId, Tags};
 /// Returns the id that a member had before its state file was migrated to key-derived ids, read from its `former_id`
 /// tag. Returns `None` if the tag is missing or invalid.
 pub fn of(tags: &Tags) -> Option<NodeId> {
-    ReservedTag::FormerId.of(tags)?.parse().ok().filter(|id: &NodeId| id.is_legacy())
+    ReservedTag::FormerId
+        .of(tags)?
+        .parse()
+        .ok()
+        .filter(|id: &NodeId| id.is_legacy())
 }
 
 /// Translates an old node id, from before the migration to key-derived ids, into the member's current id. Returns `id`
 /// unchanged unless exactly one member has it as its `former_id` tag; if several do, only active ones count. Each item
 /// of `members` is a member's id, its tags and whether it is active.
-pub fn resolve_among<'a>(members: impl Iterator<Item = (NodeId, &'a Tags, bool)>, id: NodeId) -> NodeId {
-    let mut found: Vec<_> = members.filter(|(_, tags, _)| id.is_legacy() && of(tags) == Some(id)).collect();
+pub fn resolve_among<'a>(
+    members: impl Iterator<Item = (NodeId, &'a Tags, bool)>,
+    id: NodeId,
+) -> NodeId {
+    let mut found: Vec<_> = members
+        .filter(|(_, tags, _)| id.is_legacy() && of(tags) == Some(id))
+        .collect();
     if found.len() > 1 {
         found.retain(|(.., is_active)| *is_active);
     }
-    if let [(only, ..)] = found[..] { only } else { id }
+    if let [(only, ..)] = found[..] {
+        only
+    } else {
+        id
+    }
 }
 
 /// Translates an old node id, from before the migration to key-derived ids, into the member's current id. Calls
 /// [`resolve_among`] with all members.
 pub fn resolve(membership: &Membership, id: NodeId) -> NodeId {
-    resolve_among(membership.members.values().map(|it| (it.id, &it.tags, it.status.is_active())), id)
+    resolve_among(
+        membership
+            .members
+            .values()
+            .map(|it| (it.id, &it.tags, it.status.is_active())),
+        id,
+    )
 }
 
 /// Translates an old node id, given as text, into the member's current id with [`resolve`]. Any other text, such as a
 /// node name, is returned unchanged.
 pub fn resolve_text(membership: &Membership, text: &str) -> String {
-    text.parse().map_or_else(|_| text.to_owned(), |id| resolve(membership, id).to_string())
+    text.parse().map_or_else(
+        |_| text.to_owned(),
+        |id| resolve(membership, id).to_string(),
+    )
 }
 
 #[cfg(test)]
@@ -49,13 +71,21 @@ mod tests {
         };
         let tags = tagged(former);
         let resolved = |members: &[(NodeId, bool)]| {
-            resolve_among(members.iter().map(|(id, is_active)| (*id, &tags, *is_active)), former)
+            resolve_among(
+                members
+                    .iter()
+                    .map(|(id, is_active)| (*id, &tags, *is_active)),
+                former,
+            )
         };
         assert_eq!(resolved(&[]), former);
         assert_eq!(resolved(&[(one, false)]), one);
         assert_eq!(resolved(&[(one, false), (other, true)]), other);
         assert_eq!(resolved(&[(one, true), (other, true)]), former);
         let claims_key_id = tagged(one);
-        assert_eq!(resolve_among([(other, &claims_key_id, true)].into_iter(), one), one);
+        assert_eq!(
+            resolve_among([(other, &claims_key_id, true)].into_iter(), one),
+            one
+        );
     }
 }

@@ -15,7 +15,10 @@ pub struct HeldBack {
 
 impl HeldBack {
     /// The server has lost its data, and its agent remembers that it had some.
-    pub const DATA_LOST: Self = Self { code: "server_state_lost", predicate: "has lost its data" };
+    pub const DATA_LOST: Self = Self {
+        code: "server_state_lost",
+        predicate: "has lost its data",
+    };
     const REINSTALLED: Self = Self {
         code: WaitCause::ENDPOINT_IN_USE.code,
         predicate: "has no data, because its host is a new one",
@@ -23,14 +26,25 @@ impl HeldBack {
     const ALL: [Self; 5] = [
         Self::DATA_LOST,
         Self::REINSTALLED,
-        Self { code: "server_state_old", predicate: "has outdated data" },
-        Self { code: "server_disagrees", predicate: "has the data of another cluster" },
-        Self { code: "cluster_given_up", predicate: "has the data of an abandoned cluster" },
+        Self {
+            code: "server_state_old",
+            predicate: "has outdated data",
+        },
+        Self {
+            code: "server_disagrees",
+            predicate: "has the data of another cluster",
+        },
+        Self {
+            code: "cluster_given_up",
+            predicate: "has the data of an abandoned cluster",
+        },
     ];
 
     /// Returns the fault among the local server's reasons to wait.
     pub fn of_reasons(reasons: &[Reason]) -> Option<Self> {
-        Self::ALL.into_iter().find(|held| reasons.iter().any(|reason| reason.cause() == held.code))
+        Self::ALL
+            .into_iter()
+            .find(|held| reasons.iter().any(|reason| reason.cause() == held.code))
     }
 
     /// Returns true if `reason` says that the local server's data is lost, outdated or of another cluster.
@@ -41,15 +55,24 @@ impl HeldBack {
 
     /// Returns the fault that a voter's agent announces, or a new agent that has the endpoints of a departed one.
     pub fn of_voter(voter: &Voter, membership: &Membership) -> Option<Self> {
-        if let Some(agent) = membership.agent_of(voter).filter(|agent| agent.status.is_active()) {
+        if let Some(agent) = membership
+            .agent_of(voter)
+            .filter(|agent| agent.status.is_active())
+        {
             return Self::of_member(agent);
         }
-        let successors = membership.active().filter(|agent| agent.endpoints == voter.endpoints);
-        successors.filter_map(Self::of_member).find(|held| *held == Self::REINSTALLED)
+        let successors = membership
+            .active()
+            .filter(|agent| agent.endpoints == voter.endpoints);
+        successors
+            .filter_map(Self::of_member)
+            .find(|held| *held == Self::REINSTALLED)
     }
 
     fn of_member(member: &Member) -> Option<Self> {
         let code = ReservedTag::Held.of(&member.tags)?;
-        Self::ALL.into_iter().find(|held| held.code == code && member.founding.server_up == Some(false))
+        Self::ALL
+            .into_iter()
+            .find(|held| held.code == code && member.founding.server_up == Some(false))
     }
 }

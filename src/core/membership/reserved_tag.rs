@@ -70,7 +70,9 @@ reserved_tags! {
 impl ReservedTag {
     /// Returns this tag's value among a member's `tags`.
     pub fn of(self, tags: &Tags) -> Option<&str> {
-        tags.iter().find(|(key, _)| key.as_str() == self.name()).map(|(_, value)| value.as_str())
+        tags.iter()
+            .find(|(key, _)| key.as_str() == self.name())
+            .map(|(_, value)| value.as_str())
     }
 
     /// Sets or removes this tag in `tags`.

@@ -4,8 +4,10 @@ use super::message::{ChangeOperation, ChangeResponse, ChangeResult, ChangeResult
 use crate::node::NodeId;
 
 /// The response of an agent that does not make the changes, in this release and in b04e171.
-const NOT_LEADER: [&str; 2] =
-    ["the server is no longer the leader", "the server that led does not lead any more"];
+const NOT_LEADER: [&str; 2] = [
+    "the server is no longer the leader",
+    "the server that led does not lead any more",
+];
 /// Follows the member's name. An agent that does not know it finds no such member, and refuses.
 const ACCEPTS_DATA_LOSS: &str = " --i-will-lose-data";
 
@@ -21,7 +23,10 @@ pub struct ChangeTarget<'a> {
 #[doc(hidden)]
 impl<'a> ChangeTarget<'a> {
     pub fn new(node: &'a str) -> Self {
-        Self { node, accepts_data_loss: false }
+        Self {
+            node,
+            accepts_data_loss: false,
+        }
     }
 
     pub fn from_wire(text: &'a str) -> Self {
@@ -34,7 +39,11 @@ impl<'a> ChangeTarget<'a> {
     /// A name cannot pass for consent.
     pub fn to_wire(self) -> String {
         Self::from_wire(self.node).node.to_owned()
-            + if self.accepts_data_loss { ACCEPTS_DATA_LOSS } else { "" }
+            + if self.accepts_data_loss {
+                ACCEPTS_DATA_LOSS
+            } else {
+                ""
+            }
     }
 
     /// Returns true if the `requester` is leaving permanently, which it says by naming its own id.

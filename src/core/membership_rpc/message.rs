@@ -103,7 +103,11 @@ pub struct ProbedPath {
 impl AgentStatusReport {
     /// Creates a status report with no information about other nodes.
     pub fn of(server: ReportedServerState, number: Option<u16>) -> Self {
-        Self { server, number, ..Self::default() }
+        Self {
+            server,
+            number,
+            ..Self::default()
+        }
     }
 
     /// Returns the agent's report on its host, unless it is of an earlier release.
@@ -204,7 +208,13 @@ pub struct ChangeResponse {
 impl ChangeResponse {
     /// Builds the response to a membership change request that an operator submitted directly at the leader's agent.
     /// Only forwarded requests need a token to confirm a plan, so a plan in this response carries a placeholder token.
-    pub fn here(ChangeResult { verdict, text, newcomer: joiner }: ChangeResult) -> Self {
+    pub fn here(
+        ChangeResult {
+            verdict,
+            text,
+            newcomer: joiner,
+        }: ChangeResult,
+    ) -> Self {
         Self {
             request_id: 0,
             verdict,
@@ -229,7 +239,11 @@ pub struct ChangeResult {
 impl ChangeResult {
     /// Returns a function that builds a result of the given kind from its description.
     pub fn of(verdict: ChangeResultKind) -> impl Fn(String) -> Self {
-        move |text| Self { verdict, text, newcomer: None }
+        move |text| Self {
+            verdict,
+            text,
+            newcomer: None,
+        }
     }
 }
 

@@ -132,29 +132,55 @@ impl Comparator {
             return None;
         }
         // A member that has been removed may never respond.
-        self.running.take_if(|_| self.listed.keys().any(|id| !round.members.contains_key(id)));
+        self.running
+            .take_if(|_| self.listed.keys().any(|id| !round.members.contains_key(id)));
         let ready = || round.members.iter().filter(|(_, it)| it.is_ready);
-        let own = round.members.get(round.me).filter(|it| it.is_ready && round.commits)?;
+        let own = round
+            .members
+            .get(round.me)
+            .filter(|it| it.is_ready && round.commits)?;
         if self.running.is_some() || ready().count() < 2 {
             return None;
         }
-        if round.members.iter().any(|(id, it)| self.listed.get(*id) != Some(&it.is_voter)) {
+        if round
+            .members
+            .iter()
+            .any(|(id, it)| self.listed.get(*id) != Some(&it.is_voter))
+        {
             (self.passes, self.retry_at) = (0, None);
         }
         if self.retry_at.is_some_and(|at| round.now < at) || !self.is_due(round) {
             return None;
         }
-        let index = self.suspect.as_mut().and_then(|it| Some(*it.index.get_or_insert(own.applied?)));
+        let index = self
+            .suspect
+            .as_mut()
+            .and_then(|it| Some(*it.index.get_or_insert(own.applied?)));
         let index = index.filter(|_| self.has(Rule::CaughtUp));
         if ready().any(|(_, it)| it.applied.is_some() && it.applied < index) {
             return None;
         }
-        self.listed = round.members.iter().map(|(id, it)| ((*id).clone(), it.is_voter)).collect();
-        self.running =
-            Some(ready().filter(|(_, it)| it.applied >= index).map(|it| (*it.0).clone()).collect());
-        let busy = self.suspect.as_ref().filter(|it| !it.hashes.is_quiet && self.has(Rule::CommonRevision));
+        self.listed = round
+            .members
+            .iter()
+            .map(|(id, it)| ((*id).clone(), it.is_voter))
+            .collect();
+        self.running = Some(
+            ready()
+                .filter(|(_, it)| it.applied >= index)
+                .map(|it| (*it.0).clone())
+                .collect(),
+        );
+        let busy = self
+            .suspect
+            .as_ref()
+            .filter(|it| !it.hashes.is_quiet && self.has(Rule::CommonRevision));
         Some(HashRequest {
-            others: ready().map(|(id, _)| *id).filter(|id| *id != round.me).cloned().collect(),
+            others: ready()
+                .map(|(id, _)| *id)
+                .filter(|id| *id != round.me)
+                .cloned()
+                .collect(),
             revision: busy.and_then(|it| it.hashes.members.values().map(|it| it.revision).min()),
         })
     }
@@ -162,7 +188,10 @@ impl Comparator {
     /// Continues from another agent's result, if that is newer.
     pub(super) fn adopt(&mut self, result: Option<&Comparison>) {
         if result.is_some_and(|it| it.supersedes(self.result.as_ref())) {
-            *self = Self { result: result.cloned(), ..Self::default() };
+            *self = Self {
+                result: result.cloned(),
+                ..Self::default()
+            };
         }
     }
 
@@ -174,14 +203,20 @@ impl Comparator {
     /// Returns true while a voter's first comparison is under way, or may have shown a difference. A member that cannot
     /// be hashed does not prolong that.
     pub(super) fn is_unconfirmed(&self) -> bool {
-        let is_first_attempt = self.retry_at.is_none() && (self.running.is_some() || self.suspect.is_some());
+        let is_first_attempt =
+            self.retry_at.is_none() && (self.running.is_some() || self.suspect.is_some());
         let is_new = |id| self.result.as_ref().is_none_or(|it| !it.covers(id));
         (is_first_attempt || self.suspect.as_ref().is_some_and(|it| it.groups.len() > 1))
-            && self.listed.iter().any(|(id, is_voter)| *is_voter && is_new(id))
+            && self
+                .listed
+                .iter()
+                .any(|(id, is_voter)| *is_voter && is_new(id))
     }
 
     fn is_due(&self, round: &Round<'_>) -> bool {
-        let (Some(result), None) = (&self.result, &self.suspect) else { return true };
+        let (Some(result), None) = (&self.result, &self.suspect) else {
+            return true;
+        };
         let differs = result.among(|id| round.members.contains_key(id)).len() > 1;
         let age = round.unix_ms.abs_diff(result.unix_ms);
         let is_outdated = if differs {
@@ -201,15 +236,18 @@ impl Comparator {
         let is_repeat = hashes.is_quiet && before.as_ref().is_some_and(|it| it.hashes == *hashes);
         // Nothing was written between the passes, although the log advanced, so all must be at the same revision. The
         // first pass does not count, because it has not waited for the members.
-        let is_idle =
-            is_repeat && before.as_ref().is_some_and(|it| it.is_repeat) && self.has(Rule::LatestRevision);
+        let is_idle = is_repeat
+            && before.as_ref().is_some_and(|it| it.is_repeat)
+            && self.has(Rule::LatestRevision);
         let groups = self.groups(hashes, is_idle.then_some(caught_up));
         let is_uneven = |it: &MemberHash| {
             it.revision != hashes.revision || hashes.is_quiet && it.latest != hashes.revision
         };
         let is_certain = match groups.len() {
             _ if is_idle => true,
-            count if (count < 2 || hashes.is_quiet) && hashes.members.values().any(is_uneven) => false,
+            count if (count < 2 || hashes.is_quiet) && hashes.members.values().any(is_uneven) => {
+                false
+            }
             ..2 => true,
             2.. => before.is_some_and(|it| it.groups == groups) || !self.has(Rule::Confirmation),
         };
@@ -217,15 +255,36 @@ impl Comparator {
         self.passes = self.passes.saturating_add(1);
         if !is_certain {
             self.retry_at.take_if(|_| self.passes < PROMPT_PASSES);
-            self.suspect = Some(Suspect { hashes: hashes.clone(), groups, is_repeat, index: None });
+            self.suspect = Some(Suspect {
+                hashes: hashes.clone(),
+                groups,
+                is_repeat,
+                index: None,
+            });
             return;
         }
-        let learners = self.listed.iter().filter(|(_, is_voter)| !**is_voter).map(|(id, _)| id.clone());
-        let serial = self.result.as_ref().map_or(0, |it| it.serial.saturating_add(1));
-        let new = Comparison { groups, learners: learners.collect(), unix_ms: round.unix_ms, serial };
+        let learners = self
+            .listed
+            .iter()
+            .filter(|(_, is_voter)| !**is_voter)
+            .map(|(id, _)| id.clone());
+        let serial = self
+            .result
+            .as_ref()
+            .map_or(0, |it| it.serial.saturating_add(1));
+        let new = Comparison {
+            groups,
+            learners: learners.collect(),
+            unix_ms: round.unix_ms,
+            serial,
+        };
         // A known difference does not end because a member could not be hashed.
-        let known = self.result.as_ref().map(|it| it.among(|id| round.members.contains_key(id)));
-        let hides = known.is_some_and(|it| it.len() > 1 && it.iter().flatten().any(|id| !new.covers(id)));
+        let known = self
+            .result
+            .as_ref()
+            .map(|it| it.among(|id| round.members.contains_key(id)));
+        let hides =
+            known.is_some_and(|it| it.len() > 1 && it.iter().flatten().any(|id| !new.covers(id)));
         if new.groups.iter().flatten().count() < 2 || hides && self.has(Rule::KeptDifference) {
             return;
         }
@@ -233,23 +292,37 @@ impl Comparator {
             (self.passes, self.retry_at) = (0, None);
         }
         let (members, versions) = (new.groups.iter().flatten().count(), new.groups.len());
-        tracing::info!(revision = hashes.revision, members, versions, "compared the members' data");
+        tracing::info!(
+            revision = hashes.revision,
+            members,
+            versions,
+            "compared the members' data"
+        );
         self.result = Some(new);
     }
 
     /// Groups the members whose hashes are comparable by their data. `caught_up` is set if the cluster is idle.
-    fn groups(&self, hashes: &Hashes, caught_up: Option<&BTreeSet<ServerId>>) -> Vec<BTreeSet<ServerId>> {
+    fn groups(
+        &self,
+        hashes: &Hashes,
+        caught_up: Option<&BTreeSet<ServerId>>,
+    ) -> Vec<BTreeSet<ServerId>> {
         let usable = hashes.members.iter().filter(|(id, it)| match caught_up {
             Some(caught_up) => it.latest >= hashes.revision || caught_up.contains(id),
             None => it.revision == hashes.revision,
         });
         let points = usable.clone().map(|(_, it)| it.compacted);
-        let common = points.clone().max_by_key(|point| points.clone().filter(|it| it == point).count());
+        let common = points
+            .clone()
+            .max_by_key(|point| points.clone().filter(|it| it == point).count());
         let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
         for (id, it) in
             usable.filter(|(_, it)| Some(it.compacted) == common || !self.has(Rule::SameCompaction))
         {
-            groups.entry((it.value, caught_up.map(|_| it.latest))).or_default().insert(id.clone());
+            groups
+                .entry((it.value, caught_up.map(|_| it.latest)))
+                .or_default()
+                .insert(id.clone());
         }
         // Without any key, etcd also hashes what a compaction has yet to delete, and what only some versions delete.
         if groups.len() > 1 && !hashes.has_keys && common > Some(0) && self.has(Rule::SomeKey) {

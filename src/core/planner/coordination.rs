@@ -48,28 +48,48 @@ pub(super) struct Coordination {
 
 /// Returns the verdict of another agent that is still reporting.
 pub(super) fn others_verdict<'a>(inputs: &Inputs<'a>) -> Option<&'a Verdict> {
-    let (verdict, at) = inputs.shared.verdict(inputs.me, inputs.agents, inputs.now)?;
+    let (verdict, at) = inputs
+        .shared
+        .verdict(inputs.me, inputs.agents, inputs.now)?;
     (verdict.author != inputs.me && inputs.now <= at + VERDICT_AGE).then_some(verdict)
 }
 
 impl Coordination {
     /// Returns the agents to survey: always those that a decision can depend on, and the others in turns.
-    pub(super) fn survey(&mut self, inputs: &Inputs<'_>, members: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    pub(super) fn survey(
+        &mut self,
+        inputs: &Inputs<'_>,
+        members: &BTreeSet<NodeId>,
+    ) -> BTreeSet<NodeId> {
         let is_involved = |agent: &&Member| {
-            let is_listed = |address| inputs.server.members.values().any(|it| it.addresses.contains(address));
+            let is_listed = |address| {
+                inputs
+                    .server
+                    .members
+                    .values()
+                    .any(|it| it.addresses.contains(address))
+            };
             members.contains(&agent.id)
-                || inputs.shared.turns.turns().any(|turn| turn.node == agent.id)
+                || inputs
+                    .shared
+                    .turns
+                    .turns()
+                    .any(|turn| turn.node == agent.id)
                 || inputs.cluster.has_voter(agent.id)
                 || inputs.address_of(agent.id).is_some_and(is_listed)
-                || inputs
-                    .request
-                    .is_some_and(|it| it.node == agent.name.as_str() || it.node == agent.id.to_string())
+                || inputs.request.is_some_and(|it| {
+                    it.node == agent.name.as_str() || it.node == agent.id.to_string()
+                })
         };
         self.surveyed_at.retain(|node, _| inputs.is_active(*node));
-        let (involved, mut others): (Vec<_>, Vec<_>) =
-            inputs.agents.active().filter(|it| it.id != inputs.me).partition(is_involved);
+        let (involved, mut others): (Vec<_>, Vec<_>) = inputs
+            .agents
+            .active()
+            .filter(|it| it.id != inputs.me)
+            .partition(is_involved);
         others.sort_by_key(|agent| self.surveyed_at.get(&agent.id));
-        let has_server = |it: &&&Member| inputs.is_voter() && it.founding.attestation != Attestation::Silent;
+        let has_server =
+            |it: &&&Member| inputs.is_voter() && it.founding.attestation != Attestation::Silent;
         let is_due = |it: &&&Member| {
             (self.is_reporter || inputs.is_leader())
                 && (it.role == Role::Server || self.lacks_news(it, inputs.now))
@@ -78,19 +98,30 @@ impl Coordination {
         for agent in involved
             .iter()
             .chain(others.iter().filter(has_server).take(MOST / 2))
-            .chain(others.iter().filter(is_due).take(MIN_TURN.max(others.len() / ROUNDS_PER_TURN)))
+            .chain(
+                others
+                    .iter()
+                    .filter(is_due)
+                    .take(MIN_TURN.max(others.len() / ROUNDS_PER_TURN)),
+            )
         {
             if asked.len() < MOST {
                 asked.insert(agent.id);
             }
         }
-        self.surveyed_at.extend(asked.iter().map(|node| (*node, inputs.now)));
+        self.surveyed_at
+            .extend(asked.iter().map(|node| (*node, inputs.now)));
         asked
     }
 
     /// Notes the time if `update` changes the verdict or the history.
     pub(super) fn note_news(&mut self, before: &SharedState, update: &Update, now: Instant) {
-        let is_known = |new: &Verdict| before.latest.as_ref().is_some_and(|(old, _)| old.is_same_as(new));
+        let is_known = |new: &Verdict| {
+            before
+                .latest
+                .as_ref()
+                .is_some_and(|(old, _)| old.is_same_as(new))
+        };
         if update.history != before.history || !update.verdict.as_ref().is_none_or(is_known) {
             self.news_at = Some(now);
         }
@@ -98,8 +129,9 @@ impl Coordination {
 
     /// Returns true if some agent has yet to be sent the latest change.
     pub(super) fn has_news(&self, inputs: &Inputs<'_>) -> bool {
-        let is_untold =
-            |it: &Member| it.id != inputs.me && self.surveyed_at.get(&it.id).copied() <= self.news_at;
+        let is_untold = |it: &Member| {
+            it.id != inputs.me && self.surveyed_at.get(&it.id).copied() <= self.news_at
+        };
         self.is_reporter && inputs.agents.active().any(is_untold)
     }
 
@@ -111,17 +143,24 @@ impl Coordination {
 
     /// Works out this agent's part from the reports of the other voters' agents.
     pub(super) fn observe(&mut self, inputs: &Inputs<'_>, evidence: &Evidence, own: LocalServer) {
-        let Inputs { server, me, now, .. } = *inputs;
+        let Inputs {
+            server, me, now, ..
+        } = *inputs;
         let leader = server.leader.as_ref().filter(|_| !own.is_leader);
         let leaders_agent = leader.and_then(|id| server.members.get(id)?.node);
         let is_led = evidence.reports.is_empty()
-            || others_verdict(inputs).is_some_and(|it| Some(it.author) == leaders_agent && it.is_writable);
+            || others_verdict(inputs)
+                .is_some_and(|it| Some(it.author) == leaders_agent && it.is_writable);
         let rank = |node: NodeId, it: LocalServer| (!it.reaches_quorum, !it.is_leader, node);
-        let voters =
-            server.members.values().filter(|member| member.is_voter).filter_map(|member| member.node);
+        let voters = server
+            .members
+            .values()
+            .filter(|member| member.is_voter)
+            .filter_map(|member| member.node);
         // A server without a leader may list only itself, even after its removal.
         let recorded = || inputs.cluster.voters.iter().filter_map(|voter| voter.id);
-        let is_removed = !inputs.has_leader() && recorded().next().is_some() && !inputs.cluster.has_voter(me);
+        let is_removed =
+            !inputs.has_leader() && recorded().next().is_some() && !inputs.cluster.has_voter(me);
         let mut rivals = voters
             .chain(recorded().filter(|_| !inputs.has_leader()))
             .filter(|node| *node != me)
@@ -134,9 +173,14 @@ impl Coordination {
         let report = leaders_agent.and_then(|node| evidence.reports.get(&node));
         let is_managed =
             is_led || report.is_some_and(|it| it.host().is_none_or(|host| host.server.is_some()));
-        let since =
-            self.unmanaged.take().filter(|(id, _)| Some(id) == leader).map_or(now, |(_, since)| since);
-        self.unmanaged = leader.filter(|_| !is_managed && own.reaches_quorum).map(|id| (id.clone(), since));
+        let since = self
+            .unmanaged
+            .take()
+            .filter(|(id, _)| Some(id) == leader)
+            .map_or(now, |(_, since)| since);
+        self.unmanaged = leader
+            .filter(|_| !is_managed && own.reaches_quorum)
+            .map(|id| (id.clone(), since));
     }
 
     /// Returns true if changes go through the local server.
@@ -153,19 +197,30 @@ impl Coordination {
     /// Returns true, at a limited rate, if this agent should move the leadership.
     pub(super) fn take_move(&mut self, inputs: &Inputs<'_>) -> bool {
         let is_due = self.takeover(inputs) == Some(Takeover::MoveLeadership)
-            && self.moved_at.is_none_or(|at| inputs.now >= at + self.move_interval);
+            && self
+                .moved_at
+                .is_none_or(|at| inputs.now >= at + self.move_interval);
         if is_due {
-            let is_repeat =
-                self.moved_at.replace(inputs.now).is_some_and(|at| inputs.now < at + 3 * self.move_interval);
-            self.move_interval =
-                if is_repeat { MAX_MOVE_INTERVAL.min(2 * self.move_interval) } else { MOVE_INTERVAL };
+            let is_repeat = self
+                .moved_at
+                .replace(inputs.now)
+                .is_some_and(|at| inputs.now < at + 3 * self.move_interval);
+            self.move_interval = if is_repeat {
+                MAX_MOVE_INTERVAL.min(2 * self.move_interval)
+            } else {
+                MOVE_INTERVAL
+            };
         }
         is_due
     }
 
     /// Returns true if no agent can make changes, because the leader has none and the leadership stays where it is.
     pub(super) fn is_stuck(&self, inputs: &Inputs<'_>) -> bool {
-        let has_tried = self.unmanaged.as_ref().is_some_and(|(_, since)| self.moved_at > Some(*since));
-        self.takeover(inputs).is_some_and(|how| how == Takeover::Unsupported || has_tried)
+        let has_tried = self
+            .unmanaged
+            .as_ref()
+            .is_some_and(|(_, since)| self.moved_at > Some(*since));
+        self.takeover(inputs)
+            .is_some_and(|how| how == Takeover::Unsupported || has_tried)
     }
 }

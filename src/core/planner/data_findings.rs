@@ -25,22 +25,42 @@ impl DataFindings<'_> {
         if self.placement.is_single_copy() {
             return Some(0);
         }
-        let is_running = |id| self.observation.list.members.get(id).is_some_and(|member| member.is_up());
+        let is_running = |id| {
+            self.observation
+                .list
+                .members
+                .get(id)
+                .is_some_and(|member| member.is_up())
+        };
         let unknown = self.placement.unlisted.iter().any(is_running).then_some(0);
-        self.placement.groups.iter().filter_map(|group| self.tolerance(group)).chain(unknown).min()
+        self.placement
+            .groups
+            .iter()
+            .filter_map(|group| self.tolerance(group))
+            .chain(unknown)
+            .min()
     }
 
     /// Returns the findings, given the number of failures that the voters tolerate.
     pub(super) fn findings(&self, by_voters: usize) -> Vec<Finding> {
         let names = |holds: &dyn Fn(&ReplicaGroup<ServerId>) -> bool| {
-            summarize(self.placement.groups.iter().filter(|it| holds(it)).map(|it| it.name.as_str()))
+            summarize(
+                self.placement
+                    .groups
+                    .iter()
+                    .filter(|it| holds(it))
+                    .map(|it| it.name.as_str()),
+            )
         };
         let is_unavailable = |it: &ReplicaGroup<ServerId>| {
             it.current.is_empty() && !matches!(it.redundancy, Redundancy::Failover(_))
         };
         let is_orphaned = |it: &ReplicaGroup<ServerId>| {
             self.placement.is_pinned
-                && !it.holders.iter().any(|id| self.observation.list.members.contains_key(id))
+                && !it
+                    .holders
+                    .iter()
+                    .any(|id| self.observation.list.members.contains_key(id))
         };
         let orphaned = names(&is_orphaned).map(|data| {
             let message = format!("a removed member is still assigned {data}");
@@ -49,7 +69,12 @@ impl DataFindings<'_> {
         });
         let unavailable = names(&|it| is_unavailable(it) && !is_orphaned(it)).map(|data| {
             let fix = Some("start the servers that hold it");
-            Finding::problem(&Code::DataUnavailable, None, format!("no server is serving {data}"), fix)
+            Finding::problem(
+                &Code::DataUnavailable,
+                None,
+                format!("no server is serving {data}"),
+                fix,
+            )
         });
         let pending = self.placement.pending.as_ref().map(|it| {
             Finding::problem(
@@ -59,35 +84,77 @@ impl DataFindings<'_> {
                 None,
             )
         });
-        let weakest = self.failures_tolerated().filter(|it| *it < by_voters && pending.is_none());
-        let limit = weakest.and_then(|_| names(&|it| self.tolerance(it) == weakest)).map(|data| {
-            let message = format!("the failure tolerance is limited by {data}");
-            Finding::problem(&Code::FewerReplicas, None, message, None).into_remark()
-        });
+        let weakest = self
+            .failures_tolerated()
+            .filter(|it| *it < by_voters && pending.is_none());
+        let limit = weakest
+            .and_then(|_| names(&|it| self.tolerance(it) == weakest))
+            .map(|data| {
+                let message = format!("the failure tolerance is limited by {data}");
+                Finding::problem(&Code::FewerReplicas, None, message, None).into_remark()
+            });
         let single_copy = self.placement.is_single_copy().then(|| {
-            Finding::problem(&Code::UnreplicatedData, None, SINGLE_COPY.to_owned(), None).into_remark()
+            Finding::problem(&Code::UnreplicatedData, None, SINGLE_COPY.to_owned(), None)
+                .into_remark()
         });
-        let unsupported = self.placement.unsupported.clone().map(Hold::UnsupportedVersion).map(|hold| {
-            let message = format!("no server is added, removed or replaced, because {}", hold.problem());
-            Finding::problem(&Code::UnsupportedVersion, None, message, Some(&hold.remedy())).into_remark()
-        });
-        let unreplicated = self.observation.list.members.iter().filter_map(|(id, member)| {
-            let data = names(&|it| it.quorum().is_none() && it.current.contains(id))?;
-            let message = format!("{} holds the only copy of {data}", member.name);
-            let fix = (!self.placement.is_single_copy())
-                .then_some("give that data three replicas if it must survive the loss of the host");
-            Some(Finding::problem(&Code::UnreplicatedData, Some(&member.name), message, fix).into_remark())
-        });
-        [unavailable, orphaned, pending, limit, single_copy, unsupported]
-            .into_iter()
-            .flatten()
-            .chain(unreplicated)
-            .collect()
+        let unsupported = self
+            .placement
+            .unsupported
+            .clone()
+            .map(Hold::UnsupportedVersion)
+            .map(|hold| {
+                let message = format!(
+                    "no server is added, removed or replaced, because {}",
+                    hold.problem()
+                );
+                Finding::problem(
+                    &Code::UnsupportedVersion,
+                    None,
+                    message,
+                    Some(&hold.remedy()),
+                )
+                .into_remark()
+            });
+        let unreplicated = self
+            .observation
+            .list
+            .members
+            .iter()
+            .filter_map(|(id, member)| {
+                let data = names(&|it| it.quorum().is_none() && it.current.contains(id))?;
+                let message = format!("{} holds the only copy of {data}", member.name);
+                let fix = (!self.placement.is_single_copy()).then_some(
+                    "give that data three replicas if it must survive the loss of the host",
+                );
+                Some(
+                    Finding::problem(&Code::UnreplicatedData, Some(&member.name), message, fix)
+                        .into_remark(),
+                )
+            });
+        [
+            unavailable,
+            orphaned,
+            pending,
+            limit,
+            single_copy,
+            unsupported,
+        ]
+        .into_iter()
+        .flatten()
+        .chain(unreplicated)
+        .collect()
     }
 
     fn tolerance(&self, group: &ReplicaGroup<ServerId>) -> Option<usize> {
-        let members = group.current.iter().filter_map(|id| self.observation.list.members.get(id));
-        let hosts = members.map(|member| member.node.and_then(|node| host_of(self.inputs.agents, node)));
+        let members = group
+            .current
+            .iter()
+            .filter_map(|id| self.observation.list.members.get(id));
+        let hosts = members.map(|member| {
+            member
+                .node
+                .and_then(|node| host_of(self.inputs.agents, node))
+        });
         Some(hosts_to_spare(hosts, group.quorum()?))
     }
 }

@@ -33,12 +33,27 @@ pub(super) struct Divergence<'a> {
 }
 
 /// Returns the comparator's inputs.
-pub(super) fn round(Observer { inputs, evidence, progress }: Observer<'_>) -> Round<'_> {
+pub(super) fn round(
+    Observer {
+        inputs,
+        evidence,
+        progress,
+    }: Observer<'_>,
+) -> Round<'_> {
     let members = inputs.server.members.iter().map(|(id, member)| {
-        let is_busy =
-            member.node.and_then(|node| inputs.agents.members.get(&node)).is_some_and(is_defragmenting);
+        let is_busy = member
+            .node
+            .and_then(|node| inputs.agents.members.get(&node))
+            .is_some_and(is_defragmenting);
         let is_ready = progress.state(id) == MemberState::Current && !is_busy;
-        (id, Subject { is_voter: member.is_voter, is_ready, applied: progress.index(id) })
+        (
+            id,
+            Subject {
+                is_voter: member.is_voter,
+                is_ready,
+                applied: progress.index(id),
+            },
+        )
     });
     Round {
         me: &inputs.server.me,
@@ -55,8 +70,15 @@ impl<'a> Divergence<'a> {
     /// Returns `None` unless members that are still listed differ.
     pub(super) fn of(comparison: &Comparison, observation: &'a ClusterObservation) -> Option<Self> {
         let groups = comparison.among(|id| observation.list.members.contains_key(id));
-        let votes = |group: &BTreeSet<_>| observation.voters().filter(|(id, _)| group.contains(*id)).count();
-        let majority = groups.iter().find(|it| votes(it) > observation.voters().count() / 2);
+        let votes = |group: &BTreeSet<_>| {
+            observation
+                .voters()
+                .filter(|(id, _)| group.contains(*id))
+                .count()
+        };
+        let majority = groups
+            .iter()
+            .find(|it| votes(it) > observation.voters().count() / 2);
         (groups.len() > 1).then_some(Self {
             observation,
             majority: majority.cloned().unwrap_or_default(),
@@ -72,12 +94,17 @@ impl<'a> Divergence<'a> {
     /// Holds back the changes that would copy or promote doubtful data, or give up any other copy.
     pub(super) fn restrict(&self, facts: &mut Facts, leader: Option<&ServerId>) {
         let observation = self.observation;
-        let unfit = observation.agents.keys().filter(|node| match observation.member_of(**node) {
-            Some((id, member)) => !member.is_voter && self.is_in_doubt(id),
-            // A new member gets its data from the leader.
-            None => leader.is_none_or(|id| self.is_in_doubt(id)),
-        });
-        facts.unfit.extend(unfit.map(|node| (*node, Hold::DataDiffers)));
+        let unfit = observation
+            .agents
+            .keys()
+            .filter(|node| match observation.member_of(**node) {
+                Some((id, member)) => !member.is_voter && self.is_in_doubt(id),
+                // A new member gets its data from the leader.
+                None => leader.is_none_or(|id| self.is_in_doubt(id)),
+            });
+        facts
+            .unfit
+            .extend(unfit.map(|node| (*node, Hold::DataDiffers)));
         let kept = observation.list.members.iter().filter(|(id, it)| {
             self.splits_voters() && !self.is_odd(id) && (it.is_voter || self.is_compared(id))
         });
@@ -90,14 +117,20 @@ impl<'a> Divergence<'a> {
         if self.majority.is_empty() {
             let groups = BTreeSet::from_iter(self.groups.iter().map(|it| self.names(it.iter())));
             let groups = Vec::from_iter(groups).join(" / ");
-            let message =
-                format!("the members hold different data, and no majority of the voters agrees: {groups}");
-            let fix = format!("keep the data of every host, and stop the clients' writes; {MANUAL}");
+            let message = format!(
+                "the members hold different data, and no majority of the voters agrees: {groups}"
+            );
+            let fix =
+                format!("keep the data of every host, and stop the clients' writes; {MANUAL}");
             let finding = Finding::problem(&Code::DataDiffers, None, message, Some(&fix));
-            return vec![Finding { degrades: self.splits_voters(), ..finding }];
+            return vec![Finding {
+                degrades: self.splits_voters(),
+                ..finding
+            }];
         }
         let voters = || self.majority.iter().filter(|id| members[*id].is_voter);
-        let can_stop = voters().filter(|id| is_current(id)).count() > self.observation.voters().count() / 2;
+        let can_stop =
+            voters().filter(|id| is_current(id)).count() > self.observation.voters().count() / 2;
         let odd = members.iter().filter(|(id, _)| self.is_odd(id)).map(|(_, member)| {
             let name = &member.name;
             let message = format!("the data of {name} differs from that of the majority ({})", self.names(voters()));
@@ -125,11 +158,16 @@ impl<'a> Divergence<'a> {
     }
 
     fn splits_voters(&self) -> bool {
-        self.groups.iter().filter(|it| self.observation.voters().any(|(id, _)| it.contains(id))).count() > 1
+        self.groups
+            .iter()
+            .filter(|it| self.observation.voters().any(|(id, _)| it.contains(id)))
+            .count()
+            > 1
     }
 
     fn names<'b>(&self, ids: impl Iterator<Item = &'b ServerId>) -> String {
-        let names = BTreeSet::from_iter(ids.map(|id| self.observation.list.members[id].name.as_str()));
+        let names =
+            BTreeSet::from_iter(ids.map(|id| self.observation.list.members[id].name.as_str()));
         Vec::from_iter(names).join(", ")
     }
 }

@@ -257,16 +257,27 @@ impl Inputs<'_> {
     }
 
     pub(super) fn is_voter(&self) -> bool {
-        self.server.members.get(&self.server.me).is_some_and(|me| me.is_voter)
+        self.server
+            .members
+            .get(&self.server.me)
+            .is_some_and(|me| me.is_voter)
     }
 
     pub(super) fn is_active(&self, node: NodeId) -> bool {
-        node == self.me || self.agents.members.get(&node).is_some_and(|agent| agent.status.is_active())
+        node == self.me
+            || self
+                .agents
+                .members
+                .get(&node)
+                .is_some_and(|agent| agent.status.is_active())
     }
 
     /// Returns the peer address that an agent announces for its server.
     pub(super) fn address_of(&self, node: NodeId) -> Option<&String> {
         let endpoints = &self.agents.members.get(&node)?.endpoints;
-        self.server.peer_endpoints.iter().find_map(|name| endpoints.get(name))
+        self.server
+            .peer_endpoints
+            .iter()
+            .find_map(|name| endpoints.get(name))
     }
 }

@@ -7,7 +7,9 @@ use std::{
 
 use super::{inputs::Inputs, intent};
 use crate::{
-    admission::{Change, ClusterMemberEntry, ClusterObservation, NamedMember, VoterCount, takeover},
+    admission::{
+        Change, ClusterMemberEntry, ClusterObservation, NamedMember, VoterCount, takeover,
+    },
     bootstrap::ServerId,
     shared_state::history::{ChangeAction, ChangeRecord, History, SizeRecord},
 };
@@ -51,7 +53,9 @@ impl ListWatch {
         if now < *since + SETTLE_TIME && self.settled.is_some() {
             return None;
         }
-        self.settled.replace(members.clone()).filter(|before| !is_same(before))
+        self.settled
+            .replace(members.clone())
+            .filter(|before| !is_same(before))
     }
 }
 
@@ -65,23 +69,32 @@ pub(super) struct Recorder<'a> {
 impl Recorder<'_> {
     /// Records a change that is about to be made, unless an earlier attempt has. Returns its records.
     pub(super) fn begin(&mut self, intended: &Intended) -> Vec<ChangeRecord> {
-        let of =
-            |action, it: &NamedMember| self.describe(action, &it.id, &self.observation.list.members[&it.id]);
+        let of = |action, it: &NamedMember| {
+            self.describe(action, &it.id, &self.observation.list.members[&it.id])
+        };
         let records = match &intended.change {
             Change::AdmitLearner(it) => {
-                vec![ChangeRecord { node: Some(it.node), ..self.blank(ChangeAction::AddLearner, &it.name) }]
+                vec![ChangeRecord {
+                    node: Some(it.node),
+                    ..self.blank(ChangeAction::AddLearner, &it.name)
+                }]
             }
             Change::AdmitVoter(it) => {
                 let removed = takeover(&intended.change, self.observation)
                     .map(|(id, member, _)| self.describe(ChangeAction::Remove, id, member));
-                let added =
-                    ChangeRecord { node: Some(it.node), ..self.blank(ChangeAction::AddVoter, &it.name) };
+                let added = ChangeRecord {
+                    node: Some(it.node),
+                    ..self.blank(ChangeAction::AddVoter, &it.name)
+                };
                 removed.into_iter().chain([added]).collect()
             }
             Change::Promote(learner) => vec![of(ChangeAction::Promote, learner)],
             Change::Remove(member, _) => vec![of(ChangeAction::Remove, member)],
             Change::RemoveAndPromote { voter, learner } => {
-                vec![of(ChangeAction::Remove, voter), of(ChangeAction::Promote, learner)]
+                vec![
+                    of(ChangeAction::Remove, voter),
+                    of(ChangeAction::Promote, learner),
+                ]
             }
             Change::UpdateAddress { member, .. } => vec![of(ChangeAction::UpdateAddress, member)],
         };
@@ -91,13 +104,23 @@ impl Recorder<'_> {
                 cause: intended.cause.to_owned(),
                 requester: intended.requester.clone(),
                 replacement: intended.replacement.clone().filter(|_| is_removal),
-                replaces: intended.replaces.clone().filter(|_| !is_removal).map(String::from),
+                replaces: intended
+                    .replaces
+                    .clone()
+                    .filter(|_| !is_removal)
+                    .map(String::from),
                 ..record
             };
             // Some removals begin by stopping the server, so the first attempt says whether it was running.
-            let earlier = self.history.changes.iter().rfind(|it| is_same_change(it, &record));
+            let earlier = self
+                .history
+                .changes
+                .iter()
+                .rfind(|it| is_same_change(it, &record));
             let earlier = earlier.filter(|it| {
-                !it.is_done && it.cause == record.cause && intent::age(it, self.inputs) < RETRY_WINDOW
+                !it.is_done
+                    && it.cause == record.cause
+                    && intent::age(it, self.inputs) < RETRY_WINDOW
             });
             earlier.cloned().unwrap_or_else(|| self.append(record))
         };
@@ -122,25 +145,45 @@ impl Recorder<'_> {
     pub(super) fn record_external(&mut self, before: &Members) {
         let members = &self.observation.list.members;
         // A server that joins by itself is listed under a provisional id until it starts.
-        let removed = before.iter().filter(|(id, it)| !members.contains_key(id) && it.has_run != Some(false));
-        let added =
-            members.iter().filter_map(|(id, it)| match (before.get(id).map(|it| it.is_voter), it.is_voter) {
+        let removed = before
+            .iter()
+            .filter(|(id, it)| !members.contains_key(id) && it.has_run != Some(false));
+        let added = members.iter().filter_map(|(id, it)| {
+            match (before.get(id).map(|it| it.is_voter), it.is_voter) {
                 (None, false) => Some((ChangeAction::AddLearner, id, it)),
                 (None, true) => Some((ChangeAction::AddVoter, id, it)),
                 (Some(false), true) => Some((ChangeAction::Promote, id, it)),
                 (Some(_), _) => None,
-            });
-        for (action, id, member) in removed.map(|(id, it)| (ChangeAction::Remove, id, it)).chain(added) {
-            let record = ChangeRecord { is_done: true, ..self.describe(action, id, member) };
-            let as_promotion = ChangeRecord { action: ChangeAction::Promote, ..record.clone() };
-            let as_admission = ChangeRecord { action: ChangeAction::AddVoter, ..record.clone() };
-            let is_joining = self.inputs.server.abilities.promotes_itself() && action != ChangeAction::Remove;
+            }
+        });
+        for (action, id, member) in removed
+            .map(|(id, it)| (ChangeAction::Remove, id, it))
+            .chain(added)
+        {
+            let record = ChangeRecord {
+                is_done: true,
+                ..self.describe(action, id, member)
+            };
+            let as_promotion = ChangeRecord {
+                action: ChangeAction::Promote,
+                ..record.clone()
+            };
+            let as_admission = ChangeRecord {
+                action: ChangeAction::AddVoter,
+                ..record.clone()
+            };
+            let is_joining =
+                self.inputs.server.abilities.promotes_itself() && action != ChangeAction::Remove;
             let explains = |it: &ChangeRecord| {
                 is_same_change(it, &record)
                     || action == ChangeAction::AddVoter && is_same_change(it, &as_promotion)
                     || is_joining && is_same_change(it, &as_admission)
             };
-            if !self.history.done().any(|it| intent::is_recent(it, self.inputs) && explains(it)) {
+            if !self
+                .history
+                .done()
+                .any(|it| intent::is_recent(it, self.inputs) && explains(it))
+            {
                 self.append(record);
             }
         }
@@ -149,51 +192,76 @@ impl Recorder<'_> {
     /// Records the intended number of voters. With `--voters`, only `voters add` raises it. Without, it follows the
     /// cluster's growth, and only a deliberate removal lowers it.
     pub(super) fn record_size(&mut self) {
-        let (limit, count) =
-            (self.inputs.desired.voters.map(VoterCount::get), self.observation.voters().count());
+        let (limit, count) = (
+            self.inputs.desired.voters.map(VoterCount::get),
+            self.observation.voters().count(),
+        );
         let before = self.history.size;
         let recorded = before.filter(|size| size.limit == limit);
         let is_new = |it: &&ChangeRecord| {
             recorded.is_some_and(|size| it.sequence > size.sequence) && self.has_taken_effect(it)
         };
-        let last = self.history.done().rfind(|it| it.action != ChangeAction::AddLearner).filter(is_new);
-        let deliberate = last.filter(|it| it.replaces.is_none() && it.replacement.is_none()).is_some_and(
-            |it| match limit {
+        let last = self
+            .history
+            .done()
+            .rfind(|it| it.action != ChangeAction::AddLearner)
+            .filter(is_new);
+        let deliberate = last
+            .filter(|it| it.replaces.is_none() && it.replacement.is_none())
+            .is_some_and(|it| match limit {
                 Some(_) => it.action != ChangeAction::Remove && it.cause == ChangeRecord::REQUESTED,
                 None => {
                     it.action == ChangeAction::Remove
                         && (it.is_requested() || it.cause == ChangeRecord::EXTERNAL)
                 }
-            },
-        );
-        let wanted = if deliberate { count } else { recorded.map_or(0, |size| size.voters) };
+            });
+        let wanted = if deliberate {
+            count
+        } else {
+            recorded.map_or(0, |size| size.voters)
+        };
         let voters = limit.map_or(wanted.max(count), |limit| wanted.min(count).max(limit));
         if deliberate || recorded.is_none_or(|size| size.voters != voters) {
-            self.history.size = Some(SizeRecord { sequence: self.history.next_sequence(), voters, limit });
+            self.history.size = Some(SizeRecord {
+                sequence: self.history.next_sequence(),
+                voters,
+                limit,
+            });
         }
     }
 
     fn has_taken_effect(&self, record: &ChangeRecord) -> bool {
-        let member = intent::server_id(&record.member).and_then(|id| self.observation.list.members.get(&id));
+        let member =
+            intent::server_id(&record.member).and_then(|id| self.observation.list.members.get(&id));
         match record.action {
-            ChangeAction::AddLearner | ChangeAction::AddVoter => {
-                record.node.is_some_and(|node| self.observation.member_of(node).is_some())
-            }
+            ChangeAction::AddLearner | ChangeAction::AddVoter => record
+                .node
+                .is_some_and(|node| self.observation.member_of(node).is_some()),
             ChangeAction::Promote => member.is_some_and(|member| member.is_voter),
             ChangeAction::Remove => member.is_none(),
             ChangeAction::UpdateAddress => member.is_some_and(|it| {
-                self.observation.agent_of(it).is_some_and(|agent| agent.address == it.address)
+                self.observation
+                    .agent_of(it)
+                    .is_some_and(|agent| agent.address == it.address)
             }),
         }
     }
 
     fn append(&mut self, record: ChangeRecord) -> ChangeRecord {
-        let record = ChangeRecord { sequence: self.history.next_sequence(), ..record };
+        let record = ChangeRecord {
+            sequence: self.history.next_sequence(),
+            ..record
+        };
         self.history.changes.push(record.clone());
         record
     }
 
-    fn describe(&self, action: ChangeAction, id: &ServerId, member: &ClusterMemberEntry) -> ChangeRecord {
+    fn describe(
+        &self,
+        action: ChangeAction,
+        id: &ServerId,
+        member: &ClusterMemberEntry,
+    ) -> ChangeRecord {
         ChangeRecord {
             node: member.node,
             member: Some(id.to_string()),
@@ -223,5 +291,6 @@ impl Recorder<'_> {
 
 fn is_same_change(one: &ChangeRecord, other: &ChangeRecord) -> bool {
     let members = one.member.as_ref().zip(other.member.as_ref());
-    one.action == other.action && members.map_or(one.node == other.node, |(one, other)| one == other)
+    one.action == other.action
+        && members.map_or(one.node == other.node, |(one, other)| one == other)
 }

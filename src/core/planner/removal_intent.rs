@@ -64,7 +64,10 @@ impl RemovalIntent {
             self.planned_at = Some(now);
         }
         // The result of the last poll stays visible for one interval after the server has failed.
-        let timeout = facts.replace_failed.unwrap_or(Duration::MAX).saturating_sub(POLL_INTERVAL);
+        let timeout = facts
+            .replace_failed
+            .unwrap_or(Duration::MAX)
+            .saturating_sub(POLL_INTERVAL);
         let window = timeout.clamp(MIN_NOTICE_WINDOW, NOTICE_WINDOW);
         self.service.tick(now, window);
         if is_in_service {
@@ -74,14 +77,25 @@ impl RemovalIntent {
                 .is_some_and(|since| now - since > NOTICE_WINDOW)
                 .then_some(RecordChange::Clear);
         }
-        if !facts.decision.reasons().iter().any(|reason| matches!(reason, Reason::RemovedVoter { .. })) {
+        if !facts
+            .decision
+            .reasons()
+            .iter()
+            .any(|reason| matches!(reason, Reason::RemovedVoter { .. }))
+        {
             return None;
         }
-        let position = facts.membership.members.get(&facts.me).and_then(Position::of);
+        let position = facts
+            .membership
+            .members
+            .get(&facts.me)
+            .and_then(Position::of);
         let is_recovery = position.is_some_and(|it| it == Position::Dropped || it.has_diverged());
         let seems_requested = std::mem::take(&mut self.service).was_running(now, window)
             && !is_recovery
-            && self.planned_at.is_none_or(|at| now - at > 2 * NOTICE_WINDOW);
+            && self
+                .planned_at
+                .is_none_or(|at| now - at > 2 * NOTICE_WINDOW);
         match facts.shared.history.keeps_out(facts.me) {
             None => seems_requested.then_some(RecordChange::Write),
             Some(true) => (!is_recorded()).then_some(RecordChange::Write),
@@ -92,11 +106,18 @@ impl RemovalIntent {
 }
 
 fn is_layout_removal_planned(facts: Facts<'_>) -> bool {
-    let next = facts.shared.latest.as_ref().and_then(|(verdict, _)| verdict.next.as_ref());
-    next.zip(facts.membership.members.get(&facts.me)).is_some_and(|(next, me)| {
-        next.member == me.name.as_str()
-            && RepairCause::ALL.iter().any(|it| it.is_layout_change() && it.code() == next.cause)
-    })
+    let next = facts
+        .shared
+        .latest
+        .as_ref()
+        .and_then(|(verdict, _)| verdict.next.as_ref());
+    next.zip(facts.membership.members.get(&facts.me))
+        .is_some_and(|(next, me)| {
+            next.member == me.name.as_str()
+                && RepairCause::ALL
+                    .iter()
+                    .any(|it| it.is_layout_change() && it.code() == next.cause)
+        })
 }
 
 /// The times at which the local server appeared to be in service.
@@ -111,13 +132,21 @@ struct ServiceHistory {
 impl ServiceHistory {
     /// Notes that the agent is running. A pause of the agent is an outage even if the server had not been seen yet.
     fn tick(&mut self, now: Instant, window: Duration) {
-        if self.last_tick.replace(now).is_some_and(|before| now - before >= window) {
+        if self
+            .last_tick
+            .replace(now)
+            .is_some_and(|before| now - before >= window)
+        {
             self.returned_at = Some(now);
         }
     }
 
     fn record(&mut self, now: Instant, window: Duration) {
-        if self.last_seen.replace(now).is_some_and(|before| now - before >= window) {
+        if self
+            .last_seen
+            .replace(now)
+            .is_some_and(|before| now - before >= window)
+        {
             self.returned_at = Some(now);
         }
     }
@@ -125,8 +154,10 @@ impl ServiceHistory {
     /// Returns true if the server was in service within `window`. The first seconds after an outage do not count: when
     /// a paused host resumes, both the last poll and the server itself still name the leader from before the pause.
     fn was_running(&self, now: Instant, window: Duration) -> bool {
-        let is_settled = |seen: Instant| self.returned_at.is_none_or(|at| seen - at >= NOTICE_WINDOW);
-        self.last_seen.is_some_and(|seen| now - seen < window && is_settled(seen))
+        let is_settled =
+            |seen: Instant| self.returned_at.is_none_or(|at| seen - at >= NOTICE_WINDOW);
+        self.last_seen
+            .is_some_and(|seen| now - seen < window && is_settled(seen))
     }
 }
 
@@ -142,14 +173,18 @@ mod tests {
     /// Returns true if a removal at second `removed` counts as requested, after service in the given seconds.
     fn is_requested(in_service: impl Iterator<Item = u64>, removed: u64) -> bool {
         let (start, mut history) = (now(), ServiceHistory::default());
-        in_service.for_each(|second| history.record(start + Duration::from_secs(second), NOTICE_WINDOW));
+        in_service
+            .for_each(|second| history.record(start + Duration::from_secs(second), NOTICE_WINDOW));
         history.was_running(start + Duration::from_secs(removed), NOTICE_WINDOW)
     }
 
     #[test]
     fn removal_is_requested_only_if_the_server_was_just_running() {
         assert!(is_requested(0..2, 4));
-        assert!(is_requested((0..10).chain(13..15), 16), "an election is no outage");
+        assert!(
+            is_requested((0..10).chain(13..15), 16),
+            "an election is no outage"
+        );
         assert!(!is_requested(0..10, 22));
         assert!(!is_requested(0..0, 1));
     }
@@ -157,7 +192,10 @@ mod tests {
     #[test]
     fn stale_state_after_a_pause_does_not_make_a_removal_requested() {
         assert!(!is_requested((0..10).chain(30..33), 34));
-        assert!(is_requested((0..10).chain(30..45), 46), "the server had recovered");
+        assert!(
+            is_requested((0..10).chain(30..45), 46),
+            "the server had recovered"
+        );
     }
 
     #[test]

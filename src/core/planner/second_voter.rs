@@ -7,7 +7,9 @@
 use super::{Plan, inputs::Abilities};
 use crate::{
     admission::{Change, ClusterObservation, JoiningServer},
-    bootstrap::{AdmissionStatus, Cluster, ClusterId, EstablishedReport, Status, VoterRef, VoterReport},
+    bootstrap::{
+        AdmissionStatus, Cluster, ClusterId, EstablishedReport, Status, VoterRef, VoterReport,
+    },
     membership::Membership,
     node::NodeId,
     shared_state::history::{ChangeAction, History},
@@ -31,8 +33,17 @@ impl NewVoter {
         cluster_id: ClusterId,
     ) -> Option<EstablishedReport> {
         let planned = plan.step.as_ref().filter(|it| !it.is_takeover)?;
-        let Change::AdmitVoter(joiner) = &planned.step.change else { return None };
-        let is_second = plan.observation.list.members.values().filter(|member| member.is_voter).count() == 1;
+        let Change::AdmitVoter(joiner) = &planned.step.change else {
+            return None;
+        };
+        let is_second = plan
+            .observation
+            .list
+            .members
+            .values()
+            .filter(|member| member.is_voter)
+            .count()
+            == 1;
         if abilities.joins_itself || !is_second && (index.is_some() || joiner.number.is_none()) {
             return None;
         }
@@ -40,7 +51,12 @@ impl NewVoter {
         self.0 = joiner.number.is_none().then_some(joiner.node);
         // The lowest version that the changed list can have.
         let index = index.map(|index| index.saturating_add(1));
-        Some(voter_list_with(joiner, cluster_id, index, &plan.observation))
+        Some(voter_list_with(
+            joiner,
+            cluster_id,
+            index,
+            &plan.observation,
+        ))
     }
 
     /// Returns the second voter and the status that confirms its admission, until it runs. A host that has been a voter
@@ -51,7 +67,10 @@ impl NewVoter {
         membership: &Membership,
     ) -> Option<(NodeId, AdmissionStatus)> {
         let joiner = self.0.take()?;
-        let cluster = bootstrap.cluster.as_ref().filter(|it| it.voters.len() == 2 && it.has_voter(joiner))?;
+        let cluster = bootstrap
+            .cluster
+            .as_ref()
+            .filter(|it| it.voters.len() == 2 && it.has_voter(joiner))?;
         if membership.members.get(&joiner)?.founding.server_up == Some(true) {
             return None;
         }
@@ -59,14 +78,30 @@ impl NewVoter {
         let mut members = cluster.voters.clone();
         // Some kinds of server start by following the first member.
         members.sort_by_key(|it| it.id == Some(joiner));
-        Some((joiner, AdmissionStatus { cluster_id: cluster.id, is_listed: true, wait: None, members }))
+        Some((
+            joiner,
+            AdmissionStatus {
+                cluster_id: cluster.id,
+                is_listed: true,
+                wait: None,
+                members,
+            },
+        ))
     }
 }
 
 /// Returns true if `report` shows the admission that the only voter, `me`, began last. Such a list needs no leader,
 /// because no other server had a say in it. The agent may have missed the result, after a timeout or a restart.
-pub fn is_admitted(report: &EstablishedReport, cluster: &Cluster, history: &History, me: NodeId) -> bool {
-    let begun = history.changes.last().filter(|it| it.action == ChangeAction::AddVoter && it.author == me);
+pub fn is_admitted(
+    report: &EstablishedReport,
+    cluster: &Cluster,
+    history: &History,
+    me: NodeId,
+) -> bool {
+    let begun = history
+        .changes
+        .last()
+        .filter(|it| it.action == ChangeAction::AddVoter && it.author == me);
     let lists = |id| report.voters.iter().any(|it| it.voter == VoterRef::Id(id));
     (cluster.voters.len(), report.voters.len()) == (1, 2)
         && cluster.has_voter(me)
@@ -81,9 +116,13 @@ pub fn voter_list_with(
     config_index: Option<u64>,
     observation: &ClusterObservation,
 ) -> EstablishedReport {
-    let voter = |id, number| VoterReport { voter: VoterRef::Id(id), number };
+    let voter = |id, number| VoterReport {
+        voter: VoterRef::Id(id),
+        number,
+    };
     let members = observation.list.members.values();
-    let staying = members.filter(|it| it.is_voter && (it.number.is_none() || it.number != joiner.number));
+    let staying =
+        members.filter(|it| it.is_voter && (it.number.is_none() || it.number != joiner.number));
     let listed = staying.filter_map(|member| Some(voter(member.node?, member.number)));
     EstablishedReport {
         cluster_id,

@@ -29,7 +29,12 @@ impl Defragmenting {
     pub(super) fn observe(&mut self, inputs: &Inputs<'_>, progress: &Progress) {
         let spared = inputs.server.members.iter().filter_map(|(id, member)| {
             let node = member.node?;
-            if inputs.agents.members.get(&node).is_some_and(is_defragmenting) {
+            if inputs
+                .agents
+                .members
+                .get(&node)
+                .is_some_and(is_defragmenting)
+            {
                 return Some((node, inputs.now));
             }
             let at = *self.0.get(&node)?;
@@ -46,7 +51,9 @@ impl Defragmenting {
 
 /// Returns true if a live agent says that its server is defragmenting. Unlike a survey, gossip misses no round.
 pub fn is_defragmenting(agent: &Member) -> bool {
-    let code = ReservedTag::Condition.of(&agent.tags).and_then(|it| it.split(' ').next());
+    let code = ReservedTag::Condition
+        .of(&agent.tags)
+        .and_then(|it| it.split(' ').next());
     agent.status.is_active() && code.map(Code::named) == Some(Code::Defragmenting)
 }
 

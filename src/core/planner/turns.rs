@@ -52,9 +52,13 @@ impl Turns {
     pub(super) fn advance(&mut self, round: Round<'_>) -> (Ledger, Option<ServerId>) {
         let (guard, inputs) = (&round.guard, round.guard.observer.inputs);
         let ledger = &inputs.shared.turns;
-        let seen = self.seen.take().filter(|(turn, ..)| Some(turn) == ledger.turn.as_ref());
+        let seen = self
+            .seen
+            .take()
+            .filter(|(turn, ..)| Some(turn) == ledger.turn.as_ref());
         self.seen = seen.or_else(|| Some((ledger.turn.clone()?, inputs.now, inputs.server.index)));
-        self.back_since.retain(|node, _| round.decides && ledger.turns().any(|it| it.node == *node));
+        self.back_since
+            .retain(|node, _| round.decides && ledger.turns().any(|it| it.node == *node));
         if !round.decides {
             return (ledger.clone(), None);
         }
@@ -64,11 +68,12 @@ impl Turns {
             None => (forgotten_turn(guard).or_else(|| offer(round)), None),
             Some((turn, since, _)) if turn.is_granted => {
                 let is_overdue = (inputs.now - since).as_secs() >= turn.request.timeout_s;
-                let has_new_request = waiting(guard, turn.node).is_some_and(|it| it != turn.request);
+                let has_new_request =
+                    waiting(guard, turn.node).is_some_and(|it| it != turn.request);
                 let turn = Some(turn).filter(|turn| !self.is_over(turn, round));
                 // A host may take another turn to repair what the last one broke.
-                let again =
-                    offer(round).filter(|it| has_new_request && !self.back_since.contains_key(&it.node));
+                let again = offer(round)
+                    .filter(|it| has_new_request && !self.back_since.contains_key(&it.node));
                 if is_overdue || again.is_some() {
                     unfinished.retain(|it| Some(it.node) != ledger.holder());
                     unfinished.extend(turn);
@@ -85,7 +90,9 @@ impl Turns {
 
     /// Returns true if the next round should come soon, and read the placement afresh.
     pub(super) fn is_busy(&self) -> bool {
-        self.seen.as_ref().is_some_and(|(it, ..)| !it.is_granted || self.back_since.contains_key(&it.node))
+        self.seen
+            .as_ref()
+            .is_some_and(|(it, ..)| !it.is_granted || self.back_since.contains_key(&it.node))
     }
 
     fn pursue_offer(
@@ -95,42 +102,82 @@ impl Turns {
         round: Round<'_>,
     ) -> (Option<Turn>, Option<ServerId>) {
         let guard = &round.guard;
-        let Inputs { server, shared, me, now, .. } = *guard.observer.inputs;
+        let Inputs {
+            server,
+            shared,
+            me,
+            now,
+            ..
+        } = *guard.observer.inputs;
         if guard.report(turn.node).is_some() && waiting(guard, turn.node) != Some(turn.request) {
             return (None, None);
         }
         // A disk may have hung a moment ago. The write check does not advance the log of every server version.
-        let needed =
-            server.index.min(index.map(|it| it + 1)).filter(|_| server.abilities.has_comparable_index);
-        let confirms = |node| guard.report(node).is_some_and(|it| it.confirms(&shared.turns));
+        let needed = server
+            .index
+            .min(index.map(|it| it + 1))
+            .filter(|_| server.abilities.has_comparable_index);
+        let confirms = |node| {
+            guard
+                .report(node)
+                .is_some_and(|it| it.confirms(&shared.turns))
+        };
         let replicates = |node| guard.applied(node) >= Some(needed);
-        let others = match guard.check(turn.node, turn.request.purpose, |it| confirms(it) && replicates(it)) {
+        let others = match guard.check(turn.node, turn.request.purpose, |it| {
+            confirms(it) && replicates(it)
+        }) {
             _ if !confirms(turn.node) || !round.is_placement_fresh => return (Some(turn), None),
-            Err(_) if round.disabled != Some(Safeguard::TurnTolerance) => return (Some(turn), None),
+            Err(_) if round.disabled != Some(Safeguard::TurnTolerance) => {
+                return (Some(turn), None);
+            }
             others => others.unwrap_or_default(),
         };
         if !guard.leads(turn.node) || !server.abilities.can_hand_over {
-            return (Some(Turn { is_granted: true, ..turn }), None);
+            return (
+                Some(Turn {
+                    is_granted: true,
+                    ..turn
+                }),
+                None,
+            );
         }
-        if turn.node != me || self.handed_over_at.is_some_and(|at| now < at + HANDOVER_INTERVAL) {
+        if turn.node != me
+            || self
+                .handed_over_at
+                .is_some_and(|at| now < at + HANDOVER_INTERVAL)
+        {
             return (Some(turn), None);
         }
         self.handed_over_at = Some(now);
-        let successor = others.into_iter().min_by_key(|(_, node)| waiting(guard, *node).is_some());
+        let successor = others
+            .into_iter()
+            .min_by_key(|(_, node)| waiting(guard, *node).is_some());
         (Some(turn), successor.map(|(id, _)| id.clone()))
     }
 
     /// Returns true once the host has been back for long enough, or is not expected back.
-    fn is_over(&mut self, turn: &Turn, Round { guard, disabled, .. }: Round<'_>) -> bool {
+    fn is_over(
+        &mut self,
+        turn: &Turn,
+        Round {
+            guard, disabled, ..
+        }: Round<'_>,
+    ) -> bool {
         let inputs = guard.observer.inputs;
         let is_current_turn = inputs.shared.turns.turn.as_ref() == Some(turn);
-        let is_in_use = guard.report(turn.node).is_some_and(|it| it.active.is_some())
+        let is_in_use = guard
+            .report(turn.node)
+            .is_some_and(|it| it.active.is_some())
             || waiting(&guard, turn.node) == Some(turn.request);
         let last_change = intent::recent(inputs).find(|it| it.node == Some(turn.node));
         // Only a recovery drops a member without a record.
         let is_left_behind = turn.was_member
             && !inputs.is_active(turn.node)
-            && inputs.server.members.values().all(|it| it.node.is_some_and(|node| node != turn.node))
+            && inputs
+                .server
+                .members
+                .values()
+                .all(|it| it.node.is_some_and(|node| node != turn.node))
             && inputs.shared.history.never_changed(turn.node);
         let is_retired = is_left_behind
             || inputs.terminated.contains(&turn.node)
@@ -153,9 +200,13 @@ impl Turns {
 fn time_to_settle(turn: &Turn, guard: &TurnGuard<'_>) -> Option<Duration> {
     let (observation, inputs) = (guard.observation, guard.observer.inputs);
     let is_host = |node: NodeId| {
-        node == turn.node || observation.member_of(turn.node).is_none() && guard.name(node) == turn.name
+        node == turn.node
+            || observation.member_of(turn.node).is_none() && guard.name(node) == turn.name
     };
-    let mut agents = observation.agents.iter().filter(|(node, _)| guard.observer.host(**node).is_some());
+    let mut agents = observation
+        .agents
+        .iter()
+        .filter(|(node, _)| guard.observer.host(**node).is_some());
     let (node, agent) = agents.find(|(node, _)| is_host(**node))?;
     match observation.member_of(*node) {
         Some((id, member)) if !guard.has_caught_up(id, member) => None,
@@ -174,25 +225,57 @@ fn waiting(guard: &TurnGuard<'_>, node: NodeId) -> Option<Request> {
 
 /// Returns a turn that is in use although the ledger lacks it, as after a restart of all agents.
 fn forgotten_turn(guard: &TurnGuard<'_>) -> Option<Turn> {
-    let is_listed = |node| guard.observer.inputs.shared.turns.turns().any(|it| it.node == node);
+    let is_listed = |node| {
+        guard
+            .observer
+            .inputs
+            .shared
+            .turns
+            .turns()
+            .any(|it| it.node == node)
+    };
     let mut unlisted = guard.reports().filter(|(node, _)| !is_listed(*node));
-    unlisted
-        .find_map(|(node, report)| Some(Turn { is_granted: true, ..new_turn(guard, node, report.active?) }))
+    unlisted.find_map(|(node, report)| {
+        Some(Turn {
+            is_granted: true,
+            ..new_turn(guard, node, report.active?)
+        })
+    })
 }
 
 /// Returns an offer for the most urgent and then oldest request that the cluster can grant.
-fn offer(Round { guard, disabled, .. }: Round<'_>) -> Option<Turn> {
-    let requests = guard.reports().filter_map(|(node, report)| Some((node, report.waiting?)));
+fn offer(
+    Round {
+        guard, disabled, ..
+    }: Round<'_>,
+) -> Option<Turn> {
+    let requests = guard
+        .reports()
+        .filter_map(|(node, report)| Some((node, report.waiting?)));
     let allowed = requests.filter(|(node, (request, _))| {
-        guard.check(*node, request.purpose, |_| true).is_ok() || disabled == Some(Safeguard::TurnTolerance)
+        guard.check(*node, request.purpose, |_| true).is_ok()
+            || disabled == Some(Safeguard::TurnTolerance)
     });
     let (node, (request, _)) = allowed.max_by_key(|(node, (request, age))| {
-        (request.purpose, age.saturating_add(if guard.leads(*node) { 0 } else { LEADER_DELAY_S }))
+        (
+            request.purpose,
+            age.saturating_add(if guard.leads(*node) {
+                0
+            } else {
+                LEADER_DELAY_S
+            }),
+        )
     })?;
     Some(new_turn(&guard, node, request))
 }
 
 fn new_turn(guard: &TurnGuard<'_>, node: NodeId, request: Request) -> Turn {
     let was_member = guard.observation.member_of(node).is_some();
-    Turn { node, name: guard.name(node), request, is_granted: false, was_member }
+    Turn {
+        node,
+        name: guard.name(node),
+        request,
+        is_granted: false,
+        was_member,
+    }
 }

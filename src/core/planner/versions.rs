@@ -29,30 +29,41 @@ enum Version {
 
 /// Returns the part of a reported version that is safe in a message and in a metric's label.
 pub(super) fn sanitize(version: &str) -> Option<String> {
-    let safe = version.chars().take_while(|it| it.is_ascii_alphanumeric() || ".-+_~".contains(*it));
+    let safe = version
+        .chars()
+        .take_while(|it| it.is_ascii_alphanumeric() || ".-+_~".contains(*it));
     Some(String::from_iter(safe.take(MAX_VERSION_CHARS))).filter(|it| !it.is_empty())
 }
 
 impl Versions {
     pub(super) fn observe(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         self.cluster = evidence.cluster_version;
-        self.servers.retain(|node, _| inputs.agents.members.contains_key(node));
+        self.servers
+            .retain(|node, _| inputs.agents.members.contains_key(node));
         for (node, report) in &evidence.reports {
-            let running = report.host().and_then(|it| sanitize(it.running_version.as_ref()?));
+            let running = report
+                .host()
+                .and_then(|it| sanitize(it.running_version.as_ref()?));
             let installed = Version::Installed(report.host().and_then(|it| it.installed_version));
-            self.servers.insert(*node, running.map_or(installed, Version::Running));
+            self.servers
+                .insert(*node, running.map_or(installed, Version::Running));
         }
         let own = inputs.server.software_version.as_deref().and_then(sanitize);
-        self.servers.extend(own.map(|it| (inputs.me, Version::Running(it))));
+        self.servers
+            .extend(own.map(|it| (inputs.me, Version::Running(it))));
     }
 
     /// Returns the servers that must be neither added nor promoted.
-    pub(super) fn holds(&self, observation: &ClusterObservation) -> impl Iterator<Item = (NodeId, Hold)> {
+    pub(super) fn holds(
+        &self,
+        observation: &ClusterObservation,
+    ) -> impl Iterator<Item = (NodeId, Hold)> {
         // A server that still has data must first hear that it was removed.
         let agents = observation.agents.iter().filter(|(node, it)| {
             it.server != AgentServerState::Begun || observation.member_of(**node).is_some()
         });
-        agents.filter_map(|(node, _)| Some((*node, Hold::IncompatibleVersion(self.mismatch(*node)?))))
+        agents
+            .filter_map(|(node, _)| Some((*node, Hold::IncompatibleVersion(self.mismatch(*node)?))))
     }
 
     /// Adds the versions and their findings. A server that does not run is reported by its own agent, which needs no leader.
@@ -63,10 +74,15 @@ impl Versions {
                 && let Some(Version::Running(version)) = self.servers.get(&node)
             {
                 member.version = Some(version.clone());
-                verdict.findings.extend(self.mismatch(node).map(|it| unsupported(&member.name, it)));
+                verdict
+                    .findings
+                    .extend(self.mismatch(node).map(|it| unsupported(&member.name, it)));
             }
         }
-        let spares = verdict.members.iter().filter_map(|it| holding_back(it, &verdict));
+        let spares = verdict
+            .members
+            .iter()
+            .filter_map(|it| holding_back(it, &verdict));
         let findings = Vec::from_iter(spares.chain(mixed(&verdict)));
         verdict.findings.extend(findings);
         verdict
@@ -93,9 +109,16 @@ fn unsupported(name: &str, mismatch: Mismatch) -> Finding {
 
 /// Names a spare that keeps the cluster version from rising although every voter has been upgraded.
 fn holding_back(spare: &MemberVerdict, verdict: &Verdict) -> Option<Finding> {
-    let (cluster, name) = (verdict.cluster_version.filter(|_| !spare.is_voter)?, &spare.name);
+    let (cluster, name) = (
+        verdict.cluster_version.filter(|_| !spare.is_voter)?,
+        &spare.name,
+    );
     let minor = |it: &MemberVerdict| MinorVersion::parse(it.version.as_ref()?);
-    let target = verdict.voters().map(minor).min()?.filter(|it| *it > cluster)?;
+    let target = verdict
+        .voters()
+        .map(minor)
+        .min()?
+        .filter(|it| *it > cluster)?;
     let why = if spare.state == MemberState::Down {
         "is down".to_owned()
     } else {
@@ -108,8 +131,11 @@ fn holding_back(spare: &MemberVerdict, verdict: &Verdict) -> Option<Finding> {
 
 fn mixed(verdict: &Verdict) -> Option<Finding> {
     let versions = verdict.members_by_version();
-    let groups =
-        Vec::from_iter(versions.iter().map(|(version, names)| format!("{version} ({})", names.join(", "))));
+    let groups = Vec::from_iter(
+        versions
+            .iter()
+            .map(|(version, names)| format!("{version} ({})", names.join(", "))),
+    );
     (groups.len() > 1).then(|| {
         let message = format!("the servers run different versions: {}", groups.join(", "));
         let fix = "unless an upgrade is under way, install the same version on every host";

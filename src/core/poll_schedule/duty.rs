@@ -84,7 +84,9 @@ pub struct PollView<'a> {
 impl PollView<'_> {
     /// Returns this agent's duty. `group` is `None` for a provider without a shared quota.
     pub(super) fn duty(&self, group: Option<PollGroup>, is_failing: bool, now: Instant) -> Duty {
-        let Some(me) = self.membership.members.get(&self.me) else { return Duty::Searching };
+        let Some(me) = self.membership.members.get(&self.me) else {
+            return Duty::Searching;
+        };
 
         let expects_servers = me.role == Role::Server && self.quorum.expect.is_some();
         let awaits_servers = expects_servers && !(self.quorum.expect_met && self.has_cluster);
@@ -92,14 +94,18 @@ impl PollView<'_> {
             return Duty::Searching;
         }
 
-        let Some(group) = group else { return Duty::Polling };
+        let Some(group) = group else {
+            return Duty::Polling;
+        };
 
         // A spec without a region returns other instances in each datacenter.
         let own_datacenter = datacenter::of(&me.tags);
         let mut group_size = 1;
         let mut ahead = 0;
         for member in self.others() {
-            let Some(is_failing_there) = group.is_failing_on(member) else { continue };
+            let Some(is_failing_there) = group.is_failing_on(member) else {
+                continue;
+            };
             if datacenter::of(&member.tags) != own_datacenter {
                 continue;
             }
@@ -111,13 +117,23 @@ impl PollView<'_> {
             }
         }
 
-        if ahead < POLLING_AGENTS { Duty::Polling } else { Duty::Standby { group_size } }
+        if ahead < POLLING_AGENTS {
+            Duty::Polling
+        } else {
+            Duty::Standby { group_size }
+        }
     }
 
     /// Returns the number of seeds and voters that are down. Their replacements may soon be listed.
     pub(super) fn losses(&self) -> usize {
-        let is_lost_seed = |member: &&Member| !member.status.is_active() && self.seeds.contains(&member.addr);
-        let lost_seeds = self.membership.members.values().filter(is_lost_seed).count();
+        let is_lost_seed =
+            |member: &&Member| !member.status.is_active() && self.seeds.contains(&member.addr);
+        let lost_seeds = self
+            .membership
+            .members
+            .values()
+            .filter(is_lost_seed)
+            .count();
 
         lost_seeds + self.quorum.missing.len()
     }
@@ -128,11 +144,17 @@ impl PollView<'_> {
             return self.others().next().is_none();
         }
 
-        let is_heard = |member: &Member| member.last_heard.is_some_and(|at| now < at + ISOLATED_AFTER);
+        let is_heard = |member: &Member| {
+            member
+                .last_heard
+                .is_some_and(|at| now < at + ISOLATED_AFTER)
+        };
         !self.others().any(is_heard)
     }
 
     fn others(&self) -> impl Iterator<Item = &Member> {
-        self.membership.active().filter(|member| member.id != self.me)
+        self.membership
+            .active()
+            .filter(|member| member.id != self.me)
     }
 }

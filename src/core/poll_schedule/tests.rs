@@ -11,13 +11,22 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 const SPEC: &str = "provider=aws tag_key=chronik tag_value=server";
-const EC2: PollIntervals =
-    PollIntervals { floor: Duration::from_secs(15), settled: Duration::from_secs(300), is_rationed: true };
-const DNS: PollIntervals =
-    PollIntervals { floor: Duration::from_secs(2), settled: Duration::from_secs(30), is_rationed: false };
+const EC2: PollIntervals = PollIntervals {
+    floor: Duration::from_secs(15),
+    settled: Duration::from_secs(300),
+    is_rationed: true,
+};
+const DNS: PollIntervals = PollIntervals {
+    floor: Duration::from_secs(2),
+    settled: Duration::from_secs(30),
+    is_rationed: false,
+};
 const LISTED: PollOutcome = PollOutcome::Listed { valid_for: None };
 
-#[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests need an arbitrary start time"
+)]
 fn start() -> Instant {
     Instant::now()
 }
@@ -33,7 +42,10 @@ fn addr(number: u16) -> SocketAddr {
 
 fn member(number: u16, spec: &str, is_failing: bool) -> Member {
     let mut metadata = Metadata::placeholder(id(number));
-    ReservedTag::Seeds.write(&mut metadata.tags, announcement([(spec, is_failing)].into_iter()).as_deref());
+    ReservedTag::Seeds.write(
+        &mut metadata.tags,
+        announcement([(spec, is_failing)].into_iter()).as_deref(),
+    );
     Member {
         id: id(number),
         addr: addr(number),
@@ -50,7 +62,13 @@ fn member(number: u16, spec: &str, is_failing: bool) -> Member {
 }
 
 fn fleet(members: impl IntoIterator<Item = Member>) -> Membership {
-    Membership { index: 1, members: members.into_iter().map(|member| (member.id, member)).collect() }
+    Membership {
+        index: 1,
+        members: members
+            .into_iter()
+            .map(|member| (member.id, member))
+            .collect(),
+    }
 }
 
 /// One agent, whose provider lists the member with the number 0.
@@ -62,7 +80,11 @@ struct Agent {
 
 impl Agent {
     fn new(number: u16) -> Self {
-        Self { number, schedule: PollSchedule::new(SPEC, number.into()), now: start() }
+        Self {
+            number,
+            schedule: PollSchedule::new(SPEC, number.into()),
+            now: start(),
+        }
     }
 
     /// Returns the time until the next poll.
@@ -76,13 +98,26 @@ impl Agent {
             seeds: &[addr(0)],
         };
         self.schedule.handle_view(&view, self.now);
-        self.schedule.next_poll().unwrap().saturating_duration_since(self.now)
+        self.schedule
+            .next_poll()
+            .unwrap()
+            .saturating_duration_since(self.now)
     }
 
     /// Polls when that is due, and returns the time until the next poll.
-    fn poll(&mut self, intervals: PollIntervals, outcome: PollOutcome, membership: &Membership) -> Duration {
+    fn poll(
+        &mut self,
+        intervals: PollIntervals,
+        outcome: PollOutcome,
+        membership: &Membership,
+    ) -> Duration {
         self.now = self.schedule.next_poll().unwrap_or(self.now);
-        self.schedule.handle_poll(Poll { intervals, outcome, began: self.now, ended: self.now });
+        self.schedule.handle_poll(Poll {
+            intervals,
+            outcome,
+            began: self.now,
+            ended: self.now,
+        });
         self.see(membership)
     }
 }
@@ -95,7 +130,10 @@ fn lone_agent_never_waits_longer_than_55_seconds_or_less_than_the_floor() {
             let mut agent = Agent::new(1);
             for _ in 0..200 {
                 let wait = agent.poll(intervals, outcome, &alone);
-                assert!((intervals.floor..=55 * SECOND).contains(&wait), "{outcome:?}: {wait:?}");
+                assert!(
+                    (intervals.floor..=55 * SECOND).contains(&wait),
+                    "{outcome:?}: {wait:?}"
+                );
             }
         }
     }
@@ -105,7 +143,9 @@ fn lone_agent_never_waits_longer_than_55_seconds_or_less_than_the_floor() {
 fn ttl_shortens_the_interval_down_to_five_seconds() {
     let pair = fleet([member(1, SPEC, false), member(2, SPEC, false)]);
     for (ttl, expected) in [(7, 7), (0, 5)] {
-        let outcome = PollOutcome::Listed { valid_for: Some(ttl * SECOND) };
+        let outcome = PollOutcome::Listed {
+            valid_for: Some(ttl * SECOND),
+        };
         assert_eq!(Agent::new(1).poll(DNS, outcome, &pair), expected * SECOND);
     }
 }
@@ -116,7 +156,9 @@ fn thousand_agents_stay_within_the_rate_limit_of_ec2() {
     let calls_per_second = |outcome, view_of: &dyn Fn(u16) -> Arc<Membership>| -> f64 {
         let rate = |number| {
             let (mut agent, membership) = (Agent::new(number), view_of(number));
-            let waits: Vec<_> = (0..3).map(|_| agent.poll(EC2, outcome, &membership)).collect();
+            let waits: Vec<_> = (0..3)
+                .map(|_| agent.poll(EC2, outcome, &membership))
+                .collect();
             1.0 / waits[2].as_secs_f64()
         };
         (0..1_000).map(rate).sum()
@@ -130,7 +172,10 @@ fn thousand_agents_stay_within_the_rate_limit_of_ec2() {
         calls_per_second(PollOutcome::Throttled, &|_| failing.clone()),
         calls_per_second(LISTED, &alone),
     ];
-    assert!(rates[0] < 0.16 && rates[1] < 2.1 && rates[2] < 19.2, "{rates:?}");
+    assert!(
+        rates[0] < 0.16 && rates[1] < 2.1 && rates[2] < 19.2,
+        "{rates:?}"
+    );
 }
 
 #[test]
@@ -148,10 +193,16 @@ fn agent_takes_over_from_members_that_cannot_poll_for_it() {
         others_with(&|number| member(number, SPEC, true)),
         others_with(&|number| member(number, "provider=aws tag_key=other", false)),
         others_with(&in_other_datacenter),
-        others_with(&|number| Member { status: MemberStatus::Failed, ..member(number, SPEC, false) }),
+        others_with(&|number| Member {
+            status: MemberStatus::Failed,
+            ..member(number, SPEC, false)
+        }),
     ] {
         let mut agent = Agent::new(9);
-        assert!(agent.poll(EC2, LISTED, &working) < 16 * SECOND, "the first result may lack this host");
+        assert!(
+            agent.poll(EC2, LISTED, &working) < 16 * SECOND,
+            "the first result may lack this host"
+        );
         assert!(agent.poll(EC2, LISTED, &working) > 500 * SECOND);
         agent.now += 60 * SECOND;
         assert!(agent.see(&changed) <= 10 * SECOND);
@@ -161,12 +212,19 @@ fn agent_takes_over_from_members_that_cannot_poll_for_it() {
 #[test]
 fn death_of_a_seed_brings_the_next_poll_forward() {
     let with_seed = |status| {
-        let seed = Member { status, ..member(0, SPEC, false) };
+        let seed = Member {
+            status,
+            ..member(0, SPEC, false)
+        };
         fleet([seed, member(1, SPEC, false), member(2, SPEC, false)])
     };
     let mut agent = Agent::new(1);
     assert!(agent.poll(EC2, LISTED, &with_seed(MemberStatus::Alive)) >= 20 * SECOND);
 
     agent.now += 14 * SECOND;
-    assert_eq!(agent.see(&with_seed(MemberStatus::Failed)), SECOND, "the floor still applies");
+    assert_eq!(
+        agent.see(&with_seed(MemberStatus::Failed)),
+        SECOND,
+        "the floor still applies"
+    );
 }

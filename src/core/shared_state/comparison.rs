@@ -35,8 +35,10 @@ impl Comparison {
 
     /// Returns the groups of the members that are still listed.
     pub(crate) fn among(&self, is_listed: impl Fn(&ServerId) -> bool) -> Vec<BTreeSet<ServerId>> {
-        let groups =
-            self.groups.iter().map(|it| BTreeSet::from_iter(it.iter().filter(|id| is_listed(id)).cloned()));
+        let groups = self
+            .groups
+            .iter()
+            .map(|it| BTreeSet::from_iter(it.iter().filter(|id| is_listed(id)).cloned()));
         groups.filter(|group| !group.is_empty()).collect()
     }
 }

@@ -96,7 +96,9 @@ pub enum ChangeAction {
 }
 
 /// The number of voters that the cluster is meant to have. The record with the highest sequence wins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize, Deserialize,
+)]
 #[cbor(map)]
 pub struct SizeRecord {
     /// A logical clock.
@@ -151,7 +153,10 @@ impl History {
     /// agent has recorded the intent.
     pub fn keeps_out(&self, node: NodeId) -> Option<bool> {
         // The server can learn of its removal before the record is marked as done.
-        let last = self.changes.iter().rfind(|change| change.node == Some(node))?;
+        let last = self
+            .changes
+            .iter()
+            .rfind(|change| change.node == Some(node))?;
         let is_known = last.action == ChangeAction::Remove && last.cause != ChangeRecord::EXTERNAL;
         is_known.then(|| last.is_requested() && last.was_running)
     }
@@ -160,10 +165,17 @@ impl History {
     /// removed. A full history may have dropped such a record just before its oldest one.
     pub fn last_failure_except(&self, node: NodeId) -> Option<u64> {
         let is_failure = |it: &&ChangeRecord| {
-            let is_repair = it.repair_cause().is_some_and(|cause| !cause.is_layout_change());
-            it.action == ChangeAction::Remove && it.node != Some(node) && (is_repair || !it.was_running)
+            let is_repair = it
+                .repair_cause()
+                .is_some_and(|cause| !cause.is_layout_change());
+            it.action == ChangeAction::Remove
+                && it.node != Some(node)
+                && (is_repair || !it.was_running)
         };
-        self.done().rfind(is_failure).or(self.done().nth_back(MAX_DONE - 1)).map(|it| it.unix_ms)
+        self.done()
+            .rfind(is_failure)
+            .or(self.done().nth_back(MAX_DONE - 1))
+            .map(|it| it.unix_ms)
     }
 
     /// Returns true if no change of this cluster has concerned `node`. A full history may have dropped one.
@@ -178,10 +190,15 @@ impl History {
         }
         self.size = self.size.max(other.size);
         self.changes.extend(other.changes);
-        self.changes.sort_by_key(|change| (change.key(), !change.is_done));
+        self.changes
+            .sort_by_key(|change| (change.key(), !change.is_done));
         self.changes.dedup_by_key(|change| change.key());
         for (is_done, max) in [(true, MAX_DONE), (false, MAX_PENDING)] {
-            let mut left = self.changes.iter().filter(|change| change.is_done == is_done).count();
+            let mut left = self
+                .changes
+                .iter()
+                .filter(|change| change.is_done == is_done)
+                .count();
             self.changes.retain(|change| {
                 left -= usize::from(change.is_done == is_done);
                 change.is_done != is_done || left < max
@@ -191,7 +208,11 @@ impl History {
 
     /// Returns a sequence number above all recorded ones.
     pub(crate) fn next_sequence(&self) -> u64 {
-        let last = self.changes.last().map(|change| change.sequence).max(self.size.map(|size| size.sequence));
+        let last = self
+            .changes
+            .last()
+            .map(|change| change.sequence)
+            .max(self.size.map(|size| size.sequence));
         last.map_or(1, |last| last.saturating_add(1))
     }
 

@@ -160,7 +160,12 @@ pub struct Assessment {
 }
 
 impl Finding {
-    pub(crate) fn problem(code: &Code, node: Option<&str>, message: String, fix: Option<&str>) -> Self {
+    pub(crate) fn problem(
+        code: &Code,
+        node: Option<&str>,
+        message: String,
+        fix: Option<&str>,
+    ) -> Self {
         Self {
             code: code.as_str().to_owned(),
             degrades: true,
@@ -171,7 +176,10 @@ impl Finding {
     }
 
     pub(crate) fn into_remark(self) -> Self {
-        Self { degrades: false, ..self }
+        Self {
+            degrades: false,
+            ..self
+        }
     }
 }
 
@@ -180,14 +188,20 @@ impl MemberVerdict {
     /// next verdict does.
     pub fn state_now(&self, agents: &Membership) -> MemberState {
         let agent = self.node.and_then(|node| agents.members.get(&node));
-        let is_fine = agent.is_some_and(|it| it.status.is_active() && it.founding.server_up != Some(false));
+        let is_fine =
+            agent.is_some_and(|it| it.status.is_active() && it.founding.server_up != Some(false));
         let is_in_doubt = self.state == MemberState::Current && self.has_agent && !is_fine;
-        if is_in_doubt { MemberState::Unverified } else { self.state }
+        if is_in_doubt {
+            MemberState::Unverified
+        } else {
+            self.state
+        }
     }
 
     /// Returns true if the quorum can rely on this member when another one fails or restarts.
     pub(crate) fn is_dependable(&self, agents: &Membership) -> bool {
-        self.state_now(agents) == MemberState::Current && self.node.is_none_or(|it| can_reconnect(agents, it))
+        self.state_now(agents) == MemberState::Current
+            && self.node.is_none_or(|it| can_reconnect(agents, it))
     }
 
     /// Returns what identifies the member's host. Agents on loopback stand for separate hosts.
@@ -203,27 +217,43 @@ pub(crate) fn can_reconnect(agents: &Membership, node: NodeId) -> bool {
 
 /// Returns the code of the most serious fault that an agent announces for its host.
 fn condition_code(agents: &Membership, node: NodeId) -> Option<Code> {
-    ReservedTag::Condition.of(&agents.members.get(&node)?.tags)?.split(' ').next().map(Code::named)
+    ReservedTag::Condition
+        .of(&agents.members.get(&node)?.tags)?
+        .split(' ')
+        .next()
+        .map(Code::named)
 }
 
 /// Returns the host that an agent announces, or else its address; `None` if that is on loopback or unknown.
 pub(crate) fn host_of(agents: &Membership, node: NodeId) -> Option<String> {
     let agent = agents.members.get(&node)?;
     let announced = ReservedTag::Host.of(&agent.tags).map(str::to_owned);
-    announced.or_else(|| Some(agent.addr.ip()).filter(|ip| !ip.is_loopback()).map(|ip| ip.to_string()))
+    announced.or_else(|| {
+        Some(agent.addr.ip())
+            .filter(|ip| !ip.is_loopback())
+            .map(|ip| ip.to_string())
+    })
 }
 
 impl Verdict {
     /// Returns true if the whole cluster, rather than one member, is reported to keep its data in one copy.
     pub(crate) fn replicates_nothing(&self) -> bool {
-        self.findings.iter().any(|it| it.node.is_none() && it.code == Code::UnreplicatedData.as_str())
+        self.findings
+            .iter()
+            .any(|it| it.node.is_none() && it.code == Code::UnreplicatedData.as_str())
     }
 
     /// Returns the agents of the voters whose data differs from that of a majority.
     pub fn odd_voters(&self) -> BTreeSet<NodeId> {
-        let findings = self.findings.iter().filter(|it| it.degrades && it.code == Code::DataDiffers.as_str());
-        let odd =
-            self.voters().filter(|voter| findings.clone().any(|it| it.node.as_ref() == Some(&voter.name)));
+        let findings = self
+            .findings
+            .iter()
+            .filter(|it| it.degrades && it.code == Code::DataDiffers.as_str());
+        let odd = self.voters().filter(|voter| {
+            findings
+                .clone()
+                .any(|it| it.node.as_ref() == Some(&voter.name))
+        });
         odd.filter_map(|voter| voter.node).collect()
     }
 
@@ -232,7 +262,9 @@ impl Verdict {
         let states: Vec<_> = self.voters().map(|voter| voter.state_now(agents)).collect();
         let is_complete = states.iter().all(|state| *state == MemberState::Current);
         let health = match self.is_writable {
-            true if is_complete && !self.findings.iter().any(|finding| finding.degrades) => Health::Healthy,
+            true if is_complete && !self.findings.iter().any(|finding| finding.degrades) => {
+                Health::Healthy
+            }
             true => Health::Degraded,
             false => Health::Unavailable,
         };
@@ -241,7 +273,11 @@ impl Verdict {
             |state: &MemberState| matches!(state, MemberState::Unverified | MemberState::Unknown);
         Assessment {
             health,
-            failures_tolerated: if self.is_writable { self.failures_tolerated(agents) } else { 0 },
+            failures_tolerated: if self.is_writable {
+                self.failures_tolerated(agents)
+            } else {
+                0
+            },
             is_partial: is_minority || states.iter().any(is_uncertain),
         }
     }
@@ -254,7 +290,10 @@ impl Verdict {
     /// Returns the sorted names of the members that run each version.
     pub fn members_by_version(&self) -> BTreeMap<&str, Vec<&str>> {
         let mut names = BTreeMap::<_, Vec<_>>::new();
-        for (version, name) in self.members.iter().filter_map(|it| Some((it.version.as_deref()?, &*it.name)))
+        for (version, name) in self
+            .members
+            .iter()
+            .filter_map(|it| Some((it.version.as_deref()?, &*it.name)))
         {
             names.entry(version).or_default().push(name);
         }
@@ -278,22 +317,32 @@ impl Verdict {
 
     /// Returns the names of the voters that share a host with another voter.
     pub(crate) fn colocated_voters(&self, agents: &Membership) -> BTreeSet<&str> {
-        let is_shared =
-            |host: String| self.voters().filter(|it| it.host(agents).as_ref() == Some(&host)).count() > 1;
-        let shared = self.voters().filter(|voter| voter.host(agents).is_some_and(is_shared));
+        let is_shared = |host: String| {
+            self.voters()
+                .filter(|it| it.host(agents).as_ref() == Some(&host))
+                .count()
+                > 1
+        };
+        let shared = self
+            .voters()
+            .filter(|voter| voter.host(agents).is_some_and(is_shared));
         shared.map(|voter| voter.name.as_str()).collect()
     }
 
     fn failures_tolerated(&self, agents: &Membership) -> usize {
         let current = self.voters().filter(|voter| voter.is_dependable(agents));
-        let by_voters =
-            hosts_to_spare(current.map(|voter| voter.host(agents)), self.voters().count() / 2 + 1);
+        let by_voters = hosts_to_spare(
+            current.map(|voter| voter.host(agents)),
+            self.voters().count() / 2 + 1,
+        );
         let failed_since = self
             .members
             .iter()
             .filter(|it| it.state == MemberState::Current && !it.is_dependable(agents))
             .count();
-        self.data_tolerance.map_or(by_voters, |by_data| by_voters.min(by_data.saturating_sub(failed_since)))
+        self.data_tolerance.map_or(by_voters, |by_data| {
+            by_voters.min(by_data.saturating_sub(failed_since))
+        })
     }
 }
 
@@ -306,5 +355,7 @@ pub(crate) fn hosts_to_spare(hosts: impl Iterator<Item = Option<String>>, quorum
     }
     let mut votes: Vec<_> = by_host.into_values().collect();
     votes.sort_unstable();
-    (1..votes.len()).filter(|left| votes[..*left].iter().sum::<usize>() >= quorum).count()
+    (1..votes.len())
+        .filter(|left| votes[..*left].iter().sum::<usize>() >= quorum)
+        .count()
 }

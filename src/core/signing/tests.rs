@@ -21,7 +21,10 @@ fn name() -> ClusterName {
 fn key_round_trips_and_keeps_its_node_id() {
     let text = serde_json::to_string(&key(1)).unwrap();
     let again: NodeKey = serde_json::from_str(&text).unwrap();
-    assert_eq!((again.id(), again.id() == key(2).id()), (key(1).id(), false));
+    assert_eq!(
+        (again.id(), again.id() == key(2).id()),
+        (key(1).id(), false)
+    );
     assert!(
         !format!("{again:?}").contains(text.trim_matches('"')),
         "Debug output must not reveal the secret"
@@ -44,7 +47,10 @@ fn verification_fails_for_altered_bytes_cluster_or_domain() {
     let seal = key(1).sign(Domain::Report, &name(), b"x");
     assert_eq!(seal.signer(Domain::Report, &name(), b"x"), Ok(key(1).id()));
     assert_eq!(seal.signer(Domain::Word, &name(), b"x"), Err(Forged));
-    assert_eq!(seal.signer(Domain::Report, &"other".parse().unwrap(), b"x"), Err(Forged));
+    assert_eq!(
+        seal.signer(Domain::Report, &"other".parse().unwrap(), b"x"),
+        Err(Forged)
+    );
     let json = serde_json::to_string(&signed).unwrap();
     assert_eq!(serde_json::from_str::<Signed<Text>>(&json).unwrap(), signed);
 }

@@ -91,7 +91,8 @@ impl Advice {
         let mut merged = Vec::new();
         for step in steps {
             let is_same = |it: &&mut Self| {
-                *it == step || matches!((&**it, step), (Self::On(one, _), Self::On(other, _)) if one == other)
+                *it == step
+                    || matches!((&**it, step), (Self::On(one, _), Self::On(other, _)) if one == other)
             };
             match (merged.iter_mut().find(is_same), step) {
                 (Some(Self::On(_, hosts)), Self::On(_, more)) => hosts.extend_from_slice(more),
@@ -112,7 +113,8 @@ impl Task {
 impl Platform {
     /// Returns the fix that consists of these steps, if there are any.
     pub fn describe(self, advice: &[Advice]) -> Option<String> {
-        (!advice.is_empty()).then(|| Vec::from_iter(advice.iter().map(|it| self.step(it))).join("; "))
+        (!advice.is_empty())
+            .then(|| Vec::from_iter(advice.iter().map(|it| self.step(it))).join("; "))
     }
 
     fn step(self, advice: &Advice) -> String {
@@ -163,14 +165,18 @@ impl Platform {
         let (first, hosts) = (hosts.first().map_or("", String::as_str), list(hosts));
         match task {
             Task::StartAgent | Task::StartHost if self == Self::Pod => {
-                format!("unless it is restarting, run `kubectl describe pod {first}` to see why it is down")
+                format!(
+                    "unless it is restarting, run `kubectl describe pod {first}` to see why it is down"
+                )
             }
             Task::StartServer | Task::StartFirstServer | Task::ReadLog if self == Self::Pod => {
                 format!("unless it is starting, run `kubectl logs {first}` to see why it is down")
             }
             Task::StartAgent => format!("run `systemctl start chronik-agent` on {hosts}"),
             Task::StartHost => {
-                format!("run `systemctl start chronik-agent` on {hosts}, and start the server there")
+                format!(
+                    "run `systemctl start chronik-agent` on {hosts}, and start the server there"
+                )
             }
             Task::StartServer => {
                 format!("start the server on {hosts}, or restart it if it is already running")
@@ -179,7 +185,9 @@ impl Platform {
                 "start it through `chronik-agent exec` on {hosts}; if it already runs, check that the other hosts can reach its ports"
             ),
             Task::StopServer => format!("stop the server on {hosts} now, and keep its data"),
-            Task::Mount => format!("mount the data volume on {hosts}; the server then starts by itself"),
+            Task::Mount => {
+                format!("mount the data volume on {hosts}; the server then starts by itself")
+            }
             Task::FindData => format!(
                 "if the data of {hosts} still exists, mount it or correct its path, and restart the server"
             ),
@@ -188,20 +196,30 @@ impl Platform {
             ),
             Task::FreeSpace => format!("free space on {hosts}, or grow the volume"),
             Task::CheckDisk => {
-                format!("check the disk on {hosts}, and if it is failing, copy the data to a working volume")
+                format!(
+                    "check the disk on {hosts}, and if it is failing, copy the data to a working volume"
+                )
             }
-            Task::CheckPorts => format!("if this persists, check the network and the firewall of {hosts}"),
-            Task::CheckLoad => format!("if this persists, check the CPU, memory and disk load on {hosts}"),
+            Task::CheckPorts => {
+                format!("if this persists, check the network and the firewall of {hosts}")
+            }
+            Task::CheckLoad => {
+                format!("if this persists, check the CPU, memory and disk load on {hosts}")
+            }
             Task::CheckHang => format!(
                 "check the CPU, memory and disk load on {hosts}, and restart a server only if its host is not overloaded"
             ),
             Task::RestoreAddress => {
-                format!("restore the former address of {hosts}, and restart the agent and the server")
+                format!(
+                    "restore the former address of {hosts}, and restart the agent and the server"
+                )
             }
             Task::InstallVersion => format!("install an accepted version of the server on {hosts}"),
             Task::ReadLog => format!("read the server's log on {hosts}"),
             Task::Correct => format!("correct the error that is shown for {hosts}"),
-            Task::ShareKey => format!("give {hosts} and this host the same --encrypt-key-file and --cluster"),
+            Task::ShareKey => {
+                format!("give {hosts} and this host the same --encrypt-key-file and --cluster")
+            }
             Task::SeeStatus => format!("follow the advice of `chronik-agent status` on {hosts}"),
         }
     }
@@ -217,7 +235,10 @@ fn last_resort(step: &LastResort) -> String {
              writes that {name} has not received"
         ),
         LastResort::StopSurvivors(hosts) => {
-            format!("stop the server on {}, and check the status again", list(hosts))
+            format!(
+                "stop the server on {}, and check the status again",
+                list(hosts)
+            )
         }
         LastResort::Override(ids) if ids.is_empty() => {
             "start new hosts in their place and check the status again".to_owned()
@@ -227,16 +248,22 @@ fn last_resort(step: &LastResort) -> String {
             format!("run `chronik-agent bootstrap override --founders {ids} --i-will-lose-data`")
         }
         LastResort::GiveUp(name) => {
-            format!("stop the agent and the server on {name} to give up its copy, and check the status again")
+            format!(
+                "stop the agent and the server on {name} to give up its copy, and check the status again"
+            )
         }
         LastResort::Manual => "see \"Lost majority\" in runbook.md".to_owned(),
-        LastResort::ServerProcedure => "follow the server's own disaster recovery procedure".to_owned(),
+        LastResort::ServerProcedure => {
+            "follow the server's own disaster recovery procedure".to_owned()
+        }
     }
 }
 
 pub(super) fn list(names: &[String]) -> String {
     match names.split_at_checked(MAX_NAMES) {
-        Some((shown, rest)) if !rest.is_empty() => format!("{} and {} more", shown.join(", "), rest.len()),
+        Some((shown, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", shown.join(", "), rest.len())
+        }
         Some(_) | None => names.join(", "),
     }
 }

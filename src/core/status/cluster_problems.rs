@@ -50,7 +50,15 @@ pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem])
         Phase::NotWritable | Phase::Recovering | Phase::Conflict | Phase::Quarantine => None,
     };
     old_servers(situation)
-        .chain([pending_restart(situation), blocked_recovery(situation), outage].into_iter().flatten())
+        .chain(
+            [
+                pending_restart(situation),
+                blocked_recovery(situation),
+                outage,
+            ]
+            .into_iter()
+            .flatten(),
+        )
         .collect()
 }
 
@@ -60,7 +68,10 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         && majority.running.len() >= quorum.required
     {
         let message = "most voters run without an agent in contact, so this host cannot tell whether they accept writes";
-        let steps = majority.running.iter().map(|name| Task::StartAgent.on(name));
+        let steps = majority
+            .running
+            .iter()
+            .map(|name| Task::StartAgent.on(name));
         let steps: Vec<Advice> = steps.collect();
         return Problem::new(Code::QuorumUnknown, None, message).with(Advice::merge(steps.iter()));
     }
@@ -72,8 +83,7 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     } else if situation.voters.is_empty() || situation.needed() == 0 {
         return Problem::new(Code::QuorumUnknown, None, quorum.reasons.join("; "));
     } else if situation.may_be_cut_off() {
-        let message =
-            "most voters are out of reach; if this host is the one that is cut off, they still accept writes";
+        let message = "most voters are out of reach; if this host is the one that is cut off, they still accept writes";
         Problem::new(Code::QuorumLost, None, message)
     } else {
         Problem::new(Code::QuorumLost, None, "the cluster cannot accept writes")
@@ -81,9 +91,15 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     if let Some(advice) = scale_up(situation, None).or_else(|| situation.patience()) {
         return problem.with([advice]);
     }
-    let down =
-        || situation.voters.iter().filter(|it| !it.is_available && (it.is_in_contact || it.held.is_some()));
-    let lacking = situation.needed().saturating_sub(down().filter(|it| it.has_usable_data()).count());
+    let down = || {
+        situation
+            .voters
+            .iter()
+            .filter(|it| !it.is_available && (it.is_in_contact || it.held.is_some()))
+    };
+    let lacking = situation
+        .needed()
+        .saturating_sub(down().filter(|it| it.has_usable_data()).count());
     let suspects = down().filter(|it| it.has_condition(&[Code::CrashLoop, Code::DiskFailing]));
     let suspects = Vec::from_iter(suspects.map(|it| it.name.clone()));
     // A server that only waits for the others needs nothing. Nor does one that is stopped for the comparison of the disks.
@@ -92,13 +108,25 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     };
     let active = down().filter(|it| !it.has_condition(&[Code::StartDelayed]) && !is_compared(it));
     let steps = active.filter_map(|voter| {
-        of_voters.iter().find(|it| it.node.as_ref() == Some(&voter.name))?.advice.first()
+        of_voters
+            .iter()
+            .find(|it| it.node.as_ref() == Some(&voter.name))?
+            .advice
+            .first()
     });
     let unseen = situation.unseen();
     // Until such a disk is usable, nothing shows whether it is the best copy.
     let awaits_disk = down().any(|it| it.has_condition(&[Code::VolumeMissing, Code::DiskFull]));
-    let other_key = situation.voters.iter().find(|it| it.has_other_key).map(|it| Task::ShareKey.on(&it.name));
-    let store = situation.facts.backups.as_ref().filter(|it| it.has_snapshots && it.state.conflict.is_none());
+    let other_key = situation
+        .voters
+        .iter()
+        .find(|it| it.has_other_key)
+        .map(|it| Task::ShareKey.on(&it.name));
+    let store = situation
+        .facts
+        .backups
+        .as_ref()
+        .filter(|it| it.has_snapshots && it.state.conflict.is_none());
     let lacks_store = store.is_some_and(|it| {
         it.state.store_error.is_some() || !it.state.can_restore && !it.state.unprepared.is_empty()
     });
@@ -109,53 +137,113 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         && !has_just_started
         && !awaits_disk
         && !situation.has_local_leader();
-    let is_wiped = is_hopeless && situation.voters.iter().all(|it| it.server == ServerStatus::DataLost);
-    let is_on_ec2 =
-        me.and_then(|me| ReservedTag::Instance.of(&me.tags)).is_some_and(|it| it.starts_with("aws:"));
+    let is_wiped = is_hopeless
+        && situation
+            .voters
+            .iter()
+            .all(|it| it.server == ServerStatus::DataLost);
+    let is_on_ec2 = me
+        .and_then(|me| ReservedTag::Instance.of(&me.tags))
+        .is_some_and(|it| it.starts_with("aws:"));
     let caution = (is_hopeless && is_on_ec2 && !unseen.is_empty()).then_some(BEFORE_STOPPING);
     problem
         .with(other_key)
         .with((quorum.stale || situation.may_be_cut_off()).then_some(Advice::CheckOwnNetwork))
         .with(Advice::merge(steps))
         .with(situation.readdressing())
-        .with((lacking > 0 && !unseen.is_empty()).then(|| Advice::BringBack(lacking, unseen.clone())))
+        .with(
+            (lacking > 0 && !unseen.is_empty()).then(|| Advice::BringBack(lacking, unseen.clone())),
+        )
         .with((is_hopeless && lacks_store).then_some(Advice::RepairStore))
-        .with(is_hopeless.then(|| last_resort(situation)).flatten().map(|step| Advice::LastResort {
-            step,
-            unseen,
-            suspects,
-        }))
-        .with(is_wiped.then_some(START_AGAIN).or(caution).map(|text| Advice::Text(text.to_owned())))
+        .with(
+            is_hopeless
+                .then(|| last_resort(situation))
+                .flatten()
+                .map(|step| Advice::LastResort {
+                    step,
+                    unseen,
+                    suspects,
+                }),
+        )
+        .with(
+            is_wiped
+                .then_some(START_AGAIN)
+                .or(caution)
+                .map(|text| Advice::Text(text.to_owned())),
+        )
 }
 
 /// Returns the way to rebuild the cluster from one copy that would be accepted now.
 fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
     // The others are still listed as alive for a while after they have failed, and a recovery would wait for them.
-    if situation.voters.iter().any(|it| it.has_agent() && !it.is_in_contact) {
+    if situation
+        .voters
+        .iter()
+        .any(|it| it.has_agent() && !it.is_in_contact)
+    {
         return None;
     }
     if situation.facts.unmanaged_majority().is_some() {
         return None;
     }
-    if situation.facts.store().is_some_and(|store| store.can_restore) && situation.facts.has_key() {
+    if situation
+        .facts
+        .store()
+        .is_some_and(|store| store.can_restore)
+        && situation.facts.has_key()
+    {
         return Some(LastResort::Restore);
     }
-    if situation.facts.serverless_cluster().is_some_and(|cluster| !cluster.established) {
+    if situation
+        .facts
+        .serverless_cluster()
+        .is_some_and(|cluster| !cluster.established)
+    {
         return Some(new_bootstrap(situation));
     }
     let facts = situation.facts;
-    let support = facts.server.as_ref().map_or(Support::None, |server| server.recovery);
-    let is_damaged = |id| situation.voters.iter().any(|it| it.id == Some(id) && it.may_be_damaged());
-    let has_sound_copy = situation.voters.iter().any(|it| it.is_in_contact && it.has_usable_data());
-    let unmanaged = facts.server.as_ref().map(|server| server.unmanaged.clone()).unwrap_or_default();
-    match survivors::choose((facts.membership, facts.bootstrap, facts.quorum), &unmanaged, support, None) {
-        Ok(keep) | Err(Refusal::Running { keep, .. } | Refusal::Uncompared(keep)) if is_damaged(keep.id) => {
-            Some(if has_sound_copy { LastResort::GiveUp(keep.name.to_string()) } else { LastResort::Manual })
+    let support = facts
+        .server
+        .as_ref()
+        .map_or(Support::None, |server| server.recovery);
+    let is_damaged = |id| {
+        situation
+            .voters
+            .iter()
+            .any(|it| it.id == Some(id) && it.may_be_damaged())
+    };
+    let has_sound_copy = situation
+        .voters
+        .iter()
+        .any(|it| it.is_in_contact && it.has_usable_data());
+    let unmanaged = facts
+        .server
+        .as_ref()
+        .map(|server| server.unmanaged.clone())
+        .unwrap_or_default();
+    match survivors::choose(
+        (facts.membership, facts.bootstrap, facts.quorum),
+        &unmanaged,
+        support,
+        None,
+    ) {
+        Ok(keep) | Err(Refusal::Running { keep, .. } | Refusal::Uncompared(keep))
+            if is_damaged(keep.id) =>
+        {
+            Some(if has_sound_copy {
+                LastResort::GiveUp(keep.name.to_string())
+            } else {
+                LastResort::Manual
+            })
         }
         Ok(keep) => Some(LastResort::Recover(keep.name.to_string())),
         Err(Refusal::Unsupported) => Some(LastResort::ServerProcedure),
-        Err(Refusal::Running { other, .. }) => Some(LastResort::StopSurvivors(vec![other.name.to_string()])),
-        Err(Refusal::NoData | Refusal::Uncompared(_) | Refusal::Unchecked(_)) => Some(LastResort::Manual),
+        Err(Refusal::Running { other, .. }) => {
+            Some(LastResort::StopSurvivors(vec![other.name.to_string()]))
+        }
+        Err(Refusal::NoData | Refusal::Uncompared(_) | Refusal::Unchecked(_)) => {
+            Some(LastResort::Manual)
+        }
         Err(
             Refusal::Preempted
             | Refusal::Unmanaged(_)
@@ -169,25 +257,42 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
 /// The agents cannot bootstrap again by themselves: the missing members may be running behind a partition.
 fn stalled_bootstrap(situation: &Situation<'_>) -> Option<Problem> {
     let (quorum, voters) = (situation.facts.quorum, &situation.voters);
-    let gone = voters.iter().filter(|voter| !voter.has_agent() && !voter.is_available);
+    let gone = voters
+        .iter()
+        .filter(|voter| !voter.has_agent() && !voter.is_available);
     let gone: Vec<_> = gone.map(|voter| voter.name.clone()).collect();
     if gone.is_empty() || voters.len() - gone.len() >= quorum.required || quorum.stale {
         return None;
     }
     let restart = new_bootstrap(situation);
-    let message = format!("the cluster cannot form without its initial members {}", list(&gone));
+    let message = format!(
+        "the cluster cannot form without its initial members {}",
+        list(&gone)
+    );
     let problem = Problem::new(Code::BootstrapStalled, None, message)
         .with_fix("bring them back with their --state-dir");
-    Some(problem.with([Advice::LastResort { step: restart, unseen: gone, suspects: Vec::new() }]))
+    Some(problem.with([Advice::LastResort {
+        step: restart,
+        unseen: gone,
+        suspects: Vec::new(),
+    }]))
 }
 
 /// Returns the override that starts again with as many live hosts as there are voters, preferring those voters.
 fn new_bootstrap(situation: &Situation<'_>) -> LastResort {
     let voters = &situation.voters;
-    let mut servers: Vec<_> = situation.facts.membership.active_servers().map(|member| member.id).collect();
+    let mut servers: Vec<_> = situation
+        .facts
+        .membership
+        .active_servers()
+        .map(|member| member.id)
+        .collect();
     servers.sort_by_key(|id| !voters.iter().any(|voter| voter.id == Some(*id)));
 
-    let size = situation.facts.serverless_cluster().map_or(voters.len(), succession::target_size);
+    let size = situation
+        .facts
+        .serverless_cluster()
+        .map_or(voters.len(), succession::target_size);
     LastResort::Override(servers.get(..size).unwrap_or_default().to_vec())
 }
 
@@ -199,60 +304,108 @@ fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
         return None;
     }
 
-    let message = format!("the cluster has {} of its {target} voters", cluster.voters.len());
+    let message = format!(
+        "the cluster has {} of its {target} voters",
+        cluster.voters.len()
+    );
     let fix = match succession::waiting_hosts(cluster, situation.facts.membership).next() {
-        Some(host) => format!("if this persists, run `chronik-agent voters add {}`", host.name),
+        Some(host) => format!(
+            "if this persists, run `chronik-agent voters add {}`",
+            host.name
+        ),
         None => "start a new host with --replace-voters".to_owned(),
     };
     Some(Problem::new(Code::BelowTarget, None, message).with_fix(fix))
 }
 
 fn old_servers(situation: &Situation<'_>) -> impl Iterator<Item = Problem> {
-    let replaced = situation.facts.store().into_iter().flat_map(|store| &store.replaced_servers);
-    situation.rivals.iter().chain(replaced.filter(|name| !situation.rivals.contains(name))).map(|name| {
-        let message =
-            format!("the server of {name} still runs in a replaced cluster, where any writes are lost");
-        Problem { is_first: true, ..Problem::new(Code::OldClusterRunning, Some(name), message) }
+    let replaced = situation
+        .facts
+        .store()
+        .into_iter()
+        .flat_map(|store| &store.replaced_servers);
+    situation
+        .rivals
+        .iter()
+        .chain(replaced.filter(|name| !situation.rivals.contains(name)))
+        .map(|name| {
+            let message = format!(
+                "the server of {name} still runs in a replaced cluster, where any writes are lost"
+            );
+            Problem {
+                is_first: true,
+                ..Problem::new(Code::OldClusterRunning, Some(name), message)
+            }
             .with([Task::StopServer.on(name)])
-    })
+        })
 }
 
 /// Returns the step that is left after `voters recover`, which also suspends `--auto-recover`.
 fn pending_restart(situation: &Situation<'_>) -> Option<Problem> {
     let (me, facts) = (&situation.own_name, situation.facts);
-    let is_pending = facts.bootstrap.decision.group()?.recovers && facts.server.as_ref()?.recovers_on_start;
-    let message = format!("{me} is to continue as the only voter, which takes a restart of its server");
-    let problem = Problem { is_first: true, ..Problem::new(Code::RestartRequired, Some(me), message) };
+    let is_pending =
+        facts.bootstrap.decision.group()?.recovers && facts.server.as_ref()?.recovers_on_start;
+    let message =
+        format!("{me} is to continue as the only voter, which takes a restart of its server");
+    let problem = Problem {
+        is_first: true,
+        ..Problem::new(Code::RestartRequired, Some(me), message)
+    };
     (is_pending && situation.phase != Phase::Quorate).then(|| {
-        problem.with_fix("restart it through `exec`, unless you just have or `exec` is staging the data")
+        problem.with_fix(
+            "restart it through `exec`, unless you just have or `exec` is staging the data",
+        )
     })
 }
 
 fn blocked_recovery(situation: &Situation<'_>) -> Option<Problem> {
-    let store =
-        situation.facts.store().filter(|it| it.record.as_ref().is_none_or(|it| it.order.is_none()))?;
-    let message = format!("the cluster is not recovered automatically, because {}", store.waiting.as_ref()?);
-    matches!(situation.phase, Phase::NoQuorum | Phase::NotWritable | Phase::Unreached)
-        .then(|| Problem::new(Code::RecoveryBlocked, None, message))
+    let store = situation
+        .facts
+        .store()
+        .filter(|it| it.record.as_ref().is_none_or(|it| it.order.is_none()))?;
+    let message = format!(
+        "the cluster is not recovered automatically, because {}",
+        store.waiting.as_ref()?
+    );
+    matches!(
+        situation.phase,
+        Phase::NoQuorum | Phase::NotWritable | Phase::Unreached
+    )
+    .then(|| Problem::new(Code::RecoveryBlocked, None, message))
 }
 
 /// Returns the verdict's findings that no other problem covers.
-#[expect(clippy::wildcard_enum_match_arm, reason = "any other finding is shown as it is")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "any other finding is shown as it is"
+)]
 pub(super) fn other_findings(situation: &Situation<'_>) -> Vec<Problem> {
-    let has_grown = situation.facts.verdict.is_some_and(|it| it.voters().count() < situation.voters.len());
-    let findings = situation.findings().filter(|(code, finding)| !is_about_voter(situation, code, finding));
+    let has_grown = situation
+        .facts
+        .verdict
+        .is_some_and(|it| it.voters().count() < situation.voters.len());
+    let findings = situation
+        .findings()
+        .filter(|(code, finding)| !is_about_voter(situation, code, finding));
     let problems = findings.filter_map(|(code, finding)| match code {
         Code::NoLeader if situation.phase == Phase::NoQuorum && situation.needed() > 0 => None,
         Code::NoLeader | Code::WritesFailing if situation.phase == Phase::Unconfirmed => None,
-        Code::NoLeader | Code::WritesFailing => {
-            Some(Problem { is_first: situation.needed() == 0, ..finding.into() })
-        }
+        Code::NoLeader | Code::WritesFailing => Some(Problem {
+            is_first: situation.needed() == 0,
+            ..finding.into()
+        }),
         Code::BelowTarget if has_grown => None,
-        Code::BelowTarget | Code::SpareNotReady if situation.patience().is_some() => finding
-            .degrades
-            .then(|| Problem { advice: Vec::from_iter(situation.patience()), ..finding.into() }),
+        Code::BelowTarget | Code::SpareNotReady if situation.patience().is_some() => {
+            finding.degrades.then(|| Problem {
+                advice: Vec::from_iter(situation.patience()),
+                ..finding.into()
+            })
+        }
         Code::ScaleDown | Code::ZoneImbalance | Code::SpareNotReady => Some(Problem {
-            next: finding.node.as_ref().and_then(|it| situation.next_step_for(it)),
+            next: finding
+                .node
+                .as_ref()
+                .and_then(|it| situation.next_step_for(it)),
             ..finding.into()
         }),
         _ => Some(finding.into()),
@@ -268,7 +421,10 @@ pub(super) fn planned_removal(situation: &Situation<'_>, listed: &[Problem]) -> 
         Some(&next.member),
         format!("{} is due to be removed", next.member),
     );
-    listed.iter().all(|it| it.next.is_none()).then(|| Problem { next: Some(next.clone()), ..note })
+    listed.iter().all(|it| it.next.is_none()).then(|| Problem {
+        next: Some(next.clone()),
+        ..note
+    })
 }
 
 /// Returns the problem of a cluster that has no `listed` fault but is not confirmed to be healthy, or that has just
@@ -276,20 +432,29 @@ pub(super) fn planned_removal(situation: &Situation<'_>, listed: &[Problem]) -> 
 pub(super) fn unconfirmed(situation: &Situation<'_>, listed: &[Problem]) -> Option<Problem> {
     let facts = situation.facts;
     let is_in_doubt = if situation.phase == Phase::Quorate {
-        let is_refuted =
-            facts.verdict.is_some_and(|it| it.assess(facts.membership).health != Health::Healthy);
+        let is_refuted = facts
+            .verdict
+            .is_some_and(|it| it.assess(facts.membership).health != Health::Healthy);
         !listed.iter().any(|problem| problem.degrades) && (facts.lacks_verdict() || is_refuted)
     } else {
         situation.has_local_leader()
-            && listed.iter().any(|it| matches!(it.code, Code::NoLeader | Code::QuorumLost))
+            && listed
+                .iter()
+                .any(|it| matches!(it.code, Code::NoLeader | Code::QuorumLost))
     };
     // A server that joins by itself is in the verdict from its admission, but among the voters only once it has started.
-    let mut down = facts.verdict.iter().flat_map(|it| it.voters()).filter(|it| it.state == MemberState::Down);
+    let mut down = facts
+        .verdict
+        .iter()
+        .flat_map(|it| it.voters())
+        .filter(|it| it.state == MemberState::Down);
     if is_in_doubt
         && let Some(late) = down.find(|it| situation.voters.iter().all(|voter| voter.id != it.node))
     {
-        let message =
-            format!("the server of {} is expected to vote, but is not running as a member", late.name);
+        let message = format!(
+            "the server of {} is expected to vote, but is not running as a member",
+            late.name
+        );
         let fix = format!("if this persists, see the server's log on {}", late.name);
         return Some(Problem::new(Code::AdmittedNotUp, Some(&late.name), message).with_fix(&fix));
     }
@@ -309,9 +474,14 @@ fn gossip_problem(situation: &Situation<'_>) -> Option<Problem> {
     let mut failed: Vec<_> = failed.map(|member| member.name.to_string()).collect();
     failed.sort_unstable();
     if let Some(first) = failed.first() {
-        let message = format!("{} failed: {}", plural(failed.len(), "agent"), list(&failed));
-        let forget =
-            format!("remove a member that is permanently gone, as in `chronik-agent forget {first}`");
+        let message = format!(
+            "{} failed: {}",
+            plural(failed.len(), "agent"),
+            list(&failed)
+        );
+        let forget = format!(
+            "remove a member that is permanently gone, as in `chronik-agent forget {first}`"
+        );
         return Some(
             Problem::new(Code::MemberFailed, None, message)
                 .with([Advice::On(Task::StartAgent, failed)])

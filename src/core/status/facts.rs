@@ -124,13 +124,18 @@ impl Facts<'_> {
 
     /// Returns true if the local server names a leader, or has only just stopped answering in time.
     pub(super) fn may_follow_leader(&self) -> bool {
-        self.server.as_ref().is_some_and(|it| it.has_leader || it.probe == Probe::Slow)
+        self.server
+            .as_ref()
+            .is_some_and(|it| it.has_leader || it.probe == Probe::Slow)
     }
 
     /// Returns the voters that a recovery could not stop, if they are a majority.
     pub(super) fn unmanaged_majority(&self) -> Option<UnmanagedMajority> {
         let voters = &self.bootstrap.cluster.as_ref()?.voters;
-        self.server.as_ref()?.unmanaged.majority(voters, self.membership)
+        self.server
+            .as_ref()?
+            .unmanaged
+            .majority(voters, self.membership)
     }
 
     pub(super) fn store(&self) -> Option<&ControllerState> {
@@ -138,17 +143,24 @@ impl Facts<'_> {
     }
 
     pub(super) fn is_established(&self) -> bool {
-        self.bootstrap.cluster.as_ref().is_some_and(|cluster| cluster.established)
+        self.bootstrap
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.established)
     }
 
     /// Returns the cluster, if no server has shown itself in it, so that the agents keep its voters themselves.
     pub(super) fn serverless_cluster(&self) -> Option<&bootstrap::Cluster> {
         let cluster = self.bootstrap.cluster.as_ref()?;
-        (self.server.is_none() && succession::is_serverless(cluster, self.membership)).then_some(cluster)
+        (self.server.is_none() && succession::is_serverless(cluster, self.membership))
+            .then_some(cluster)
     }
 
     pub(super) fn is_voter(&self) -> bool {
-        self.bootstrap.cluster.as_ref().is_some_and(|cluster| cluster.has_voter(self.me))
+        self.bootstrap
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.has_voter(self.me))
     }
 
     pub(super) fn is_writable(&self) -> Option<bool> {
@@ -169,11 +181,22 @@ impl Facts<'_> {
 
     /// Returns the latest sender of gossip with another key, unless it has since joined or fallen silent.
     pub(super) fn foreign_sender(&self) -> Option<&ForeignSender> {
-        let recent = self.encryption.stranger.as_ref().filter(|it| self.now < it.at + FOREIGN_KEY_TTL);
-        recent.filter(|it| self.membership.active().all(|member| member.addr != it.from))
+        let recent = self
+            .encryption
+            .stranger
+            .as_ref()
+            .filter(|it| self.now < it.at + FOREIGN_KEY_TTL);
+        recent.filter(|it| {
+            self.membership
+                .active()
+                .all(|member| member.addr != it.from)
+        })
     }
 
     pub fn own_name(&self) -> String {
-        self.membership.members.get(&self.me).map_or_else(|| self.me.to_string(), |me| me.name.to_string())
+        self.membership
+            .members
+            .get(&self.me)
+            .map_or_else(|| self.me.to_string(), |me| me.name.to_string())
     }
 }

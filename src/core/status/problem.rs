@@ -38,7 +38,10 @@ impl Problem {
     }
 
     pub fn note(code: Code, node: Option<&str>, message: impl Into<String>) -> Self {
-        Self { degrades: false, ..Self::new(code, node, message) }
+        Self {
+            degrades: false,
+            ..Self::new(code, node, message)
+        }
     }
 
     /// Adds advice that loses no data and cannot be refused.
@@ -58,8 +61,19 @@ impl Problem {
 }
 
 impl From<&Finding> for Problem {
-    fn from(Finding { code, degrades, node, message, fix }: &Finding) -> Self {
-        Self { degrades: *degrades, ..Self::new(Code::named(code), node.as_deref(), message) }
-            .with(fix.clone().map(Advice::Text))
+    fn from(
+        Finding {
+            code,
+            degrades,
+            node,
+            message,
+            fix,
+        }: &Finding,
+    ) -> Self {
+        Self {
+            degrades: *degrades,
+            ..Self::new(Code::named(code), node.as_deref(), message)
+        }
+        .with(fix.clone().map(Advice::Text))
     }
 }

@@ -41,10 +41,24 @@ pub(super) fn degrades(reason: &Reason) -> bool {
 
 impl<'a> ReasonContext<'a> {
     pub(super) fn of(facts: &Facts<'a>) -> Self {
-        let Facts { me, membership, bootstrap, quorum, .. } = *facts;
+        let Facts {
+            me,
+            membership,
+            bootstrap,
+            quorum,
+            ..
+        } = *facts;
         let has_readable_data = facts.server.as_ref().map(|server| server.has_readable_data);
         let (has_key, has_providers) = (facts.has_key(), facts.settings.has_providers);
-        Self { me, membership, bootstrap, quorum, has_readable_data, has_key, has_providers }
+        Self {
+            me,
+            membership,
+            bootstrap,
+            quorum,
+            has_readable_data,
+            has_key,
+            has_providers,
+        }
     }
 
     pub fn fix(&self, reason: &Reason) -> String {
@@ -100,10 +114,18 @@ impl<'a> ReasonContext<'a> {
     fn enlist_running_agents(&self, missing: usize) -> Option<String> {
         let me = self.membership.members.get(&self.me)?;
         let (expect, is_named) = (me.expect?, me.founding.named.is_some());
-        let flag =
-            if is_named { "the same --founders".to_owned() } else { format!("--bootstrap-expect {expect}") };
+        let flag = if is_named {
+            "the same --founders".to_owned()
+        } else {
+            format!("--bootstrap-expect {expect}")
+        };
         let (mut unset, mut with_data, mut observers) = (Vec::new(), Vec::new(), Vec::new());
-        for peer in self.membership.members.values().filter(|it| it.id != self.me && it.status.is_active()) {
+        for peer in self
+            .membership
+            .members
+            .values()
+            .filter(|it| it.id != self.me && it.status.is_active())
+        {
             if peer.role == Role::Observer {
                 observers.push(peer.name.as_str());
             } else if peer.expect != me.expect || peer.founding.named != me.founding.named {
@@ -120,14 +142,18 @@ impl<'a> ReasonContext<'a> {
         let mut steps =
             Vec::from_iter(names(unset).map(|it| format!("restart the agent with {flag} on {it}")));
         steps.extend(
-            names(with_data).map(|it| format!("check the status on {it}, where the server has data")),
+            names(with_data)
+                .map(|it| format!("check the status on {it}, where the server has data")),
         );
         if !are_all_running {
             let observers = names(observers).map(|it| format!("; --role observer excludes {it}"));
             if steps.is_empty() && observers.is_none() {
                 return None;
             }
-            steps.push(format!("start the others, or check the network{}", observers.unwrap_or_default()));
+            steps.push(format!(
+                "start the others, or check the network{}",
+                observers.unwrap_or_default()
+            ));
         }
         (!steps.is_empty()).then(|| steps.join("; then "))
     }
@@ -136,9 +162,18 @@ impl<'a> ReasonContext<'a> {
     fn affects_all_voters(&self, reason: &Reason) -> bool {
         let is_held = |voter| {
             !self.quorum.stale
-                && HeldBack::of_voter(voter, self.membership).is_some_and(|it| it.code == reason.code())
+                && HeldBack::of_voter(voter, self.membership)
+                    .is_some_and(|it| it.code == reason.code())
         };
-        let cluster = self.bootstrap.cluster.as_ref().filter(|cluster| cluster.has_voter(self.me));
-        cluster.is_some_and(|it| it.voters.iter().all(|voter| voter.id == Some(self.me) || is_held(voter)))
+        let cluster = self
+            .bootstrap
+            .cluster
+            .as_ref()
+            .filter(|cluster| cluster.has_voter(self.me));
+        cluster.is_some_and(|it| {
+            it.voters
+                .iter()
+                .all(|voter| voter.id == Some(self.me) || is_held(voter))
+        })
     }
 }

@@ -15,8 +15,12 @@ use crate::{
 };
 
 /// The findings that are a voter's root cause if nothing better is known.
-const SYMPTOMS: &[Code] =
-    &[Code::VoterStalled, Code::VoterBehind, Code::VoterUnverified, Code::VolumeMissing];
+const SYMPTOMS: &[Code] = &[
+    Code::VoterStalled,
+    Code::VoterBehind,
+    Code::VoterUnverified,
+    Code::VolumeMissing,
+];
 /// The findings that keep a member from being replaced.
 const DATA_HOLDS: &[Code] = &[Code::OnlyCopy, Code::ReplicasUnavailable];
 
@@ -28,7 +32,10 @@ pub(super) fn voter_problems(situation: &Situation<'_>) -> Vec<Problem> {
         names.sort_unstable();
         let message = format!("datacenter {name} is unreachable: {} failed", list(&names));
         let next = names.iter().find_map(|name| situation.next_step_for(name));
-        let problem = Problem { next, ..Problem::new(Code::DatacenterUnreachable, None, message) };
+        let problem = Problem {
+            next,
+            ..Problem::new(Code::DatacenterUnreachable, None, message)
+        };
         outages.push(problem.with_fix(format!("check the network connection to {name}")));
         explained.extend(names);
     }
@@ -65,8 +72,9 @@ pub(super) fn is_about_voter(situation: &Situation<'_>, code: &Code, finding: &F
 }
 
 fn finding(situation: &Situation<'_>, voter: &VoterState, codes: &[Code]) -> Option<Problem> {
-    let found =
-        situation.findings().find(|(code, it)| codes.contains(code) && it.node.as_ref() == Some(&voter.name));
+    let found = situation
+        .findings()
+        .find(|(code, it)| codes.contains(code) && it.node.as_ref() == Some(&voter.name));
     found.map(|(_, finding)| finding.into())
 }
 
@@ -78,7 +86,10 @@ fn ejected(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
     let (code, state) = if voter.is_available {
         (Code::AgentDown, "runs without an agent")
     } else {
-        (Code::VoterFailed, "is down or does not accept this cluster's current certificates")
+        (
+            Code::VoterFailed,
+            "is down or does not accept this cluster's current certificates",
+        )
     };
     let message = format!("{} is ejected, and its server {state}", voter.name);
     let fix = "check etcd on that host; then eject the other hosts too, or see \"Return to the agents\" in eject.md";
@@ -88,40 +99,76 @@ fn ejected(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
 fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
     let (name, next) = (&voter.name, situation.next_step_for(&voter.name));
     let is_local = voter.id == Some(situation.facts.me);
-    if let Some(condition) = voter.condition.as_ref().filter(|it| it.code == Code::Defragmenting) {
+    if let Some(condition) = voter
+        .condition
+        .as_ref()
+        .filter(|it| it.code == Code::Defragmenting)
+    {
         let degrades = is_down(voter) || voter.progress != Some(Progress::Current);
-        return Some(Problem { degrades, ..condition.describe(name, is_local) });
+        return Some(Problem {
+            degrades,
+            ..condition.describe(name, is_local)
+        });
     }
     if let Some(problem) = ejected(situation, voter) {
         return Some(Problem { next, ..problem });
     }
     if voter.has_other_key {
-        let code = if voter.is_available { Code::AgentDown } else { Code::VoterFailed };
+        let code = if voter.is_available {
+            Code::AgentDown
+        } else {
+            Code::VoterFailed
+        };
         let problem = Problem::new(
             code,
             Some(name),
             format!("an agent on {name} has another gossip key or cluster name than this one"),
         );
         return Some(
-            Problem { cause: Some(Code::GossipKey), next, ..problem }.with([Task::ShareKey.on(name)]),
+            Problem {
+                cause: Some(Code::GossipKey),
+                next,
+                ..problem
+            }
+            .with([Task::ShareKey.on(name)]),
         );
     }
-    if voter.server == ServerStatus::Up && !voter.has_agent() && voter.progress != Some(Progress::Stalled) {
+    if voter.server == ServerStatus::Up
+        && !voter.has_agent()
+        && voter.progress != Some(Progress::Stalled)
+    {
         let (cause, message) = match finding(situation, voter, &[Code::LeaderAgentDown]) {
             Some(finding) => (Some(finding.code), finding.message),
-            None => (None, format!("the agent of {name} {}, but its server is up", agent_state(voter))),
+            None => (
+                None,
+                format!(
+                    "the agent of {name} {}, but its server is up",
+                    agent_state(voter)
+                ),
+            ),
         };
         return Some(
-            Problem { cause, next, ..Problem::new(Code::AgentDown, Some(name), message) }
-                .with([Task::StartAgent.on(name)]),
+            Problem {
+                cause,
+                next,
+                ..Problem::new(Code::AgentDown, Some(name), message)
+            }
+            .with([Task::StartAgent.on(name)]),
         );
     }
     if let Some(problem) = changed_address(situation, voter) {
         return Some(problem);
     }
     if !is_down(voter) {
-        if let Some(slow) = voter.condition.as_ref().filter(|it| it.code == Code::ServerSlow) {
-            return Some(Problem { next, ..slow.describe(name, is_local) });
+        if let Some(slow) = voter
+            .condition
+            .as_ref()
+            .filter(|it| it.code == Code::ServerSlow)
+        {
+            return Some(Problem {
+                next,
+                ..slow.describe(name, is_local)
+            });
         }
         // Without a quorum, nothing replicates.
         let is_telling =
@@ -130,7 +177,10 @@ fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Proble
             .filter(is_telling)
             .map(|symptom| Problem { next, ..symptom });
     }
-    let cause = Problem { next, ..root_cause(situation, voter) };
+    let cause = Problem {
+        next,
+        ..root_cause(situation, voter)
+    };
     let is_plain = matches!(cause.cause, None | Some(Code::ServerSlow))
         && matches!(cause.code, Code::VoterFailed | Code::ServerDown);
     if is_plain
@@ -138,13 +188,26 @@ fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Proble
         && finding(situation, voter, &[Code::MaintenanceTurn]).is_some()
     {
         let message = format!("the server of {name} is down during its turn");
-        return Some(Problem { cause: Some(Code::MaintenanceTurn), message, advice: Vec::new(), ..cause });
+        return Some(Problem {
+            cause: Some(Code::MaintenanceTurn),
+            message,
+            advice: Vec::new(),
+            ..cause
+        });
     }
     Some(match finding(situation, voter, DATA_HOLDS) {
         // The usual fix, a replacement, would be refused.
-        Some(Problem { code, message, advice, .. }) => {
-            Problem { cause: Some(code), message: format!("{}; {message}", cause.message), advice, ..cause }
-        }
+        Some(Problem {
+            code,
+            message,
+            advice,
+            ..
+        }) => Problem {
+            cause: Some(code),
+            message: format!("{}; {message}", cause.message),
+            advice,
+            ..cause
+        },
         None => cause.with(otherwise(situation, voter)),
     })
 }
@@ -153,7 +216,10 @@ fn changed_address(situation: &Situation<'_>, voter: &VoterState) -> Option<Prob
     // A crash loop is not a separate fault: a server exits if it is still configured to listen on its former address.
     let has_other_fault = voter.held.is_some()
         || voter.server == ServerStatus::DataLost
-        || voter.condition.as_ref().is_some_and(|it| it.needs_operator() && it.code != Code::CrashLoop);
+        || voter
+            .condition
+            .as_ref()
+            .is_some_and(|it| it.needs_operator() && it.code != Code::CrashLoop);
     let (old, new) = voter
         .moved
         .as_ref()
@@ -165,14 +231,21 @@ fn changed_address(situation: &Situation<'_>, voter: &VoterState) -> Option<Prob
     let problem = Problem::new(Code::AddressChanged, Some(&voter.name), message)
         .with([Task::RestoreAddress.on(&voter.name)]);
     // A lost quorum has this advice itself.
-    Some(problem.with(situation.readdressing().filter(|_| situation.phase == Phase::NotWritable)))
+    Some(
+        problem.with(
+            situation
+                .readdressing()
+                .filter(|_| situation.phase == Phase::NotWritable),
+        ),
+    )
 }
 
 /// Returns why a voter is down, with the harmless step that brings it back.
 fn root_cause(situation: &Situation<'_>, voter: &VoterState) -> Problem {
     let name = &voter.name;
-    let problem =
-        |code, message: String, task: Task| Problem::new(code, Some(name), message).with([task.on(name)]);
+    let problem = |code, message: String, task: Task| {
+        Problem::new(code, Some(name), message).with([task.on(name)])
+    };
     let down = match voter.server {
         _ if !voter.is_in_contact => Code::VoterFailed,
         ServerStatus::Starting => Code::ServerNotStarted,
@@ -181,10 +254,19 @@ fn root_cause(situation: &Situation<'_>, voter: &VoterState) -> Problem {
         }
     };
     // An agent of an earlier release reports its missing volume only to the planner.
-    let unmounted = finding(situation, voter, &[Code::VolumeMissing])
-        .map(|it| Condition { code: it.code, detail: String::new() });
-    let obstacle = voter.condition.clone().filter(Condition::is_obstacle).or(unmounted);
-    match (voter.held, obstacle.map(|it| it.describe(name, voter.id == Some(situation.facts.me)))) {
+    let unmounted = finding(situation, voter, &[Code::VolumeMissing]).map(|it| Condition {
+        code: it.code,
+        detail: String::new(),
+    });
+    let obstacle = voter
+        .condition
+        .clone()
+        .filter(Condition::is_obstacle)
+        .or(unmounted);
+    match (
+        voter.held,
+        obstacle.map(|it| it.describe(name, voter.id == Some(situation.facts.me))),
+    ) {
         (_, Some(obstacle)) if obstacle.code == Code::VolumeMissing => obstacle,
         (Some(held), _) => Problem {
             cause: Some(Code::named(held.code)),
@@ -194,30 +276,53 @@ fn root_cause(situation: &Situation<'_>, voter: &VoterState) -> Problem {
                 Task::RestoreData,
             )
         },
-        _ if voter.server == ServerStatus::DataLost => {
-            problem(Code::DataLost, format!("the server of {name} has lost its data"), Task::FindData)
-        }
+        _ if voter.server == ServerStatus::DataLost => problem(
+            Code::DataLost,
+            format!("the server of {name} has lost its data"),
+            Task::FindData,
+        ),
         (_, Some(obstacle)) if obstacle.code == Code::StartRefused => obstacle,
-        (_, Some(obstacle)) => Problem { code: down, cause: Some(obstacle.code), ..obstacle },
+        (_, Some(obstacle)) => Problem {
+            code: down,
+            cause: Some(obstacle.code),
+            ..obstacle
+        },
         _ if !voter.is_in_contact => {
-            let advice = scale_up(situation, Some(name)).unwrap_or_else(|| Task::StartHost.on(name));
-            let message = format!("voter {name} is unavailable: its agent {}", agent_state(voter));
+            let advice =
+                scale_up(situation, Some(name)).unwrap_or_else(|| Task::StartHost.on(name));
+            let message = format!(
+                "voter {name} is unavailable: its agent {}",
+                agent_state(voter)
+            );
             Problem::new(down, Some(name), message).with([advice])
         }
         _ if voter.responds_locally => {
             let ports = list(&Vec::from_iter(voter.endpoints.values().cloned()));
-            let message =
-                format!("the server of {name} responds to its agent, but not to the other hosts ({ports})");
-            Problem { cause: Some(Code::ServerUnreachable), ..problem(down, message, Task::CheckPorts) }
+            let message = format!(
+                "the server of {name} responds to its agent, but not to the other hosts ({ports})"
+            );
+            Problem {
+                cause: Some(Code::ServerUnreachable),
+                ..problem(down, message, Task::CheckPorts)
+            }
         }
         _ if voter.has_condition(&[Code::ServerSlow]) => {
             let message = format!("the server of {name} keeps timing out, but its agent is alive");
-            let task = if situation.phase == Phase::Unconfirmed { Task::CheckLoad } else { Task::CheckHang };
-            Problem { cause: Some(Code::ServerSlow), ..problem(down, message, task) }
+            let task = if situation.phase == Phase::Unconfirmed {
+                Task::CheckLoad
+            } else {
+                Task::CheckHang
+            };
+            Problem {
+                cause: Some(Code::ServerSlow),
+                ..problem(down, message, task)
+            }
         }
-        _ if voter.server == ServerStatus::Starting => {
-            problem(down, format!("the server of {name} does not respond yet"), Task::StartFirstServer)
-        }
+        _ if voter.server == ServerStatus::Starting => problem(
+            down,
+            format!("the server of {name} does not respond yet"),
+            Task::StartFirstServer,
+        ),
         _ => problem(
             down,
             format!("the server of {name} does not respond, but its agent is alive"),
@@ -239,12 +344,16 @@ fn otherwise(situation: &Situation<'_>, voter: &VoterState) -> Option<Advice> {
         )));
     }
     if situation.facts.server.is_none() && situation.facts.verdict.is_none() {
-        let advice = || Advice::Text("otherwise replace the member with the server's own tool".to_owned());
+        let advice =
+            || Advice::Text("otherwise replace the member with the server's own tool".to_owned());
         return (voter.server == ServerStatus::DataLost).then(advice);
     }
-    let (is_pod, is_planned) =
-        (situation.facts.settings.platform == Platform::Pod, situation.next_step_for(name).is_some());
-    let needs_successor = !is_pod && !is_planned && (!voter.is_in_contact || voter.may_be_damaged());
+    let (is_pod, is_planned) = (
+        situation.facts.settings.platform == Platform::Pod,
+        situation.next_step_for(name).is_some(),
+    );
+    let needs_successor =
+        !is_pod && !is_planned && (!voter.is_in_contact || voter.may_be_damaged());
     situation.replacement(name).or_else(|| match (voter.is_in_contact, situation.successor()) {
         (_, Some(successor)) if needs_successor && successor == situation.own_name => Some(Advice::Text(
             "otherwise this host is waiting to take its place, and `chronik-agent bootstrap` says why it cannot yet"
@@ -260,7 +369,11 @@ fn otherwise(situation: &Situation<'_>, voter: &VoterState) -> Option<Advice> {
 /// Returns the advice for a quorum that is lost because `pod`, or any, was scaled away without leaving the cluster.
 pub(super) fn scale_up(situation: &Situation<'_>, pod: Option<&str>) -> Option<Advice> {
     let (statefulset, replicas) = situation.facts.settings.statefulset.as_ref()?;
-    let last = situation.voters.iter().filter_map(|voter| pod_ordinal(&voter.name, statefulset)).max()?;
+    let last = situation
+        .voters
+        .iter()
+        .filter_map(|voter| pod_ordinal(&voter.name, statefulset))
+        .max()?;
     let ordinal = pod.map_or(Some(last), |pod| pod_ordinal(pod, statefulset))?;
     (ordinal >= *replicas && situation.phase != Phase::Quorate).then(|| {
         Advice::Text(format!(

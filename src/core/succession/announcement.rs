@@ -12,7 +12,11 @@ pub(super) fn encode(cluster_id: ClusterId, list: &VoterList) -> String {
 }
 
 /// Returns the list of this cluster that `member` announces, if its index is above `known_index`.
-pub(super) fn later_list(member: &Member, cluster_id: ClusterId, known_index: u64) -> Option<VoterList> {
+pub(super) fn later_list(
+    member: &Member,
+    cluster_id: ClusterId,
+    known_index: u64,
+) -> Option<VoterList> {
     let (cluster, rest) = ReservedTag::Succession.of(&member.tags)?.split_once(':')?;
     let (index, voters) = rest.split_once(':')?;
 
@@ -21,6 +25,9 @@ pub(super) fn later_list(member: &Member, cluster_id: ClusterId, known_index: u6
         return None;
     }
 
-    let voters = voters.split(',').map(|id| id.parse().ok()).collect::<Option<_>>()?;
+    let voters = voters
+        .split(',')
+        .map(|id| id.parse().ok())
+        .collect::<Option<_>>()?;
     Some(VoterList { index, voters })
 }

@@ -14,7 +14,9 @@ use crate::node::NodeId;
 pub(super) type Voters = BTreeSet<NodeId>;
 
 /// The voters after `index` changes. The list with the index 0 holds the initial members.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 pub(super) struct VoterList {
     #[n(0)]
     pub(super) index: u64,
@@ -45,7 +47,9 @@ pub(super) struct Ballot {
 }
 
 /// The voters that a ballot proposes for the next list.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 pub(super) struct Vote {
     #[n(0)]
     pub(super) ballot: Ballot,
@@ -95,15 +99,29 @@ pub(super) struct DurableState {
 impl DurableState {
     pub(super) fn initial(me: NodeId, founders: Voters) -> Self {
         let was_voter = founders.contains(&me);
-        Self { list: VoterList { index: 0, voters: founders }, was_voter, promised: None, accepted: None }
+        Self {
+            list: VoterList {
+                index: 0,
+                voters: founders,
+            },
+            was_voter,
+            promised: None,
+            accepted: None,
+        }
     }
 }
 
 /// This node's ballot in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Proposal {
-    Preparing { proposed: Vote, promises: BTreeMap<NodeId, Option<Vote>> },
-    Accepting { vote: Vote, accepted_by: Voters },
+    Preparing {
+        proposed: Vote,
+        promises: BTreeMap<NodeId, Option<Vote>>,
+    },
+    Accepting {
+        vote: Vote,
+        accepted_by: Voters,
+    },
 }
 
 /// The messages to send once the state is stored. A recipient may be this node.
@@ -121,7 +139,12 @@ pub(super) struct Consensus {
 
 impl Consensus {
     pub(super) fn new(me: NodeId, state: DurableState) -> Self {
-        Self { me, state, proposal: None, round: 0 }
+        Self {
+            me,
+            state,
+            proposal: None,
+            round: 0,
+        }
     }
 
     pub(super) fn state(&self) -> &DurableState {
@@ -144,16 +167,30 @@ impl Consensus {
         }
 
         let was_voter = self.state.was_voter || list.voters.contains(&self.me);
-        let state = DurableState { list: list.clone(), was_voter, promised: None, accepted: None };
+        let state = DurableState {
+            list: list.clone(),
+            was_voter,
+            promised: None,
+            accepted: None,
+        };
         *self = Self::new(self.me, state);
     }
 
     /// Starts a ballot for `voters` as the next list, in place of any earlier ballot of this node.
     pub(super) fn propose(&mut self, voters: Voters, nonce: u64) -> Outgoing {
         self.round = self.round.saturating_add(1);
-        let proposed = Vote { ballot: Ballot { round: self.round, nonce }, voters };
+        let proposed = Vote {
+            ballot: Ballot {
+                round: self.round,
+                nonce,
+            },
+            voters,
+        };
 
-        self.proposal = Some(Proposal::Preparing { proposed: proposed.clone(), promises: BTreeMap::new() });
+        self.proposal = Some(Proposal::Preparing {
+            proposed: proposed.clone(),
+            promises: BTreeMap::new(),
+        });
         self.to_voters(&Body::Prepare(proposed))
     }
 
@@ -214,46 +251,77 @@ impl Consensus {
     }
 
     fn count_promise(&mut self, from: NodeId, ballot: Ballot, accepted: Option<Vote>) -> Outgoing {
-        let Some(Proposal::Preparing { proposed, promises }) = &mut self.proposal else { return Vec::new() };
+        let Some(Proposal::Preparing { proposed, promises }) = &mut self.proposal else {
+            return Vec::new();
+        };
         if proposed.ballot != ballot || !self.state.list.voters.contains(&from) {
             return Vec::new();
         }
 
         promises.insert(from, accepted);
-        if !self.state.list.has_majority(|voter| promises.contains_key(voter)) {
+        if !self
+            .state
+            .list
+            .has_majority(|voter| promises.contains_key(voter))
+        {
             return Vec::new();
         }
 
         // An earlier ballot may have chosen its value, so the latest accepted one replaces the proposed one.
         let earlier = promises.values().flatten().max_by_key(|vote| vote.ballot);
-        let vote = Vote { ballot, voters: earlier.unwrap_or(proposed).voters.clone() };
+        let vote = Vote {
+            ballot,
+            voters: earlier.unwrap_or(proposed).voters.clone(),
+        };
 
-        self.proposal = Some(Proposal::Accepting { vote: vote.clone(), accepted_by: Voters::new() });
+        self.proposal = Some(Proposal::Accepting {
+            vote: vote.clone(),
+            accepted_by: Voters::new(),
+        });
         self.to_voters(&Body::Accept(vote))
     }
 
     fn count_acceptance(&mut self, from: NodeId, ballot: Ballot) -> Outgoing {
-        let Some(Proposal::Accepting { vote, accepted_by }) = &mut self.proposal else { return Vec::new() };
+        let Some(Proposal::Accepting { vote, accepted_by }) = &mut self.proposal else {
+            return Vec::new();
+        };
         if vote.ballot != ballot {
             return Vec::new();
         }
 
         accepted_by.insert(from);
-        if !self.state.list.has_majority(|voter| accepted_by.contains(voter)) {
+        if !self
+            .state
+            .list
+            .has_majority(|voter| accepted_by.contains(voter))
+        {
             return Vec::new();
         }
 
-        let chosen =
-            VoterList { index: self.state.list.index.saturating_add(1), voters: vote.voters.clone() };
+        let chosen = VoterList {
+            index: self.state.list.index.saturating_add(1),
+            voters: vote.voters.clone(),
+        };
         self.learn(&chosen);
         self.to_voters(&Body::Learn)
     }
 
     fn reply(&self, to: NodeId, body: Body) -> Outgoing {
-        vec![(to, Message { list: self.state.list.clone(), body })]
+        vec![(
+            to,
+            Message {
+                list: self.state.list.clone(),
+                body,
+            },
+        )]
     }
 
     fn to_voters(&self, body: &Body) -> Outgoing {
-        self.state.list.voters.iter().flat_map(|voter| self.reply(*voter, body.clone())).collect()
+        self.state
+            .list
+            .voters
+            .iter()
+            .flat_map(|voter| self.reply(*voter, body.clone()))
+            .collect()
     }
 }

@@ -39,12 +39,22 @@ fn voters(nodes: &[usize]) -> Voters {
 }
 
 fn start() -> Vec<Consensus> {
-    let node = |node| Consensus::new(id(node), DurableState::initial(id(node), voters(&[0, 1, 2])));
+    let node = |node| {
+        Consensus::new(
+            id(node),
+            DurableState::initial(id(node), voters(&[0, 1, 2])),
+        )
+    };
     (0..NODES).map(node).collect()
 }
 
 /// Delivers a message to a node that trusts its sender and agrees to everything, and returns what that node sends.
-fn deliver(nodes: &mut [Consensus], from: usize, to: usize, message: &Message) -> Vec<(NodeId, Message)> {
+fn deliver(
+    nodes: &mut [Consensus],
+    from: usize,
+    to: usize,
+    message: &Message,
+) -> Vec<(NodeId, Message)> {
     nodes[to].learn(&message.list);
     nodes[to].handle(id(from), message.clone(), |_| true)
 }
@@ -63,8 +73,11 @@ impl Contest {
 
     fn send(&mut self, proposer: usize, messages: Vec<(NodeId, Message)>) {
         // A list that a voter learns only ends the instance, so leaving it out allows more behaviours.
-        let requests = messages.into_iter().filter(|(_, message)| message.body != Body::Learn);
-        self.requests.extend(requests.map(|(_, message)| (proposer, message)));
+        let requests = messages
+            .into_iter()
+            .filter(|(_, message)| message.body != Body::Learn);
+        self.requests
+            .extend(requests.map(|(_, message)| (proposer, message)));
     }
 
     fn successors(&self, mutant: Option<Mutant>) -> Vec<Self> {
@@ -72,7 +85,10 @@ impl Contest {
 
         for (proposer, proposed) in [(3, [0, 1]), (4, [1, 2])] {
             if self.ballots < Self::MAX_BALLOTS && self.nodes[proposer].list().index == 0 {
-                let mut next = Self { ballots: self.ballots + 1, ..self.clone() };
+                let mut next = Self {
+                    ballots: self.ballots + 1,
+                    ..self.clone()
+                };
                 let requests = next.nodes[proposer].propose(voters(&proposed), proposer as u64);
                 next.send(proposer, requests);
                 successors.push(next);
@@ -123,7 +139,11 @@ impl Contest {
 
 /// Returns true if two different lists can be chosen for one index.
 fn chooses_two_lists(mutant: Option<Mutant>) -> bool {
-    let mut search = StateSearch::new(Contest { nodes: start(), requests: BTreeSet::new(), ballots: 0 });
+    let mut search = StateSearch::new(Contest {
+        nodes: start(),
+        requests: BTreeSet::new(),
+        ballots: 0,
+    });
     let mut has_both_chosen = false;
 
     while let Some(state) = search.pop() {
@@ -139,7 +159,10 @@ fn chooses_two_lists(mutant: Option<Mutant>) -> bool {
         }
     }
 
-    assert!(has_both_chosen, "the model never lets both proposers finish");
+    assert!(
+        has_both_chosen,
+        "the model never lets both proposers finish"
+    );
     false
 }
 
@@ -177,12 +200,20 @@ fn later_histories(nodes: &[Consensus], mutant: Option<Mutant>) -> Vec<Vec<Conse
     }
 
     // The hosts 3 and 4 succeed one voter each.
-    let successor = if list.voters.contains(&id(3)) || list.index >= 2 { 4 } else { 3 };
+    let successor = if list.voters.contains(&id(3)) || list.index >= 2 {
+        4
+    } else {
+        3
+    };
     let is_full = list.voters.len() == FOUNDERS;
     let proposals: Vec<Voters> = match list.index {
         // The founders are interchangeable.
         0 => vec![voters(&[0, 1])],
-        _ if is_full => list.voters.iter().map(|gone| &list.voters - &[*gone].into()).collect(),
+        _ if is_full => list
+            .voters
+            .iter()
+            .map(|gone| &list.voters - &[*gone].into())
+            .collect(),
         _ => vec![&list.voters | &voters(&[successor])],
     };
 
@@ -190,7 +221,12 @@ fn later_histories(nodes: &[Consensus], mutant: Option<Mutant>) -> Vec<Vec<Conse
         for unreached in list.voters.iter().copied().chain([id(successor)]) {
             let mut next = nodes.to_vec();
             next[successor].learn(&list);
-            run_ballot(&mut next, successor, proposed.clone(), &(&list.voters - &[unreached].into()));
+            run_ballot(
+                &mut next,
+                successor,
+                proposed.clone(),
+                &(&list.voters - &[unreached].into()),
+            );
 
             let mut chosen = next[successor].state().clone();
             if chosen.list.index == list.index {
@@ -211,7 +247,8 @@ fn later_histories(nodes: &[Consensus], mutant: Option<Mutant>) -> Vec<Vec<Conse
 fn has_quorum(nodes: &[Consensus], side: &[usize], mutant: Option<Mutant>) -> bool {
     let announced = |node: &usize| {
         let list = nodes[*node].announced()?;
-        let is_silent = mutant == Some(Mutant::SilentFormerVoter) && !list.voters.contains(&id(*node));
+        let is_silent =
+            mutant == Some(Mutant::SilentFormerVoter) && !list.voters.contains(&id(*node));
         (!is_silent).then_some(list)
     };
     let latest_announced: Option<&VoterList> = side.iter().filter_map(announced).max();
@@ -236,13 +273,19 @@ fn has_disjoint_quorums(mutant: Option<Mutant>) -> bool {
             }
         }
 
-        latest_index = nodes.iter().map(|node| node.list().index).fold(latest_index, u64::max);
+        latest_index = nodes
+            .iter()
+            .map(|node| node.list().index)
+            .fold(latest_index, u64::max);
         for next in later_histories(&nodes, mutant) {
             search.push(next, ());
         }
     }
 
-    assert_eq!(latest_index, 4, "the model never completes two replacements");
+    assert_eq!(
+        latest_index, 4,
+        "the model never completes two replacements"
+    );
     false
 }
 

@@ -23,7 +23,9 @@ pub fn is_serverless(cluster: &Cluster, membership: &Membership) -> bool {
     let has_no_server = |member: &Member| {
         member.founding.attestation == Attestation::Silent && member.founding.server_up.is_none()
     };
-    cluster.founding.is_some() && cluster.config_index == 0 && membership.active_servers().all(has_no_server)
+    cluster.founding.is_some()
+        && cluster.config_index == 0
+        && membership.active_servers().all(has_no_server)
 }
 
 /// Returns the live server agents that are not voters.
@@ -31,13 +33,17 @@ pub fn waiting_hosts<'a>(
     cluster: &'a Cluster,
     membership: &'a Membership,
 ) -> impl Iterator<Item = &'a Member> {
-    let is_waiting = |member: &&Member| member.status == MemberStatus::Alive && !cluster.has_voter(member.id);
+    let is_waiting =
+        |member: &&Member| member.status == MemberStatus::Alive && !cluster.has_voter(member.id);
     membership.active_servers().filter(is_waiting)
 }
 
 /// Returns the number of voters that a serverless cluster keeps, which is that of its initial members.
 pub fn target_size(cluster: &Cluster) -> usize {
-    cluster.founding.as_ref().map_or(0, |founding| founding.founders().len())
+    cluster
+        .founding
+        .as_ref()
+        .map_or(0, |founding| founding.founders().len())
 }
 
 /// One node's view, from which it judges a change.
@@ -81,14 +87,23 @@ impl Policy<'_> {
             return Some((next, self.started));
         }
 
-        let candidates = next.iter().filter(|voter| predecessor.is_none_or(|id| id == **voter));
-        let (at, gone) = candidates.filter_map(|voter| Some((self.replaceable_at(*voter)?, *voter))).min()?;
+        let candidates = next
+            .iter()
+            .filter(|voter| predecessor.is_none_or(|id| id == **voter));
+        let (at, gone) = candidates
+            .filter_map(|voter| Some((self.replaceable_at(*voter)?, *voter)))
+            .min()?;
         next.remove(&gone);
         Some((next, at))
     }
 
     pub(super) fn has_live_majority(&self) -> bool {
-        let is_live = |id: &NodeId| self.membership.members.get(id).is_some_and(|it| it.status.is_active());
+        let is_live = |id: &NodeId| {
+            self.membership
+                .members
+                .get(id)
+                .is_some_and(|it| it.status.is_active())
+        };
         self.list.has_majority(is_live)
     }
 
@@ -107,6 +122,8 @@ impl Policy<'_> {
 
     fn may_join(&self, id: NodeId) -> bool {
         let member = self.membership.members.get(&id);
-        member.is_some_and(|member| member.status == MemberStatus::Alive && member.role == Role::Server)
+        member.is_some_and(|member| {
+            member.status == MemberStatus::Alive && member.role == Role::Server
+        })
     }
 }

@@ -19,7 +19,13 @@ fn accepted_survivor_is_the_most_advanced_and_the_offered_one_is_accepted() {
         |(index, _, runs)| (index, Some(Position::Committed(1)), runs),
         |(index, position, _)| (index, position, false),
         |(index, position, runs)| (index, position.or(Some(Position::NoData)), runs),
-        |disk| if disk.1 == Some(Position::Unmounted) { (0, Some(Position::NoData), false) } else { disk },
+        |disk| {
+            if disk.1 == Some(Position::Unmounted) {
+                (0, Some(Position::NoData), false)
+            } else {
+                disk
+            }
+        },
     ];
     assert_eq!(mutants.map(choice_holds), [false; 4]);
 }
@@ -27,16 +33,27 @@ fn accepted_survivor_is_the_most_advanced_and_the_offered_one_is_accepted() {
 fn choice_holds(mutate: fn(Disk) -> Disk) -> bool {
     let mut disks = vec![(0, Some(Position::NoData), false)];
     for index in [1, 2] {
-        disks.extend([(index, Some(Position::Unmounted), false), (index, Some(Position::Unchecked), true)]);
-        for position in [Some(Position::Committed(index)), Some(Position::Unread), None] {
+        disks.extend([
+            (index, Some(Position::Unmounted), false),
+            (index, Some(Position::Unchecked), true),
+        ]);
+        for position in [
+            Some(Position::Committed(index)),
+            Some(Position::Unread),
+            None,
+        ] {
             disks.extend([(index, position, false), (index, position, true)]);
         }
     }
     sequences(&disks, 3).all(|world| {
-        let members: Vec<_> = (0..).zip(&world).map(|(number, disk)| member(number, mutate(*disk))).collect();
+        let members: Vec<_> = (0..)
+            .zip(&world)
+            .map(|(number, disk)| member(number, mutate(*disk)))
+            .collect();
         let voters: Vec<_> = members.iter().collect();
-        let accepted: Vec<_> =
-            (0..3).filter(|it| compare(&voters, Some(voters[*it]), true).is_ok()).collect();
+        let accepted: Vec<_> = (0..3)
+            .filter(|it| compare(&voters, Some(voters[*it]), true).is_ok())
+            .collect();
         let is_safe = |kept: &usize| {
             world[*kept].0 > 0
                 && (0..3).all(|it| it == *kept || world[it].0 <= world[*kept].0 && !world[it].2)
@@ -77,12 +94,22 @@ enum Mutant {
 
 #[test]
 fn data_with_writes_from_after_a_recovery_is_kept() {
-    let steps = [Step::Serve, Step::ToggleContact, Step::Recover, Step::Learn, Step::Replace, Step::Restart];
+    let steps = [
+        Step::Serve,
+        Step::ToggleContact,
+        Step::Recover,
+        Step::Learn,
+        Step::Replace,
+        Step::Restart,
+    ];
     let violation = |mutant| sequences(&steps, 6).find(|trace| !divergence_holds(trace, mutant));
     assert_eq!(violation(None), None);
-    for mutant in
-        [Mutant::NotStored, Mutant::ContactSuffices, Mutant::IgnoresReplacement, Mutant::IgnoresSecondCluster]
-    {
+    for mutant in [
+        Mutant::NotStored,
+        Mutant::ContactSuffices,
+        Mutant::IgnoresReplacement,
+        Mutant::IgnoresSecondCluster,
+    ] {
         assert!(violation(Some(mutant)).is_some(), "{mutant:?}");
     }
 }
@@ -106,10 +133,18 @@ fn divergence_holds(trace: &[Step], mutant: Option<Mutant>) -> bool {
                 let is_second = knows && mutant != Some(Mutant::IgnoresSecondCluster);
                 let me = member(0, (0, is_second.then_some(Position::SecondCluster), true));
                 let mut survivor = member(1, (0, None, true));
-                survivor.status = if is_cut { MemberStatus::Failed } else { MemberStatus::Alive };
+                survivor.status = if is_cut {
+                    MemberStatus::Failed
+                } else {
+                    MemberStatus::Alive
+                };
                 let differs = is_recovered && !knows && mutant != Some(Mutant::ContactSuffices);
                 Arc::make_mut(&mut survivor.metadata).founding.knowledge = differs.then_some(1);
-                let voters = if knows { 1..2 } else { 0..2 - u8::from(is_replaced) };
+                let voters = if knows {
+                    1..2
+                } else {
+                    0..2 - u8::from(is_replaced)
+                };
                 let voter = |number| Voter {
                     id: Some(id(number)),
                     ordinal: None,
@@ -132,13 +167,20 @@ fn divergence_holds(trace: &[Step], mutant: Option<Mutant>) -> bool {
     }
     let was_peer = !is_replaced || mutant == Some(Mutant::IgnoresReplacement);
     let is_kept = outlived.after_recovery(id(1), was_peer).has_diverged();
-    if has_late_writes { is_kept } else { !is_kept || has_served_apart || is_replaced }
+    if has_late_writes {
+        is_kept
+    } else {
+        !is_kept || has_served_apart || is_replaced
+    }
 }
 
 fn sequences<T: Copy>(values: &[T], length: u32) -> impl Iterator<Item = Vec<T>> {
     let base = values.len();
-    (0..base.pow(length))
-        .map(move |number| (0..length).map(|place| values[number / base.pow(place) % base]).collect())
+    (0..base.pow(length)).map(move |number| {
+        (0..length)
+            .map(|place| values[number / base.pow(place) % base])
+            .collect()
+    })
 }
 
 fn id(number: u8) -> NodeId {
@@ -148,7 +190,10 @@ fn id(number: u8) -> NodeId {
 fn member(number: u8, (_, position, runs): Disk) -> Member {
     let mut metadata = Metadata::placeholder(id(number));
     metadata.founding.server_up = Some(runs);
-    ReservedTag::Position.write(&mut metadata.tags, position.map(Position::encode).as_deref());
+    ReservedTag::Position.write(
+        &mut metadata.tags,
+        position.map(Position::encode).as_deref(),
+    );
     Member {
         id: id(number),
         addr: ([10, 0, 0, number], 7946).into(),

@@ -59,18 +59,28 @@ impl Position {
     /// Returns the position that a member announces. A value of a later release counts as unread.
     pub fn of(member: &Member) -> Option<Self> {
         let value = ReservedTag::Position.of(&member.tags)?;
-        let named = Self::WORDS.iter().find(|(_, word)| *word == value).map_or(Self::Unread, |(it, _)| *it);
+        let named = Self::WORDS
+            .iter()
+            .find(|(_, word)| *word == value)
+            .map_or(Self::Unread, |(it, _)| *it);
         Some(value.parse().map_or(named, Self::Committed))
     }
 
     /// Returns the value of the tag.
     pub fn encode(self) -> String {
         let named = Self::WORDS.iter().find(|(it, _)| *it == self);
-        named.map_or_else(|| self.index().unwrap_or_default().to_string(), |(_, word)| (*word).to_owned())
+        named.map_or_else(
+            || self.index().unwrap_or_default().to_string(),
+            |(_, word)| (*word).to_owned(),
+        )
     }
 
     pub fn index(self) -> Option<u64> {
-        if let Self::Committed(index) = self { Some(index) } else { None }
+        if let Self::Committed(index) = self {
+            Some(index)
+        } else {
+            None
+        }
     }
 
     /// Returns true if the data may have acknowledged writes that the recovered cluster lacks.
@@ -81,10 +91,15 @@ impl Position {
     /// Returns the position that this agent announces.
     pub fn own(machine: &Machine, server: LocalServer<'_>) -> Option<Self> {
         let status = machine.founding();
-        let cluster = status.cluster.as_ref().filter(|cluster| cluster.established)?;
+        let cluster = status
+            .cluster
+            .as_ref()
+            .filter(|cluster| cluster.established)?;
         let dropped = machine.dropped_by_recovery();
         if server.has_leader {
-            let is_apart = !server.leader.is_some_and(|leader| cluster.has_voter(leader));
+            let is_apart = !server
+                .leader
+                .is_some_and(|leader| cluster.has_voter(leader));
             return (is_apart && dropped.is_some()).then_some(Self::SecondCluster);
         }
         let is_empty = machine.gossip().own_metadata().founding.attestation == Attestation::Blank;
@@ -120,8 +135,13 @@ impl Outlived {
         } else if cluster.has_voter(me.id) {
             // Contact returns before the news of a recovery arrives, so the replicated state must match too.
             let is_outlived = |id: &NodeId| {
-                let agent = membership.members.get(id).filter(|agent| agent.status.is_active());
-                agent.is_none_or(|it| self.0.contains(id) && it.founding.knowledge != me.founding.knowledge)
+                let agent = membership
+                    .members
+                    .get(id)
+                    .filter(|agent| agent.status.is_active());
+                agent.is_none_or(|it| {
+                    self.0.contains(id) && it.founding.knowledge != me.founding.knowledge
+                })
             };
             self.0 = voters.filter(is_outlived).collect();
         }
@@ -129,6 +149,10 @@ impl Outlived {
 
     /// `was_peer` is true if the local server last listed `kept` as a voter.
     pub(super) fn after_recovery(&self, kept: NodeId, was_peer: bool) -> Position {
-        if was_peer && !self.0.contains(&kept) { Position::Dropped } else { Position::Diverged }
+        if was_peer && !self.0.contains(&kept) {
+            Position::Dropped
+        } else {
+            Position::Diverged
+        }
     }
 }

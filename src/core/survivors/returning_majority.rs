@@ -25,7 +25,10 @@ impl MajorityWatch {
         };
         let voters = machine.voters_before_recovery();
 
-        let intact = voters.iter().filter(|voter| is_intact(voter, machine)).count();
+        let intact = voters
+            .iter()
+            .filter(|voter| is_intact(voter, machine))
+            .count();
         let has_majority = intact > voters.len() / 2;
         if !has_majority {
             self.lacked_majority = Some(request);
@@ -52,6 +55,9 @@ fn is_intact(voter: &Voter, machine: &Machine) -> bool {
         return false;
     }
 
-    let is_usable = !matches!(Position::of(agent), Some(Position::NoData | Position::Unmounted));
+    let is_usable = !matches!(
+        Position::of(agent),
+        Some(Position::NoData | Position::Unmounted)
+    );
     agent.status.is_active() && agent.founding.attestation == Attestation::HoldsData && is_usable
 }

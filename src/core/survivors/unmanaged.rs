@@ -39,7 +39,9 @@ pub struct UnmanagedMajority {
 impl Unmanaged {
     /// Returns true if the voter's server accepts connections without an agent.
     pub fn is_running(&self, voter: &Voter, membership: &Membership) -> bool {
-        unmanaged_addresses(voter, membership).iter().any(|address| self.listening.contains(address))
+        unmanaged_addresses(voter, membership)
+            .iter()
+            .any(|address| self.listening.contains(address))
     }
 
     pub fn is_ejected(&self, id: NodeId, membership: &Membership) -> bool {
@@ -74,21 +76,32 @@ impl Unmanaged {
         }
 
         let running = self.listening.iter().cloned().collect();
-        Some(UnmanagedMajority { ejected: Vec::new(), running, is_presumed: true })
+        Some(UnmanagedMajority {
+            ejected: Vec::new(),
+            running,
+            is_presumed: true,
+        })
     }
 }
 
 /// Returns the addresses to check for [`Unmanaged::listening`]. There are none while most voters have an agent.
 pub fn addresses_to_check(voters: &[Voter], membership: &Membership) -> BTreeSet<String> {
-    let without_agent = voters.iter().filter(|voter| !has_live_agent(voter, membership));
+    let without_agent = voters
+        .iter()
+        .filter(|voter| !has_live_agent(voter, membership));
     if without_agent.count() <= voters.len() / 2 {
         return BTreeSet::new();
     }
-    voters.iter().flat_map(|voter| unmanaged_addresses(voter, membership)).collect()
+    voters
+        .iter()
+        .flat_map(|voter| unmanaged_addresses(voter, membership))
+        .collect()
 }
 
 fn has_live_agent(voter: &Voter, membership: &Membership) -> bool {
-    membership.agent_of(voter).is_some_and(|agent| agent.status.is_active())
+    membership
+        .agent_of(voter)
+        .is_some_and(|agent| agent.status.is_active())
 }
 
 /// Returns the addresses of a voter's server, except those for which a live agent answers.
@@ -102,7 +115,10 @@ fn unmanaged_addresses(voter: &Voter, membership: &Membership) -> BTreeSet<Strin
         addresses.extend(agent.endpoints.values().cloned());
     }
     // A new host may have taken over the address.
-    for address in membership.active_servers().flat_map(|member| member.endpoints.values()) {
+    for address in membership
+        .active_servers()
+        .flat_map(|member| member.endpoints.values())
+    {
         addresses.remove(address);
     }
     addresses
@@ -115,7 +131,8 @@ fn announces_ejection(agent: &Member) -> bool {
 impl Ejected {
     /// Adds the announced ejections, and drops the members that have returned to their agents or left the cluster.
     pub fn observe(&mut self, me: NodeId, membership: &Membership, status: &Status) {
-        self.0.retain(|id| is_still_ejected(*id, membership, status));
+        self.0
+            .retain(|id| is_still_ejected(*id, membership, status));
 
         for member in membership.members.values() {
             if member.id != me && announces_ejection(member) {
@@ -126,23 +143,42 @@ impl Ejected {
 
     /// Drops the members that an operator has declared gone with `forget`, on any host.
     pub fn drop_forgotten(&mut self, machine: &Machine) {
-        self.0.retain(|id| machine.membership().members.contains_key(id) || !machine.is_forgotten(*id));
+        self.0.retain(|id| {
+            machine.membership().members.contains_key(id) || !machine.is_forgotten(*id)
+        });
     }
 
     /// Returns the tag that tells the agents which are being ejected that this set, which is on disk, includes them.
     pub fn acknowledgement(&self, membership: &Membership) -> Option<String> {
-        let is_waiting = |id: &&NodeId| membership.members.get(id).is_some_and(|it| it.status.is_active());
-        let waiting: Vec<String> = self.0.iter().filter(is_waiting).map(ToString::to_string).collect();
+        let is_waiting = |id: &&NodeId| {
+            membership
+                .members
+                .get(id)
+                .is_some_and(|it| it.status.is_active())
+        };
+        let waiting: Vec<String> = self
+            .0
+            .iter()
+            .filter(is_waiting)
+            .map(ToString::to_string)
+            .collect();
         (!waiting.is_empty()).then(|| waiting.join(","))
     }
 
     /// Returns the names of the hosts that could begin a recovery, and have not stored the ejection of `me`.
-    pub fn unaware_hosts(&self, me: NodeId, membership: &Membership, voters: &[Voter]) -> Vec<String> {
+    pub fn unaware_hosts(
+        &self,
+        me: NodeId,
+        membership: &Membership,
+        voters: &[Voter],
+    ) -> Vec<String> {
         let own_id = me.to_string();
         let mut unaware = BTreeSet::new();
 
         for member in membership.active_servers() {
-            let stored = ReservedTag::KnownEjections.of(&member.tags).unwrap_or_default();
+            let stored = ReservedTag::KnownEjections
+                .of(&member.tags)
+                .unwrap_or_default();
             let is_aware = stored.split(',').any(|id| id == own_id);
             let has_server = !member.endpoints.is_empty();
             if member.id != me && has_server && !is_aware && !announces_ejection(member) {
@@ -161,12 +197,15 @@ impl Ejected {
 
 fn is_still_ejected(id: NodeId, membership: &Membership, status: &Status) -> bool {
     if let Some(member) = membership.members.get(&id) {
-        let has_agent_again =
-            member.status == MemberStatus::Alive && member.founding.attestation != Attestation::Silent;
+        let has_agent_again = member.status == MemberStatus::Alive
+            && member.founding.attestation != Attestation::Silent;
         return announces_ejection(member) || !has_agent_again;
     }
 
-    status.cluster.as_ref().is_none_or(|cluster| cluster.has_voter(id))
+    status
+        .cluster
+        .as_ref()
+        .is_none_or(|cluster| cluster.has_voter(id))
 }
 
 /// The reason why every kind of recovery is refused, with the fix.

@@ -100,16 +100,34 @@ enum Restarted {
 
 impl HostTurn {
     /// Returns the state at an agent's start. `first_id` must not be close to that of an earlier start.
-    pub fn new(first_id: u64, held: Option<(u64, Ask)>, is_reboot_pending: bool, now: Instant) -> Self {
+    pub fn new(
+        first_id: u64,
+        held: Option<(u64, Ask)>,
+        is_reboot_pending: bool,
+        now: Instant,
+    ) -> Self {
         let held = held.filter(|(_, ask)| ask.until != Until::Reboot || is_reboot_pending);
         let stage = Stage::Running(Restarted::Agent);
-        let claim = held.map(|(id, ask)| Claim { ask, id, stage, since: now, renewed_at: now });
-        Self { claim, last_id: first_id, ..Self::default() }
+        let claim = held.map(|(id, ask)| Claim {
+            ask,
+            id,
+            stage,
+            since: now,
+            renewed_at: now,
+        });
+        Self {
+            claim,
+            last_id: first_id,
+            ..Self::default()
+        }
     }
 
     #[must_use]
     pub fn with_drain_time(self, time: Duration) -> Self {
-        Self { drain_time: Some(time), ..self }
+        Self {
+            drain_time: Some(time),
+            ..self
+        }
     }
 
     /// Asks for the turn, or renews the request. It has no effect while another owner's request is open.
@@ -117,12 +135,19 @@ impl HostTurn {
     /// If the quorum now depends on this server, a grant that the owner has not been told of is given back.
     pub fn request(&mut self, ask: Ask, is_server_needed: bool, now: Instant) {
         self.expire(now);
-        self.claim.take_if(|claim| is_server_needed && claim.stage == Stage::Draining);
+        self.claim
+            .take_if(|claim| is_server_needed && claim.stage == Stage::Draining);
         match &mut self.claim {
             None => {
                 self.last_id = self.last_id.wrapping_add(1);
                 let stage = Stage::Waiting { offered_at: None };
-                self.claim = Some(Claim { ask, id: self.last_id, stage, since: now, renewed_at: now });
+                self.claim = Some(Claim {
+                    ask,
+                    id: self.last_id,
+                    stage,
+                    since: now,
+                    renewed_at: now,
+                });
             }
             Some(claim) if claim.ask.owner == ask.owner => {
                 (claim.ask.until, claim.renewed_at) = (ask.until, now);
@@ -145,7 +170,9 @@ impl HostTurn {
     }
 
     pub fn is_granted(&self, owner: &str) -> bool {
-        self.claim.as_ref().is_some_and(|it| it.ask.owner == owner && matches!(it.stage, Stage::Running(_)))
+        self.claim
+            .as_ref()
+            .is_some_and(|it| it.ask.owner == owner && matches!(it.stage, Stage::Running(_)))
     }
 
     /// Records that the command of `owner` has failed.
@@ -157,7 +184,9 @@ impl HostTurn {
 
     /// Gives up the turn or the request of `owner`, if it has one.
     pub fn release(&mut self, owner: &str, now: Instant) {
-        let Some(claim) = self.claim.as_mut().filter(|it| it.ask.owner == owner) else { return };
+        let Some(claim) = self.claim.as_mut().filter(|it| it.ask.owner == owner) else {
+            return;
+        };
         let is_command = claim.ask.purpose == Purpose::Restart && claim.ask.until == Until::Exit;
         match claim.stage {
             Stage::Running(Restarted::Nothing) if is_command => claim.enter(Stage::Lingering, now),
@@ -169,9 +198,13 @@ impl HostTurn {
     /// Stops waiting for the host `name`. A host that still uses its turn gets it back from the planner.
     pub fn dismiss(&mut self, name: &str) {
         let is_kept = |turn: &Turn| turn.name != name;
-        let Ledger { turn, unfinished, .. } = self.ledger.clone();
-        self.ledger =
-            self.ledger.next(turn.filter(is_kept), unfinished.into_iter().filter(is_kept).collect());
+        let Ledger {
+            turn, unfinished, ..
+        } = self.ledger.clone();
+        self.ledger = self.ledger.next(
+            turn.filter(is_kept),
+            unfinished.into_iter().filter(is_kept).collect(),
+        );
     }
 
     /// Takes the latest ledger, and whether the server has answered its poll.
@@ -179,14 +212,25 @@ impl HostTurn {
         self.ledger.merge(ledger);
         self.expire(now);
         let Some(claim) = &mut self.claim else { return };
-        let own = self.ledger.turn.as_ref().filter(|it| it.node == me && it.request.id == claim.id);
+        let own = self
+            .ledger
+            .turn
+            .as_ref()
+            .filter(|it| it.node == me && it.request.id == claim.id);
         match (claim.stage, own.map(|turn| turn.is_granted)) {
-            (Stage::Waiting { offered_at: Some(at) }, Some(true)) if now < at + GRANT_WINDOW => {
+            (
+                Stage::Waiting {
+                    offered_at: Some(at),
+                },
+                Some(true),
+            ) if now < at + GRANT_WINDOW => {
                 claim.enter(Stage::Draining, now);
             }
             (Stage::Waiting { .. }, Some(true)) => self.claim = None,
             (Stage::Waiting { offered_at }, offer) => {
-                claim.stage = Stage::Waiting { offered_at: offer.map(|_| offered_at.unwrap_or(now)) };
+                claim.stage = Stage::Waiting {
+                    offered_at: offer.map(|_| offered_at.unwrap_or(now)),
+                };
             }
             (Stage::Running(Restarted::Nothing), _)
                 if !is_server_up && claim.ask.purpose == Purpose::Restart =>
@@ -200,18 +244,33 @@ impl HostTurn {
 
     /// Marks this host's turn as failed until it ends, if the server is broken, or is down after a failed command.
     pub fn observe_outcome(&mut self, me: NodeId, is_server_up: bool, is_broken: bool) {
-        let own = self.ledger.turn.as_ref().filter(|it| it.node == me && it.is_granted && it.was_member);
-        let id = own.filter(|it| it.request.purpose == Purpose::Restart).map(|it| it.request.id);
+        let own = self
+            .ledger
+            .turn
+            .as_ref()
+            .filter(|it| it.node == me && it.is_granted && it.was_member);
+        let id = own
+            .filter(|it| it.request.purpose == Purpose::Restart)
+            .map(|it| it.request.id);
         if is_broken || !is_server_up && id == self.failed_command {
             self.failed = id;
         }
     }
 
     pub fn report(&self, now: Instant) -> Report {
-        let claim = |is_waiting| self.claim.as_ref().filter(|it| it.is_waiting() == is_waiting);
+        let claim = |is_waiting| {
+            self.claim
+                .as_ref()
+                .filter(|it| it.is_waiting() == is_waiting)
+        };
         Report {
             ledger: self.ledger.clone(),
-            waiting: claim(true).map(|it| (it.request(), now.saturating_duration_since(it.since).as_secs())),
+            waiting: claim(true).map(|it| {
+                (
+                    it.request(),
+                    now.saturating_duration_since(it.since).as_secs(),
+                )
+            }),
             failed: self.failed,
             active: claim(false).map(Claim::request),
         }
@@ -219,16 +278,28 @@ impl HostTurn {
 
     /// Returns the state of an operator's open request.
     pub fn request_state(&self) -> Option<State> {
-        Some(match self.claim.as_ref().filter(|it| it.ask.purpose == Purpose::Restart)?.stage {
-            Stage::Waiting { .. } | Stage::Draining => State::Waiting,
-            Stage::Running(_) => State::Granted,
-            Stage::Lingering => State::Recovering,
-        })
+        Some(
+            match self
+                .claim
+                .as_ref()
+                .filter(|it| it.ask.purpose == Purpose::Restart)?
+                .stage
+            {
+                Stage::Waiting { .. } | Stage::Draining => State::Waiting,
+                Stage::Running(_) => State::Granted,
+                Stage::Lingering => State::Recovering,
+            },
+        )
     }
 
     /// Returns the state of a released turn that has not ended, or else that of the open request.
     pub fn state(&self, me: NodeId) -> State {
-        let is_released = |Turn { node, request, is_granted, .. }: &Turn| {
+        let is_released = |Turn {
+                               node,
+                               request,
+                               is_granted,
+                               ..
+                           }: &Turn| {
             let is_open = self.claim.as_ref().is_some_and(|it| it.id == request.id);
             *node == me && *is_granted && request.purpose == Purpose::Restart && !is_open
         };
@@ -250,16 +321,20 @@ impl HostTurn {
 
     /// Returns the request that must outlast a restart of the agent, with its id.
     pub fn held(&self) -> Option<(u64, Ask)> {
-        let claim =
-            self.claim.as_ref().filter(|it| it.ask.purpose == Purpose::Restart && !it.is_waiting())?;
+        let claim = self
+            .claim
+            .as_ref()
+            .filter(|it| it.ask.purpose == Purpose::Restart && !it.is_waiting())?;
         Some((claim.id, claim.ask.clone()))
     }
 
     /// Returns true if clients should avoid the server, because it is about to go out of service.
     pub fn is_draining(&self, now: Instant) -> bool {
         self.claim.as_ref().is_some_and(|it| {
-            matches!(it.stage, Stage::Draining | Stage::Running(Restarted::Nothing) | Stage::Lingering)
-                && now < it.since + it.ask.timeout
+            matches!(
+                it.stage,
+                Stage::Draining | Stage::Running(Restarted::Nothing) | Stage::Lingering
+            ) && now < it.since + it.ask.timeout
         })
     }
 
@@ -270,7 +345,8 @@ impl HostTurn {
                 Stage::Waiting { .. } | Stage::Draining => is_abandoned,
                 // The action can outlive an owner that was killed, unless a reboot killed it.
                 Stage::Running(restarted) => {
-                    let is_over = restarted == Restarted::Agent || now >= claim.since + claim.ask.timeout;
+                    let is_over =
+                        restarted == Restarted::Agent || now >= claim.since + claim.ask.timeout;
                     claim.ask.until == Until::Exit && is_abandoned && is_over
                 }
                 Stage::Lingering => now >= claim.since + STOP_GRACE,
@@ -289,6 +365,10 @@ impl Claim {
     }
 
     fn request(&self) -> Request {
-        Request { id: self.id, purpose: self.ask.purpose, timeout_s: self.ask.timeout.as_secs() }
+        Request {
+            id: self.id,
+            purpose: self.ask.purpose,
+            timeout_s: self.ask.timeout.as_secs(),
+        }
     }
 }

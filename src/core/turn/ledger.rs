@@ -78,7 +78,11 @@ impl Ledger {
     /// Returns the ledger with these contents, which supersedes this one if they differ.
     pub(crate) fn next(&self, turn: Option<Turn>, unfinished: Vec<Turn>) -> Self {
         let has_changed = turn != self.turn || unfinished != self.unfinished;
-        Self { sequence: self.sequence.saturating_add(has_changed.into()), turn, unfinished }
+        Self {
+            sequence: self.sequence.saturating_add(has_changed.into()),
+            turn,
+            unfinished,
+        }
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {

@@ -35,17 +35,31 @@ fn most_stopped(confirms: fn(&Report, &Ledger) -> bool) -> usize {
     let timeout = Duration::from_secs(60);
     let mut host = HostTurn::default();
     host.request(
-        Ask { owner: String::new(), purpose: Purpose::Restart, timeout, until: Until::Exit },
+        Ask {
+            owner: String::new(),
+            purpose: Purpose::Restart,
+            timeout,
+            until: Until::Exit,
+        },
         false,
         now,
     );
     let (request, _) = host.report(now).waiting.unwrap();
     let turn = |host: usize, is_granted| {
-        Some(Turn { node: ids[host], name: String::new(), request, is_granted, was_member: true })
+        Some(Turn {
+            node: ids[host],
+            name: String::new(),
+            request,
+            is_granted,
+            was_member: true,
+        })
     };
     let hosts = [host.clone(), host, HostTurn::default()];
-    let mut search =
-        StateSearch::new(World { hosts, offers: [None, None], sent: [Ledger::default()].into() });
+    let mut search = StateSearch::new(World {
+        hosts,
+        offers: [None, None],
+        sent: [Ledger::default()].into(),
+    });
     while let Some(world) = search.pop() {
         let mut step = |change: &dyn Fn(&mut World)| {
             let mut next = world.clone();
@@ -60,7 +74,11 @@ fn most_stopped(confirms: fn(&Report, &Ledger) -> bool) -> usize {
         }
         for (planner, offer) in world.offers.iter().enumerate() {
             let Some((offer, confirmed)) = offer else {
-                for offer in world.sent.iter().map(|known| known.next(turn(planner, false), Vec::new())) {
+                for offer in world
+                    .sent
+                    .iter()
+                    .map(|known| known.next(turn(planner, false), Vec::new()))
+                {
                     step(&|it| {
                         it.offers[planner] = Some((offer.clone(), BTreeSet::new()));
                         it.sent.insert(offer.clone());
@@ -68,13 +86,22 @@ fn most_stopped(confirms: fn(&Report, &Ledger) -> bool) -> usize {
                 }
                 continue;
             };
-            for host in (0..3).filter(|it| *it != planner && confirms(&world.hosts[*it].report(now), offer)) {
+            for host in
+                (0..3).filter(|it| *it != planner && confirms(&world.hosts[*it].report(now), offer))
+            {
                 step(&|it| it.offers[planner].as_mut().unwrap().1.extend([host]));
             }
             if confirmed.len() == 2 {
-                step(&|it| it.sent.extend([offer.next(turn(planner, true), Vec::new())]));
+                step(&|it| {
+                    it.sent
+                        .extend([offer.next(turn(planner, true), Vec::new())])
+                });
             }
         }
     }
-    search.states().map(|it| it.hosts.iter().filter(|host| host.held().is_some()).count()).max().unwrap()
+    search
+        .states()
+        .map(|it| it.hosts.iter().filter(|host| host.held().is_some()).count())
+        .max()
+        .unwrap()
 }

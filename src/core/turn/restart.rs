@@ -42,7 +42,12 @@ pub enum RestartRefusal {
 
 impl HostTurn {
     /// Makes or renews a client's request.
-    pub fn request_restart(&mut self, ask: &Ask, facts: RestartFacts, now: Instant) -> RestartResponse {
+    pub fn request_restart(
+        &mut self,
+        ask: &Ask,
+        facts: RestartFacts,
+        now: Instant,
+    ) -> RestartResponse {
         let is_repeated = self.is_granted(&ask.owner);
         if !is_repeated && facts.is_rollout_stopped {
             return self.cancel(ask, RestartRefusal::RolloutStopped, now);
@@ -51,12 +56,17 @@ impl HostTurn {
             return self.cancel(ask, RestartRefusal::RisksData, now);
         }
         self.request(ask.clone(), facts.is_server_needed, now);
-        let may_cost_quorum = !facts.is_server_down && (facts.lacks_verdict || facts.is_server_needed);
+        let may_cost_quorum =
+            !facts.is_server_down && (facts.lacks_verdict || facts.is_server_needed);
         if self.ask().is_some_and(|open| open.owner != ask.owner) {
             RestartResponse::OtherOwner
         } else if is_repeated && ask.until == Until::Released && may_cost_quorum {
             RestartResponse::Suspended
-        } else if facts.is_refused && self.request_state().is_none_or(|state| state == State::Waiting) {
+        } else if facts.is_refused
+            && self
+                .request_state()
+                .is_none_or(|state| state == State::Waiting)
+        {
             self.cancel(ask, RestartRefusal::ByPlanner, now)
         } else {
             RestartResponse::Open
@@ -65,7 +75,11 @@ impl HostTurn {
 
     /// Releases the turn of `owner`, or else that of any client. The agent's own work is not affected.
     pub fn release_restart(&mut self, owner: Option<&str>, now: Instant) {
-        if let Some(ask) = self.ask().filter(|it| it.purpose == Purpose::Restart).cloned() {
+        if let Some(ask) = self
+            .ask()
+            .filter(|it| it.purpose == Purpose::Restart)
+            .cloned()
+        {
             self.release(owner.unwrap_or(&ask.owner), now);
         }
     }

@@ -40,15 +40,17 @@
 //! None of this depends on the wall clock, so even a clock that is wrong by a year does not isolate a node.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use chacha20poly1305::{AeadInOut as _, KeyInit as _, Tag, XChaCha20Poly1305, XNonce, aead::inout::InOutBuf};
+use chacha20poly1305::{
+    AeadInOut as _, KeyInit as _, Tag, XChaCha20Poly1305, XNonce, aead::inout::InOutBuf,
+};
 use sha2::{Digest as _, Sha256};
 
 use super::{
     error::WireError,
     key::{Key, KeyId, Keyring},
     packet::{
-        Kind, LONG_FRAME, LONG_VERSION, MAGIC, MAX_DATAGRAM, MAX_PAYLOAD, OpenedPacket, PLAIN_VERSION,
-        PacketOrigin, ReplayCheck, SEALED_VERSION,
+        Kind, LONG_FRAME, LONG_VERSION, MAGIC, MAX_DATAGRAM, MAX_PAYLOAD, OpenedPacket,
+        PLAIN_VERSION, PacketOrigin, ReplayCheck, SEALED_VERSION,
     },
     packet_id::{BOOT_ID_LEN, BootId, MAX_NUMBER, NUMBER_LEN, PacketId},
     replay_window::{Freshness, ReplayWindows},
@@ -128,7 +130,10 @@ impl Sealer {
             (self.sent, self.min_fresh_number) = (0, 1);
         }
         self.sent += 1;
-        PacketId { boot: self.boot, number: self.sent }
+        PacketId {
+            boot: self.boot,
+            number: self.sent,
+        }
     }
 
     /// Encrypts the concatenated parts of `payload` with `key`, or with the primary key if `key` is not in the keyring.
@@ -142,11 +147,21 @@ impl Sealer {
         request: Option<PacketId>,
     ) -> SealedPacket {
         let packet_id = self.next();
-        let key = key.and_then(|id| self.keyring.get(id)).unwrap_or_else(|| self.keyring.sending());
+        let key = key
+            .and_then(|id| self.keyring.get(id))
+            .unwrap_or_else(|| self.keyring.sending());
         let length: usize = payload.iter().map(|part| part.len()).sum();
         let mut packet = BytesMut::with_capacity(OVERHEAD + TAG_LEN + length);
         let is_long = OVERHEAD + length >= LONG_FRAME;
-        packet.put_slice(&[MAGIC, if is_long { LONG_VERSION } else { SEALED_VERSION }, kind as u8]);
+        packet.put_slice(&[
+            MAGIC,
+            if is_long {
+                LONG_VERSION
+            } else {
+                SEALED_VERSION
+            },
+            kind as u8,
+        ]);
         packet.put_slice(&key.id().0);
         packet.put_slice(&packet_id.to_bytes());
         if is_long {
@@ -161,10 +176,17 @@ impl Sealer {
         let (aad, start) = (associated_data(&packet, cluster, request), packet.len());
         payload.iter().for_each(|part| packet.put_slice(part));
         let tag = cipher(key)
-            .encrypt_inout_detached(&packet_id.nonce(), &aad, InOutBuf::from(&mut packet[start..]))
+            .encrypt_inout_detached(
+                &packet_id.nonce(),
+                &aad,
+                InOutBuf::from(&mut packet[start..]),
+            )
             .expect("a packet is shorter than 256 GiB");
         packet.put_slice(&tag);
-        SealedPacket { packet: packet.freeze(), id: packet_id }
+        SealedPacket {
+            packet: packet.freeze(),
+            id: packet_id,
+        }
     }
 
     /// Decrypts a packet in place, since there may be no memory to spare for a copy of a long frame. For a response,
@@ -190,10 +212,20 @@ impl Sealer {
             other => return Err(WireError::Version(other)),
         };
         let (id, rest) = rest.split_first_chunk::<4>().ok_or(WireError::Foreign)?;
-        let packet_id = rest.first_chunk::<{ PacketId::LEN }>().ok_or(WireError::Foreign)?;
-        let (kind, id, packet_id) = (Kind::from_byte(*kind), KeyId(*id), PacketId::from_bytes(packet_id));
-        let (head, rest) = packet.split_at_mut_checked(start).ok_or(WireError::Foreign)?;
-        let (payload, tag) = rest.split_last_chunk_mut::<TAG_LEN>().ok_or(WireError::Foreign)?;
+        let packet_id = rest
+            .first_chunk::<{ PacketId::LEN }>()
+            .ok_or(WireError::Foreign)?;
+        let (kind, id, packet_id) = (
+            Kind::from_byte(*kind),
+            KeyId(*id),
+            PacketId::from_bytes(packet_id),
+        );
+        let (head, rest) = packet
+            .split_at_mut_checked(start)
+            .ok_or(WireError::Foreign)?;
+        let (payload, tag) = rest
+            .split_last_chunk_mut::<TAG_LEN>()
+            .ok_or(WireError::Foreign)?;
         let key = self.keyring.get(id).ok_or(WireError::UnknownKey(id))?;
         cipher(key)
             .decrypt_inout_detached(
@@ -207,7 +239,10 @@ impl Sealer {
         Ok(OpenedPacket {
             kind,
             payload: (&*payload).into(),
-            origin: Some(PacketOrigin { packet: packet_id, key: id }),
+            origin: Some(PacketOrigin {
+                packet: packet_id,
+                key: id,
+            }),
         })
     }
 
@@ -226,8 +261,13 @@ impl Sealer {
     }
 
     /// Checks that a TCP request is not a replay. See [`super::Wire::admit_request`].
-    pub(super) fn admit_request<'a>(&mut self, packet: PacketId, payload: &'a [u8]) -> ReplayCheck<'a> {
-        let Some((proof, request_payload)) = payload.split_first_chunk::<{ PacketId::LEN }>() else {
+    pub(super) fn admit_request<'a>(
+        &mut self,
+        packet: PacketId,
+        payload: &'a [u8],
+    ) -> ReplayCheck<'a> {
+        let Some((proof, request_payload)) = payload.split_first_chunk::<{ PacketId::LEN }>()
+        else {
             return ReplayCheck::PossibleReplay;
         };
         let proof = PacketId::from_bytes(proof);
@@ -237,7 +277,9 @@ impl Sealer {
         }
         match self.check_and_mark(packet) {
             Freshness::New => ReplayCheck::Fresh(request_payload),
-            Freshness::UnknownSender if (self.min_fresh_number..=self.sent).contains(&proof.number) => {
+            Freshness::UnknownSender
+                if (self.min_fresh_number..=self.sent).contains(&proof.number) =>
+            {
                 self.admit(packet);
                 ReplayCheck::Fresh(request_payload)
             }
@@ -258,8 +300,13 @@ impl Gate {
     /// Returns true if the rest of a frame may be read, given its first bytes and total length. For a response,
     /// `request` is the id of the request that it must answer.
     pub fn admits(&self, begin: &[u8], length: usize, request: Option<PacketId>) -> bool {
-        let Some(keyring) = &self.keyring else { return true };
-        length < LONG_FRAME || self.is_proven(keyring, begin, length, request).unwrap_or(false)
+        let Some(keyring) = &self.keyring else {
+            return true;
+        };
+        length < LONG_FRAME
+            || self
+                .is_proven(keyring, begin, length, request)
+                .unwrap_or(false)
     }
 
     fn is_proven(
@@ -270,13 +317,25 @@ impl Gate {
         request: Option<PacketId>,
     ) -> Option<bool> {
         let (head, rest) = begin.split_at_checked(HEADER_LEN)?;
-        let [MAGIC, LONG_VERSION, _, fields @ ..] = head else { return None };
+        let [MAGIC, LONG_VERSION, _, fields @ ..] = head else {
+            return None;
+        };
         let (id, fields) = fields.split_first_chunk::<4>()?;
         let packet_id = PacketId::from_bytes(fields.first_chunk()?);
-        let (nonce, aad) =
-            header_tag_input(packet_id, &associated_data(head, &self.cluster, request), length);
-        let (cipher, tag) = (cipher(keyring.get(KeyId(*id))?), Tag::from(*rest.first_chunk()?));
-        Some(cipher.decrypt_inout_detached(&nonce, &aad, InOutBuf::from(&mut [][..]), &tag).is_ok())
+        let (nonce, aad) = header_tag_input(
+            packet_id,
+            &associated_data(head, &self.cluster, request),
+            length,
+        );
+        let (cipher, tag) = (
+            cipher(keyring.get(KeyId(*id))?),
+            Tag::from(*rest.first_chunk()?),
+        );
+        Some(
+            cipher
+                .decrypt_inout_detached(&nonce, &aad, InOutBuf::from(&mut [][..]), &tag)
+                .is_ok(),
+        )
     }
 }
 
@@ -296,7 +355,11 @@ fn cipher(key: &Key) -> XChaCha20Poly1305 {
 fn associated_data(head: &[u8], cluster: &ClusterName, request: Option<PacketId>) -> Vec<u8> {
     // Clusters that share a key must be able to tell each other their names.
     let is_name_exchange = head.get(2) == Some(&(Kind::Refusal as u8));
-    let name = if is_name_exchange { &[] } else { cluster.as_str().as_bytes() };
+    let name = if is_name_exchange {
+        &[]
+    } else {
+        cluster.as_str().as_bytes()
+    };
     let length = u8::try_from(name.len()).expect("a cluster name has at most 32 bytes");
     let mut all = Vec::with_capacity(HEADER_LEN + 1 + name.len() + PacketId::LEN);
     all.extend_from_slice(head);
@@ -324,33 +387,61 @@ mod tests {
     }
 
     fn sealer(boot: u8, key_number: u8) -> Sealer {
-        Sealer::new(Encryption { keyring: Keyring::single(key(key_number)), boot: [boot; BOOT_ID_LEN] })
+        Sealer::new(Encryption {
+            keyring: Keyring::single(key(key_number)),
+            boot: [boot; BOOT_ID_LEN],
+        })
     }
 
     #[test]
     fn packet_opens_only_in_its_own_cluster_and_direction() {
         let (mut a, b) = (sealer(1, 1), sealer(2, 1));
-        let SealedPacket { packet, id } =
-            a.seal(&cluster("chronik"), None, Kind::Swim, &[b"pay", b"load"], None);
+        let SealedPacket { packet, id } = a.seal(
+            &cluster("chronik"),
+            None,
+            Kind::Swim,
+            &[b"pay", b"load"],
+            None,
+        );
         assert_eq!(packet.len(), 7 + OVERHEAD);
         let mut copy = packet.to_vec();
         let opened = b.open(&cluster("chronik"), &mut copy, None).unwrap();
-        assert_eq!((opened.kind, &*opened.payload), (Kind::Swim, &b"payload"[..]));
-        assert_eq!(opened.origin, Some(PacketOrigin { packet: id, key: key(1).id() }));
+        assert_eq!(
+            (opened.kind, &*opened.payload),
+            (Kind::Swim, &b"payload"[..])
+        );
+        assert_eq!(
+            opened.origin,
+            Some(PacketOrigin {
+                packet: id,
+                key: key(1).id()
+            })
+        );
         // A name that is a prefix or an extension of the cluster name must be rejected too.
         for other in ["chronic", "chroni", "chronika"] {
-            let error = b.open(&cluster(other), &mut packet.to_vec(), None).unwrap_err();
+            let error = b
+                .open(&cluster(other), &mut packet.to_vec(), None)
+                .unwrap_err();
             assert_eq!(error, WireError::Forged(key(1).id()), "{other}");
         }
         let mut turned = packet.to_vec();
         turned[2] = Kind::Reply as u8;
-        assert!(b.open(&cluster("chronik"), &mut turned.to_vec(), None).is_err());
+        assert!(
+            b.open(&cluster("chronik"), &mut turned.to_vec(), None)
+                .is_err()
+        );
         assert_eq!(
-            sealer(2, 2).open(&cluster("chronik"), &mut packet.to_vec(), None).unwrap_err(),
+            sealer(2, 2)
+                .open(&cluster("chronik"), &mut packet.to_vec(), None)
+                .unwrap_err(),
             WireError::UnknownKey(key(1).id())
         );
         let plain = crate::wire::plaintext::seal(&cluster("chronik"), Kind::Swim, b"payload");
-        assert_eq!(b.open(&cluster("chronik"), &mut plain.to_vec(), None).unwrap_err(), WireError::Plain);
+        assert_eq!(
+            b.open(&cluster("chronik"), &mut plain.to_vec(), None)
+                .unwrap_err(),
+            WireError::Plain
+        );
     }
 
     #[test]
@@ -362,8 +453,21 @@ mod tests {
         };
         let request = a.seal(&name, None, Kind::Request, &[b"?"], None).id;
         let longest = LONG_FRAME - OVERHEAD - 1;
-        for (payload, more) in [(0, 0), (longest, 0), (longest + 1, TAG_LEN), (100_000, TAG_LEN)] {
-            let sealed = a.seal(&name, None, Kind::Reply, &[&vec![7; payload]], Some(request)).packet;
+        for (payload, more) in [
+            (0, 0),
+            (longest, 0),
+            (longest + 1, TAG_LEN),
+            (100_000, TAG_LEN),
+        ] {
+            let sealed = a
+                .seal(
+                    &name,
+                    None,
+                    Kind::Reply,
+                    &[&vec![7; payload]],
+                    Some(request),
+                )
+                .packet;
             assert_eq!(sealed.len(), payload + OVERHEAD + more);
             let mut copy = sealed.to_vec();
             let opened = sealer(2, 1).open(&name, &mut copy, Some(request)).unwrap();
@@ -371,14 +475,29 @@ mod tests {
             let begin = &sealed[..sealed.len().min(HEADER_LEN + TAG_LEN)];
             let is_long = more > 0;
             assert!(gate(1, "chronik").admits(begin, sealed.len(), Some(request)));
-            assert_eq!(gate(2, "chronik").admits(begin, sealed.len(), Some(request)), !is_long);
-            assert_eq!(gate(1, "other").admits(begin, sealed.len(), Some(request)), !is_long);
-            assert_eq!(gate(1, "chronik").admits(begin, sealed.len(), None), !is_long);
+            assert_eq!(
+                gate(2, "chronik").admits(begin, sealed.len(), Some(request)),
+                !is_long
+            );
+            assert_eq!(
+                gate(1, "other").admits(begin, sealed.len(), Some(request)),
+                !is_long
+            );
+            assert_eq!(
+                gate(1, "chronik").admits(begin, sealed.len(), None),
+                !is_long
+            );
             assert!(
                 !gate(1, "chronik").admits(begin, 8 << 20, Some(request)),
                 "the header tag covers the frame length"
             );
-            assert!(Gate { keyring: None, ..gate(1, "chronik") }.admits(&[], 8 << 20, None));
+            assert!(
+                Gate {
+                    keyring: None,
+                    ..gate(1, "chronik")
+                }
+                .admits(&[], 8 << 20, None)
+            );
             assert!(gate(1, "chronik").admits(&[], LONG_FRAME - 1, None));
             assert!(!gate(1, "chronik").admits(&[], LONG_FRAME, None));
         }
@@ -387,11 +506,19 @@ mod tests {
     #[test]
     fn long_frame_from_older_agent_is_a_version_error() {
         let (mut a, name) = (sealer(1, 1), cluster("chronik"));
-        let mut frame = a.seal(&name, None, Kind::Reply, &[&[7; 2 * LONG_FRAME]], None).packet.to_vec();
+        let mut frame = a
+            .seal(&name, None, Kind::Reply, &[&[7; 2 * LONG_FRAME]], None)
+            .packet
+            .to_vec();
         frame[1] = SEALED_VERSION;
-        let gate = Gate { cluster: name.clone(), keyring: Some(Keyring::single(key(1))) };
+        let gate = Gate {
+            cluster: name.clone(),
+            keyring: Some(Keyring::single(key(1))),
+        };
         assert!(!gate.admits(&frame[..LONG_FRAME], frame.len(), None));
-        let error = sealer(2, 1).open(&name, &mut frame[..LONG_FRAME].to_vec(), None).unwrap_err();
+        let error = sealer(2, 1)
+            .open(&name, &mut frame[..LONG_FRAME].to_vec(), None)
+            .unwrap_err();
         assert_eq!(error, WireError::Version(2));
         assert!(error.to_string().contains("upgrade the older"), "{error}");
     }
@@ -402,7 +529,9 @@ mod tests {
         let name = cluster("chronik");
         let request = a.seal(&name, None, Kind::Request, &[b"?"], None).id;
         let other = a.seal(&name, None, Kind::Request, &[b"?"], None).id;
-        let reply = b.seal(&name, None, Kind::Reply, &[b"!"], Some(request)).packet;
+        let reply = b
+            .seal(&name, None, Kind::Reply, &[b"!"], Some(request))
+            .packet;
         assert!(a.open(&name, &mut reply.to_vec(), Some(request)).is_ok());
         assert!(a.open(&name, &mut reply.to_vec(), Some(other)).is_err());
         assert!(a.open(&name, &mut reply.to_vec(), None).is_err());
@@ -414,36 +543,69 @@ mod tests {
     fn request_is_accepted_once_and_only_by_intended_process() {
         let (mut a, mut b, mut c) = (sealer(1, 1), sealer(2, 1), sealer(3, 1));
         let name = cluster("chronik");
-        let challenge = b.seal(&name, None, Kind::Challenge, &[], None).id.to_bytes();
-        let request = a.seal(&name, None, Kind::Request, &[&challenge, b"ask"], None).packet;
+        let challenge = b
+            .seal(&name, None, Kind::Challenge, &[], None)
+            .id
+            .to_bytes();
+        let request = a
+            .seal(&name, None, Kind::Request, &[&challenge, b"ask"], None)
+            .packet;
         let admitted = |sealer: &mut Sealer| {
             let mut copy = request.to_vec();
             let opened = sealer.open(&cluster("chronik"), &mut copy, None).unwrap();
             let packet = opened.origin.unwrap().packet;
-            matches!(sealer.admit_request(packet, &opened.payload), ReplayCheck::Fresh(b"ask"))
+            matches!(
+                sealer.admit_request(packet, &opened.payload),
+                ReplayCheck::Fresh(b"ask")
+            )
         };
         // `c` must reject a request meant for `b`, even though it knows the sender.
-        c.admit(PacketId { number: 0, ..PacketId::from_bytes(&challenge) });
-        c.admit(PacketId { boot: BootId([1; BOOT_ID_LEN]), number: 0 });
-        assert!(!admitted(&mut c), "the request was meant for another process");
+        c.admit(PacketId {
+            number: 0,
+            ..PacketId::from_bytes(&challenge)
+        });
+        c.admit(PacketId {
+            boot: BootId([1; BOOT_ID_LEN]),
+            number: 0,
+        });
+        assert!(
+            !admitted(&mut c),
+            "the request was meant for another process"
+        );
         assert!(admitted(&mut b));
         assert!(!admitted(&mut b), "the request is a replay");
-        assert!(!admitted(&mut sealer(2, 1)), "the process has not sent the quoted packet");
+        assert!(
+            !admitted(&mut sealer(2, 1)),
+            "the process has not sent the quoted packet"
+        );
     }
 
     #[test]
     fn freshness_proof_from_before_eviction_is_rejected() {
         let (mut a, mut b, name) = (sealer(1, 1), sealer(2, 1), cluster("chronik"));
-        let challenge = |b: &mut Sealer| b.seal(&name, None, Kind::Challenge, &[], None).id.to_bytes();
+        let challenge = |b: &mut Sealer| {
+            b.seal(&name, None, Kind::Challenge, &[], None)
+                .id
+                .to_bytes()
+        };
         let old = challenge(&mut b);
         for boot in 0..=crate::wire::replay_window::MAX_SENDERS as u128 {
-            b.admit(PacketId { boot: BootId(boot.to_be_bytes()), number: 1 });
+            b.admit(PacketId {
+                boot: BootId(boot.to_be_bytes()),
+                number: 1,
+            });
         }
         for (proof, is_new) in [(old, false), (challenge(&mut b), true)] {
             let request = a.seal(&name, None, Kind::Request, &[&proof, b"ask"], None);
             let mut copy = request.packet.to_vec();
             let opened = b.open(&name, &mut copy, None).unwrap();
-            assert_eq!(matches!(b.admit_request(request.id, &opened.payload), ReplayCheck::Fresh(_)), is_new);
+            assert_eq!(
+                matches!(
+                    b.admit_request(request.id, &opened.payload),
+                    ReplayCheck::Fresh(_)
+                ),
+                is_new
+            );
         }
     }
 

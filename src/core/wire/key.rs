@@ -47,7 +47,9 @@ impl std::str::FromStr for KeyId {
     fn from_str(text: &str) -> Result<Self, KeyError> {
         let digits = text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let number = u32::from_str_radix(text, 16).ok().filter(|_| digits);
-        number.map(|number| Self(number.to_be_bytes())).ok_or(KeyError::NoId)
+        number
+            .map(|number| Self(number.to_be_bytes()))
+            .ok_or(KeyError::NoId)
     }
 }
 
@@ -56,7 +58,9 @@ impl std::str::FromStr for KeyId {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The line with this number is not a valid key.
-    #[error("line {0} is not a valid key: write the base64 of 32 bytes, as `chronik-agent keygen` prints it")]
+    #[error(
+        "line {0} is not a valid key: write the base64 of 32 bytes, as `chronik-agent keygen` prints it"
+    )]
     Line(usize),
     /// The file contains no keys.
     #[error("there is no key in it: `chronik-agent keygen` makes one")]
@@ -68,7 +72,9 @@ pub enum KeyError {
     #[error("key {0} is listed twice: name it once")]
     Twice(KeyId),
     /// The text is not a valid key id.
-    #[error("invalid key id: write eight hexadecimal digits (0-9 a-f), as `chronik-agent info` shows them")]
+    #[error(
+        "invalid key id: write eight hexadecimal digits (0-9 a-f), as `chronik-agent info` shows them"
+    )]
     NoId,
     /// The key is not in the keyring.
     #[error("key {0} is not in the keyring: install it first")]
@@ -91,9 +97,18 @@ impl Key {
 
     /// Creates a key from bytes, which must come from a cryptographically secure random number generator.
     pub fn new(bytes: Zeroizing<[u8; 32]>) -> Self {
-        let digest = Sha256::new().chain_update(ID_DOMAIN).chain_update(bytes.as_slice()).finalize();
-        let id = digest.first_chunk().copied().expect("a digest has 32 bytes");
-        Self { bytes, id: KeyId(id) }
+        let digest = Sha256::new()
+            .chain_update(ID_DOMAIN)
+            .chain_update(bytes.as_slice())
+            .finalize();
+        let id = digest
+            .first_chunk()
+            .copied()
+            .expect("a digest has 32 bytes");
+        Self {
+            bytes,
+            id: KeyId(id),
+        }
     }
 
     /// Parses the format written by [`Self::to_text`]. Returns `None` if the text is not a valid key.
@@ -153,7 +168,11 @@ impl Keyring {
             }
             keyring.push(key)?;
         }
-        if keyring.0.is_empty() { Err(KeyError::Empty) } else { Ok(keyring) }
+        if keyring.0.is_empty() {
+            Err(KeyError::Empty)
+        } else {
+            Ok(keyring)
+        }
     }
 
     /// Formats the keyring as the contents of a key file.
@@ -195,7 +214,11 @@ impl Keyring {
     /// # Errors
     /// Fails if the keyring is full.
     pub fn install(&mut self, key: Key) -> Result<(), KeyError> {
-        if self.get(key.id).is_some() { Ok(()) } else { self.push(key) }
+        if self.get(key.id).is_some() {
+            Ok(())
+        } else {
+            self.push(key)
+        }
     }
 
     /// Makes this key the primary one.
@@ -203,7 +226,11 @@ impl Keyring {
     /// # Errors
     /// Fails if the key is not in the keyring.
     pub fn send_with(&mut self, id: KeyId) -> Result<(), KeyError> {
-        let at = self.0.iter().position(|key| key.id == id).ok_or(KeyError::Unknown(id))?;
+        let at = self
+            .0
+            .iter()
+            .position(|key| key.id == id)
+            .ok_or(KeyError::Unknown(id))?;
         self.0[..=at].rotate_right(1);
         Ok(())
     }
@@ -265,9 +292,16 @@ mod tests {
 
     #[test]
     fn keyring_round_trips_through_text() {
-        let text = format!("# the new one\n\n{}\r\n {} \n", *key(1).to_text(), *key(2).to_text());
+        let text = format!(
+            "# the new one\n\n{}\r\n {} \n",
+            *key(1).to_text(),
+            *key(2).to_text()
+        );
         let keyring = Keyring::parse(&text).unwrap();
-        assert_eq!(keyring.ids().collect::<Vec<_>>(), [key(1).id(), key(2).id()]);
+        assert_eq!(
+            keyring.ids().collect::<Vec<_>>(),
+            [key(1).id(), key(2).id()]
+        );
         assert_eq!(
             keyring.get(key(2).id()).unwrap().to_bytes(),
             &[2; Key::LEN],
@@ -280,14 +314,19 @@ mod tests {
     fn parse_error_names_line_without_revealing_keys() {
         let one = key(1).to_text();
         assert_eq!(Keyring::parse("#\n"), Err(KeyError::Empty));
-        assert_eq!(Keyring::parse(&format!("{}\n{}", *one, *one)), Err(KeyError::Twice(key(1).id())));
+        assert_eq!(
+            Keyring::parse(&format!("{}\n{}", *one, *one)),
+            Err(KeyError::Twice(key(1).id()))
+        );
         let short = &one[..40];
         for wrong in [short, "two words", &format!("{}=", *one)] {
             let error = Keyring::parse(&format!("{}\n{wrong}\n", *one)).unwrap_err();
             assert_eq!(error, KeyError::Line(2));
             assert!(!error.to_string().contains(wrong), "{error}");
         }
-        let nine: String = (0..9).map(|number| format!("{}\n", *key(number).to_text())).collect();
+        let nine: String = (0..9)
+            .map(|number| format!("{}\n", *key(number).to_text()))
+            .collect();
         assert_eq!(Keyring::parse(&nine), Err(KeyError::TooMany));
         let shown = format!("{:?}", Keyring::single(key(1)));
         assert_eq!(shown, format!("Keyring([key {}])", key(1).id()));
@@ -303,8 +342,14 @@ mod tests {
         assert_eq!(ids(&keyring), [key(1).id(), key(2).id(), key(3).id()]);
         keyring.send_with(key(3).id()).unwrap();
         assert_eq!(ids(&keyring), [key(3).id(), key(1).id(), key(2).id()]);
-        assert_eq!(keyring.send_with(key(4).id()), Err(KeyError::Unknown(key(4).id())));
-        assert_eq!(keyring.remove(key(3).id()), Err(KeyError::Sends(key(3).id())));
+        assert_eq!(
+            keyring.send_with(key(4).id()),
+            Err(KeyError::Unknown(key(4).id()))
+        );
+        assert_eq!(
+            keyring.remove(key(3).id()),
+            Err(KeyError::Sends(key(3).id()))
+        );
         keyring.remove(key(1).id()).unwrap();
         keyring.remove(key(1).id()).unwrap();
         assert_eq!(ids(&keyring), [key(3).id(), key(2).id()]);
@@ -314,7 +359,10 @@ mod tests {
     fn key_id_is_eight_hexadecimal_digits() {
         assert_eq!("00ff10ab".parse(), Ok(KeyId([0, 255, 16, 171])));
         assert_eq!(KeyId([0, 255, 16, 171]).to_string(), "00ff10ab");
-        assert_eq!(KeyId::from_bytes([0, 255, 16, 171]).to_bytes(), [0, 255, 16, 171]);
+        assert_eq!(
+            KeyId::from_bytes([0, 255, 16, 171]).to_bytes(),
+            [0, 255, 16, 171]
+        );
         for wrong in ["", "00ff10a", "+0ff10ab", "00ff10abc", "00ff10ag"] {
             assert_eq!(wrong.parse::<KeyId>(), Err(KeyError::NoId), "{wrong}");
         }
@@ -323,9 +371,11 @@ mod tests {
     #[test]
     fn key_change_is_done_only_after_it_is_applied() {
         let mut keyring = Keyring::single(key(1));
-        for change in
-            [KeyChange::Install(key(2)), KeyChange::Use(key(2).id()), KeyChange::Remove(key(1).id())]
-        {
+        for change in [
+            KeyChange::Install(key(2)),
+            KeyChange::Use(key(2).id()),
+            KeyChange::Remove(key(1).id()),
+        ] {
             let is_done = |keyring: &Keyring| change.is_done(&keyring.ids().collect::<Vec<_>>());
             assert!(!is_done(&keyring), "{change:?}");
             change.apply(&mut keyring).unwrap();

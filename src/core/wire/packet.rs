@@ -53,8 +53,14 @@ pub enum Kind {
 
 impl Kind {
     /// All packet kinds, in the order of their wire values.
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Swim, Self::Goodbye, Self::Request, Self::Reply, Self::Refusal, Self::Challenge];
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Swim,
+        Self::Goodbye,
+        Self::Request,
+        Self::Reply,
+        Self::Refusal,
+        Self::Challenge,
+    ];
 
     pub(super) fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == byte)

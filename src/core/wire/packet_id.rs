@@ -35,7 +35,10 @@ impl PacketId {
         let (mut boot, mut number) = ([0; BOOT_ID_LEN], [0; 8]);
         boot.copy_from_slice(&bytes[..BOOT_ID_LEN]);
         number[8 - NUMBER_LEN..].copy_from_slice(&bytes[BOOT_ID_LEN..]);
-        Self { boot: BootId(boot), number: u64::from_be_bytes(number) }
+        Self {
+            boot: BootId(boot),
+            number: u64::from_be_bytes(number),
+        }
     }
 
     /// Returns the packet's encryption nonce, which is unique because the packet id is.

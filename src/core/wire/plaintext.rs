@@ -43,13 +43,19 @@ pub fn open<'a>(cluster: &ClusterName, packet: &'a [u8]) -> Result<(Kind, &'a [u
     if *version != PLAIN_VERSION {
         return Err(WireError::Version(*version));
     }
-    let (name, rest) = rest.split_at_checked(usize::from(*name_length)).ok_or(WireError::Foreign)?;
-    let (sum, payload) = rest.split_first_chunk::<CHECKSUM_LEN>().ok_or(WireError::Foreign)?;
+    let (name, rest) = rest
+        .split_at_checked(usize::from(*name_length))
+        .ok_or(WireError::Foreign)?;
+    let (sum, payload) = rest
+        .split_first_chunk::<CHECKSUM_LEN>()
+        .ok_or(WireError::Foreign)?;
     if u32::from_be_bytes(*sum) != checksum(&packet[..4 + name.len()], payload) {
         return Err(WireError::Damaged);
     }
-    let name: ClusterName =
-        std::str::from_utf8(name).ok().and_then(|name| name.parse().ok()).ok_or(WireError::Foreign)?;
+    let name: ClusterName = std::str::from_utf8(name)
+        .ok()
+        .and_then(|name| name.parse().ok())
+        .ok_or(WireError::Foreign)?;
     let kind = Kind::from_byte(*kind).ok_or(WireError::Foreign)?;
     if name != *cluster {
         return Err(WireError::OtherCluster(name.into()));
@@ -77,8 +83,14 @@ mod tests {
     fn packet_opens_only_in_its_own_cluster() {
         let packet = seal(&cluster("a"), Kind::Swim, b"payload");
         assert_eq!(packet.len(), overhead(&cluster("a")) + b"payload".len());
-        assert_eq!(open(&cluster("a"), &packet), Ok((Kind::Swim, &b"payload"[..])));
-        assert_eq!(open(&cluster("b"), &packet), Err(WireError::OtherCluster("a".into())));
+        assert_eq!(
+            open(&cluster("a"), &packet),
+            Ok((Kind::Swim, &b"payload"[..]))
+        );
+        assert_eq!(
+            open(&cluster("b"), &packet),
+            Err(WireError::OtherCluster("a".into()))
+        );
     }
 
     #[test]
@@ -96,19 +108,32 @@ mod tests {
         let packet = seal(&cluster("chronik"), Kind::Request, b"xyz");
         for length in 0..packet.len() {
             let error = open(&cluster("chronik"), &packet[..length]).unwrap_err();
-            let wanted = if length < packet.len() - 3 { WireError::Foreign } else { WireError::Damaged };
+            let wanted = if length < packet.len() - 3 {
+                WireError::Foreign
+            } else {
+                WireError::Damaged
+            };
             assert_eq!(error, wanted, "cut to {length} bytes");
         }
         for bit in 0..packet.len() * 8 {
             let mut damaged = packet.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(open(&cluster("chronik"), &damaged).is_err(), "bit {bit} is flipped");
+            assert!(
+                open(&cluster("chronik"), &damaged).is_err(),
+                "bit {bit} is flipped"
+            );
         }
     }
 
     #[test]
     fn rejects_stray_traffic_and_unknown_version() {
-        assert_eq!(open(&cluster("chronik"), b"GET / HTTP/1.1\r\n\r\n"), Err(WireError::Foreign));
-        assert_eq!(open(&cluster("chronik"), &[MAGIC, 9, 1, 0]), Err(WireError::Version(9)));
+        assert_eq!(
+            open(&cluster("chronik"), b"GET / HTTP/1.1\r\n\r\n"),
+            Err(WireError::Foreign)
+        );
+        assert_eq!(
+            open(&cluster("chronik"), &[MAGIC, 9, 1, 0]),
+            Err(WireError::Version(9))
+        );
     }
 }

@@ -36,7 +36,11 @@ struct ReplayWindow {
 impl ReplayWindow {
     /// Creates a window in which every number up to `top` counts as seen.
     fn after(top: u64) -> Self {
-        Self { top, seen: [u64::MAX; WORDS], used: 0 }
+        Self {
+            top,
+            seen: [u64::MAX; WORDS],
+            used: 0,
+        }
     }
 
     /// Marks a packet number as seen. Returns false if it was already seen or is older than the window.
@@ -73,7 +77,10 @@ impl ReplayWindow {
 
 fn bit_position(number: u64) -> (usize, u64) {
     let at = number % WINDOW;
-    (usize::try_from(at / 64).expect("below the window's size"), 1 << (at % 64))
+    (
+        usize::try_from(at / 64).expect("below the window's size"),
+        1 << (at % 64),
+    )
 }
 
 /// The replay windows of all senders that are or recently were running.
@@ -104,14 +111,27 @@ impl ReplayWindows {
         if self.check_and_mark(packet) != Freshness::UnknownSender {
             return None;
         }
-        let longest_silent =
-            || self.windows.iter().min_by_key(|(_, window)| window.used).map(|(boot, _)| *boot);
-        let forgotten = if self.windows.len() < MAX_SENDERS { None } else { longest_silent() };
+        let longest_silent = || {
+            self.windows
+                .iter()
+                .min_by_key(|(_, window)| window.used)
+                .map(|(boot, _)| *boot)
+        };
+        let forgotten = if self.windows.len() < MAX_SENDERS {
+            None
+        } else {
+            longest_silent()
+        };
         if let Some(boot) = forgotten {
             self.windows.remove(&boot);
         }
-        self.windows
-            .insert(packet.boot, ReplayWindow { used: self.uses, ..ReplayWindow::after(packet.number) });
+        self.windows.insert(
+            packet.boot,
+            ReplayWindow {
+                used: self.uses,
+                ..ReplayWindow::after(packet.number)
+            },
+        );
         forgotten
     }
 }
@@ -125,22 +145,40 @@ mod tests {
     use super::*;
 
     fn packet(boot: u64, number: u64) -> PacketId {
-        PacketId { boot: BootId(u128::from(boot).to_be_bytes()), number }
+        PacketId {
+            boot: BootId(u128::from(boot).to_be_bytes()),
+            number,
+        }
     }
 
     #[test]
     fn accepts_reordered_packets_only_within_window() {
         let mut senders = ReplayWindows::default();
-        assert_eq!(senders.check_and_mark(packet(1, 5)), Freshness::UnknownSender);
+        assert_eq!(
+            senders.check_and_mark(packet(1, 5)),
+            Freshness::UnknownSender
+        );
         senders.admit(packet(1, 5));
         let late = |senders: &mut ReplayWindows, number| senders.check_and_mark(packet(1, number));
         assert_eq!(late(&mut senders, 5), Freshness::Replayed);
-        assert_eq!(late(&mut senders, 4), Freshness::Replayed, "sent before its sender was known");
+        assert_eq!(
+            late(&mut senders, 4),
+            Freshness::Replayed,
+            "sent before its sender was known"
+        );
         assert_eq!(late(&mut senders, 5 + WINDOW), Freshness::New);
-        assert_eq!(late(&mut senders, 6), Freshness::New, "the oldest in the window");
+        assert_eq!(
+            late(&mut senders, 6),
+            Freshness::New,
+            "the oldest in the window"
+        );
         assert_eq!(late(&mut senders, 6), Freshness::Replayed);
         assert_eq!(late(&mut senders, 7 + WINDOW), Freshness::New);
-        assert_eq!(late(&mut senders, 7), Freshness::Replayed, "behind the window");
+        assert_eq!(
+            late(&mut senders, 7),
+            Freshness::Replayed,
+            "behind the window"
+        );
         assert_eq!(late(&mut senders, 8), Freshness::New);
     }
 
@@ -152,10 +190,17 @@ mod tests {
         }
         assert_eq!(senders.check_and_mark(packet(10, 2)), Freshness::New);
         assert_eq!(senders.admit(packet(1, 1)), Some(packet(11, 1).boot));
-        assert_eq!(senders.admit(packet(2, 1)), Some(packet(12, 1).boot), "the newest sender is not evicted");
+        assert_eq!(
+            senders.admit(packet(2, 1)),
+            Some(packet(12, 1).boot),
+            "the newest sender is not evicted"
+        );
         assert_eq!(senders.windows.len(), MAX_SENDERS);
         assert_eq!(senders.check_and_mark(packet(10, 3)), Freshness::New);
-        assert_eq!(senders.check_and_mark(packet(11, 2)), Freshness::UnknownSender);
+        assert_eq!(
+            senders.check_and_mark(packet(11, 2)),
+            Freshness::UnknownSender
+        );
     }
 
     proptest! {

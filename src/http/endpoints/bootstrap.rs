@@ -9,8 +9,8 @@ use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
 use bytes::Bytes;
 use chronik_core::{
     bootstrap::{
-        Cluster, Conflict, DataLoss, Decision, EstablishedReport, GoneTarget, Reason, ResetRefused, Status,
-        VoterRef, VoterReport, WaitCause,
+        Cluster, Conflict, DataLoss, Decision, EstablishedReport, GoneTarget, Reason, ResetRefused,
+        Status, VoterRef, VoterReport, WaitCause,
     },
     node::check_endpoint,
 };
@@ -33,7 +33,8 @@ use crate::{
 };
 
 const ESTABLISHED_BODY_HINT: &str = r#"send {"cluster_id":"…","config_index":7,"voters":[{"id":"…"},{"ordinal":2},{"endpoint":{"raft":"10.0.0.9:5001"}}]}"#;
-const OVERRIDE_BODY_HINT: &str = r#"send {"founders":["…"]} with the ids that `chronik-agent members` lists"#;
+const OVERRIDE_BODY_HINT: &str =
+    r#"send {"founders":["…"]} with the ids that `chronik-agent members` lists"#;
 const RESET_BODY_HINT: &str = r#"send {"i_will_lose_data":false}"#;
 const RESOLVE_BODY_HINT: &str = r#"send {"keep":"…"} with the id of the cluster to keep"#;
 const VOUCH_BODY_HINT: &str =
@@ -50,12 +51,15 @@ pub(crate) async fn established(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let request: schema::EstablishedRequest = read_json(&headers, body, ESTABLISHED_BODY_HINT).await?;
+    let request: schema::EstablishedRequest =
+        read_json(&headers, body, ESTABLISHED_BODY_HINT).await?;
     let voters = request.voters.into_iter().enumerate();
     let report = EstablishedReport {
         cluster_id: parse_field("cluster_id", &request.cluster_id)?,
         config_index: request.config_index,
-        voters: voters.map(|(at, voter)| voter_report(at, voter)).collect::<Result<_, _>>()?,
+        voters: voters
+            .map(|(at, voter)| voter_report(at, voter))
+            .collect::<Result<_, _>>()?,
         highest_number: None,
         adopt: request.adopt,
     };
@@ -67,13 +71,19 @@ pub(crate) async fn established(
 /// Refuses to adopt another cluster in place of the known one while a voter of the known one is running. A voter that
 /// has already adopted that cluster does not count: without a gossip key, the hosts adopt it one after another.
 fn check_replaceable(snapshot: &Snapshot, report: &EstablishedReport) -> Result<(), Problem> {
-    let replaced =
-        snapshot.founding.cluster.as_ref().filter(|known| report.adopt && known.id != report.cluster_id);
+    let replaced = snapshot
+        .founding
+        .cluster
+        .as_ref()
+        .filter(|known| report.adopt && known.id != report.cluster_id);
     let Some(known) = replaced else { return Ok(()) };
-    let mut others = snapshot.membership.active().filter(|member| member.id != snapshot.about.id);
-    match others
-        .find(|member| known.has_voter(member.id) && member.founding.runs_server_outside(report.cluster_id))
-    {
+    let mut others = snapshot
+        .membership
+        .active()
+        .filter(|member| member.id != snapshot.about.id);
+    match others.find(|member| {
+        known.has_voter(member.id) && member.founding.runs_server_outside(report.cluster_id)
+    }) {
         Some(running) => Err(Problem::conflict(&format!(
             "the server of {} still runs in cluster {}: stop it before adopting cluster {}",
             running.name, known.id, report.cluster_id
@@ -95,7 +105,13 @@ pub(crate) async fn resolve(
     body: Body,
 ) -> Result<Response, Problem> {
     let request: schema::ResolveRequest = read_json(&headers, body, RESOLVE_BODY_HINT).await?;
-    api.handle.resolve(parse_field("keep", &request.keep)?, ClusterResolution::Keep, by).await?;
+    api.handle
+        .resolve(
+            parse_field("keep", &request.keep)?,
+            ClusterResolution::Keep,
+            by,
+        )
+        .await?;
     Ok(current_decision_response(&api))
 }
 
@@ -106,8 +122,16 @@ pub(crate) async fn vouch(
     body: Body,
 ) -> Result<Response, Problem> {
     let request: schema::VouchRequest = read_json(&headers, body, VOUCH_BODY_HINT).await?;
-    let addr = request.gone.parse().ok().or_else(|| gossip_addr(&request.gone)).map(GoneTarget::Addr);
-    let gone = addr.map_or_else(|| parse_field("gone", &request.gone).map(GoneTarget::Id), Ok)?;
+    let addr = request
+        .gone
+        .parse()
+        .ok()
+        .or_else(|| gossip_addr(&request.gone))
+        .map(GoneTarget::Addr);
+    let gone = addr.map_or_else(
+        || parse_field("gone", &request.gone).map(GoneTarget::Id),
+        Ok,
+    )?;
     api.handle.vouch(gone, by).await?;
     Ok(current_decision_response(&api))
 }
@@ -120,24 +144,44 @@ pub(crate) async fn override_founders(
 ) -> Result<Response, Problem> {
     let request: schema::OverrideRequest = read_json(&headers, body, OVERRIDE_BODY_HINT).await?;
     if request.founders.is_empty() {
-        return Err(Problem::bad_request(format!("`founders` is empty: {OVERRIDE_BODY_HINT}")));
+        return Err(Problem::bad_request(format!(
+            "`founders` is empty: {OVERRIDE_BODY_HINT}"
+        )));
     }
-    let founders: BTreeSet<_> =
-        request.founders.iter().map(|id| parse_field("founders", id)).collect::<Result<_, _>>()?;
-    let consent = if request.i_will_lose_data { DataLoss::Allowed } else { DataLoss::Refused };
+    let founders: BTreeSet<_> = request
+        .founders
+        .iter()
+        .map(|id| parse_field("founders", id))
+        .collect::<Result<_, _>>()?;
+    let consent = if request.i_will_lose_data {
+        DataLoss::Allowed
+    } else {
+        DataLoss::Refused
+    };
     let cluster_id = api.handle.override_founders(founders, consent, by).await?;
     let find_proposal = |snapshot: &Snapshot| {
-        snapshot.founding.offers.iter().find(|proposal| proposal.founding.id() == cluster_id).cloned()
+        snapshot
+            .founding
+            .offers
+            .iter()
+            .find(|proposal| proposal.founding.id() == cluster_id)
+            .cloned()
     };
     let is_answered = |snapshot: &Snapshot| {
-        find_proposal(snapshot).is_some_and(|proposal| proposal.missing.values().all(Option::is_some))
+        find_proposal(snapshot)
+            .is_some_and(|proposal| proposal.missing.values().all(Option::is_some))
     };
-    let answered = tokio::time::timeout(OVERRIDE_ACCEPT_TIMEOUT, api.handle.wait_for(is_answered)).await;
+    let answered =
+        tokio::time::timeout(OVERRIDE_ACCEPT_TIMEOUT, api.handle.wait_for(is_answered)).await;
     let snapshot = answered.unwrap_or_else(|_| Ok(api.handle.snapshot()))?;
     let missing = find_proposal(&snapshot)
         .map(|it| directives_to_json::to_api_override(&it).missing)
         .unwrap_or_default();
-    Ok(ok_response(json(&schema::OverrideResponse { cluster_id, complete: missing.is_empty(), missing })))
+    Ok(ok_response(json(&schema::OverrideResponse {
+        cluster_id,
+        complete: missing.is_empty(),
+        missing,
+    })))
 }
 
 pub(crate) async fn reset(
@@ -147,7 +191,11 @@ pub(crate) async fn reset(
     body: Body,
 ) -> Result<Response, Problem> {
     let request: schema::ResetRequest = read_json(&headers, body, RESET_BODY_HINT).await?;
-    let consent = if request.i_will_lose_data { DataLoss::Allowed } else { DataLoss::Refused };
+    let consent = if request.i_will_lose_data {
+        DataLoss::Allowed
+    } else {
+        DataLoss::Refused
+    };
     let response = |forgotten, new_id| {
         ok_response(json(&schema::ResetResponse {
             forgotten: Some(forgotten),
@@ -155,7 +203,13 @@ pub(crate) async fn reset(
         }))
     };
     if let Some(cluster_id) = &request.cluster_id {
-        api.handle.resolve(parse_field("cluster_id", cluster_id)?, ClusterResolution::Over, by).await?;
+        api.handle
+            .resolve(
+                parse_field("cluster_id", cluster_id)?,
+                ClusterResolution::Over,
+                by,
+            )
+            .await?;
         return Ok(response(schema::ResetScope::Rival, None));
     }
     match api.handle.reset(consent, by).await {
@@ -163,7 +217,9 @@ pub(crate) async fn reset(
         // Phrase the fix in terms of the JSON field rather than the CLI flag.
         Err(HandleError::Refused(ResetRefused(id))) => {
             let remedy = "forgetting it needs \"i_will_lose_data\":true";
-            Err(Problem::conflict(&format!("cluster {id} has already formed: {remedy}")))
+            Err(Problem::conflict(&format!(
+                "cluster {id} has already formed: {remedy}"
+            )))
         }
         Err(error) => Err(error.into()),
     }
@@ -182,7 +238,10 @@ pub(crate) fn parse_field<T: FromStr<Err: Display>>(field: &str, text: &str) -> 
 fn voter_report(at: usize, mut voter: schema::VoterRequest) -> Result<VoterReport, Problem> {
     let is_named = voter.id.is_some() || voter.endpoint.is_some();
     let number = if is_named { voter.ordinal.take() } else { None };
-    Ok(VoterReport { voter: voter_ref(at, voter)?, number })
+    Ok(VoterReport {
+        voter: voter_ref(at, voter)?,
+        number,
+    })
 }
 
 fn voter_ref(at: usize, voter: schema::VoterRequest) -> Result<VoterRef, Problem> {
@@ -199,9 +258,13 @@ fn voter_ref(at: usize, voter: schema::VoterRequest) -> Result<VoterRef, Problem
             let mut pairs = endpoint.into_iter();
             match (pairs.next(), pairs.next()) {
                 (Some((name, address)), None) => {
-                    check_endpoint(&address)
-                        .map_err(|error| Problem::bad_request(format!("`{}`: {error}", field("endpoint"))))?;
-                    Ok(VoterRef::Endpoint(parse_field(&field("endpoint"), &name)?, address))
+                    check_endpoint(&address).map_err(|error| {
+                        Problem::bad_request(format!("`{}`: {error}", field("endpoint")))
+                    })?;
+                    Ok(VoterRef::Endpoint(
+                        parse_field(&field("endpoint"), &name)?,
+                        address,
+                    ))
                 }
                 _ => Err(Problem::bad_request(format!(
                     "`voters[{at}].endpoint` must have one name and its address: {ESTABLISHED_BODY_HINT}"
@@ -223,10 +286,16 @@ pub(crate) fn cached_body(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>) ->
 
 /// Returns a response with the current decision, for use after a change.
 fn current_decision_response(api: &Api) -> Response {
-    ok_response(cached_body(&api.shared.response_cache, &api.handle.snapshot()))
+    ok_response(cached_body(
+        &api.shared.response_cache,
+        &api.handle.snapshot(),
+    ))
 }
 
-pub(crate) fn to_api_bootstrap(bootstrap: &Status, snapshot: &Snapshot) -> schema::BootstrapResponse {
+pub(crate) fn to_api_bootstrap(
+    bootstrap: &Status,
+    snapshot: &Snapshot,
+) -> schema::BootstrapResponse {
     let overview = summary(bootstrap);
     let mut response = schema::BootstrapResponse {
         index: bootstrap.index,
@@ -243,7 +312,11 @@ pub(crate) fn to_api_bootstrap(bootstrap: &Status, snapshot: &Snapshot) -> schem
         certificate: bootstrap.certificate.as_deref().cloned(),
         clusters: None,
         words: OperatorDirectives {
-            overrides: bootstrap.offers.iter().map(directives_to_json::to_api_override).collect(),
+            overrides: bootstrap
+                .offers
+                .iter()
+                .map(directives_to_json::to_api_override)
+                .collect(),
             vouched: directives_to_json::gone_agent_directives(&bootstrap.words),
             resolved: directives_to_json::resolve_directives(&bootstrap.words),
         },
@@ -258,7 +331,8 @@ pub(crate) fn to_api_bootstrap(bootstrap: &Status, snapshot: &Snapshot) -> schem
             response.founders = Some(cluster_to_json::founders(group));
             response.voters = Some(group.voters.iter().map(cluster_to_json::voter).collect());
             response.recover = group.recovers;
-            let is_admitted = matches!(bootstrap.decision, Decision::Join(_)) && !group.members.is_empty();
+            let is_admitted =
+                matches!(bootstrap.decision, Decision::Join(_)) && !group.members.is_empty();
             response.voting = is_admitted.then_some(group.me.voter);
             response.members =
                 is_admitted.then(|| group.members.iter().map(cluster_to_json::voter).collect());
@@ -324,7 +398,10 @@ pub(crate) fn to_api_driver(seen: &PolledServerStatus) -> schema::Driver {
 /// action even if the server may start.
 fn reasons(bootstrap: &Status, snapshot: &Snapshot) -> Vec<schema::ReasonWithCause> {
     let reason = |why: &Reason| schema::ReasonWithCause {
-        reason: schema::Reason { code: why.code().to_owned(), message: snapshot.explain(why) },
+        reason: schema::Reason {
+            code: why.code().to_owned(),
+            message: snapshot.explain(why),
+        },
         cause: WaitCause::of(why).map(|cause| cause.code.to_owned()),
     };
     let mut reasons: Vec<_> = match &bootstrap.decision {
@@ -335,7 +412,9 @@ fn reasons(bootstrap: &Status, snapshot: &Snapshot) -> Vec<schema::ReasonWithCau
         }
     };
     if let Some(fault) = &bootstrap.fault
-        && reasons.iter().all(|listed| listed.reason.code != fault.code())
+        && reasons
+            .iter()
+            .all(|listed| listed.reason.code != fault.code())
     {
         reasons.push(reason(fault));
     }

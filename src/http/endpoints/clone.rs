@@ -32,15 +32,26 @@ pub(crate) async fn post(
     let link = api.handle.quarantine.borrow().clone();
     let link = link.ok_or_else(|| Problem::conflict(&"this agent's state is not a copy"))?;
     let (reply, answer) = oneshot::channel();
-    link.requests.send((request, reply)).await.map_err(|_| Stopped)?;
-    answer.await.map_err(|_| Stopped)?.map_err(|why| Problem::conflict(&why))?;
+    link.requests
+        .send((request, reply))
+        .await
+        .map_err(|_| Stopped)?;
+    answer
+        .await
+        .map_err(|_| Stopped)?
+        .map_err(|why| Problem::conflict(&why))?;
     let snapshot = api.handle.snapshot();
-    Ok(ok_response(json(&to_api_bootstrap(&snapshot.founding, &snapshot))))
+    Ok(ok_response(json(&to_api_bootstrap(
+        &snapshot.founding,
+        &snapshot,
+    ))))
 }
 
 /// Refuses changes to the cluster of a possible copy. A reset, above all, would release the copied data.
 pub(crate) fn refusal(api: &Api, request: &Request<Body>) -> Option<Problem> {
-    let is_guarded = ["/v1/bootstrap/", "/v1/voters/"].iter().any(|it| request.uri().path().starts_with(it));
+    let is_guarded = ["/v1/bootstrap/", "/v1/voters/"]
+        .iter()
+        .any(|it| request.uri().path().starts_with(it));
     let snapshot = is_guarded.then(|| api.handle.snapshot())?;
     snapshot.founding.quarantine().map(Problem::conflict)
 }

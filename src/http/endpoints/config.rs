@@ -25,9 +25,18 @@ use crate::{
 
 const SET_BODY_HINT: &str = r#"send {"tags":{"zone":"a"},"log_level":"debug"}, or one of them"#;
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
-    let ActiveConfig { config, waiting, readings, .. } = &*api.shared.configuration.now();
+    let ActiveConfig {
+        config,
+        waiting,
+        readings,
+        ..
+    } = &*api.shared.configuration.now();
     let settings = FLAGS.iter().map(|flag| {
         let values = match flag.name {
             "node-name" => vec![config.node_name.to_string()],
@@ -45,7 +54,10 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
                 .map(|change| change.now.clone()),
         }
     });
-    let body = json(&Configuration { index: *readings, settings: settings.collect() });
+    let body = json(&Configuration {
+        index: *readings,
+        settings: settings.collect(),
+    });
     Ok(IndexedResponse::with_content_etag(*readings, body).to_response(&headers))
 }
 
@@ -55,7 +67,11 @@ pub(crate) async fn reload(State(api): State<Api>) -> Result<Response, Problem> 
 }
 
 /// Sets tags and the log level until the agent restarts.
-pub(crate) async fn set(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
+pub(crate) async fn set(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
     let SetRequest { tags, log_level } = read_json(&headers, body, SET_BODY_HINT).await?;
     for (key, value) in &tags {
         check_tag_value(value.as_deref().unwrap_or_default()).map_err(|error| {
@@ -66,7 +82,12 @@ pub(crate) async fn set(State(api): State<Api>, headers: HeaderMap, body: Body) 
 }
 
 async fn apply_config_update(api: &Api, wanted: ConfigUpdate) -> Result<Response, Problem> {
-    let changes = api.shared.configuration.change(wanted).await.map_err(|error| Problem::conflict(&error))?;
+    let changes = api
+        .shared
+        .configuration
+        .change(wanted)
+        .await
+        .map_err(|error| Problem::conflict(&error))?;
     let changes = changes.into_iter().map(|change| Change {
         text: change.to_string(),
         flag: change.flag.to_owned(),
@@ -74,5 +95,7 @@ async fn apply_config_update(api: &Api, wanted: ConfigUpdate) -> Result<Response
         now: change.now,
         needs_restart: change.waits,
     });
-    Ok(ok_response(json(&ConfigChangeResponse { changes: changes.collect() })))
+    Ok(ok_response(json(&ConfigChangeResponse {
+        changes: changes.collect(),
+    })))
 }

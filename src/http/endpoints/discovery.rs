@@ -16,14 +16,20 @@ use crate::{
     snapshot::{ProviderReport, Snapshot},
 };
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
     let index = |snapshot: &Snapshot| snapshot.discovery.index;
     let snapshot = api.snapshot(&query, index).await?;
     let providers = snapshot.discovery.providers.iter();
     let body = json(&api::Discovery {
         index: index(&snapshot),
-        providers: providers.map(|report| provider(&snapshot, report)).collect(),
+        providers: providers
+            .map(|report| provider(&snapshot, report))
+            .collect(),
     });
     Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }
@@ -34,7 +40,11 @@ fn provider(snapshot: &Snapshot, report: &ProviderReport) -> api::Provider {
         provider: report.provider.to_owned(),
         spec: report.spec.clone(),
         addrs: report.addrs.clone(),
-        instances: report.instances.iter().map(|(addr, instance)| (*addr, instance.into())).collect(),
+        instances: report
+            .instances
+            .iter()
+            .map(|(addr, instance)| (*addr, instance.into()))
+            .collect(),
         answered: report.answered.map(at),
         took_s: report.took.map(api::seconds),
         warnings: report.warnings.clone(),
@@ -53,8 +63,13 @@ mod tests {
     #[test]
     fn includes_instance_details_for_each_address() {
         let snapshot = fixture::snapshot(1);
-        let shown = serde_json::to_value(provider(&snapshot, &snapshot.discovery.providers[0])).unwrap();
-        let instance = serde_json::json!({"id": "i-0123", "state": "running", "zone": "eu-central-1a"});
-        assert_eq!(shown["instances"], serde_json::json!({"10.0.0.2:7946": instance}));
+        let shown =
+            serde_json::to_value(provider(&snapshot, &snapshot.discovery.providers[0])).unwrap();
+        let instance =
+            serde_json::json!({"id": "i-0123", "state": "running", "zone": "eu-central-1a"});
+        assert_eq!(
+            shown["instances"],
+            serde_json::json!({"10.0.0.2:7946": instance})
+        );
     }
 }

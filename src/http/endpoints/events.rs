@@ -34,16 +34,28 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The interval between keep-alive comments on an idle stream, so that both ends detect a dead connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     if Query::parse(&uri, &[])?.poll()?.is_some() {
         let detail = "`/v1/events` is a stream and does not support long polling: send `Last-Event-ID` instead of `index`";
         return Err(Problem::bad_request(detail.to_owned()));
     }
     let permit = api.acquire_long_poll_permit()?;
     let cursor = SseCursor::from_last_event_id(&headers, &api.handle.snapshot());
-    let cursor = SseCursor { verdict: api.handle.verdict_index(), ..cursor };
+    let cursor = SseCursor {
+        verdict: api.handle.verdict_index(),
+        ..cursor
+    };
     let first = VecDeque::from([Event::default().retry(RETRY_AFTER)]);
-    let subscriber = SseSubscriber { api, cursor, pending: first, _permit: permit };
+    let subscriber = SseSubscriber {
+        api,
+        cursor,
+        pending: first,
+        _permit: permit,
+    };
     let events = stream::unfold(subscriber, async |mut subscriber: SseSubscriber| {
         let event = subscriber.next().await?;
         Some((Ok::<_, Infallible>(event), subscriber))
@@ -94,17 +106,29 @@ impl SseCursor {
     /// Restores the state last sent to a reconnecting client from its `Last-Event-ID`. If the agent has restarted
     /// since, the client receives the full state again.
     fn from_last_event_id(headers: &HeaderMap, now: &Snapshot) -> Self {
-        let id = headers.get("last-event-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
+        let id = headers
+            .get("last-event-id")
+            .and_then(|id| id.to_str().ok())
+            .unwrap_or_default();
         let mut parts = id.split('-').map(str::parse::<u64>);
         let mut next = || parts.next()?.ok();
         if next() != Some(now.about.epoch.0) {
-            return Self { notice: now.notices.last(), ..Self::default() };
+            return Self {
+                notice: now.notices.last(),
+                ..Self::default()
+            };
         }
         // Older member lists are not kept, so a client that is behind receives the full list.
         let is_present = next() == Some(now.membership.index);
         let members = is_present.then(|| now.membership.clone());
         let (quorum, bootstrap) = (next(), next());
-        Self { members, quorum, bootstrap, notice: next().unwrap_or(0).min(now.notices.last()), verdict: 0 }
+        Self {
+            members,
+            quorum,
+            bootstrap,
+            notice: next().unwrap_or(0).min(now.notices.last()),
+            verdict: 0,
+        }
     }
 
     fn membership_index(&self) -> Option<u64> {
@@ -114,8 +138,15 @@ impl SseCursor {
     fn event_id(&self, now: &Snapshot) -> String {
         let [membership, quorum, bootstrap] =
             [self.membership_index(), self.quorum, self.bootstrap].map(Option::unwrap_or_default);
-        let notice = if self.notice == 0 { String::new() } else { format!("-{}", self.notice) };
-        format!("{}-{membership}-{quorum}-{bootstrap}{notice}", now.about.epoch)
+        let notice = if self.notice == 0 {
+            String::new()
+        } else {
+            format!("-{}", self.notice)
+        };
+        format!(
+            "{}-{membership}-{quorum}-{bootstrap}{notice}",
+            now.about.epoch
+        )
     }
 
     fn is_behind(&self, api: &Api, now: &Snapshot) -> bool {
@@ -133,7 +164,8 @@ impl SseCursor {
         if self.membership_index() != Some(now.membership.index) {
             let before = self.members.replace(now.membership.clone());
             let all = || vec![event("members", &members::cached_body(api, now))];
-            let mut changes = before.map_or_else(all, |before| member_change_events(api, &before, now));
+            let mut changes =
+                before.map_or_else(all, |before| member_change_events(api, &before, now));
             // Only the last event carries the id, so a client that disconnects partway receives the full member list
             // again.
             if let Some(last) = changes.pop() {
@@ -142,10 +174,14 @@ impl SseCursor {
             events.extend(changes);
         }
         if self.quorum.replace(now.quorum.index) != Some(now.quorum.index) {
-            events.push_back(event("quorum", &quorum::cached_body(cache, now)).id(self.event_id(now)));
+            events.push_back(
+                event("quorum", &quorum::cached_body(cache, now)).id(self.event_id(now)),
+            );
         }
         if self.bootstrap.replace(now.founding.index) != Some(now.founding.index) {
-            events.push_back(event("bootstrap", &bootstrap::cached_body(cache, now)).id(self.event_id(now)));
+            events.push_back(
+                event("bootstrap", &bootstrap::cached_body(cache, now)).id(self.event_id(now)),
+            );
         }
         for notice in now.notices.new_events(self.notice) {
             self.notice = notice.number;
@@ -164,21 +200,43 @@ impl SseCursor {
 /// Returns one event for each member that was added, changed or removed since `before`.
 fn member_change_events(api: &Api, before: &Membership, now: &Snapshot) -> Vec<Event> {
     let has_changed = |member: &&Member| {
-        before.members.get(&member.id).is_none_or(|before| !eq_ignoring_measurements(before, member))
+        before
+            .members
+            .get(&member.id)
+            .is_none_or(|before| !eq_ignoring_measurements(before, member))
     };
     let versions = members::versions(api);
-    let changed =
-        members::to_api_members(now, &versions, now.membership.members.values().filter(has_changed));
-    let gone = before.members.values().filter(|member| !now.membership.members.contains_key(&member.id));
-    let gone = gone.map(|member| RemovedMember { id: member.id, name: member.name.clone() });
+    let changed = members::to_api_members(
+        now,
+        &versions,
+        now.membership.members.values().filter(has_changed),
+    );
+    let gone = before
+        .members
+        .values()
+        .filter(|member| !now.membership.members.contains_key(&member.id));
+    let gone = gone.map(|member| RemovedMember {
+        id: member.id,
+        name: member.name.clone(),
+    });
     let changed = changed.map(|member| event("member", &json(&member)));
-    changed.chain(gone.map(|member| event("gone", &json(&member)))).collect()
+    changed
+        .chain(gone.map(|member| event("gone", &json(&member))))
+        .collect()
 }
 
 /// Returns true if two states of a member are equal, ignoring measurements such as round-trip time, which change
 /// constantly.
 fn eq_ignoring_measurements(one: &Member, other: &Member) -> bool {
-    let facts = |member: &Member| (member.addr, member.status, member.epoch, member.since, member.degraded);
+    let facts = |member: &Member| {
+        (
+            member.addr,
+            member.status,
+            member.epoch,
+            member.since,
+            member.degraded,
+        )
+    };
     facts(one) == facts(other) && one.metadata == other.metadata
 }
 
@@ -197,10 +255,17 @@ mod tests {
     use chronik_core::membership::MemberStatus;
 
     async fn subscribe(api: &Api, last: Option<&str>) -> Body {
-        let id = last.map(|last| (HeaderName::from_static("last-event-id"), last.parse().unwrap()));
+        let id = last.map(|last| {
+            (
+                HeaderName::from_static("last-event-id"),
+                last.parse().unwrap(),
+            )
+        });
         let headers = id.into_iter().collect();
-        let mut body =
-            get(State(api.clone()), "/v1/events".parse().unwrap(), headers).await.unwrap().into_body();
+        let mut body = get(State(api.clone()), "/v1/events".parse().unwrap(), headers)
+            .await
+            .unwrap()
+            .into_body();
         let first = body.frame().await.unwrap().unwrap();
         assert_eq!(first.data_ref().unwrap().as_ref(), b"retry: 1000\n\n");
         body
@@ -222,7 +287,10 @@ mod tests {
     }
 
     fn names(events: &[[String; 3]]) -> Vec<[&str; 2]> {
-        events.iter().map(|[name, id, _]| [name.as_str(), id.as_str()]).collect()
+        events
+            .iter()
+            .map(|[name, id, _]| [name.as_str(), id.as_str()])
+            .collect()
     }
 
     /// Returns the next snapshot, in which node 2 is alive again and node 3 has been removed.
@@ -231,7 +299,11 @@ mod tests {
         membership.index += 1;
         membership.members.get_mut(&fixture::id(2)).unwrap().status = MemberStatus::Alive;
         membership.members.remove(&fixture::id(3));
-        Snapshot { membership: membership.into(), ..fixture::snapshot(0) }.into()
+        Snapshot {
+            membership: membership.into(),
+            ..fixture::snapshot(0)
+        }
+        .into()
     }
 
     #[tokio::test]
@@ -240,15 +312,36 @@ mod tests {
         let (cache, same) = (&api.shared.response_cache, api.handle.snapshot());
         let mut body = subscribe(&api, None).await;
         let state = read_events(&mut body, 3).await;
-        assert_eq!(names(&state), [["members", "5-7-0-0"], ["quorum", "5-7-0-0"], ["bootstrap", "5-7-0-1"]]);
-        assert_eq!(state[0][2].as_bytes(), members::cached_body(&api, &same).trim_ascii_end());
-        assert_eq!(state[1][2].as_bytes(), quorum::cached_body(cache, &same).trim_ascii_end());
-        assert_eq!(state[2][2].as_bytes(), bootstrap::cached_body(cache, &same).trim_ascii_end());
+        assert_eq!(
+            names(&state),
+            [
+                ["members", "5-7-0-0"],
+                ["quorum", "5-7-0-0"],
+                ["bootstrap", "5-7-0-1"]
+            ]
+        );
+        assert_eq!(
+            state[0][2].as_bytes(),
+            members::cached_body(&api, &same).trim_ascii_end()
+        );
+        assert_eq!(
+            state[1][2].as_bytes(),
+            quorum::cached_body(cache, &same).trim_ascii_end()
+        );
+        assert_eq!(
+            state[2][2].as_bytes(),
+            bootstrap::cached_body(cache, &same).trim_ascii_end()
+        );
         snapshots.send_replace(next_snapshot(&api.handle.snapshot()));
         let changes = read_events(&mut body, 2).await;
-        assert_eq!(names(&changes), [["member", ""], ["gone", "5-8-0-1"]], "only the last event has an id");
+        assert_eq!(
+            names(&changes),
+            [["member", ""], ["gone", "5-8-0-1"]],
+            "only the last event has an id"
+        );
         assert!(
-            changes[0][2].contains(r#""name":"node-2""#) && changes[0][2].contains(r#""status":"alive""#)
+            changes[0][2].contains(r#""name":"node-2""#)
+                && changes[0][2].contains(r#""status":"alive""#)
         );
         let gone = serde_json::json!({"id": fixture::id(3), "name": "node-3"}).to_string();
         assert_eq!(changes[1][2], gone);
@@ -261,12 +354,22 @@ mod tests {
         let (api, snapshots, _stop) = fixture::api();
         let mut body = subscribe(&api, Some("5-7-0-1")).await;
         snapshots.send_replace(next_snapshot(&api.handle.snapshot()));
-        assert_eq!(names(&read_events(&mut body, 2).await), [["member", ""], ["gone", "5-8-0-1"]]);
+        assert_eq!(
+            names(&read_events(&mut body, 2).await),
+            [["member", ""], ["gone", "5-8-0-1"]]
+        );
         let mut body = subscribe(&api, Some("5-7-0-1")).await;
-        assert_eq!(names(&read_events(&mut body, 1).await), [["members", "5-8-0-1"]]);
+        assert_eq!(
+            names(&read_events(&mut body, 1).await),
+            [["members", "5-8-0-1"]]
+        );
         for foreign in ["4-8-0-1", "rubbish", "5"] {
             let mut body = subscribe(&api, Some(foreign)).await;
-            assert_eq!(read_events(&mut body, 3).await.len(), 3, "{foreign}: expected the full state");
+            assert_eq!(
+                read_events(&mut body, 3).await.len(),
+                3,
+                "{foreign}: expected the full state"
+            );
         }
     }
 
@@ -275,17 +378,39 @@ mod tests {
         let (api, snapshots, _stop) = fixture::api();
         let mut body = subscribe(&api, Some("5-7-0-1")).await;
         let mut next = fixture::snapshot(7);
-        let lost = notice::Event::new(&notice::VOTER_DATA_LOST, (next.taken, next.taken), vec![], None, &[]);
+        let lost = notice::Event::new(
+            &notice::VOTER_DATA_LOST,
+            (next.taken, next.taken),
+            vec![],
+            None,
+            &[],
+        );
         for is_past in [true, false, false] {
-            Arc::make_mut(&mut next.notices).add(notice::Event { is_past, ..lost.clone() });
+            Arc::make_mut(&mut next.notices).add(notice::Event {
+                is_past,
+                ..lost.clone()
+            });
         }
         api.handle.operator.advance_verdict_index();
         snapshots.send_replace(next.into());
         let events = read_events(&mut body, 3).await;
-        assert_eq!(names(&events), [["notice", "5-7-0-1-2"], ["notice", "5-7-0-1-3"], ["verdict", ""]]);
-        assert!(events[0][2].contains(r#""cause":"data_lost""#), "{events:?}");
+        assert_eq!(
+            names(&events),
+            [
+                ["notice", "5-7-0-1-2"],
+                ["notice", "5-7-0-1-3"],
+                ["verdict", ""]
+            ]
+        );
+        assert!(
+            events[0][2].contains(r#""cause":"data_lost""#),
+            "{events:?}"
+        );
         let mut body = subscribe(&api, Some("5-7-0-1-2")).await;
-        assert_eq!(names(&read_events(&mut body, 1).await), [["notice", "5-7-0-1-3"]]);
+        assert_eq!(
+            names(&read_events(&mut body, 1).await),
+            [["notice", "5-7-0-1-3"]]
+        );
     }
 
     #[tokio::test]

@@ -41,41 +41,68 @@ pub(crate) async fn get_self(
     let config = &api.shared.configuration.now().config;
     let member = snapshot.myself();
     let server = local_server::to_api_server(&api.shared.last_report, &snapshot);
-    let up = u8::from(server.as_ref().is_some_and(|server| server.up == Some(true)));
+    let up = u8::from(
+        server
+            .as_ref()
+            .is_some_and(|server| server.up == Some(true)),
+    );
     let mut driver = snapshot.server.as_deref().map(bootstrap::to_api_driver);
     if let Some(driver) = driver.as_mut().filter(|driver| driver.group.is_none()) {
-        driver.group = api.shared.last_report.configured_cluster().map(|id| id.to_string());
+        driver.group = api
+            .shared
+            .last_report
+            .configured_cluster()
+            .map(|id| id.to_string());
     }
     let myself = api::LocalAgentInfo {
         index: index(&snapshot),
         cluster: about.cluster.clone(),
         id: about.id,
-        name: member.map_or(&config.node_name, |member| &member.name).clone(),
+        name: member
+            .map_or(&config.node_name, |member| &member.name)
+            .clone(),
         role: config.role,
         status: member.map(|member| member.status),
         addr: about.advertised,
         addr_because: about.advertised_because.clone(),
         bound: about.bound,
         tags: config.tags.clone(),
-        endpoints: member.map(|member| member.endpoints.clone()).unwrap_or_default(),
+        endpoints: member
+            .map(|member| member.endpoints.clone())
+            .unwrap_or_default(),
         epoch: about.epoch,
         started: api::Time::at(about, about.started.instant),
         joined: snapshot.joined,
         leaving: snapshot.leaving,
-        coordinate: member.and_then(|member| member.coordinate.as_ref()).map(coordinate),
+        coordinate: member
+            .and_then(|member| member.coordinate.as_ref())
+            .map(coordinate),
         server,
         driver,
     };
     let former_id = member.and_then(|member| former_id::of(&member.tags));
     let body = json(&api::former_id::SelfResponse { myself, former_id });
     let (joined, leaving) = (u8::from(snapshot.joined), u8::from(snapshot.leaving));
-    let seen = snapshot.server.as_ref().map(|server| (server.index, server.applied)).unwrap_or_default();
+    let seen = snapshot
+        .server
+        .as_ref()
+        .map(|server| (server.index, server.applied))
+        .unwrap_or_default();
     let (seen, applied) = (seen.0, seen.1.unwrap_or_default());
-    let more = format!("{joined}-{leaving}-{}-{seen}-{applied}-{up}", snapshot.founding.index);
-    Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).with_etag_suffix(&more).to_response(&headers))
+    let more = format!(
+        "{joined}-{leaving}-{}-{seen}-{applied}-{up}",
+        snapshot.founding.index
+    );
+    Ok(IndexedResponse::new(&snapshot, index(&snapshot), body)
+        .with_etag_suffix(&more)
+        .to_response(&headers))
 }
 
-pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn info(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
     let snapshot = api.snapshot(&query, index).await?;
     let compiled = [
@@ -123,11 +150,17 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
             backup_retention: humantime::format_duration(config.draft.backup.retention).to_string(),
             backup_compression: config.draft.backup.compression().map(str::to_owned),
             backup_key_file: config.draft.backup.key_file.as_ref().map(|path| {
-                let absolute =
-                    std::path::absolute(path).ok().filter(|_| private_file::variable(path).is_none());
+                let absolute = std::path::absolute(path)
+                    .ok()
+                    .filter(|_| private_file::variable(path).is_none());
                 absolute.as_ref().unwrap_or(path).display().to_string()
             }),
-            restore_from: config.draft.backup.restore_from.as_ref().map(ToString::to_string),
+            restore_from: config
+                .draft
+                .backup
+                .restore_from
+                .as_ref()
+                .map(ToString::to_string),
             backup_record_only: config.draft.backup.is_record_only,
             auto_recover: config.draft.backup.auto_recover,
         },
@@ -135,7 +168,12 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
         auto_defrag: config.draft.auto_defrag,
         no_periodic_comparison: config.draft.no_periodic_comparison,
         replace_voters: config.draft.replace_voters,
-        endpoint_check: config.draft.endpoint_checks.iter().map(ToString::to_string).collect(),
+        endpoint_check: config
+            .draft
+            .endpoint_checks
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
         datacenter: config.draft.datacenter.clone(),
         metrics: config.draft.metrics,
         dns: config.draft.dns,
@@ -148,7 +186,12 @@ pub(crate) async fn info(State(api): State<Api>, uri: Uri, headers: HeaderMap) -
 }
 
 fn encryption(snapshot: &Snapshot) -> api::keys::Encryption {
-    let keys: Vec<String> = snapshot.encryption.keys.iter().map(ToString::to_string).collect();
+    let keys: Vec<String> = snapshot
+        .encryption
+        .keys
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     let packet = snapshot.encryption.stranger.as_ref();
     api::keys::Encryption {
         enabled: !keys.is_empty(),

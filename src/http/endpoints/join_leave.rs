@@ -35,9 +35,14 @@ pub(crate) async fn join(
 ) -> Result<Response, Problem> {
     let request: api::JoinRequest = read_json(&headers, body, JOIN_BODY_HINT).await?;
     let outcomes = api.handle.join(parse_join_addrs(&request)?).await?;
-    let results = outcomes.into_iter().map(|JoinOutcome { addr, error }| api::JoinResult { addr, error });
+    let results = outcomes
+        .into_iter()
+        .map(|JoinOutcome { addr, error }| api::JoinResult { addr, error });
     let results: Vec<_> = results.collect();
-    let joined = results.iter().filter(|result| result.error.is_none()).count();
+    let joined = results
+        .iter()
+        .filter(|result| result.error.is_none())
+        .count();
     Ok(ok_response(json(&api::JoinResponse { joined, results })))
 }
 
@@ -52,9 +57,9 @@ pub(crate) async fn forget(
     OperatorFromHeader(by): OperatorFromHeader,
     Path(id): Path<String>,
 ) -> Result<Response, Problem> {
-    let forgotten: NodeId = id
-        .parse()
-        .map_err(|error| Problem::bad_request(format!("{error}; `chronik-agent members` lists the ids")))?;
+    let forgotten: NodeId = id.parse().map_err(|error| {
+        Problem::bad_request(format!("{error}; `chronik-agent members` lists the ids"))
+    })?;
     let snapshot = api.handle.snapshot();
     if let Some(cluster) = survivors::lost_successor(&snapshot.membership, &snapshot.founding)
         && cluster.has_voter(forgotten)
@@ -72,7 +77,10 @@ pub(crate) async fn forget(
         )));
     }
     match api.handle.forget(forgotten, by).await {
-        Ok(counts) => Ok(ok_response(json(&api::ForgetResponse { forgotten, counts }))),
+        Ok(counts) => Ok(ok_response(json(&api::ForgetResponse {
+            forgotten,
+            counts,
+        }))),
         Err(HandleError::Refused(refused @ ForgetRefused::Unknown(_))) => {
             Err(Problem::new(StatusCode::NOT_FOUND, refused.to_string()))
         }
@@ -82,15 +90,22 @@ pub(crate) async fn forget(
 
 /// Returns true if `id` bootstrapped a cluster without a server, and another host has taken its vote since.
 fn is_succeeded_founder(snapshot: &Snapshot, id: NodeId) -> bool {
-    let Some(cluster) = &snapshot.founding.cluster else { return false };
-    let is_founder = cluster.founding.as_ref().is_some_and(|founding| founding.founder(id).is_some());
+    let Some(cluster) = &snapshot.founding.cluster else {
+        return false;
+    };
+    let is_founder = cluster
+        .founding
+        .as_ref()
+        .is_some_and(|founding| founding.founder(id).is_some());
 
     is_founder && !cluster.has_voter(id) && succession::is_serverless(cluster, &snapshot.membership)
 }
 
 fn parse_join_addrs(request: &api::JoinRequest) -> Result<Vec<SocketAddr>, Problem> {
     if request.addrs.is_empty() {
-        return Err(Problem::bad_request(format!("`addrs` is empty: {JOIN_BODY_HINT}")));
+        return Err(Problem::bad_request(format!(
+            "`addrs` is empty: {JOIN_BODY_HINT}"
+        )));
     }
     if request.addrs.len() > MAX_JOIN_ADDRS {
         return Err(Problem::bad_request(format!(

@@ -28,8 +28,10 @@ use crate::{
     storage::key_file,
 };
 
-const INSTALL_BODY_HINT: &str = r#"send {"key":"…"} with a key as `chronik-agent keygen` prints it"#;
-const KEY_ID_BODY_HINT: &str = r#"send {"id":"1a2b3c4d"} with an id as `chronik-agent keys list` shows it"#;
+const INSTALL_BODY_HINT: &str =
+    r#"send {"key":"…"} with a key as `chronik-agent keygen` prints it"#;
+const KEY_ID_BODY_HINT: &str =
+    r#"send {"id":"1a2b3c4d"} with an id as `chronik-agent keys list` shows it"#;
 /// The time allowed for members to write a keyring change to their key files.
 const KEY_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which members are polled while a keyring change is pending.
@@ -48,7 +50,9 @@ pub(crate) async fn install(
     let request: InstallRequest = read_json(&headers, body, INSTALL_BODY_HINT).await?;
     let text = Zeroizing::new(request.key);
     let key = Key::parse(text.trim()).ok_or_else(|| {
-        Problem::bad_request(format!("`key` is not a valid gossip key: {INSTALL_BODY_HINT}"))
+        Problem::bad_request(format!(
+            "`key` is not a valid gossip key: {INSTALL_BODY_HINT}"
+        ))
     })?;
     apply_key_change(&api, KeyChange::Install(key)).await
 }
@@ -71,14 +75,21 @@ pub(crate) async fn remove(
 
 async fn read_id(headers: &HeaderMap, body: Body) -> Result<KeyId, Problem> {
     let request: KeyIdRequest = read_json(headers, body, KEY_ID_BODY_HINT).await?;
-    request.id.parse().map_err(|error| Problem::bad_request(format!("`id`: {error}")))
+    request
+        .id
+        .parse()
+        .map_err(|error| Problem::bad_request(format!("`id`: {error}")))
 }
 
 /// Sends a keyring change to every member, then polls until each responsive member has applied or rejected it, or the
 /// timeout expires.
 async fn apply_key_change(api: &Api, change: KeyChange) -> Result<Response, Problem> {
     let config = api.shared.configuration.now().config.clone();
-    if let Some(name) = config.encrypt_key_file.as_deref().and_then(private_file::variable) {
+    if let Some(name) = config
+        .encrypt_key_file
+        .as_deref()
+        .and_then(private_file::variable)
+    {
         let message = format!("--encrypt-key-file env:{name}: {}", key_file::IN_VARIABLE);
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }
@@ -99,7 +110,11 @@ async fn apply_key_change(api: &Api, change: KeyChange) -> Result<Response, Prob
     if let Ok(Err(problem)) = timeout(KEY_CHANGE_TIMEOUT, settled).await {
         return Err(problem);
     }
-    Ok(ok_response(json(&build_response(api, members, Some(&change)))))
+    Ok(ok_response(json(&build_response(
+        api,
+        members,
+        Some(&change),
+    ))))
 }
 
 async fn query_keyrings(api: &Api, change: Option<KeyChange>) -> Result<Vec<MemberKeys>, Problem> {
@@ -114,15 +129,25 @@ async fn query_keyrings(api: &Api, change: Option<KeyChange>) -> Result<Vec<Memb
 
 fn build_response(api: &Api, members: Vec<MemberKeys>, change: Option<&KeyChange>) -> KeysResponse {
     let snapshot = api.handle.snapshot();
-    let members: Vec<_> =
-        members.into_iter().map(|member| to_member_keyring(&snapshot, member, change)).collect();
+    let members: Vec<_> = members
+        .into_iter()
+        .map(|member| to_member_keyring(&snapshot, member, change))
+        .collect();
     let done = members.iter().all(|member| member.error.is_none());
     KeysResponse { done, members }
 }
 
-fn to_member_keyring(snapshot: &Snapshot, member: MemberKeys, change: Option<&KeyChange>) -> MemberKeyring {
+fn to_member_keyring(
+    snapshot: &Snapshot,
+    member: MemberKeys,
+    change: Option<&KeyChange>,
+) -> MemberKeyring {
     let MemberKeys { id, addr, state } = member;
-    let name = snapshot.membership.members.get(&id).map(|member| member.name.clone());
+    let name = snapshot
+        .membership
+        .members
+        .get(&id)
+        .map(|member| member.name.clone());
     let undone = |keys: &[KeyId]| {
         let late = change.is_some_and(|change| !change.is_done(keys));
         late.then(|| {
@@ -133,12 +158,22 @@ fn to_member_keyring(snapshot: &Snapshot, member: MemberKeys, change: Option<&Ke
         })
     };
     let (keys, error) = match state {
-        Ok(KeyState { keys, trouble: problem }) => {
+        Ok(KeyState {
+            keys,
+            trouble: problem,
+        }) => {
             let error = problem.or_else(|| undone(&keys));
             (keys, error)
         }
         Err(error) => (Vec::new(), Some(error)),
     };
     let keys: Vec<_> = keys.iter().map(ToString::to_string).collect();
-    MemberKeyring { id, name, addr, sends: keys.first().cloned(), keys, error }
+    MemberKeyring {
+        id,
+        name,
+        addr,
+        sends: keys.first().cloned(),
+        keys,
+        error,
+    }
 }

@@ -40,12 +40,17 @@ fn index(snapshot: &Snapshot) -> u64 {
 /// The agent normally assumes that the local server is asking, and records that it has been given the decision. Nothing
 /// is recorded if the request has `look=true`, or if it has no server id and the server is started by a launcher such
 /// as `exec`.
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["look", "server_id"])?;
     let is_peek = parse_bool("look", query.one("look")?)?;
     let server_id = query.one("server_id")?.map(parse_server_id).transpose()?;
     let snapshot = api.snapshot(&query, index).await?;
-    let is_peek = is_peek || server_id.is_none() && api.shared.last_report.is_from_launcher(&snapshot);
+    let is_peek =
+        is_peek || server_id.is_none() && api.shared.last_report.is_from_launcher(&snapshot);
     let decision = snapshot.founding.decision_for(server_id.as_ref());
     let recorded = match (is_peek, &decision) {
         // The response is sent only after it has been recorded on disk.
@@ -54,14 +59,27 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
         (false, Decision::Wait { .. }) => api.handle.ask_decision(server_id.clone()).await.ok(),
         _ => None,
     };
-    let latest = if recorded.is_some() { api.handle.snapshot() } else { Arc::clone(&snapshot) };
+    let latest = if recorded.is_some() {
+        api.handle.snapshot()
+    } else {
+        Arc::clone(&snapshot)
+    };
     let outdated = recorded.filter(|recorded| *recorded != latest.founding.decision);
     // An outdated decision keeps the previous index, so that the next long poll returns immediately.
-    let index = index(if outdated.is_some() { &snapshot } else { &latest });
+    let index = index(if outdated.is_some() {
+        &snapshot
+    } else {
+        &latest
+    });
     let body = match outdated {
-        Some(decision) => {
-            json(&to_api_bootstrap(&Status { decision, index, ..Status::clone(&latest.founding) }, &latest))
-        }
+        Some(decision) => json(&to_api_bootstrap(
+            &Status {
+                decision,
+                index,
+                ..Status::clone(&latest.founding)
+            },
+            &latest,
+        )),
         None => decision_body_for(&api.shared.response_cache, &latest, server_id.as_ref()),
     };
     Ok(IndexedResponse::new(&latest, index, body).to_response(&headers))
@@ -77,25 +95,45 @@ pub(crate) async fn handle_report(
 ) -> Result<(schema::BootstrapResponse, Option<String>), Problem> {
     // Unlike the `GET` routes, this one has always ignored unknown query keys.
     let pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
-    let value = |name: &str| pairs.into_iter().find_map(|(key, value)| (key == name).then_some(value));
+    let value = |name: &str| {
+        pairs
+            .into_iter()
+            .find_map(|(key, value)| (key == name).then_some(value))
+    };
     let is_launcher = parse_bool("launcher", value("launcher").as_deref())?;
-    let configured =
-        value("configured_cluster").map(|id| parse_field("configured_cluster", &id)).transpose()?;
+    let configured = value("configured_cluster")
+        .map(|id| parse_field("configured_cluster", &id))
+        .transpose()?;
     let request: schema::ServerRequest = read_json(&headers, body, SERVER_BODY_HINT).await?;
-    let named = request.cluster_id.as_deref().map(|id| parse_field("cluster_id", id)).transpose()?;
+    let named = request
+        .cluster_id
+        .as_deref()
+        .map(|id| parse_field("cluster_id", id))
+        .transpose()?;
     let report = ServerReport {
         server_id: parse_server_id(&request.server_id)?,
         has_state: request.has_state,
-        cluster_id: named.or(request.group.and_then(|group| resolve_cluster_id(api, group))),
+        cluster_id: named.or(request
+            .group
+            .and_then(|group| resolve_cluster_id(api, group))),
         once: request.once,
         starts: request.starts.map(check_start_counter).transpose()?,
         unwritten: request.unwritten,
     };
     api.shared.last_report.set(&report, is_launcher, configured);
-    let decision =
-        if request.begun { api.handle.begin(report).await? } else { forward_report(api, report).await? };
-    let bootstrap = Status { decision, ..Status::clone(&api.handle.snapshot().founding) };
-    Ok((to_api_bootstrap(&bootstrap, &api.handle.snapshot()), (!is_launcher).then_some(request.server_id)))
+    let decision = if request.begun {
+        api.handle.begin(report).await?
+    } else {
+        forward_report(api, report).await?
+    };
+    let bootstrap = Status {
+        decision,
+        ..Status::clone(&api.handle.snapshot().founding)
+    };
+    Ok((
+        to_api_bootstrap(&bootstrap, &api.handle.snapshot()),
+        (!is_launcher).then_some(request.server_id),
+    ))
 }
 
 /// Passes the local server's id and data status to the bootstrap state machine, and returns the decision for that
@@ -103,7 +141,11 @@ pub(crate) async fn handle_report(
 async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
     let id = report.server_id.clone();
     let before = api.handle.snapshot();
-    let is_repeated = before.founding.server.as_ref().is_some_and(|last| last.report.server_id == id);
+    let is_repeated = before
+        .founding
+        .server
+        .as_ref()
+        .is_some_and(|last| last.report.server_id == id);
     let was_recorded = is_repeated && matches!(before.founding.decision, Decision::Bootstrap(_));
     let may_initialise = !report.once && !report.has_state;
     api.handle.attest(report.clone()).await?;
@@ -129,7 +171,9 @@ pub(crate) fn to_api_server(last: &LastReport, snapshot: &Snapshot) -> Option<sc
         server_id: server.report.server_id.to_string(),
         has_state: server.report.has_state,
         cluster_id: server.report.cluster_id,
-        up: server.up.or(last.is_fresh_heartbeat(snapshot).then_some(true)),
+        up: server
+            .up
+            .or(last.is_fresh_heartbeat(snapshot).then_some(true)),
     })
 }
 
@@ -137,27 +181,48 @@ fn parse_bool(key: &str, value: Option<&str>) -> Result<bool, Problem> {
     match value {
         None | Some("false") => Ok(false),
         Some("true" | "") => Ok(true),
-        Some(other) => Err(Problem::bad_request(format!("`{key}={other}` is neither true nor false"))),
+        Some(other) => Err(Problem::bad_request(format!(
+            "`{key}={other}` is neither true nor false"
+        ))),
     }
 }
 
 fn check_start_counter(number: u64) -> Result<u64, Problem> {
     let last = Epoch::LAST.0;
-    let too_large = || Problem::bad_request(format!("`starts`: {number} is too large: send at most {last}"));
-    if number <= last { Ok(number) } else { Err(too_large()) }
+    let too_large = || {
+        Problem::bad_request(format!(
+            "`starts`: {number} is too large: send at most {last}"
+        ))
+    };
+    if number <= last {
+        Ok(number)
+    } else {
+        Err(too_large())
+    }
 }
 
 fn parse_server_id(text: &str) -> Result<ServerId, Problem> {
-    text.to_owned().try_into().map_err(|error| invalid_field("server_id", &error))
+    text.to_owned()
+        .try_into()
+        .map_err(|error| invalid_field("server_id", &error))
 }
 
 /// Translates `group`, the server's own identifier for its cluster, into the cluster id that the agents use. Returns
 /// `None` if the agent has no `--server` driver, or if the identifier does not prove which cluster it is.
 fn resolve_cluster_id(api: &Api, group: String) -> Option<ClusterId> {
     let driver = api.shared.driver.as_deref()?;
-    let identity = Identity { group, member: String::new() };
+    let identity = Identity {
+        group,
+        member: String::new(),
+    };
     let snapshot = api.handle.snapshot();
-    ClusterMatch::of(driver, &snapshot.about.cluster, &identity, snapshot.founding.cluster.as_ref()).proven()
+    ClusterMatch::of(
+        driver,
+        &snapshot.about.cluster,
+        &identity,
+        snapshot.founding.cluster.as_ref(),
+    )
+    .proven()
 }
 
 /// Returns the JSON body with the bootstrap decision for the server `server_id`. This is usually the cached body of
@@ -172,5 +237,11 @@ fn decision_body_for(
     if decision == snapshot.founding.decision {
         return cached_body(cache, snapshot);
     }
-    json(&to_api_bootstrap(&Status { decision, ..Status::clone(&snapshot.founding) }, snapshot))
+    json(&to_api_bootstrap(
+        &Status {
+            decision,
+            ..Status::clone(&snapshot.founding)
+        },
+        snapshot,
+    ))
 }

@@ -24,7 +24,11 @@ use crate::{
     snapshot::{MemberVersions, Snapshot},
 };
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["status", "role", "tag", "datacenter"])?;
     let filter = Filter::from_query(&query)?;
     let index = |snapshot: &Snapshot| snapshot.membership.index;
@@ -40,7 +44,12 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
 /// Returns the unfiltered JSON body of `GET /v1/members`, cached until the agent next publishes its state.
 pub(crate) fn cached_body(api: &Api, snapshot: &Arc<Snapshot>) -> Bytes {
     let render = || json(&members(snapshot, &versions(api), &Filter::default()));
-    api.shared.response_cache.entry(snapshot).members.get_or_init(render).clone()
+    api.shared
+        .response_cache
+        .entry(snapshot)
+        .members
+        .get_or_init(render)
+        .clone()
 }
 
 /// Returns the members' agent versions, which are at least as recent as any published member list.
@@ -87,7 +96,10 @@ impl Filter {
     fn from_query(query: &Query) -> Result<Self, Problem> {
         let tag = |text: &str| {
             let wanted = text.split_once('=').and_then(|(key, value)| {
-                Some(RequiredTag { key: key.parse().ok()?, value: value.to_owned() })
+                Some(RequiredTag {
+                    key: key.parse().ok()?,
+                    value: value.to_owned(),
+                })
             });
             wanted.ok_or_else(|| {
                 Problem::bad_request(format!("`tag={text}` is not KEY=VALUE: write tag=zone=a"))
@@ -117,18 +129,31 @@ impl Filter {
         (self.datacenters.is_empty() || self.datacenters.iter().any(is_in))
             && (self.statuses.is_empty() || self.statuses.contains(&member.status))
             && (self.roles.is_empty() || self.roles.contains(&member.role))
-            && self.tags.iter().all(|tag| member.tags.get(&tag.key) == Some(&tag.value))
+            && self
+                .tags
+                .iter()
+                .all(|tag| member.tags.get(&tag.key) == Some(&tag.value))
     }
 }
 
 /// Maps each seed address to the first provider that lists it.
 fn sources(snapshot: &Snapshot) -> BTreeMap<SocketAddr, &'static str> {
     let providers = snapshot.discovery.providers.iter().rev();
-    providers.flat_map(|provider| provider.addrs.iter().map(|addr| (*addr, provider.provider))).collect()
+    providers
+        .flat_map(|provider| provider.addrs.iter().map(|addr| (*addr, provider.provider)))
+        .collect()
 }
 
-fn members(snapshot: &Snapshot, versions: &MemberVersions, filter: &Filter) -> api::VersionedMembers {
-    let shown = snapshot.membership.members.values().filter(|member| filter.matches(member));
+fn members(
+    snapshot: &Snapshot,
+    versions: &MemberVersions,
+    filter: &Filter,
+) -> api::VersionedMembers {
+    let shown = snapshot
+        .membership
+        .members
+        .values()
+        .filter(|member| filter.matches(member));
     api::VersionedMembers {
         cluster: snapshot.about.cluster.clone(),
         myself: snapshot.about.id,
@@ -183,8 +208,12 @@ mod tests {
     #[test]
     fn serialises_every_member_field() {
         let versions = [(fixture::id(1), "1.2.3".into())].into();
-        let shown =
-            serde_json::to_value(members(&fixture::snapshot(7), &versions, &Filter::default())).unwrap();
+        let shown = serde_json::to_value(members(
+            &fixture::snapshot(7),
+            &versions,
+            &Filter::default(),
+        ))
+        .unwrap();
         let expected = serde_json::json!({
             "cluster": "chronik", "self": fixture::id(1), "index": 7,
             "members": [
@@ -219,10 +248,21 @@ mod tests {
             ("tag=zone=a&tag=zone=b", vec![]),
             ("tag=none=", vec![]),
         ] {
-            let query =
-                Query::parse(&format!("/?{query}").parse().unwrap(), &["status", "role", "tag"]).unwrap();
-            let shown = members(&snapshot, &MemberVersions::new(), &Filter::from_query(&query).unwrap());
-            let names: Vec<&str> = shown.members.iter().map(|it| it.member.name.as_str()).collect();
+            let query = Query::parse(
+                &format!("/?{query}").parse().unwrap(),
+                &["status", "role", "tag"],
+            )
+            .unwrap();
+            let shown = members(
+                &snapshot,
+                &MemberVersions::new(),
+                &Filter::from_query(&query).unwrap(),
+            );
+            let names: Vec<&str> = shown
+                .members
+                .iter()
+                .map(|it| it.member.name.as_str())
+                .collect();
             assert_eq!(names, expected);
         }
     }

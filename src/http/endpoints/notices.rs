@@ -16,11 +16,21 @@ use crate::{
     snapshot::Snapshot,
 };
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
     let index = |snapshot: &Snapshot| snapshot.notices.last();
     let snapshot = api.snapshot(&query, index).await?;
-    let notices = snapshot.notices.events().map(|event| Event::of(event, &snapshot.about));
-    let body = json(&Events { index: index(&snapshot), notices: notices.collect() });
+    let notices = snapshot
+        .notices
+        .events()
+        .map(|event| Event::of(event, &snapshot.about));
+    let body = json(&Events {
+        index: index(&snapshot),
+        notices: notices.collect(),
+    });
     Ok(IndexedResponse::new(&snapshot, index(&snapshot), body).to_response(&headers))
 }

@@ -19,7 +19,11 @@ use crate::{
     snapshot::Snapshot,
 };
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
     let index = |snapshot: &Snapshot| snapshot.quorum.index;
     let snapshot = api.snapshot(&query, index).await?;
@@ -32,7 +36,10 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
 pub(crate) fn cached_body(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>) -> Bytes {
     let render = || {
         let failure_domains = failure_domains::of(snapshot);
-        json(&failure_domains::QuorumResponse { quorum: quorum(snapshot), failure_domains })
+        json(&failure_domains::QuorumResponse {
+            quorum: quorum(snapshot),
+            failure_domains,
+        })
     };
     cache.entry(snapshot).quorum.get_or_init(render).clone()
 }
@@ -43,7 +50,9 @@ fn quorum(snapshot: &Snapshot) -> api::Quorum {
         id: missing.id,
         name: missing.name.clone(),
         status: missing.status,
-        since: missing.since.map(|since| api::Time::at(&snapshot.about, since)),
+        since: missing
+            .since
+            .map(|since| api::Time::at(&snapshot.about, since)),
     });
     api::Quorum {
         index: quorum.index,

@@ -31,7 +31,11 @@ use crate::{
 const IPV4_UDP_HEADER_BYTES: u32 = 28;
 const IPV6_UDP_HEADER_BYTES: u32 = 48;
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
     let snapshot = api.handle.snapshot();
     let (me, members) = (snapshot.about.id, &snapshot.membership);
@@ -39,12 +43,22 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
     shown.sort_by_key(|member| (member.id != me, member.role != Role::Server));
     let left_out = shown.len().saturating_sub(MOST);
     shown.truncate(MOST);
-    let reports = api.handle.survey_ways(shown.iter().map(|member| member.id).collect()).await?;
+    let reports = api
+        .handle
+        .survey_ways(shown.iter().map(|member| member.id).collect())
+        .await?;
     let others: Vec<&Member> = shown.into_iter().filter(|member| member.id != me).collect();
-    let own = others.iter().copied().filter_map(way_to).filter_map(|path| {
-        let addr = members.members.get(&path.to)?.addr;
-        Some(Target { datagram_bytes: largest_datagram(addr), ..to_api_target(&path, members)? })
-    });
+    let own = others
+        .iter()
+        .copied()
+        .filter_map(way_to)
+        .filter_map(|path| {
+            let addr = members.members.get(&path.to)?.addr;
+            Some(Target {
+                datagram_bytes: largest_datagram(addr),
+                ..to_api_target(&path, members)?
+            })
+        });
     let mut from: Vec<Origin> = members
         .members
         .get(&me)
@@ -52,17 +66,27 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
         .into_iter()
         .collect();
     from.extend(others.iter().map(|member| {
-        let paths = reports.get(&member.id).into_iter().flat_map(|report| &report.ways);
+        let paths = reports
+            .get(&member.id)
+            .into_iter()
+            .flat_map(|report| &report.ways);
         let paths = paths.filter_map(|path| to_api_target(path, members));
         to_api_origin(member, reports.contains_key(&member.id), paths.collect())
     }));
     let index = members.index;
-    Ok(IndexedResponse::with_content_etag(index, json(&Reachability { from, left_out }))
-        .to_response(&headers))
+    Ok(
+        IndexedResponse::with_content_etag(index, json(&Reachability { from, left_out }))
+            .to_response(&headers),
+    )
 }
 
 fn to_api_origin(member: &Member, answers: bool, to: Vec<Target>) -> Origin {
-    Origin { id: member.id, name: member.name.clone(), answers, to }
+    Origin {
+        id: member.id,
+        name: member.name.clone(),
+        answers,
+        to,
+    }
 }
 
 fn to_api_target(path: &ProbedPath, members: &Membership) -> Option<Target> {
@@ -71,9 +95,17 @@ fn to_api_target(path: &ProbedPath, members: &Membership) -> Option<Target> {
         Reach::Stream => Transport::Tcp,
         Reach::Others => Transport::Others,
     });
-    let rtt_s = path.rtt_us.map(|us| Duration::from_micros(us).as_secs_f64());
+    let rtt_s = path
+        .rtt_us
+        .map(|us| Duration::from_micros(us).as_secs_f64());
     let name = members.members.get(&path.to)?.name.clone();
-    Some(Target { id: path.to, name, by, rtt_s, datagram_bytes: None })
+    Some(Target {
+        id: path.to,
+        name,
+        by,
+        rtt_s,
+        datagram_bytes: None,
+    })
 }
 
 /// Returns the largest UDP payload that can be sent to `to` unfragmented. It is based on the kernel's path MTU, which
@@ -87,7 +119,11 @@ fn largest_datagram(to: SocketAddr) -> Option<u32> {
     let socket = socket.ok()?;
     socket.connect(to).ok()?;
     match to {
-        SocketAddr::V4(_) => sockopt::ip_mtu(&socket).ok()?.checked_sub(IPV4_UDP_HEADER_BYTES),
-        SocketAddr::V6(_) => sockopt::ipv6_mtu(&socket).ok()?.checked_sub(IPV6_UDP_HEADER_BYTES),
+        SocketAddr::V4(_) => sockopt::ip_mtu(&socket)
+            .ok()?
+            .checked_sub(IPV4_UDP_HEADER_BYTES),
+        SocketAddr::V6(_) => sockopt::ipv6_mtu(&socket)
+            .ok()?
+            .checked_sub(IPV6_UDP_HEADER_BYTES),
     }
 }

@@ -21,7 +21,11 @@ use crate::{
     snapshot::Snapshot,
 };
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["from", "to"])?;
     let index = |snapshot: &Snapshot| snapshot.membership.index;
     let snapshot = api.snapshot(&query, index).await?;
@@ -31,8 +35,9 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) ->
 }
 
 fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt, Problem> {
-    let to =
-        to.ok_or_else(|| Problem::bad_request("`to` is missing: send /v1/rtt?to=NAME, or from= and to="))?;
+    let to = to.ok_or_else(|| {
+        Problem::bad_request("`to` is missing: send /v1/rtt?to=NAME, or from= and to=")
+    })?;
     let from = match from {
         Some(from) => find(snapshot, "from", from)?,
         None => snapshot.myself().ok_or_else(|| {
@@ -47,10 +52,21 @@ fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt,
         let detail = format!("`from` and `to` are both {}: name two members", from.id);
         return Err(Problem::bad_request(detail));
     }
-    let end = |member: &Member| RttEnd { id: member.id, name: member.name.clone() };
-    let mut response = Rtt { from: end(from), to: end(to), rtt_s: None, basis: None, relative_error: None };
+    let end = |member: &Member| RttEnd {
+        id: member.id,
+        name: member.name.clone(),
+    };
+    let mut response = Rtt {
+        from: end(from),
+        to: end(to),
+        rtt_s: None,
+        basis: None,
+        relative_error: None,
+    };
     let myself = snapshot.about.id;
-    let measured = [(from, to), (to, from)].into_iter().find(|(one, _)| one.id == myself);
+    let measured = [(from, to), (to, from)]
+        .into_iter()
+        .find(|(one, _)| one.id == myself);
     if let Some(rtt) = measured.and_then(|(_, other)| other.rtt) {
         (response.rtt_s, response.basis) = (Some(rtt.as_secs_f64()), Some(RttBasis::Measured));
     } else if let (Some(one), Some(other)) = (from.coordinate, to.coordinate) {
@@ -64,13 +80,22 @@ fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt,
 /// Finds the single member whose id or name is `text`. `key` names the query parameter in error messages.
 fn find<'a>(snapshot: &'a Snapshot, key: &str, text: &str) -> Result<&'a Member, Problem> {
     let members = &snapshot.membership.members;
-    if let Some(member) =
-        text.parse().ok().and_then(|id| members.get(&former_id::resolve(&snapshot.membership, id)))
+    if let Some(member) = text
+        .parse()
+        .ok()
+        .and_then(|id| members.get(&former_id::resolve(&snapshot.membership, id)))
     {
         return Ok(member);
     }
-    let named: Vec<_> = members.values().filter(|member| member.name.as_str() == text).collect();
-    let living: Vec<_> = named.iter().copied().filter(|member| member.status.is_active()).collect();
+    let named: Vec<_> = members
+        .values()
+        .filter(|member| member.name.as_str() == text)
+        .collect();
+    let living: Vec<_> = named
+        .iter()
+        .copied()
+        .filter(|member| member.status.is_active())
+        .collect();
     match (named.as_slice(), living.as_slice()) {
         // If several members share the name, choose the live one; the others are its predecessors.
         ([member], _) | (_, [member]) => Ok(*member),
@@ -84,10 +109,11 @@ fn find<'a>(snapshot: &'a Snapshot, key: &str, text: &str) -> Result<&'a Member,
             Err(Problem::new(StatusCode::CONFLICT, detail))
         }
         ([], _) => {
-            let remedy = nearest(text, members.values().map(|member| member.name.as_str())).map_or_else(
-                || "/v1/members lists names and ids".to_owned(),
-                |near| format!("did you mean `{near}`?"),
-            );
+            let remedy = nearest(text, members.values().map(|member| member.name.as_str()))
+                .map_or_else(
+                    || "/v1/members lists names and ids".to_owned(),
+                    |near| format!("did you mean `{near}`?"),
+                );
             let detail = format!("`{key}={text}` does not match any member's name or id: {remedy}");
             Err(Problem::new(StatusCode::NOT_FOUND, detail))
         }
@@ -113,14 +139,18 @@ mod tests {
             "from": end(1), "to": end(2), "rtt_s": 0.001, "basis": "measured", "relative_error": null,
         });
         assert_eq!(query(&snapshot, None, "node-2"), measured);
-        assert_eq!(query(&snapshot, Some("node-2"), "node-1")["basis"], "measured");
+        assert_eq!(
+            query(&snapshot, Some("node-2"), "node-1")["basis"],
+            "measured"
+        );
         let unknown = serde_json::json!({
             "from": end(2), "to": end(3), "rtt_s": null, "basis": null, "relative_error": null,
         });
         assert_eq!(query(&snapshot, Some("node-2"), &third), unknown);
         let members = &mut Arc::make_mut(&mut snapshot.membership).members;
         // Sample member 2 is 5 ms from the origin and has a height of 1 ms.
-        members.get_mut(&fixture::id(3)).unwrap().coordinate = Coordinate::new([0.0; 3], 0.002, 0.4).ok();
+        members.get_mut(&fixture::id(3)).unwrap().coordinate =
+            Coordinate::new([0.0; 3], 0.002, 0.4).ok();
         let estimated = serde_json::json!({
             "from": end(2), "to": end(3), "rtt_s": 0.008, "basis": "estimated", "relative_error": 0.4,
         });
@@ -131,18 +161,33 @@ mod tests {
     fn rejects_ambiguous_unknown_identical_or_missing_member() {
         let mut snapshot = fixture::snapshot(7);
         let members = &mut Arc::make_mut(&mut snapshot.membership).members;
-        members.get_mut(&fixture::id(2)).unwrap().status = chronik_core::membership::MemberStatus::Alive;
+        members.get_mut(&fixture::id(2)).unwrap().status =
+            chronik_core::membership::MemberStatus::Alive;
         Arc::make_mut(&mut members.get_mut(&fixture::id(3)).unwrap().metadata).name =
             "node-2".parse().unwrap();
         let (two, three) = (fixture::id(2), fixture::id(3));
-        let conflict = format!("`to=node-2` is the name of 2 members: send one of their ids, {two}, {three}");
+        let conflict =
+            format!("`to=node-2` is the name of 2 members: send one of their ids, {two}, {three}");
         let refused = |from, to| rtt(&snapshot, from, to).unwrap_err();
-        assert_eq!(refused(None, Some("node-2")), Problem::new(StatusCode::CONFLICT, conflict));
+        assert_eq!(
+            refused(None, Some("node-2")),
+            Problem::new(StatusCode::CONFLICT, conflict)
+        );
         let unknown = "`from=node1` does not match any member's name or id: did you mean `node-1`?";
-        assert_eq!(refused(Some("node1"), Some("x")), Problem::new(StatusCode::NOT_FOUND, unknown));
-        let unknown = "`to=x` does not match any member's name or id: /v1/members lists names and ids";
-        assert_eq!(refused(None, Some("x")), Problem::new(StatusCode::NOT_FOUND, unknown));
-        let same = format!("`from` and `to` are both {}: name two members", fixture::id(1));
+        assert_eq!(
+            refused(Some("node1"), Some("x")),
+            Problem::new(StatusCode::NOT_FOUND, unknown)
+        );
+        let unknown =
+            "`to=x` does not match any member's name or id: /v1/members lists names and ids";
+        assert_eq!(
+            refused(None, Some("x")),
+            Problem::new(StatusCode::NOT_FOUND, unknown)
+        );
+        let same = format!(
+            "`from` and `to` are both {}: name two members",
+            fixture::id(1)
+        );
         assert_eq!(refused(None, Some("node-1")), Problem::bad_request(same));
         let missing = "`to` is missing: send /v1/rtt?to=NAME, or from= and to=";
         assert_eq!(refused(None, None), Problem::bad_request(missing));

@@ -17,14 +17,31 @@ use crate::http::{listener::ApiConnectionInfo, response::problem::Problem};
 
 /// Accepts a request only if its host is an allowed name for this agent and it is same-origin or has no `Origin`.
 /// Requests over a Unix socket always pass, because browsers cannot open one.
-pub(crate) fn check(request: &Request, info: ApiConnectionInfo, allowed: &[String]) -> Result<(), Problem> {
+pub(crate) fn check(
+    request: &Request,
+    info: ApiConnectionInfo,
+    allowed: &[String],
+) -> Result<(), Problem> {
     // Exempt the health probes: load balancers send arbitrary host names, and the responses reveal nothing useful.
-    let local = info.local.filter(|_| !PROBE_PATHS.contains(&request.uri().path()));
-    local.map_or(Ok(()), |local| require_allowed_host(request, local, allowed))
+    let local = info
+        .local
+        .filter(|_| !PROBE_PATHS.contains(&request.uri().path()));
+    local.map_or(Ok(()), |local| {
+        require_allowed_host(request, local, allowed)
+    })
 }
 
-fn require_allowed_host(request: &Request, local: IpAddr, allowed: &[String]) -> Result<(), Problem> {
-    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
+fn require_allowed_host(
+    request: &Request,
+    local: IpAddr,
+    allowed: &[String],
+) -> Result<(), Problem> {
+    let header = |name| {
+        request
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+    };
     let requested = match request.uri().authority() {
         Some(authority) => authority.as_str(),
         None => header(HOST).unwrap_or(""),
@@ -44,10 +61,16 @@ fn require_allowed_host(request: &Request, local: IpAddr, allowed: &[String]) ->
         ));
     }
     match header(ORIGIN) {
-        Some(origin) if origin.split_once("://").is_none_or(|(_, origin)| origin != requested) => {
+        Some(origin)
+            if origin
+                .split_once("://")
+                .is_none_or(|(_, origin)| origin != requested) =>
+        {
             Err(Problem::new(
                 StatusCode::FORBIDDEN,
-                format!("cross-origin requests from {origin} are not allowed: use the command line"),
+                format!(
+                    "cross-origin requests from {origin} are not allowed: use the command line"
+                ),
             ))
         }
         Some(_) | None => Ok(()),
@@ -63,7 +86,9 @@ fn is_allowed_host(requested: &str, local: IpAddr, allowed: &[String]) -> bool {
     let host = authority.host().trim_end_matches('.').to_lowercase();
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     match bare.parse::<IpAddr>() {
-        Ok(ip) => ip.is_loopback() || ip.to_canonical() == local.to_canonical() || allowed.contains(&host),
+        Ok(ip) => {
+            ip.is_loopback() || ip.to_canonical() == local.to_canonical() || allowed.contains(&host)
+        }
         Err(_) => host == "localhost" || host.ends_with(".localhost") || allowed.contains(&host),
     }
 }
@@ -78,16 +103,24 @@ mod tests {
     fn only_http_1_0_without_origin_may_omit_host_header() {
         let local = "10.0.0.5".parse().unwrap();
         let accepts = |version, headers: &[(HeaderName, &str)]| {
-            let request =
-                headers.iter().fold(Request::get("/livez").version(version), |request, (name, value)| {
-                    request.header(name, *value)
-                });
-            require_allowed_host(&request.body(axum::body::Body::empty()).unwrap(), local, &[]).is_ok()
+            let request = headers.iter().fold(
+                Request::get("/livez").version(version),
+                |request, (name, value)| request.header(name, *value),
+            );
+            require_allowed_host(
+                &request.body(axum::body::Body::empty()).unwrap(),
+                local,
+                &[],
+            )
+            .is_ok()
         };
         assert!(accepts(Version::HTTP_10, &[]));
         assert!(!accepts(Version::HTTP_11, &[]));
         assert!(!accepts(Version::HTTP_10, &[(HOST, "evil.example")]));
-        assert!(!accepts(Version::HTTP_10, &[(ORIGIN, "http://evil.example")]));
+        assert!(!accepts(
+            Version::HTTP_10,
+            &[(ORIGIN, "http://evil.example")]
+        ));
     }
 
     #[test]
@@ -109,7 +142,15 @@ mod tests {
         ] {
             assert!(is_allowed_host(ours, local, &allowed), "{ours}");
         }
-        for foreign in ["", "evil.example", "localhost.evil.example", "10.0.0.6", "node-1", "a b", "[::2]"] {
+        for foreign in [
+            "",
+            "evil.example",
+            "localhost.evil.example",
+            "10.0.0.6",
+            "node-1",
+            "a b",
+            "[::2]",
+        ] {
             assert!(!is_allowed_host(foreign, local, &allowed), "{foreign}");
         }
     }

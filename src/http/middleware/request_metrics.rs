@@ -24,19 +24,28 @@ pub(crate) struct ApiRequestMetrics {
 
 impl ApiRequestMetrics {
     pub(crate) fn new() -> Self {
-        Self { responses: Family::default(), latency: Histogram::new(LATENCY_BUCKETS) }
+        Self {
+            responses: Family::default(),
+            latency: Histogram::new(LATENCY_BUCKETS),
+        }
     }
 
     /// Registers the request metrics. The registry appends a full stop to each help text.
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register("http_requests", "HTTP API responses, by status", self.responses.clone());
+        registry.register(
+            "http_requests",
+            "HTTP API responses, by status",
+            self.responses.clone(),
+        );
         let help = "HTTP API response time, excluding long polls";
         registry.register("http_request_seconds", help, self.latency.clone());
     }
 
     /// Counts a response and records its latency. `took` is `None` for a long poll.
     pub(crate) fn record(&self, status: StatusCode, took: Option<Duration>) {
-        self.responses.get_or_create(&[("code", status.as_u16())]).inc();
+        self.responses
+            .get_or_create(&[("code", status.as_u16())])
+            .inc();
         if let Some(took) = took {
             self.latency.observe(took.as_secs_f64());
         }

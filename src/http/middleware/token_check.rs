@@ -31,9 +31,10 @@ pub(crate) fn reject_if_unauthorized(
     let detail = "this request needs the token in the agent's --http-token-file: send `Authorization: Bearer TOKEN`, \
                   or run the command as a user who can read that file, with --http-token-file FILE";
     let mut refused = if FLEET_LOCK_PATHS.contains(&request.uri().path()) {
-        let detail =
-            "this request needs the output of `chronik-agent maintenance token` as the password in the URL";
-        Problem::new(StatusCode::UNAUTHORIZED, detail).for_fleet_lock("unauthorized").into_response()
+        let detail = "this request needs the output of `chronik-agent maintenance token` as the password in the URL";
+        Problem::new(StatusCode::UNAUTHORIZED, detail)
+            .for_fleet_lock("unauthorized")
+            .into_response()
     } else {
         Problem::new(StatusCode::UNAUTHORIZED, detail).into_response()
     };
@@ -44,24 +45,33 @@ pub(crate) fn reject_if_unauthorized(
 
 fn needs_token(request: &Request, exposure: ListenerExposure) -> bool {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    !reads || (exposure == ListenerExposure::Exposed && !PROBE_PATHS.contains(&request.uri().path()))
+    !reads
+        || (exposure == ListenerExposure::Exposed && !PROBE_PATHS.contains(&request.uri().path()))
 }
 
 /// Returns true if the request carries the token. If no token is configured, all local clients are authorised;
 /// configuration validation rejects an exposed address without a token.
 fn has_token(request: &Request, token: Option<&Token>, exposure: ListenerExposure) -> bool {
-    let Some(token) = token else { return exposure == ListenerExposure::Local };
+    let Some(token) = token else {
+        return exposure == ListenerExposure::Local;
+    };
     let mut given = request.headers().get_all(AUTHORIZATION).iter();
     if !FLEET_LOCK_PATHS.contains(&request.uri().path()) {
         return given.any(|given| token.matches_header(given.as_bytes()));
     }
     // A FleetLock client takes only a URL, which can have a password.
     given.any(|given| {
-        token.allows_turns(basic_to_bearer(given.as_bytes()).as_deref().unwrap_or(given.as_bytes()))
+        token.allows_turns(
+            basic_to_bearer(given.as_bytes())
+                .as_deref()
+                .unwrap_or(given.as_bytes()),
+        )
     })
 }
 
 fn basic_to_bearer(header: &[u8]) -> Option<Vec<u8>> {
-    let login = data_encoding::BASE64.decode(header.strip_prefix(b"Basic ")?).ok()?;
+    let login = data_encoding::BASE64
+        .decode(header.strip_prefix(b"Basic ")?)
+        .ok()?;
     Some([b"Bearer ", login.splitn(2, |byte| *byte == b':').nth(1)?].concat())
 }

@@ -17,9 +17,13 @@ impl<S: Sync> FromRequestParts<S> for OperatorFromHeader {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        let Some(value) = parts.headers.get(FROM) else { return Ok(Self(None)) };
+        let Some(value) = parts.headers.get(FROM) else {
+            return Ok(Self(None));
+        };
         let text = String::from_utf8_lossy(value.as_bytes());
-        let name = text.parse().map_err(|error| Problem::bad_request(format!("header `From`: {error}")))?;
+        let name = text
+            .parse()
+            .map_err(|error| Problem::bad_request(format!("header `From`: {error}")))?;
         Ok(Self(Some(name)))
     }
 }

@@ -28,8 +28,9 @@ pub(crate) struct LongPollParams {
 impl Query {
     /// Parses the query string. Rejects keys other than those in `known` and the long-polling parameters.
     pub(crate) fn parse(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
-        let pairs: Vec<_> =
-            form_urlencoded::parse(uri.query().unwrap_or("").as_bytes()).into_owned().collect();
+        let pairs: Vec<_> = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes())
+            .into_owned()
+            .collect();
         for (key, _) in &pairs {
             if !known.contains(&key.as_str()) && !POLL_KEYS.contains(&key.as_str()) {
                 return Err(unknown_key_error(key, known));
@@ -40,7 +41,10 @@ impl Query {
 
     /// Returns all values of `key`.
     pub(crate) fn all(&self, key: &str) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .filter(move |(name, _)| name == key)
+            .map(|(_, value)| value.as_str())
     }
 
     /// Returns the value of `key`, if any. Fails if the key appears more than once.
@@ -48,7 +52,9 @@ impl Query {
         let mut values = self.all(key);
         match (values.next(), values.next()) {
             (value, None) => Ok(value),
-            (_, Some(_)) => Err(Problem::bad_request(format!("`{key}` is given twice: give it once"))),
+            (_, Some(_)) => Err(Problem::bad_request(format!(
+                "`{key}` is given twice: give it once"
+            ))),
         }
     }
 
@@ -81,9 +87,10 @@ impl Query {
         });
         let wait = self.one("wait")?.map(parse_wait).transpose()?;
         match (index.transpose()?, wait) {
-            (Some(index), wait) => {
-                Ok(Some(LongPollParams { index, wait: wait.unwrap_or(DEFAULT_LONG_POLL_WAIT) }))
-            }
+            (Some(index), wait) => Ok(Some(LongPollParams {
+                index,
+                wait: wait.unwrap_or(DEFAULT_LONG_POLL_WAIT),
+            })),
             (None, Some(_)) => Err(Problem::bad_request(
                 "`wait` needs `index`: send the X-Chronik-Index of the last response with it",
             )),
@@ -94,8 +101,10 @@ impl Query {
 
 fn unknown_key_error(key: &str, known: &[&str]) -> Problem {
     let all: Vec<&str> = known.iter().copied().chain(POLL_KEYS).collect();
-    let remedy = nearest(key, all.iter().copied())
-        .map_or_else(|| format!("valid keys: {}", all.join(", ")), |near| format!("did you mean `{near}`?"));
+    let remedy = nearest(key, all.iter().copied()).map_or_else(
+        || format!("valid keys: {}", all.join(", ")),
+        |near| format!("did you mean `{near}`?"),
+    );
     Problem::bad_request(format!("unknown query key `{key}`: {remedy}"))
 }
 
@@ -127,13 +136,22 @@ mod tests {
     fn long_poll_requires_index_and_limits_wait() {
         let poll = |text| query(text).and_then(|query| query.poll());
         let wait = Duration::from_secs(2);
-        assert_eq!(poll("index=7&wait=2s"), Ok(Some(LongPollParams { index: 7, wait })));
+        assert_eq!(
+            poll("index=7&wait=2s"),
+            Ok(Some(LongPollParams { index: 7, wait }))
+        );
         let wait = DEFAULT_LONG_POLL_WAIT;
         assert_eq!(poll("index=7"), Ok(Some(LongPollParams { index: 7, wait })));
         assert_eq!(poll(""), Ok(None));
         for (text, detail) in [
-            ("wait=2s", "`wait` needs `index`: send the X-Chronik-Index of the last response with it"),
-            ("index=1&wait=11m", "`wait=11m` is too long: wait at most 10m, then repeat the request"),
+            (
+                "wait=2s",
+                "`wait` needs `index`: send the X-Chronik-Index of the last response with it",
+            ),
+            (
+                "index=1&wait=11m",
+                "`wait=11m` is too long: wait at most 10m, then repeat the request",
+            ),
             (
                 "index=1&wait=30",
                 "`wait=30` is not a valid duration: write it as 30s, 500ms or 2m, at most 10m",
@@ -151,14 +169,18 @@ mod tests {
     #[test]
     fn suggests_nearest_match_for_unknown_key_or_value() {
         let detail = "unknown query key `state`: did you mean `status`?";
-        assert_eq!(query("state=alive").unwrap_err(), Problem::bad_request(detail));
+        assert_eq!(
+            query("state=alive").unwrap_err(),
+            Problem::bad_request(detail)
+        );
         let detail = "unknown query key `q`: valid keys: status, role, tag, index, wait";
         assert_eq!(query("q=1").unwrap_err(), Problem::bad_request(detail));
         let statuses = |text| query(text).and_then(|query| query.choices::<MemberStatus>("status"));
         let expected = vec![MemberStatus::Alive, MemberStatus::Left];
         assert_eq!(statuses("status=alive&status=left"), Ok(expected.clone()));
         assert_eq!(statuses("status=alive,left"), Ok(expected));
-        let detail = "`status=fail` is not one of alive, suspect, failed, left: did you mean `failed`?";
+        let detail =
+            "`status=fail` is not one of alive, suspect, failed, left: did you mean `failed`?";
         assert_eq!(statuses("status=fail"), Err(Problem::bad_request(detail)));
     }
 }

@@ -27,7 +27,10 @@ pub(crate) struct CachedResponseBodies {
 
 impl CachedResponseBodies {
     fn for_snapshot(snapshot: &Arc<Snapshot>) -> Self {
-        Self { for_snapshot: Arc::downgrade(snapshot), ..Self::default() }
+        Self {
+            for_snapshot: Arc::downgrade(snapshot),
+            ..Self::default()
+        }
     }
 
     fn is_for(&self, snapshot: &Arc<Snapshot>) -> bool {
@@ -53,7 +56,11 @@ impl ApiResponseCache {
             if latest.is_for(snapshot) {
                 // A concurrent request has already created the entry.
                 entry = latest.clone();
-            } else if latest.for_snapshot.upgrade().is_none_or(|before| before.taken <= snapshot.taken) {
+            } else if latest
+                .for_snapshot
+                .upgrade()
+                .is_none_or(|before| before.taken <= snapshot.taken)
+            {
                 *latest = entry.clone();
             }
             false
@@ -72,12 +79,20 @@ mod tests {
         let cache = ApiResponseCache::new();
         let [old, new] = [7, 8].map(|index| Arc::new(fixture::snapshot(index)));
         let render = |snapshot, text: &'static str| {
-            cache.entry(snapshot).members.get_or_init(|| Bytes::from_static(text.as_bytes())).clone()
+            cache
+                .entry(snapshot)
+                .members
+                .get_or_init(|| Bytes::from_static(text.as_bytes()))
+                .clone()
         };
         assert_eq!(render(&old, "old"), "old");
         assert_eq!(render(&old, "again"), "old");
         assert_eq!(render(&new, "new"), "new");
-        assert_eq!(render(&old, "late"), "late", "an older snapshot is not cached");
+        assert_eq!(
+            render(&old, "late"),
+            "late",
+            "an older snapshot is not cached"
+        );
         assert_eq!(render(&new, "again"), "new");
     }
 }

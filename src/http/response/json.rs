@@ -16,5 +16,9 @@ pub(crate) fn json(value: &impl Serialize) -> Bytes {
 
 /// Returns a 200 response with the given JSON body.
 pub(crate) fn ok_response(line: Bytes) -> Response {
-    ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], line).into_response()
+    (
+        [(CONTENT_TYPE, HeaderValue::from_static("application/json"))],
+        line,
+    )
+        .into_response()
 }

@@ -31,12 +31,19 @@ pub(crate) struct Problem {
 impl Problem {
     pub(crate) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         let detail = detail.into();
-        Self { status, detail, fleet_lock_kind: None }
+        Self {
+            status,
+            detail,
+            fleet_lock_kind: None,
+        }
     }
 
     /// Adds the fields `kind` and `value`, which FleetLock clients read.
     pub(crate) fn for_fleet_lock(self, kind: &'static str) -> Self {
-        Self { fleet_lock_kind: Some(kind), ..self }
+        Self {
+            fleet_lock_kind: Some(kind),
+            ..self
+        }
     }
 
     pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
@@ -83,7 +90,8 @@ impl IntoResponse for Problem {
             || json(&document),
             |kind| {
                 let mut extended = serde_json::json!(document);
-                (extended["kind"], extended["value"]) = (kind.into(), document.detail.clone().into());
+                (extended["kind"], extended["value"]) =
+                    (kind.into(), document.detail.clone().into());
                 json(&extended)
             },
         );
@@ -91,8 +99,13 @@ impl IntoResponse for Problem {
         *response.status_mut() = self.status;
         let kind = HeaderValue::from_static("application/problem+json");
         response.headers_mut().insert(CONTENT_TYPE, kind);
-        if matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
-            response.headers_mut().insert(RETRY_AFTER, RETRY_AFTER_SECONDS);
+        if matches!(
+            self.status,
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+        ) {
+            response
+                .headers_mut()
+                .insert(RETRY_AFTER, RETRY_AFTER_SECONDS);
         }
         response
     }

@@ -19,7 +19,11 @@ use crate::{http::limits::MAX_QUOTA_EXEMPT_BYTES, os::quota::Quota};
 /// counts against `quota`, which all clients share, until its body is dropped. If the quota is exhausted, returns a 503
 /// response instead.
 pub(crate) fn charge_quota(response: Response, quota: &Arc<Quota>) -> Response {
-    let Some(length) = response.body().size_hint().exact().filter(|length| *length > MAX_QUOTA_EXEMPT_BYTES)
+    let Some(length) = response
+        .body()
+        .size_hint()
+        .exact()
+        .filter(|length| *length > MAX_QUOTA_EXEMPT_BYTES)
     else {
         return response;
     };
@@ -30,7 +34,10 @@ pub(crate) fn charge_quota(response: Response, quota: &Arc<Quota>) -> Response {
         return Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail).into_response();
     };
     let (mut parts, body) = response.into_parts();
-    parts.headers.entry(CONTENT_LENGTH).or_insert(HeaderValue::from(length));
+    parts
+        .headers
+        .entry(CONTENT_LENGTH)
+        .or_insert(HeaderValue::from(length));
     let counted = body.map_frame(move |frame| {
         // Capture the reservation, so that it is released when the body is dropped.
         let _reservation = &reservation;

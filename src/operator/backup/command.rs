@@ -144,7 +144,12 @@ async fn run_subcommand(
     match act {
         BackupSubcommand::Now(at) => {
             let backup: BackupEntry = at.client()?.post_slow(BACKUPS, &json!({})).await?;
-            writeln!(output.out, "took the backup {} ({})", shown(&backup.id), size(backup.bytes))?;
+            writeln!(
+                output.out,
+                "took the backup {} ({})",
+                shown(&backup.id),
+                size(backup.bytes)
+            )?;
         }
         BackupSubcommand::List { at, from, format } => {
             return list(&at.client()?, from, *format, output).await;
@@ -152,11 +157,16 @@ async fn run_subcommand(
         BackupSubcommand::Restore(args) => return restore(args, output).await,
         BackupSubcommand::Verify(args) => return verify::run(args, output, interrupt).await,
         BackupSubcommand::Reinstate(flags) => {
-            let request = RestoreRequest { reinstate: true, ..RestoreRequest::default() };
+            let request = RestoreRequest {
+                reinstate: true,
+                ..RestoreRequest::default()
+            };
             return recover(flags, request, None, output).await;
         }
         BackupSubcommand::Cancel(at) => {
-            at.client()?.request_slow(Method::DELETE, RECOVERY, Bytes::new()).await?;
+            at.client()?
+                .request_slow(Method::DELETE, RECOVERY, Bytes::new())
+                .await?;
             writeln!(output.out, "the recovery is cancelled")?;
         }
     }
@@ -170,12 +180,24 @@ async fn list(
     output: &mut Output<'_>,
 ) -> Result<Outcome, Failure> {
     let (json, BackupList { backups }) = if let Some(source) = from.parse()? {
-        let cluster = AgentSettings::read(client).await.unwrap_or_default().cluster;
-        let mut list = BackupList { backups: source.list(&cluster).await?.iter().map(Into::into).collect() };
+        let cluster = AgentSettings::read(client)
+            .await
+            .unwrap_or_default()
+            .cluster;
+        let mut list = BackupList {
+            backups: source
+                .list(&cluster)
+                .await?
+                .iter()
+                .map(Into::into)
+                .collect(),
+        };
         list.backups.sort_by_key(|backup| backup.taken);
         (format!("{}\n", json!(list)).into(), list)
     } else {
-        let response = client.request_slow(Method::GET, BACKUPS, Bytes::new()).await?;
+        let response = client
+            .request_slow(Method::GET, BACKUPS, Bytes::new())
+            .await?;
         (response.body.clone(), client.parse(BACKUPS, &response)?)
     };
     if matches!(format, Format::Json) {
@@ -183,16 +205,27 @@ async fn list(
     } else if backups.is_empty() {
         writeln!(output.err, "the store has no backup of this cluster")?;
     } else {
-        let heading = ["ID", "CLUSTER", "AGE", "SIZE", "INDEX", "TAKEN BY", "KIND", "STORED", "KEY", "STATE"]
-            .map(str::to_owned)
-            .to_vec();
-        table::show(output, &Vec::from_iter(std::iter::once(heading).chain(backups.iter().map(row))))?;
+        let heading = [
+            "ID", "CLUSTER", "AGE", "SIZE", "INDEX", "TAKEN BY", "KIND", "STORED", "KEY", "STATE",
+        ]
+        .map(str::to_owned)
+        .to_vec();
+        table::show(
+            output,
+            &Vec::from_iter(std::iter::once(heading).chain(backups.iter().map(row))),
+        )?;
     }
-    Ok(if backups.is_empty() { Outcome::NothingMatched } else { Outcome::Done })
+    Ok(if backups.is_empty() {
+        Outcome::NothingMatched
+    } else {
+        Outcome::Done
+    })
 }
 
 fn row(backup: &BackupEntry) -> Vec<String> {
-    let index = backup.index.map_or("-".to_owned(), |index| index.to_string());
+    let index = backup
+        .index
+        .map_or("-".to_owned(), |index| index.to_string());
     let cluster = backup.cluster_id.to_string().chars().take(8).collect();
     let kind = match (backup.is_final, backup.requested) {
         _ if backup.cluster_id == chronik_core::disaster_recovery::imported_cluster() => "imported",
@@ -200,9 +233,16 @@ fn row(backup: &BackupEntry) -> Vec<String> {
         (false, true) => "requested",
         (false, false) => "scheduled",
     };
-    let state = if backup.corrupt { "corrupt" } else { "complete" };
+    let state = if backup.corrupt {
+        "corrupt"
+    } else {
+        "complete"
+    };
     let (age, state) = if is_in_future(backup.taken) {
-        ("-".to_owned(), format!("{state}, dated {} in the future", age(backup.taken)))
+        (
+            "-".to_owned(),
+            format!("{state}, dated {} in the future", age(backup.taken)),
+        )
     } else {
         (age(backup.taken), state.to_owned())
     };
@@ -221,14 +261,31 @@ fn row(backup: &BackupEntry) -> Vec<String> {
 }
 
 async fn restore(args: &RestoreArgs, output: &mut Output<'_>) -> Result<Outcome, Failure> {
-    let request =
-        RestoreRequest { force: args.force, skip_backup: args.skip_backup, ..RestoreRequest::default() };
+    let request = RestoreRequest {
+        force: args.force,
+        skip_backup: args.skip_backup,
+        ..RestoreRequest::default()
+    };
     let Some(source) = args.from.parse()? else {
-        return recover(&args.flags, RestoreRequest { backup: args.backup.clone(), ..request }, None, output)
-            .await;
+        return recover(
+            &args.flags,
+            RestoreRequest {
+                backup: args.backup.clone(),
+                ..request
+            },
+            None,
+            output,
+        )
+        .await;
     };
     let agent = AgentSettings::read(&args.flags.at.client()?).await?;
-    let source = source.open(&agent.cluster, args.backup.as_deref(), &args.keys.or_agents(&agent)).await?;
+    let source = source
+        .open(
+            &agent.cluster,
+            args.backup.as_deref(),
+            &args.keys.or_agents(&agent),
+        )
+        .await?;
     recover(&args.flags, request, Some(source), output).await
 }
 
@@ -240,14 +297,19 @@ async fn recover(
     output: &mut Output<'_>,
 ) -> Result<Outcome, Failure> {
     let client = flags.at.client()?;
-    let mut request = RestoreRequest { replace: flags.replace, import: source.is_some(), ..request };
+    let mut request = RestoreRequest {
+        replace: flags.replace,
+        import: source.is_some(),
+        ..request
+    };
     let (mut plan, is_staged_first) = fetch_plan(&client, &request).await?;
     if let Some(source) = &source {
         plan.summary = format!("{}, which replaces all of its data", describe(source));
     }
     if !is_staged_first && request.backup.is_some() {
-        plan.warnings
-            .push("this agent is too old to back up the present data: use `backup now` first".to_owned());
+        plan.warnings.push(
+            "this agent is too old to back up the present data: use `backup now` first".to_owned(),
+        );
     }
     if !confirm(&plan, flags, output)? {
         return Ok(Outcome::Failed);
@@ -256,34 +318,60 @@ async fn recover(
         request.backup = Some(import(&client, source, flags.replace, output).await?);
     }
     if is_staged_first && request.backup.is_some() {
-        let backup = if request.skip_backup { "" } else { " and backing up any running cluster" };
-        writeln!(output.err, "staging the copy{backup} before any server stops; this can take minutes")?;
+        let backup = if request.skip_backup {
+            ""
+        } else {
+            " and backing up any running cluster"
+        };
+        writeln!(
+            output.err,
+            "staging the copy{backup} before any server stops; this can take minutes"
+        )?;
     }
-    let request = RestoreRequest { i_will_lose_data: true, import: false, ..request };
+    let request = RestoreRequest {
+        i_will_lose_data: true,
+        import: false,
+        ..request
+    };
     let begun: RecoveryPlan = client.post_slow(RECOVERY, &request).await?;
     if let Some(id) = begun.undo_backup.as_deref().map(shown) {
         writeln!(output.err, "took the backup {id} of the running cluster")?;
     }
-    wait(&client, &begun, request.backup.as_ref(), &mut WaitProgress::new(Some(flags.timeout), output)).await
+    wait(
+        &client,
+        &begun,
+        request.backup.as_ref(),
+        &mut WaitProgress::new(Some(flags.timeout), output),
+    )
+    .await
 }
 
 /// Returns the plan, and false if the agent is so old that it stops the servers first.
-async fn fetch_plan(client: &Client, request: &RestoreRequest) -> Result<(RecoveryPlan, bool), Failure> {
+async fn fetch_plan(
+    client: &Client,
+    request: &RestoreRequest,
+) -> Result<(RecoveryPlan, bool), Failure> {
     let options = [
         (request.reinstate, "`backup reinstate`"),
         (request.import, "--from"),
         (request.replace.is_some(), "--replace"),
         (request.skip_backup, "--skip-backup"),
     ];
-    let mut response = client.post_slow::<serde_json::Value>(RECOVERY, request).await;
-    if let Err(ClientError::Refused { status: 400, detail, .. }) = &mut response
+    let mut response = client
+        .post_slow::<serde_json::Value>(RECOVERY, request)
+        .await;
+    if let Err(ClientError::Refused {
+        status: 400,
+        detail,
+        ..
+    }) = &mut response
         && let Some((_, option)) = options.iter().find(|(is_used, _)| *is_used)
     {
         *detail = format!("the agent is too old for {option}: upgrade it");
     }
     let json = response?;
-    let plan =
-        RecoveryPlan::deserialize(&json).map_err(|it| client.invalid_response(RECOVERY, it.to_string()))?;
+    let plan = RecoveryPlan::deserialize(&json)
+        .map_err(|it| client.invalid_response(RECOVERY, it.to_string()))?;
     Ok((plan, json.get("undo_backup").is_some()))
 }
 
@@ -294,16 +382,34 @@ async fn import(
     replace: Option<ClusterId>,
     output: &mut Output<'_>,
 ) -> Result<String, Failure> {
-    writeln!(output.err, "uploading {} to this cluster's store", size(source.bytes))?;
+    writeln!(
+        output.err,
+        "uploading {} to this cluster's store",
+        size(source.bytes)
+    )?;
     let time = ("unix_ms", source.unix_ms.min(unix_ms()).to_string());
     let query = std::iter::once(time).chain(replace.map(|id| ("replace", id.to_string())));
-    let backup: BackupEntry = client.upload(&with_query("/v1/backups/import", query), source.data).await?;
-    writeln!(output.err, "uploaded it as the backup {}", shown(&backup.id))?;
+    let backup: BackupEntry = client
+        .upload(&with_query("/v1/backups/import", query), source.data)
+        .await?;
+    writeln!(
+        output.err,
+        "uploaded it as the backup {}",
+        shown(&backup.id)
+    )?;
     Ok(backup.id)
 }
 
-fn confirm(plan: &RecoveryPlan, flags: &RecoveryFlags, output: &mut Output<'_>) -> std::io::Result<bool> {
-    writeln!(output.err, "The cluster will be rebuilt from {}.", shown(&plan.summary))?;
+fn confirm(
+    plan: &RecoveryPlan,
+    flags: &RecoveryFlags,
+    output: &mut Output<'_>,
+) -> std::io::Result<bool> {
+    writeln!(
+        output.err,
+        "The cluster will be rebuilt from {}.",
+        shown(&plan.summary)
+    )?;
     if !plan.copies.is_empty() {
         writeln!(
             output.err,
@@ -315,7 +421,10 @@ fn confirm(plan: &RecoveryPlan, flags: &RecoveryFlags, output: &mut Output<'_>) 
         writeln!(output.err, "Warning: {}.", shown(warning))?;
     }
     if !flags.i_will_lose_data {
-        writeln!(output.err, "nothing was changed: confirm with --i-will-lose-data")?;
+        writeln!(
+            output.err,
+            "nothing was changed: confirm with --i-will-lose-data"
+        )?;
         return Ok(false);
     }
     ask_confirmation(flags.yes, output)
@@ -329,9 +438,15 @@ async fn wait(
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Outcome, Failure> {
     while !waiting.is_expired() {
-        let status: ClusterStatus = waiting.retry(async || client.get_json("/v1/status").await).await?;
-        let progress = status.problems.iter().find(|problem| problem.cause.as_deref() == Some("recovering"));
-        waiting.set_reason(progress.map_or("the servers are restarting", |problem| &problem.message));
+        let status: ClusterStatus = waiting
+            .retry(async || client.get_json("/v1/status").await)
+            .await?;
+        let progress = status
+            .problems
+            .iter()
+            .find(|problem| problem.cause.as_deref() == Some("recovering"));
+        waiting
+            .set_reason(progress.map_or("the servers are restarting", |problem| &problem.message));
         match status.backup.filter(|backup| !backup.recovering) {
             Some(backup) if backup.recorded_cluster_id == Some(begun.cluster_id) => {
                 let why = backup.cancelled.map_or_else(
@@ -342,15 +457,29 @@ async fn wait(
                 return Ok(Outcome::Failed);
             }
             Some(backup)
-                if backup.recorded_cluster_id == status.cluster_id && status.writable == Some(true) =>
+                if backup.recorded_cluster_id == status.cluster_id
+                    && status.writable == Some(true) =>
             {
                 let is_other = named.is_some()
-                    && backup.last_recovery.as_ref().is_some_and(|it| it.backup.as_ref() != named);
-                let (message, undo) =
-                    backup.last_recovery.map(|it| (it.message, it.undo_backup)).unwrap_or_default();
+                    && backup
+                        .last_recovery
+                        .as_ref()
+                        .is_some_and(|it| it.backup.as_ref() != named);
+                let (message, undo) = backup
+                    .last_recovery
+                    .map(|it| (it.message, it.undo_backup))
+                    .unwrap_or_default();
                 writeln!(waiting.output.out, "{}", shown(&message))?;
-                let caveat = if undo.is_some() { "" } else { "; it lacks any writes made after that backup" };
-                if let Some(id) = undo.as_ref().or(begun.undo_backup.as_ref()).map(|id| shown(id)) {
+                let caveat = if undo.is_some() {
+                    ""
+                } else {
+                    "; it lacks any writes made after that backup"
+                };
+                if let Some(id) = undo
+                    .as_ref()
+                    .or(begun.undo_backup.as_ref())
+                    .map(|id| shown(id))
+                {
                     writeln!(
                         waiting.output.err,
                         "to undo this restore, run `chronik-agent backup restore {id} --i-will-lose-data`{caveat}"
@@ -362,9 +491,17 @@ async fn wait(
                         "another recovery has replaced this one, and did not use your backup"
                     )?;
                 }
-                return Ok(if is_other { Outcome::Failed } else { Outcome::Done });
+                return Ok(if is_other {
+                    Outcome::Failed
+                } else {
+                    Outcome::Done
+                });
             }
-            Some(_) | None => waiting.report_during(tokio::time::sleep(POLL_INTERVAL)).await,
+            Some(_) | None => {
+                waiting
+                    .report_during(tokio::time::sleep(POLL_INTERVAL))
+                    .await
+            }
         }
     }
     Ok(waiting.report_timeout()?)

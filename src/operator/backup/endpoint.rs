@@ -10,7 +10,9 @@ use axum::{
 };
 use chronik_core::{
     bootstrap::CancelRefused,
-    disaster_recovery::{Instruction, Launcher, Request, Restoration, Task, Wanted, imported_cluster},
+    disaster_recovery::{
+        Instruction, Launcher, Request, Restoration, Task, Wanted, imported_cluster,
+    },
     survivors::Support,
 };
 use tokio::sync::oneshot;
@@ -38,7 +40,11 @@ use crate::{
 
 pub(crate) async fn list(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
-    let stored = link(&api)?.store.list().await.map_err(|error| Problem::conflict(&error))?;
+    let stored = link(&api)?
+        .store
+        .list()
+        .await
+        .map_err(|error| Problem::conflict(&error))?;
     let mut backups: Vec<_> = stored.iter().map(BackupEntry::from).collect();
     backups.sort_by_key(|backup| backup.taken);
     Ok(ok_response(json(&BackupList { backups })))
@@ -54,8 +60,20 @@ pub(crate) async fn restore(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let RestoreRequest { backup, i_will_lose_data, replace, force, skip_backup, reinstate, import } =
-        read_json(&headers, body, r#"send {} for the plan, or {"i_will_lose_data":true}"#).await?;
+    let RestoreRequest {
+        backup,
+        i_will_lose_data,
+        replace,
+        force,
+        skip_backup,
+        reinstate,
+        import,
+    } = read_json(
+        &headers,
+        body,
+        r#"send {} for the plan, or {"i_will_lose_data":true}"#,
+    )
+    .await?;
     let wanted = match (backup, reinstate, import) {
         (None, false, false) => Wanted::MostAdvanced,
         (Some(id), false, false) => Wanted::Backup(id),
@@ -67,17 +85,32 @@ pub(crate) async fn restore(
             ));
         }
     };
-    let request = Request { wanted, replace, force, skip_backup, is_confirmed: i_will_lose_data };
+    let request = Request {
+        wanted,
+        replace,
+        force,
+        skip_backup,
+        is_confirmed: i_will_lose_data,
+    };
     Ok(ok_response(json(&plan(&api, request).await?)))
 }
 
 pub(crate) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Problem> {
     link(api)?;
-    if let Some(obstacle) = api.shared.configuration.now().config.draft.recovery_obstacle() {
+    if let Some(obstacle) = api
+        .shared
+        .configuration
+        .now()
+        .config
+        .draft
+        .recovery_obstacle()
+    {
         return Err(Problem::conflict(&format_args!("a recovery {obstacle}")));
     }
     Box::pin(port_watch::refresh(&api.handle)).await;
-    Ok(ask(api, |reply| BackupCommand::Restore(request, reply)).await?.into())
+    Ok(ask(api, |reply| BackupCommand::Restore(request, reply))
+        .await?
+        .into())
 }
 
 /// Stores a snapshot, if this agent may restore it. Nothing is written to another cluster's store.
@@ -91,21 +124,39 @@ pub(crate) async fn import(
     link(&api)?;
     let (taken, replace) = (parameter(&query, "unix_ms")?, parameter(&query, "replace")?);
     let data = read_upload(&headers, body)?;
-    plan(&api, Request { wanted: Wanted::Import, replace, force: replace.is_some(), ..Request::default() })
-        .await?;
+    plan(
+        &api,
+        Request {
+            wanted: Wanted::Import,
+            replace,
+            force: replace.is_some(),
+            ..Request::default()
+        },
+    )
+    .await?;
     let config = api.shared.configuration.now().config.clone();
-    let origin =
-        BackupOrigin::new(imported_cluster(), &config.node_name, taken.unwrap_or(u64::MAX).min(unix_ms()));
-    let encoding = link(&api)?.import_encoding().await.map_err(|why| Problem::conflict(&why))?;
-    let backup =
-        link(&api)?.store.upload(origin, encoding, data).await.map_err(|error| Problem::conflict(&error))?;
+    let origin = BackupOrigin::new(
+        imported_cluster(),
+        &config.node_name,
+        taken.unwrap_or(u64::MAX).min(unix_ms()),
+    );
+    let encoding = link(&api)?
+        .import_encoding()
+        .await
+        .map_err(|why| Problem::conflict(&why))?;
+    let backup = link(&api)?
+        .store
+        .upload(origin, encoding, data)
+        .await
+        .map_err(|error| Problem::conflict(&error))?;
     Ok(ok_response(json(&BackupEntry::from(&backup))))
 }
 
 fn parameter<T: FromStr>(query: &Query, name: &str) -> Result<Option<T>, Problem> {
     let parse = |text: &str| {
-        text.parse()
-            .map_err(|_| Problem::bad_request(format!("{name}={text:?} is invalid: see /openapi.json")))
+        text.parse().map_err(|_| {
+            Problem::bad_request(format!("{name}={text:?} is invalid: see /openapi.json"))
+        })
     };
     query.one(name)?.map(parse).transpose()
 }
@@ -126,8 +177,13 @@ pub(crate) async fn export(
         is_final: true,
         ..BackupOrigin::new(export.cluster_id, &config.node_name, unix_ms())
     };
-    let encoding = link(&api)?.encoding().map_err(|why| Problem::conflict(&why))?;
-    let uploaded = link(&api)?.store.upload(origin, encoding, read_upload(&headers, body)?).await;
+    let encoding = link(&api)?
+        .encoding()
+        .map_err(|why| Problem::conflict(&why))?;
+    let uploaded = link(&api)?
+        .store
+        .upload(origin, encoding, read_upload(&headers, body)?)
+        .await;
     let backup = uploaded.map_err(|error| Problem::conflict(&error))?;
     tracing::info!(id = backup.id, bytes = backup.bytes, "took a backup");
     Ok(ok_response(json(&BackupEntry::from(&backup))))
@@ -150,7 +206,9 @@ pub(crate) async fn cancel(State(api): State<Api>) -> Result<Response, Problem> 
             ));
         }
     }
-    Ok(ok_response(json(&api.handle.status(&api.handle.snapshot()))))
+    Ok(ok_response(json(
+        &api.handle.status(&api.handle.snapshot()),
+    )))
 }
 
 async fn cancel_without_store(api: &Api) -> Result<Result<(), CancelRefused>, Stopped> {
@@ -159,7 +217,10 @@ async fn cancel_without_store(api: &Api) -> Result<Result<(), CancelRefused>, St
     };
 
     let (reply, result) = oneshot::channel();
-    queries.send(RecoveryQuery::Cancel(reply)).await.map_err(|_| Stopped)?;
+    queries
+        .send(RecoveryQuery::Cancel(reply))
+        .await
+        .map_err(|_| Stopped)?;
     result.await.map_err(|_| Stopped)
 }
 
@@ -184,17 +245,27 @@ pub(crate) async fn report(
     if let (None, Some(queries)) = (&instruction.task, &api.handle.operator.backup.launcher)
         && survivor::support(&api.handle) == Support::Ranked
     {
-        queries.send(RecoveryQuery::Launcher { launcher, reply }).await.map_err(|_| Stopped)?;
+        queries
+            .send(RecoveryQuery::Launcher { launcher, reply })
+            .await
+            .map_err(|_| Stopped)?;
         instruction.task = task.await.map_err(|_| Stopped)?;
     }
     Ok(ok_response(json(&instruction)))
 }
 
 /// Reads the restoration in a request, which must be the one that the launcher has been told to stage.
-async fn ordered_restoration(api: &Api, headers: &HeaderMap, body: Body) -> Result<Restoration, Problem> {
+async fn ordered_restoration(
+    api: &Api,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<Restoration, Problem> {
     let wanted: Restoration = read_json(headers, body, "this route is for `exec`").await?;
-    let is_ordered = link(api)?.state.borrow().instruction.task == Some(Task::Stage(wanted.clone()));
-    is_ordered.then_some(wanted).ok_or_else(|| Problem::conflict(&"this host is not restoring that copy"))
+    let is_ordered =
+        link(api)?.state.borrow().instruction.task == Some(Task::Stage(wanted.clone()));
+    is_ordered
+        .then_some(wanted)
+        .ok_or_else(|| Problem::conflict(&"this host is not restoring that copy"))
 }
 
 pub(crate) async fn login(
@@ -204,7 +275,10 @@ pub(crate) async fn login(
 ) -> Result<Response, Problem> {
     ordered_restoration(&api, &headers, body).await?;
     let login = match &link(&api)?.snapshots {
-        Some(snapshots) => snapshots.login().await.map_err(|why| Problem::conflict(&why))?,
+        Some(snapshots) => snapshots
+            .login()
+            .await
+            .map_err(|why| Problem::conflict(&why))?,
         None => Login::None,
     };
     Ok(ok_response(json(&login)))
@@ -217,32 +291,57 @@ pub(crate) async fn download(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let id = ordered_restoration(&api, &headers, body).await?.backup.unwrap_or_default();
+    let id = ordered_restoration(&api, &headers, body)
+        .await?
+        .backup
+        .unwrap_or_default();
     let link = link(&api)?;
-    let backup = link.find(&id).await.map_err(|error| Problem::conflict(&error))?;
-    let backup = backup.ok_or_else(|| Problem::conflict(&"that backup does not exist or is corrupt"))?;
-    let data = link.store.download(&backup).await.map_err(|error| Problem::conflict(&error))?;
+    let backup = link
+        .find(&id)
+        .await
+        .map_err(|error| Problem::conflict(&error))?;
+    let backup =
+        backup.ok_or_else(|| Problem::conflict(&"that backup does not exist or is corrupt"))?;
+    let data = link
+        .store
+        .download(&backup)
+        .await
+        .map_err(|error| Problem::conflict(&error))?;
     let data = futures_util::TryStreamExt::inspect_err(
         data,
         |error| tracing::warn!(%error, "cannot read the backup"),
     );
-    Ok(([(CONTENT_TYPE, "application/octet-stream")], Body::from_stream(data)).into_response())
+    Ok((
+        [(CONTENT_TYPE, "application/octet-stream")],
+        Body::from_stream(data),
+    )
+        .into_response())
 }
 
 fn link(api: &Api) -> Result<&BackupLink, Problem> {
     match &api.handle.operator.backup.link {
         Some(link) if link.snapshots.is_some() => Ok(link),
-        Some(_) => {
-            Err(Problem::conflict(&"backups need --server etcd, or the hooks `snapshot` and `restore`"))
-        }
-        None => {
-            Err(Problem::conflict(&"this agent takes no backups: use a server's agent that has --backup URL"))
-        }
+        Some(_) => Err(Problem::conflict(
+            &"backups need --server etcd, or the hooks `snapshot` and `restore`",
+        )),
+        None => Err(Problem::conflict(
+            &"this agent takes no backups: use a server's agent that has --backup URL",
+        )),
     }
 }
 
-async fn ask<T>(api: &Api, command: impl FnOnce(Responder<T>) -> BackupCommand) -> Result<T, Problem> {
+async fn ask<T>(
+    api: &Api,
+    command: impl FnOnce(Responder<T>) -> BackupCommand,
+) -> Result<T, Problem> {
     let (reply, answer) = oneshot::channel();
-    link(api)?.commands.send(command(reply)).await.map_err(|_| Stopped)?;
-    answer.await.map_err(|_| Stopped)?.map_err(|why| Problem::conflict(&why))
+    link(api)?
+        .commands
+        .send(command(reply))
+        .await
+        .map_err(|_| Stopped)?;
+    answer
+        .await
+        .map_err(|_| Stopped)?
+        .map_err(|why| Problem::conflict(&why))
 }

@@ -96,19 +96,27 @@ impl BackupLink {
     /// Returns how to store a backup, or the reason why this host must not.
     pub(crate) fn encoding(&self) -> Result<Encoding, String> {
         let state = self.state.borrow();
-        let why =
-            state.backup_error.as_deref().unwrap_or("this host lacks the store's key: set --backup-key-file");
+        let why = state
+            .backup_error
+            .as_deref()
+            .unwrap_or("this host lacks the store's key: set --backup-key-file");
         state.encoding.clone().ok_or_else(|| why.to_owned())
     }
 
     /// An import is restored at once and only by its id, so any key of this host will do.
     pub(crate) async fn import_encoding(&self) -> Result<Encoding, String> {
         let own = self.store.keys().ids().await?.into_iter().next();
-        self.encoding().or_else(|why| own.map(Encoding::Encrypted).ok_or(why))
+        self.encoding()
+            .or_else(|why| own.map(Encoding::Encrypted).ok_or(why))
     }
 
     /// Returns the intact backup with this id.
     pub(crate) async fn find(&self, id: &str) -> Result<Option<Backup>, StoreError> {
-        Ok(self.store.list().await?.into_iter().find(|backup| backup.id == id && !backup.is_corrupt))
+        Ok(self
+            .store
+            .list()
+            .await?
+            .into_iter()
+            .find(|backup| backup.id == id && !backup.is_corrupt))
     }
 }

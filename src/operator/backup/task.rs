@@ -72,21 +72,41 @@ impl BackupTask {
         is_copy: bool,
     ) -> (Option<Self>, mpsc::Receiver<PendingUpdate>) {
         let (updates, received) = mpsc::channel(1);
-        (if is_copy { None } else { Self::new(config, machine, updates) }, received)
+        (
+            if is_copy {
+                None
+            } else {
+                Self::new(config, machine, updates)
+            },
+            received,
+        )
     }
 
     /// Returns `None` without `--backup`, and for an observer. Otherwise holds `machine` back until the task has run.
-    fn new(config: &Config, machine: &mut Machine, updates: mpsc::Sender<PendingUpdate>) -> Option<Self> {
-        let url = config.draft.backup.url.as_ref().filter(|_| config.role == Role::Server)?;
+    fn new(
+        config: &Config,
+        machine: &mut Machine,
+        updates: mpsc::Sender<PendingUpdate>,
+    ) -> Option<Self> {
+        let url = config
+            .draft
+            .backup
+            .url
+            .as_ref()
+            .filter(|_| config.role == Role::Server)?;
         let own = &machine.gossip().own_metadata().endpoints;
-        let snapshots =
-            config.server.as_ref().and_then(|server| server.snapshots_at(own, &config.server_tls));
+        let snapshots = config
+            .server
+            .as_ref()
+            .and_then(|server| server.snapshots_at(own, &config.server_tls));
         let saved = cluster_record::read(&config.state_dir);
         let controller = Box::new(Controller::new(saved, rand::random(), now()));
         let (sender, commands) = mpsc::channel(MAX_QUEUED_COMMANDS);
         let store = BackupStore::open(url, &config.cluster).with_keys(config.draft.backup.keys());
         let link = BackupLink::new(store, snapshots, controller.state().clone(), sender);
-        machine.bootstrap().set_hold(Some(controller.initial_hold()), now());
+        machine
+            .bootstrap()
+            .set_hold(Some(controller.initial_hold()), now());
         machine.finish_input(now());
         Some(Self {
             link,
@@ -100,9 +120,14 @@ impl BackupTask {
 
     /// Runs for as long as the agent does.
     pub(crate) async fn run(mut self, handle: Handle, configuration: LiveConfig) {
-        let mut observer = Observer::new(configuration.now().config.clone(), self.link.snapshots.is_some());
-        let (mut providers, mut running) =
-            (Arc::new(Providers::new(&observer.config)), FuturesUnordered::new());
+        let mut observer = Observer::new(
+            configuration.now().config.clone(),
+            self.link.snapshots.is_some(),
+        );
+        let (mut providers, mut running) = (
+            Arc::new(Providers::new(&observer.config)),
+            FuturesUnordered::new(),
+        );
         let (mut event, mut launcher) = (None, None::<oneshot::Sender<_>>);
         let key_file = self.link.store.keys().clone();
         let (mut keys, mut key_reads) = (key_file.ids().await, reread(key_file));
@@ -113,18 +138,32 @@ impl BackupTask {
                 observer = Observer::new(config.clone(), self.link.snapshots.is_some());
             }
             let view = observer.view(&handle, &snapshot, &keys);
-            let gone = self.clients.restores.extract_if(.., |_, reply| reply.is_closed());
-            for event in event.take().into_iter().chain(gone.map(|(id, _)| Event::Withdrawn(id))) {
+            let gone = self
+                .clients
+                .restores
+                .extract_if(.., |_, reply| reply.is_closed());
+            for event in event
+                .take()
+                .into_iter()
+                .chain(gone.map(|(id, _)| Event::Withdrawn(id)))
+            {
                 self.controller.handle(event, &view);
             }
             let actions = self.controller.poll(&view);
-            self.link.state.send_replace(self.controller.state().clone());
+            self.link
+                .state
+                .send_replace(self.controller.state().clone());
             if let Some(reply) = launcher.take() {
-                reply.send(Ok(self.controller.state().instruction.clone())).ok();
+                reply
+                    .send(Ok(self.controller.state().instruction.clone()))
+                    .ok();
             }
             for action in actions {
-                let jobs =
-                    Jobs { link: self.link.clone(), config: config.clone(), providers: providers.clone() };
+                let jobs = Jobs {
+                    link: self.link.clone(),
+                    config: config.clone(),
+                    providers: providers.clone(),
+                };
                 running.extend(self.begin(action, jobs, &snapshot));
             }
             event = tokio::select! {
@@ -168,15 +207,21 @@ impl BackupTask {
     ) -> Option<BoxFuture<'static, Event>> {
         Some(match action {
             Action::ReadRecord => jobs.access_record(None).map(Event::Record).boxed(),
-            Action::WriteRecord(number, record) => {
-                jobs.access_record(Some((number, record))).map(Event::Record).boxed()
-            }
+            Action::WriteRecord(number, record) => jobs
+                .access_record(Some((number, record)))
+                .map(Event::Record)
+                .boxed(),
             Action::SaveRecord(record) => jobs.save_record(record).map(Event::Saved).boxed(),
             Action::Apply(update) => {
                 let event = self.events.next(self.controller.state(), snapshot);
                 let record = self.controller.state().record.as_ref();
-                let latest =
-                    record.and_then(|it| self.link.listing.borrow().latest(it.cluster_id).map(Into::into));
+                let latest = record.and_then(|it| {
+                    self.link
+                        .listing
+                        .borrow()
+                        .latest(it.cluster_id)
+                        .map(Into::into)
+                });
                 host_update::send(self.updates.clone(), update, latest, event)
                     .map(|(cluster, branch)| Event::Applied(cluster, branch))
                     .boxed()
@@ -184,9 +229,10 @@ impl BackupTask {
             Action::FindVolumes(instances) => {
                 async move { Event::Volumes(jobs.providers.volumes(&instances).await) }.boxed()
             }
-            Action::Survey(id, absent) => {
-                jobs.survey(absent, snapshot.clone()).map(move |it| Event::Surveyed(id, it)).boxed()
-            }
+            Action::Survey(id, absent) => jobs
+                .survey(absent, snapshot.clone())
+                .map(move |it| Event::Surveyed(id, it))
+                .boxed(),
             Action::Review { with_version } => jobs.review(with_version).boxed(),
             Action::BackUp(cluster_id, kind) => {
                 let clients = if kind == BackupKind::Requested {
@@ -194,12 +240,20 @@ impl BackupTask {
                 } else {
                     Vec::new()
                 };
-                jobs.back_up(cluster_id, kind, clients).map(Event::BackedUp).boxed()
+                jobs.back_up(cluster_id, kind, clients)
+                    .map(Event::BackedUp)
+                    .boxed()
             }
-            Action::Verify(id, backup) => jobs.verify(backup).map(move |it| Event::Verified(id, it)).boxed(),
+            Action::Verify(id, backup) => jobs
+                .verify(backup)
+                .map(move |it| Event::Verified(id, it))
+                .boxed(),
             Action::Import => jobs.import().map(Event::Imported).boxed(),
             Action::RefuseBackup(why) => {
-                self.clients.backups.drain(..).for_each(|reply| drop(reply.send(Err(why.clone()))));
+                self.clients
+                    .backups
+                    .drain(..)
+                    .for_each(|reply| drop(reply.send(Err(why.clone()))));
                 return None;
             }
             Action::Planned(id, plan) => {
@@ -223,18 +277,38 @@ fn reread(file: KeyFile) -> BoxStream<'static, Result<Vec<String>, String>> {
 }
 
 async fn next_change(handle: &Handle, seen: &Snapshot) {
-    let indexes =
-        |it: &Snapshot| (it.membership.index, it.founding.index, it.server.as_ref().map(|it| it.index));
+    let indexes = |it: &Snapshot| {
+        (
+            it.membership.index,
+            it.founding.index,
+            it.server.as_ref().map(|it| it.index),
+        )
+    };
     tokio::time::sleep(MIN_PAUSE).await;
-    tokio::time::timeout(TICK, handle.wait_for(|snapshot| indexes(snapshot) != indexes(seen))).await.ok();
+    tokio::time::timeout(
+        TICK,
+        handle.wait_for(|snapshot| indexes(snapshot) != indexes(seen)),
+    )
+    .await
+    .ok();
 }
 
 /// Keeps a stopping agent running for as long as a stopping `exec` may need it for a last backup.
 pub(crate) async fn outlast_launcher(link: Option<BackupLink>) {
-    let Some(link) = link.filter(|link| link.snapshots.is_some()) else { return };
+    let Some(link) = link.filter(|link| link.snapshots.is_some()) else {
+        return;
+    };
     tokio::time::sleep(SHUTDOWN_NOTICE).await;
     let mut state = link.state.subscribe();
-    tokio::time::timeout(SHUTDOWN_TIMEOUT, state.wait_for(|state| !state.is_shutting_down)).await.ok();
+    tokio::time::timeout(
+        SHUTDOWN_TIMEOUT,
+        state.wait_for(|state| !state.is_shutting_down),
+    )
+    .await
+    .ok();
     // `exec` ends an export that stalls.
-    state.wait_for(|state| !state.is_shutting_down || state.export.is_none()).await.ok();
+    state
+        .wait_for(|state| !state.is_shutting_down || state.export.is_none())
+        .await
+        .ok();
 }

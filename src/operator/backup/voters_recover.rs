@@ -40,10 +40,23 @@ pub(crate) async fn post(
     let request: RecoverRequest = read_json(&headers, body, RECOVER_BODY_HINT).await?;
     Box::pin(port_watch::refresh(&api.handle)).await;
     let snapshot = api.handle.snapshot();
-    let cluster_id = check_recoverable(&api, &snapshot, &request).map_err(|why| Problem::conflict(&why))?;
+    let cluster_id =
+        check_recoverable(&api, &snapshot, &request).map_err(|why| Problem::conflict(&why))?;
     if is_store_usable(&api, &snapshot) {
-        endpoint::plan(&api, Request { is_confirmed: true, ..Request::default() }).await?;
-    } else if !snapshot.founding.decision.group().is_some_and(|group| group.recovers) {
+        endpoint::plan(
+            &api,
+            Request {
+                is_confirmed: true,
+                ..Request::default()
+            },
+        )
+        .await?;
+    } else if !snapshot
+        .founding
+        .decision
+        .group()
+        .is_some_and(|group| group.recovers)
+    {
         api.handle.recover(cluster_id).await?;
     }
     current_voters_response(&api)
@@ -52,27 +65,61 @@ pub(crate) async fn post(
 /// Returns true if the store can arbitrate the recovery, which lets a majority that is only cut off cancel it. The local
 /// copy must take part in that comparison, and the operator must not have chosen it over a later history.
 fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
-    let tag = snapshot.myself().and_then(|me| ReservedTag::Recovery.of(&me.tags));
-    let own: HostReport = tag.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
+    let tag = snapshot
+        .myself()
+        .and_then(|me| ReservedTag::Recovery.of(&me.tags));
+    let own: HostReport = tag
+        .and_then(|it| serde_json::from_str(it).ok())
+        .unwrap_or_default();
     let is_compared = |link: &BackupLink| {
         let state = link.state.borrow();
-        state.can_restore && state.record.as_ref().is_some_and(|it| own.has_current_data(it))
+        state.can_restore
+            && state
+                .record
+                .as_ref()
+                .is_some_and(|it| own.has_current_data(it))
     };
-    api.handle.operator.backup.link.as_ref().is_some_and(is_compared)
+    api.handle
+        .operator
+        .backup
+        .link
+        .as_ref()
+        .is_some_and(is_compared)
         && own.can_prepare
         && own.server != ServerState::Unknown
         && own.error.is_none()
-        && api.shared.configuration.now().config.draft.recovery_obstacle().is_none()
-        && matches!(snapshot.myself().and_then(Position::of), Some(Position::Committed(_) | Position::Unread))
-        && !snapshot.founding.decision.group().is_some_and(|group| group.recovers)
+        && api
+            .shared
+            .configuration
+            .now()
+            .config
+            .draft
+            .recovery_obstacle()
+            .is_none()
+        && matches!(
+            snapshot.myself().and_then(Position::of),
+            Some(Position::Committed(_) | Position::Unread)
+        )
+        && !snapshot
+            .founding
+            .decision
+            .group()
+            .is_some_and(|group| group.recovers)
 }
 
 fn current_voters_response(api: &Api) -> Result<Response, Problem> {
-    Ok(ok_response(json(&build_voters_response(&api.handle, &api.handle.snapshot())?)))
+    Ok(ok_response(json(&build_voters_response(
+        &api.handle,
+        &api.handle.snapshot(),
+    )?)))
 }
 
 /// Checks that the request names the local server, which may be kept, and accepts the loss. Returns the cluster id.
-fn check_recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -> Result<ClusterId, String> {
+fn check_recoverable(
+    api: &Api,
+    snapshot: &Snapshot,
+    request: &RecoverRequest,
+) -> Result<ClusterId, String> {
     let me = snapshot.myself().ok_or("this agent is not ready: retry")?;
     if former_id::resolve_text(&snapshot.membership, &request.keep) != me.id.to_string()
         && request.keep != me.name.as_str()
@@ -83,11 +130,23 @@ fn check_recoverable(api: &Api, snapshot: &Snapshot, request: &RecoverRequest) -
         ));
     }
     // This comes first, because a learner keeps naming a leader that has failed.
-    snapshot.server.iter().try_for_each(|seen| check_not_learner(api, snapshot, seen))?;
-    let view = (&*snapshot.membership, &*snapshot.founding, &*snapshot.quorum);
+    snapshot
+        .server
+        .iter()
+        .try_for_each(|seen| check_not_learner(api, snapshot, seen))?;
+    let view = (
+        &*snapshot.membership,
+        &*snapshot.founding,
+        &*snapshot.quorum,
+    );
     let repair = api.handle.operator.repair.get();
-    survivors::choose(view, &repair.absent.unmanaged, survivor::support(&api.handle), Some(me.id))
-        .map_err(|refusal| describe_refusal(api, snapshot, refusal))?;
+    survivors::choose(
+        view,
+        &repair.absent.unmanaged,
+        survivor::support(&api.handle),
+        Some(me.id),
+    )
+    .map_err(|refusal| describe_refusal(api, snapshot, refusal))?;
     if let Some(cluster) = &snapshot.founding.cluster
         && request.i_will_lose_data
     {
@@ -139,12 +198,26 @@ fn describe_refusal(api: &Api, snapshot: &Snapshot, refusal: Refusal<'_>) -> Str
 }
 
 /// Fails with the manual steps if the local server is a learner of a kind that cannot become the only voter.
-fn check_not_learner(api: &Api, snapshot: &Snapshot, seen: &PolledServerStatus) -> Result<(), String> {
+fn check_not_learner(
+    api: &Api,
+    snapshot: &Snapshot,
+    seen: &PolledServerStatus,
+) -> Result<(), String> {
     let me = snapshot.about.id;
     let joins = matches!(&snapshot.founding.decision, Decision::Join(group) if !group.me.voter);
-    let is_learner = seen.members.iter().find(|it| it.id == Some(me)).map_or(joins, |it| !it.votes);
-    let restore = api.shared.driver.as_deref().and_then(|driver| driver.kind().properties().learner_restore);
-    let Some(restore) = restore.filter(|_| is_learner) else { return Ok(()) };
+    let is_learner = seen
+        .members
+        .iter()
+        .find(|it| it.id == Some(me))
+        .map_or(joins, |it| !it.votes);
+    let restore = api
+        .shared
+        .driver
+        .as_deref()
+        .and_then(|driver| driver.kind().properties().learner_restore);
+    let Some(restore) = restore.filter(|_| is_learner) else {
+        return Ok(());
+    };
     Err(format!(
         "this server is a learner, which cannot become the only voter: keep a voter instead. If every voter is lost \
          permanently, stop all servers. For this one, {restore}. Start it through `exec`, run `chronik-agent bootstrap \

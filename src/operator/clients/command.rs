@@ -36,17 +36,28 @@ pub(crate) struct ServersArgs {
 }
 
 pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
-    let format = if args.format == Some(MembersFormat::Json) { Format::Json } else { Format::Table };
+    let format = if args.format == Some(MembersFormat::Json) {
+        Format::Json
+    } else {
+        Format::Table
+    };
     let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let list: ServerList = client.parse(PATH, response)?;
         print(args, &list.servers, output)?;
         if list.stale {
-            writeln!(output.err, "this list may be outdated, because the servers' agents do not respond")?;
+            writeln!(
+                output.err,
+                "this list may be outdated, because the servers' agents do not respond"
+            )?;
         }
         if args.view.watch {
             writeln!(output.out)?;
         }
-        Ok(if list.servers.is_empty() { Outcome::NothingMatched } else { Outcome::Done })
+        Ok(if list.servers.is_empty() {
+            Outcome::NothingMatched
+        } else {
+            Outcome::Done
+        })
     };
     match args.view.run(PATH, format, output, show).await {
         Err(CliError::Client(error)) => Err(error.explain_missing_route("upgrade it").into()),
@@ -54,21 +65,40 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
     }
 }
 
-fn print(args: &ServersArgs, servers: &[UsableServer], output: &mut Output<'_>) -> Result<(), CliError> {
-    let lines = match args.format.or(output.terminal.then_some(MembersFormat::Table)) {
+fn print(
+    args: &ServersArgs,
+    servers: &[UsableServer],
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let lines = match args
+        .format
+        .or(output.terminal.then_some(MembersFormat::Table))
+    {
         Some(MembersFormat::Template) => {
             render_per_member(args.template.as_deref().unwrap_or_default(), servers)
                 .map_err(CliError::Template)?
         }
-        Some(MembersFormat::Json) | None => servers.iter().map(|server| row(server).join("\t")).collect(),
+        Some(MembersFormat::Json) | None => servers
+            .iter()
+            .map(|server| row(server).join("\t"))
+            .collect(),
         Some(_) if servers.is_empty() => vec!["No server is usable.".to_owned()],
         Some(format) => {
-            let columns = if format == MembersFormat::Wide { HEADING.len() } else { NARROW_COLUMNS };
+            let columns = if format == MembersFormat::Wide {
+                HEADING.len()
+            } else {
+                NARROW_COLUMNS
+            };
             let rows = std::iter::once(HEADING.map(str::to_owned)).chain(servers.iter().map(row));
-            return Ok(table::show(output, &rows.map(|row| row[..columns].to_vec()).collect::<Vec<_>>())?);
+            return Ok(table::show(
+                output,
+                &rows.map(|row| row[..columns].to_vec()).collect::<Vec<_>>(),
+            )?);
         }
     };
-    Ok(lines.iter().try_for_each(|line| writeln!(output.out, "{line}"))?)
+    Ok(lines
+        .iter()
+        .try_for_each(|line| writeln!(output.out, "{line}"))?)
 }
 
 fn row(server: &UsableServer) -> [String; 6] {
@@ -76,8 +106,18 @@ fn row(server: &UsableServer) -> [String; 6] {
         server.name.to_string(),
         server.ip.to_string(),
         if server.leader { "leader" } else { "voter" }.to_owned(),
-        join_or_dash(server.endpoints.iter().map(|(name, addr)| format!("{name}={addr}"))),
-        join_or_dash(server.tags.iter().map(|(key, value)| format!("{key}={value}"))),
+        join_or_dash(
+            server
+                .endpoints
+                .iter()
+                .map(|(name, addr)| format!("{name}={addr}")),
+        ),
+        join_or_dash(
+            server
+                .tags
+                .iter()
+                .map(|(key, value)| format!("{key}={value}")),
+        ),
         server.id.to_string(),
     ];
     cells.map(|cell| shown(&cell).into_owned())

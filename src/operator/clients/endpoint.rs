@@ -19,9 +19,16 @@ use crate::{
     server_list::{ServerList, ShownServers, UsableServer},
 };
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let (index, list) = wait_for_list(&api, &Query::parse(&uri, &[])?).await?;
-    let body = json(&Servers { index, list: Arc::unwrap_or_clone(list) });
+    let body = json(&Servers {
+        index,
+        list: Arc::unwrap_or_clone(list),
+    });
     Ok(IndexedResponse::with_content_etag(index, body).to_response(&headers))
 }
 
@@ -33,12 +40,15 @@ pub(crate) async fn prometheus(
     let query = Query::parse(&uri, &["endpoint", "port"])?;
     let endpoint = query.one("endpoint")?;
     let port = query.one("port")?.map(|text| {
-        let invalid = |_| Problem::bad_request(format!("`port={text}` is not a number from 1 to 65535"));
+        let invalid =
+            |_| Problem::bad_request(format!("`port={text}` is not a number from 1 to 65535"));
         text.parse::<NonZeroU16>().map_err(invalid)
     });
     let port = port.transpose()?;
     if endpoint.is_some() == port.is_some() {
-        return Err(Problem::bad_request("the query needs either `endpoint=NAME` or `port=NUMBER`"));
+        return Err(Problem::bad_request(
+            "the query needs either `endpoint=NAME` or `port=NUMBER`",
+        ));
     }
     let (index, list) = wait_for_list(&api, &query).await?;
     let target = |server: &UsableServer| match port {
@@ -46,10 +56,17 @@ pub(crate) async fn prometheus(
         None => server.endpoints.get(&endpoint?.parse().ok()?).cloned(),
     };
     let cluster = &api.handle.snapshot().about.cluster;
-    let groups: Vec<_> = list.servers.iter().filter_map(|it| Some(group(cluster, it, target(it)?))).collect();
+    let groups: Vec<_> = list
+        .servers
+        .iter()
+        .filter_map(|it| Some(group(cluster, it, target(it)?)))
+        .collect();
     if let (Some(endpoint), Some(server), []) = (endpoint, list.servers.first(), &groups[..]) {
         let known: Vec<_> = server.endpoints.keys().collect();
-        let detail = format!("no server has the endpoint `{endpoint}`; {} has {known:?}", server.name);
+        let detail = format!(
+            "no server has the endpoint `{endpoint}`; {} has {known:?}",
+            server.name
+        );
         return Err(Problem::bad_request(detail));
     }
     Ok(IndexedResponse::with_content_etag(index, json(&groups)).to_response(&headers))
@@ -57,9 +74,14 @@ pub(crate) async fn prometheus(
 
 async fn wait_for_list(api: &Api, query: &Query) -> Result<(u64, Arc<ServerList>), Problem> {
     let clients = &api.handle.operator.clients;
-    let snapshot = api.snapshot(query, |snapshot| clients.index_in(snapshot)).await?;
+    let snapshot = api
+        .snapshot(query, |snapshot| clients.index_in(snapshot))
+        .await?;
     let ShownServers { index, list } = clients.servers_in(&snapshot);
-    Ok((index, list.map_err(|why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?))
+    Ok((
+        index,
+        list.map_err(|why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?,
+    ))
 }
 
 fn group(cluster: &ClusterName, server: &UsableServer, target: String) -> TargetGroup {
@@ -72,7 +94,16 @@ fn group(cluster: &ClusterName, server: &UsableServer, target: String) -> Target
     ];
     let fields = fields.map(|(name, value)| (format!("__meta_chronik_{name}"), value));
     let tags = server.tags.iter().map(|(key, value)| {
-        (format!("__meta_chronik_tag_{}", key.as_str().replace(['-', '.'], "_")), value.clone())
+        (
+            format!(
+                "__meta_chronik_tag_{}",
+                key.as_str().replace(['-', '.'], "_")
+            ),
+            value.clone(),
+        )
     });
-    TargetGroup { targets: vec![target], labels: tags.chain(fields).collect() }
+    TargetGroup {
+        targets: vec![target],
+        labels: tags.chain(fields).collect(),
+    }
 }

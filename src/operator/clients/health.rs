@@ -21,19 +21,29 @@ use crate::{
 
 pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<String, Problem> {
     let [check] = Query::parse(&uri, &["for"])?.choices::<HealthCheck>("for")?[..] else {
-        return Err(Problem::bad_request("the query needs one condition, such as `for=vote`"));
+        return Err(Problem::bad_request(
+            "the query needs one condition, such as `for=vote`",
+        ));
     };
     let failed = |detail: &str| Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail);
     let snapshot = api.handle.snapshot();
     let report = to_api_server(&api.shared.last_report, &snapshot);
-    let evidence = HealthEvidence { report, ..health_evidence(&api.handle, &snapshot) };
+    let evidence = HealthEvidence {
+        report,
+        ..health_evidence(&api.handle, &snapshot)
+    };
     if evidence.voters.is_none() && api.shared.driver.is_some() {
         return Err(failed("the local server has not been polled yet"));
     }
     if check == HealthCheck::Vote && api.handle.operator.turns.turn().is_draining(now()) {
-        return Err(failed("the local server is about to go out of service for its maintenance turn"));
+        return Err(failed(
+            "the local server is about to go out of service for its maintenance turn",
+        ));
     }
-    evidence.check(check).map(|passed| format!("{passed}\n")).map_err(|problems| failed(&problems.join("; ")))
+    evidence
+        .check(check)
+        .map(|passed| format!("{passed}\n"))
+        .map_err(|problems| failed(&problems.join("; ")))
 }
 
 /// Returns the evidence for a health check, apart from the server's own report, which only the HTTP server has.

@@ -19,22 +19,36 @@ use crate::{
 /// its agent is alive.
 pub(super) fn is_discovery_only(snapshot: &Snapshot) -> bool {
     let cluster = snapshot.founding.cluster.as_ref();
-    let has_server = snapshot.server.is_some() || cluster.is_some_and(|cluster| cluster.established);
+    let has_server =
+        snapshot.server.is_some() || cluster.is_some_and(|cluster| cluster.established);
     if has_server || snapshot.is_searching() || snapshot.quorum.status == QuorumStatus::Conflict {
         return false;
     }
 
-    let hosts = || snapshot.membership.members.values().filter(|member| member.role == Role::Server);
+    let hosts = || {
+        snapshot
+            .membership
+            .members
+            .values()
+            .filter(|member| member.role == Role::Server)
+    };
     let awaits_bootstrap = cluster.is_none() && hosts().any(|member| member.expect.is_some());
     hosts().next().is_some() && !awaits_bootstrap && !hosts().any(shows_server)
 }
 
 pub(super) fn list(snapshot: &Snapshot) -> Arc<ServerList> {
-    let mut servers: Vec<_> =
-        snapshot.membership.active_servers().map(|agent| describe(agent, None)).collect();
+    let mut servers: Vec<_> = snapshot
+        .membership
+        .active_servers()
+        .map(|agent| describe(agent, None))
+        .collect();
     servers.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
 
-    Arc::new(ServerList { servers, leader: None, stale: snapshot.quorum.stale })
+    Arc::new(ServerList {
+        servers,
+        leader: None,
+        stale: snapshot.quorum.stale,
+    })
 }
 
 pub(super) fn describe(agent: &Member, leader: Option<NodeId>) -> UsableServer {
@@ -53,7 +67,12 @@ pub(super) fn describe(agent: &Member, leader: Option<NodeId>) -> UsableServer {
 }
 
 fn shows_server(member: &Member) -> bool {
-    let BootstrapSummary { attestation, server_up, established, .. } = member.founding;
+    let BootstrapSummary {
+        attestation,
+        server_up,
+        established,
+        ..
+    } = member.founding;
     attestation != Attestation::Silent
         || server_up.is_some()
         || established

@@ -28,8 +28,9 @@ impl ServerProbes {
         let mut before = std::mem::take(&mut self.by_agent);
         for agent in agents {
             let limit = CONNECT_TIMEOUT + 2 * agent.rtt.unwrap_or_default();
-            let task =
-                before.remove(&agent.id).or_else(|| Some(self.tasks.spawn(probe(address(agent)?, limit))));
+            let task = before
+                .remove(&agent.id)
+                .or_else(|| Some(self.tasks.spawn(probe(address(agent)?, limit))));
             self.by_agent.extend(task.map(|task| (agent.id, task)));
         }
         before.values().for_each(AbortHandle::abort);
@@ -37,7 +38,9 @@ impl ServerProbes {
 
     /// Returns true if this agent's server is being probed, and no probe has failed.
     pub(crate) fn is_listening(&self, agent: NodeId) -> bool {
-        self.by_agent.get(&agent).is_some_and(|task| !task.is_finished())
+        self.by_agent
+            .get(&agent)
+            .is_some_and(|task| !task.is_finished())
     }
 
     /// Waits until a task ends. Returns `None` if there is none.
@@ -48,13 +51,22 @@ impl ServerProbes {
 
 /// Returns the client port at the agent's own address. A driver without a `client` endpoint has that port first.
 fn address(agent: &Member) -> Option<SocketAddr> {
-    let (_, endpoint) = agent.endpoints.iter().min_by_key(|(name, _)| !name.as_str().ends_with("client"))?;
-    Some(SocketAddr::new(agent.addr.ip(), endpoint.rsplit_once(':')?.1.parse().ok()?))
+    let (_, endpoint) = agent
+        .endpoints
+        .iter()
+        .min_by_key(|(name, _)| !name.as_str().ends_with("client"))?;
+    Some(SocketAddr::new(
+        agent.addr.ip(),
+        endpoint.rsplit_once(':')?.1.parse().ok()?,
+    ))
 }
 
 async fn probe(addr: SocketAddr, limit: Duration) {
     let mut interval = Duration::ZERO;
-    while timeout(limit, TcpStream::connect(addr)).await.is_ok_and(|it| it.is_ok()) {
+    while timeout(limit, TcpStream::connect(addr))
+        .await
+        .is_ok_and(|it| it.is_ok())
+    {
         interval = MAX_INTERVAL.min(interval + INTERVAL_STEP);
         sleep(interval).await;
     }

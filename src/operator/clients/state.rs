@@ -16,7 +16,9 @@ pub(crate) struct Clients {
 
 impl Clients {
     pub(crate) fn new(changes: &Changes) -> Self {
-        Self { servers: Published::new(changes) }
+        Self {
+            servers: Published::new(changes),
+        }
     }
 
     pub(crate) fn servers(&self) -> Arc<ShownServers> {
@@ -26,7 +28,10 @@ impl Clients {
     /// Returns the list for clients. Without any server it may have thousands of entries, so it is built on request.
     pub(crate) fn servers_in(&self, snapshot: &Snapshot) -> ShownServers {
         if live_servers::is_discovery_only(snapshot) {
-            return ShownServers { index: self.index_in(snapshot), list: Ok(live_servers::list(snapshot)) };
+            return ShownServers {
+                index: self.index_in(snapshot),
+                list: Ok(live_servers::list(snapshot)),
+            };
         }
         ShownServers::clone(&self.servers())
     }

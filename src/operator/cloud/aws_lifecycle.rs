@@ -11,7 +11,9 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use chronik_core::membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind, ChangeTarget};
+use chronik_core::membership_rpc::{
+    ChangeOperation, ChangeResponse, ChangeResultKind, ChangeTarget,
+};
 use chronik_providers::{Ec2Lifecycle, TerminationNotice};
 use tokio::time::sleep;
 
@@ -41,9 +43,21 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
 
 /// Waits for a termination notice and handles it. Returns at once if the flag is not set.
 async fn watch_termination(handle: Handle, configuration: LiveConfig) {
-    let Some(hook) = configuration.now().config.draft.aws_hooks.termination.clone() else { return };
+    let Some(hook) = configuration
+        .now()
+        .config
+        .draft
+        .aws_hooks
+        .termination
+        .clone()
+    else {
+        return;
+    };
     let (instance, notice) = wait_for_notice().await;
-    tracing::info!(?notice, "this instance is about to be terminated; handing over the server's vote");
+    tracing::info!(
+        ?notice,
+        "this instance is about to be terminated; handing over the server's vote"
+    );
     let mut has_warned = false;
     loop {
         tokio::select! {
@@ -56,7 +70,11 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
             Err(_) if notice == TerminationNotice::SpotInterruption => break,
             // The hook starts only after the load balancers have drained the instance.
             Err(error) if !has_warned => {
-                tracing::warn!(hook, error, "cannot complete the lifecycle hook yet; retrying");
+                tracing::warn!(
+                    hook,
+                    error,
+                    "cannot complete the lifecycle hook yet; retrying"
+                );
                 has_warned = true;
             }
             Err(_) => {}
@@ -87,7 +105,10 @@ async fn wait_for_notice() -> (Ec2Lifecycle, TerminationNotice) {
             Ok((Some(notice), instance)) => return (instance, notice),
             Ok((None, instance)) => (cached, was_failing) = (Some(instance), false),
             Err(error) if !std::mem::replace(&mut was_failing, true) => {
-                tracing::warn!(error, "cannot read termination notices from the EC2 instance metadata");
+                tracing::warn!(
+                    error,
+                    "cannot read termination notices from the EC2 instance metadata"
+                );
             }
             Err(_) => {}
         }
@@ -96,7 +117,10 @@ async fn wait_for_notice() -> (Ec2Lifecycle, TerminationNotice) {
 }
 
 /// Records the time of a spot interruption, whose notice can also follow one from Auto Scaling.
-#[expect(clippy::disallowed_methods, reason = "the notice gives a wall-clock time")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the notice gives a wall-clock time"
+)]
 async fn watch_deadline(handle: &Handle, instance: &Ec2Lifecycle) -> Infallible {
     loop {
         if let Ok(Some(time)) = instance.spot_termination_time().await {
@@ -116,7 +140,10 @@ async fn remove_local_server(handle: &Handle, configuration: &LiveConfig) {
     let mut logged = String::new();
     while let Some(progress) = removal_step(handle, &configuration.now().config.clone()).await {
         if progress != logged {
-            tracing::info!(progress, "removing the local server before the instance is terminated");
+            tracing::info!(
+                progress,
+                "removing the local server before the instance is terminated"
+            );
             logged = progress;
         }
         sleep(STEP_INTERVAL).await;
@@ -128,12 +155,19 @@ async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
     config.server.as_ref()?;
     let me = handle.snapshot().about.id;
     let node = me.to_string();
-    let send =
-        |ticket| change_request::forward(handle, (ChangeOperation::Remove, ChangeTarget::new(&node)), ticket);
+    let send = |ticket| {
+        change_request::forward(
+            handle,
+            (ChangeOperation::Remove, ChangeTarget::new(&node)),
+            ticket,
+        )
+    };
     let response = match send(None).await {
-        Ok(ChangeResponse { verdict: ChangeResultKind::Plan, ticket: ticket @ Some(_), .. }) => {
-            send(ticket).await
-        }
+        Ok(ChangeResponse {
+            verdict: ChangeResultKind::Plan,
+            ticket: ticket @ Some(_),
+            ..
+        }) => send(ticket).await,
         other => other,
     };
     let snapshot = handle.snapshot();
@@ -141,14 +175,26 @@ async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
     let Ok(ChangeResponse { verdict, text, .. }) = response else {
         let founding = &snapshot.founding;
         // Without a leader, a spare may have the best copy that is left.
-        let has_data = founding.server.as_ref().is_some_and(|server| server.report.has_state);
-        let is_needed =
-            founding.cluster.as_ref().is_some_and(|it| it.established && (has_data || it.has_voter(me)));
-        return is_needed.then(|| "waiting for the leader's agent".to_owned()).or_else(unique_data);
+        let has_data = founding
+            .server
+            .as_ref()
+            .is_some_and(|server| server.report.has_state);
+        let is_needed = founding
+            .cluster
+            .as_ref()
+            .is_some_and(|it| it.established && (has_data || it.has_voter(me)));
+        return is_needed
+            .then(|| "waiting for the leader's agent".to_owned())
+            .or_else(unique_data);
     };
     if verdict == ChangeResultKind::Made {
         let written = removal_record::write(config);
-        handle.operator.repair.record_write(removal_record::SUBJECT, &written);
+        handle
+            .operator
+            .repair
+            .record_write(removal_record::SUBJECT, &written);
     }
-    (verdict != ChangeResultKind::Done).then_some(text).or_else(unique_data)
+    (verdict != ChangeResultKind::Done)
+        .then_some(text)
+        .or_else(unique_data)
 }

@@ -31,5 +31,8 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
     let replicas = replicas.map_err(|error| Problem::new(StatusCode::BAD_GATEWAY, error))?;
     let ordinal = pod_ordinal(config.node_name.as_str(), name);
     let scaled_down = replicas > 0 && ordinal.is_some_and(|ordinal| ordinal >= replicas);
-    Ok(ok_response(json(&StatefulSetStatus { replicas, scaled_down })))
+    Ok(ok_response(json(&StatefulSetStatus {
+        replicas,
+        scaled_down,
+    })))
 }

@@ -14,7 +14,9 @@ pub(crate) struct Cloud {
 
 impl Cloud {
     pub(crate) fn new(changes: &Changes) -> Self {
-        Self { state: Published::new(changes) }
+        Self {
+            state: Published::new(changes),
+        }
     }
 
     pub(crate) fn get(&self) -> Arc<CloudState> {

@@ -20,11 +20,15 @@ pub(crate) struct ReplicaReader {
 #[cfg(feature = "k8s")]
 impl ReplicaReader {
     pub(crate) fn new(name: &str) -> Self {
-        Self { statefulset: StatefulSet::new(name) }
+        Self {
+            statefulset: StatefulSet::new(name),
+        }
     }
 
     pub(crate) async fn read(&mut self) -> Result<u32, String> {
-        Box::pin(self.statefulset.replicas()).await.map_err(|error| error.message)
+        Box::pin(self.statefulset.replicas())
+            .await
+            .map_err(|error| error.message)
     }
 }
 
@@ -41,28 +45,49 @@ impl ReplicaReader {
 
 /// Passes on the replicas after each poll. While the API server cannot be reached, the last known value applies.
 pub(crate) async fn watch(name: Option<String>, publish: impl Fn(u32)) -> Infallible {
-    let Some(name) = name else { return std::future::pending().await };
+    let Some(name) = name else {
+        return std::future::pending().await;
+    };
     let (mut reader, mut previous) = (ReplicaReader::new(&name), None);
     loop {
         let result = reader.read().await;
         match &result {
             _ if previous.as_ref() == Some(&result) => {}
-            Ok(replicas) => tracing::info!(statefulset = name, replicas, "read the StatefulSet's replicas"),
-            Err(error) => tracing::warn!(statefulset = name, error, "cannot read the StatefulSet's replicas"),
+            Ok(replicas) => tracing::info!(
+                statefulset = name,
+                replicas,
+                "read the StatefulSet's replicas"
+            ),
+            Err(error) => tracing::warn!(
+                statefulset = name,
+                error,
+                "cannot read the StatefulSet's replicas"
+            ),
         }
         // Scaling to zero stops the cluster, and does not shrink it.
         if let Ok(replicas @ 1..) = result {
             publish(replicas);
         }
-        tokio::time::sleep(if result.is_ok() { POLL_INTERVAL } else { RETRY_INTERVAL }).await;
+        tokio::time::sleep(if result.is_ok() {
+            POLL_INTERVAL
+        } else {
+            RETRY_INTERVAL
+        })
+        .await;
         previous = Some(result);
     }
 }
 
 /// Returns the largest odd number of voters that the replicas allow, or `limit` (`--voters`) if that is lower.
-pub(crate) fn desired_voters(replicas: Option<u32>, limit: Option<VoterCount>) -> Option<VoterCount> {
+pub(crate) fn desired_voters(
+    replicas: Option<u32>,
+    limit: Option<VoterCount>,
+) -> Option<VoterCount> {
     let odd = replicas.and_then(|replicas| u16::try_from((replicas.checked_sub(1)? & !1) + 1).ok());
-    odd.and_then(|odd| VoterCount::try_from(odd).ok()).into_iter().chain(limit).min()
+    odd.and_then(|odd| VoterCount::try_from(odd).ok())
+        .into_iter()
+        .chain(limit)
+        .min()
 }
 
 #[cfg(test)]
@@ -71,10 +96,17 @@ mod tests {
 
     #[test]
     fn voters_are_the_largest_odd_number_within_the_replicas_and_the_limit() {
-        let desired =
-            |replicas, limit: u16| desired_voters(replicas, limit.try_into().ok()).map(VoterCount::get);
-        assert_eq!([1, 2, 3, 4, 5].map(|replicas| desired(Some(replicas), 0)), [1, 1, 3, 3, 5].map(Some));
-        assert_eq!([desired(Some(9), 5), desired(Some(3), 5), desired(None, 5)], [5, 3, 5].map(Some));
+        let desired = |replicas, limit: u16| {
+            desired_voters(replicas, limit.try_into().ok()).map(VoterCount::get)
+        };
+        assert_eq!(
+            [1, 2, 3, 4, 5].map(|replicas| desired(Some(replicas), 0)),
+            [1, 1, 3, 3, 5].map(Some)
+        );
+        assert_eq!(
+            [desired(Some(9), 5), desired(Some(3), 5), desired(None, 5)],
+            [5, 3, 5].map(Some)
+        );
         assert_eq!([desired(None, 0), desired(Some(0), 0)], [None, None]);
     }
 }

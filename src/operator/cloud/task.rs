@@ -4,9 +4,16 @@ use super::{statefulset, termination_watch};
 use crate::handle::{Handle, live_config::LiveConfig};
 
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
-    let replicas = statefulset::watch(configuration.now().config.draft.statefulset.clone(), |replicas| {
-        handle.operator.cloud.state.update(|state| state.replicas = Some(replicas));
-    });
+    let replicas = statefulset::watch(
+        configuration.now().config.draft.statefulset.clone(),
+        |replicas| {
+            handle
+                .operator
+                .cloud
+                .state
+                .update(|state| state.replicas = Some(replicas));
+        },
+    );
     #[cfg(feature = "aws")]
     let notices = super::aws_lifecycle::watch(handle.clone(), configuration.clone());
     #[cfg(not(feature = "aws"))]
@@ -15,5 +22,10 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let rollout = super::stuck_rollout::watch(handle.clone(), configuration.clone());
     #[cfg(not(feature = "k8s"))]
     let rollout = std::future::ready(());
-    tokio::join!(replicas, rollout, notices, termination_watch::watch(handle.clone(), configuration));
+    tokio::join!(
+        replicas,
+        rollout,
+        notices,
+        termination_watch::watch(handle.clone(), configuration)
+    );
 }

@@ -44,9 +44,15 @@ pub(crate) struct Terminations {
 
 impl Terminations {
     /// Returns the terminated members that have not returned since this was computed.
-    pub(crate) fn current<'a>(&self, membership: &'a Membership) -> impl Iterator<Item = &'a Member> {
+    pub(crate) fn current<'a>(
+        &self,
+        membership: &'a Membership,
+    ) -> impl Iterator<Item = &'a Member> {
         self.members.iter().filter_map(|(id, epoch)| {
-            membership.members.get(id).filter(|member| member.epoch == *epoch && !member.status.is_active())
+            membership
+                .members
+                .get(id)
+                .filter(|member| member.epoch == *epoch && !member.status.is_active())
         })
     }
 }
@@ -69,7 +75,10 @@ impl CloudMember {
             epoch: member.epoch,
             is_active: member.status.is_active(),
             instance: ReservedTag::Instance.of(&member.tags)?.to_owned(),
-            confirmations: ReservedTag::Terminated.of(&member.tags).unwrap_or_default().to_owned(),
+            confirmations: ReservedTag::Terminated
+                .of(&member.tags)
+                .unwrap_or_default()
+                .to_owned(),
         })
     }
 
@@ -81,10 +90,17 @@ impl CloudMember {
 /// Returns the members that are down, and whose instances a live member has found to be gone.
 pub(crate) fn terminated(members: &[CloudMember]) -> BTreeMap<NodeId, Epoch> {
     let live = members.iter().filter(|member| member.is_active);
-    let gone: BTreeSet<_> = live.flat_map(|member| member.confirmations.split(',')).collect();
-    let is_gone =
-        |member: &&CloudMember| !member.is_active && gone.contains(digest(&member.instance).as_str());
-    members.iter().filter(is_gone).map(|member| (member.id, member.epoch)).collect()
+    let gone: BTreeSet<_> = live
+        .flat_map(|member| member.confirmations.split(','))
+        .collect();
+    let is_gone = |member: &&CloudMember| {
+        !member.is_active && gone.contains(digest(&member.instance).as_str())
+    };
+    members
+        .iter()
+        .filter(is_gone)
+        .map(|member| (member.id, member.epoch))
+        .collect()
 }
 
 /// Shortens a text for a tag, such as an instance's name, which has over a hundred characters on Azure. Results are stored.
@@ -105,7 +121,11 @@ pub(crate) struct InstanceChecks {
 impl InstanceChecks {
     /// Returns the instances that the agent `me` should ask the cloud about now.
     pub(crate) fn due(&mut self, members: &[CloudMember], me: NodeId, now: Instant) -> Vec<String> {
-        let down: BTreeSet<_> = members.iter().filter(|it| !it.is_active).map(|it| &it.instance).collect();
+        let down: BTreeSet<_> = members
+            .iter()
+            .filter(|it| !it.is_active)
+            .map(|it| &it.instance)
+            .collect();
         self.gone
             .iter_mut()
             .filter(|(instance, _)| down.contains(instance))
@@ -114,17 +134,27 @@ impl InstanceChecks {
         let confirmed = terminated(members);
         let provider = provider_to_check(members, me);
         let in_doubt = members.iter().filter(|member| {
-            let is_confirmed = confirmed.contains_key(&member.id) || self.gone.contains_key(&member.instance);
+            let is_confirmed =
+                confirmed.contains_key(&member.id) || self.gone.contains_key(&member.instance);
             !member.is_active && !is_confirmed && Some(member.provider()) == provider
         });
         let times = |instance: &String| self.schedule.get(instance).copied().unwrap_or((now, now));
-        self.schedule = in_doubt.map(|member| (member.instance.clone(), times(&member.instance))).collect();
+        self.schedule = in_doubt
+            .map(|member| (member.instance.clone(), times(&member.instance)))
+            .collect();
         if self.not_before.is_some_and(|at| now < at) {
             return Vec::new();
         }
-        let mut due: Vec<_> = self.schedule.iter().filter(|(_, (_, at))| *at <= now).collect();
+        let mut due: Vec<_> = self
+            .schedule
+            .iter()
+            .filter(|(_, (_, at))| *at <= now)
+            .collect();
         due.sort_by_key(|(_, (_, at))| *at);
-        due.into_iter().take(MAX_INSTANCES).map(|(instance, _)| instance.clone()).collect()
+        due.into_iter()
+            .take(MAX_INSTANCES)
+            .map(|(instance, _)| instance.clone())
+            .collect()
     }
 
     /// Records the cloud's response about the instances in `asked`; `None` if the request failed. Returns those that
@@ -135,13 +165,25 @@ impl InstanceChecks {
         response: Option<&BTreeMap<String, Presence>>,
         now: Instant,
     ) -> Vec<String> {
-        self.not_before = Some(now + if response.is_some() { MIN_INTERVAL } else { RETRY_INTERVAL });
-        for (_, (since, next)) in self.schedule.iter_mut().filter(|(instance, _)| asked.contains(instance)) {
+        self.not_before = Some(
+            now + if response.is_some() {
+                MIN_INTERVAL
+            } else {
+                RETRY_INTERVAL
+            },
+        );
+        for (_, (since, next)) in self
+            .schedule
+            .iter_mut()
+            .filter(|(instance, _)| asked.contains(instance))
+        {
             *next = now + ((now - *since) / 10).min(MAX_INTERVAL);
         }
-        let is_gone = |instance: &String| response.and_then(|it| it.get(instance)) == Some(&Presence::Gone);
+        let is_gone =
+            |instance: &String| response.and_then(|it| it.get(instance)) == Some(&Presence::Gone);
         let gone: Vec<_> = asked.into_iter().filter(is_gone).collect();
-        self.gone.extend(gone.iter().map(|instance| (instance.clone(), now)));
+        self.gone
+            .extend(gone.iter().map(|instance| (instance.clone(), now)));
         gone
     }
 
@@ -154,8 +196,11 @@ impl InstanceChecks {
     pub(crate) fn confirmations(&self) -> Option<String> {
         let mut gone: Vec<_> = self.gone.iter().collect();
         gone.sort_by_key(|(_, seen)| std::cmp::Reverse(**seen));
-        let digests: BTreeSet<_> =
-            gone.iter().take(MAX_INSTANCES).map(|(instance, _)| digest(instance)).collect();
+        let digests: BTreeSet<_> = gone
+            .iter()
+            .take(MAX_INSTANCES)
+            .map(|(instance, _)| digest(instance))
+            .collect();
         (!digests.is_empty()).then(|| Vec::from_iter(digests).join(","))
     }
 }
@@ -165,7 +210,9 @@ impl InstanceChecks {
 fn provider_to_check(members: &[CloudMember], me: NodeId) -> Option<&str> {
     let provider = members.iter().find(|member| member.id == me)?.provider();
     let live = || members.iter().filter(|member| member.is_active);
-    let oldest = live().filter(|member| member.provider() == provider).min_by_key(|it| (it.epoch, it.id))?;
+    let oldest = live()
+        .filter(|member| member.provider() == provider)
+        .min_by_key(|it| (it.epoch, it.id))?;
     (oldest.id == me && live().count() > 1).then_some(provider)
 }
 
@@ -175,10 +222,19 @@ mod tests {
 
     pub(crate) fn member(number: u8, instance: &str, is_active: bool) -> CloudMember {
         let (id, epoch) = ([number + 1; 16].try_into().unwrap(), Epoch(number.into()));
-        CloudMember { id, epoch, is_active, instance: instance.to_owned(), confirmations: String::new() }
+        CloudMember {
+            id,
+            epoch,
+            is_active,
+            instance: instance.to_owned(),
+            confirmations: String::new(),
+        }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "only differences between instants matter"
+    )]
     pub(crate) fn start() -> Instant {
         Instant::now()
     }
@@ -205,17 +261,32 @@ mod tests {
         assert_eq!(requests(&members, 1, 35), [0, 10, 20, 30]);
         assert!(requests(&members, 1, 3600).len() < 50);
         assert!(requests(&members, 0, 35).is_empty() && requests(&members, 2, 35).is_empty());
-        assert!(requests(&members[2..], 0, 35).is_empty(), "the agent is isolated");
+        assert!(
+            requests(&members[2..], 0, 35).is_empty(),
+            "the agent is isolated"
+        );
     }
 
     #[test]
     fn confirmation_outlasts_the_member_briefly() {
-        let members = [member(0, "aws:a", true), member(1, "aws:b", true), member(2, "aws:c", false)];
+        let members = [
+            member(0, "aws:a", true),
+            member(1, "aws:b", true),
+            member(2, "aws:c", false),
+        ];
         let (mut checks, now, me) = (InstanceChecks::default(), start(), members[0].id);
         let due = checks.due(&members, me, now);
-        checks.record(due, Some(&[("aws:c".to_owned(), Presence::Gone)].into()), now);
+        checks.record(
+            due,
+            Some(&[("aws:c".to_owned(), Presence::Gone)].into()),
+            now,
+        );
         for (listed, seconds, is_published) in [(3, 600, true), (2, 659, true), (2, 660, false)] {
-            assert!(checks.due(&members[..listed], me, now + Duration::from_secs(seconds)).is_empty());
+            assert!(
+                checks
+                    .due(&members[..listed], me, now + Duration::from_secs(seconds))
+                    .is_empty()
+            );
             assert_eq!(checks.confirmations().is_some(), is_published);
         }
     }

@@ -35,14 +35,19 @@ struct OwnCloud {
 impl OwnCloud {
     /// Finds the instance that has one of this host's addresses in the providers' latest results. `unsupported` remembers the
     /// specs that cannot confirm terminations, so that their providers are not created again after every poll.
-    fn find(config: &Config, snapshot: &Snapshot, unsupported: &mut BTreeSet<String>) -> Option<Self> {
+    fn find(
+        config: &Config,
+        snapshot: &Snapshot,
+        unsupported: &mut BTreeSet<String>,
+    ) -> Option<Self> {
         let me = snapshot.about.advertised;
         config.retry_join.iter().find_map(|spec| {
             let reports = snapshot.discovery.providers.iter();
             let mut reports =
                 reports.filter(|it| !it.instances.is_empty() && !unsupported.contains(&it.spec));
             let report = reports.find(|it| it.spec == spec.to_string())?;
-            let instance = own_instance::find(&report.instances, me).filter(|it| !it.id.is_empty())?;
+            let instance =
+                own_instance::find(&report.instances, me).filter(|it| !it.id.is_empty())?;
             let provider = spec.connect(DEFAULT_GOSSIP_PORT).ok()?;
             if !provider.confirms_termination() {
                 unsupported.insert(report.spec.clone());
@@ -60,19 +65,35 @@ impl OwnCloud {
 
     /// Adopts the new id of an Azure machine that has moved to another resource group. Its last segment stays the same.
     fn follow_move(mut self, snapshot: &Snapshot) -> Self {
-        let reports = snapshot.discovery.providers.iter().filter(|report| report.spec == self.spec);
-        let mut own =
-            reports.filter_map(|report| own_instance::find(&report.instances, snapshot.about.advertised));
-        if let Some(instance) = own.find(|it| it.id.rsplit('/').next() == self.instance.rsplit('/').next()) {
+        let reports = snapshot
+            .discovery
+            .providers
+            .iter()
+            .filter(|report| report.spec == self.spec);
+        let mut own = reports
+            .filter_map(|report| own_instance::find(&report.instances, snapshot.about.advertised));
+        if let Some(instance) =
+            own.find(|it| it.id.rsplit('/').next() == self.instance.rsplit('/').next())
+        {
             self.instance = format!("{}:{}", self.name, instance.id);
         }
         self
     }
 
     async fn presence(&self, instances: &[String]) -> Result<BTreeMap<String, Presence>, String> {
-        let ids: Vec<_> = instances.iter().filter_map(|it| Some(it.split_once(':')?.1.to_owned())).collect();
-        let found = self.provider.presence(&ids).await.map_err(|error| error.message)?;
-        Ok(found.into_iter().map(|(id, presence)| (format!("{}:{id}", self.name), presence)).collect())
+        let ids: Vec<_> = instances
+            .iter()
+            .filter_map(|it| Some(it.split_once(':')?.1.to_owned()))
+            .collect();
+        let found = self
+            .provider
+            .presence(&ids)
+            .await
+            .map_err(|error| error.message)?;
+        Ok(found
+            .into_iter()
+            .map(|(id, presence)| (format!("{}:{id}", self.name), presence))
+            .collect())
     }
 }
 
@@ -84,38 +105,59 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         let snapshot = handle.snapshot();
         if std::mem::replace(&mut discovery_index, snapshot.discovery.index) != discovery_index {
             // A process never moves to another instance, so its identity outlasts a removed tag.
-            let is_configured =
-                |it: &OwnCloud| snapshot.discovery.providers.iter().any(|report| report.spec == it.spec);
+            let is_configured = |it: &OwnCloud| {
+                snapshot
+                    .discovery
+                    .providers
+                    .iter()
+                    .any(|report| report.spec == it.spec)
+            };
             cloud = cloud
                 .filter(is_configured)
                 .map(|cloud| cloud.follow_move(&snapshot))
-                .or_else(|| OwnCloud::find(&configuration.now().config, &snapshot, &mut unsupported));
+                .or_else(|| {
+                    OwnCloud::find(&configuration.now().config, &snapshot, &mut unsupported)
+                });
         }
-        let members: Vec<_> = snapshot.membership.members.values().filter_map(CloudMember::of).collect();
+        let members: Vec<_> = snapshot
+            .membership
+            .members
+            .values()
+            .filter_map(CloudMember::of)
+            .collect();
         let due = checks.due(&members, snapshot.about.id, now());
         // The waits below must not keep an old snapshot in memory.
         drop(snapshot);
         if let Some(cloud) = cloud.as_ref().filter(|_| !due.is_empty()) {
             let response = cloud.presence(&due).await;
             if let (Err(error), false) = (&response, was_failing) {
-                tracing::warn!(error, "cannot ask the cloud whether a member's instance is terminated");
+                tracing::warn!(
+                    error,
+                    "cannot ask the cloud whether a member's instance is terminated"
+                );
             }
             was_failing = response.is_err();
             for instance in checks.record(due, response.as_ref().ok(), now()) {
-                tracing::info!(instance, "the cloud confirms that the instance is terminated");
+                tracing::info!(
+                    instance,
+                    "the cloud confirms that the instance is terminated"
+                );
             }
         }
         let confirmations = checks.confirmations();
         let is_idle = checks.is_idle();
         let instance = cloud.as_ref().map(|cloud| cloud.instance.clone());
         let members = termination::terminated(&members);
-        handle
-            .operator
-            .cloud
-            .state
-            .update(|it| it.terminations = Terminations { instance, confirmations, members });
+        handle.operator.cloud.state.update(|it| {
+            it.terminations = Terminations {
+                instance,
+                confirmations,
+                members,
+            }
+        });
         tokio::time::sleep(INTERVAL).await;
-        let is_in_doubt = |member: &Member| !member.status.is_active() && CloudMember::of(member).is_some();
+        let is_in_doubt =
+            |member: &Member| !member.status.is_active() && CloudMember::of(member).is_some();
         let has_work = |snapshot: &Snapshot| {
             snapshot.discovery.index != discovery_index
                 || snapshot.membership.members.values().any(is_in_doubt)

@@ -101,7 +101,11 @@ pub(crate) async fn run(
 ) -> Result<Outcome, CliError> {
     if let Some(parent) = args.parent {
         let Err(error) = supervisor::exec_child(parent, &args.command);
-        return Err(ExecError::Start { command: args.command.swap_remove(0), error }.into());
+        return Err(ExecError::Start {
+            command: args.command.swap_remove(0),
+            error,
+        }
+        .into());
     }
     let result = Box::pin(launch(&args, output, interrupt)).await;
     if let Err(CliError::Exec(error)) = &result
@@ -128,7 +132,11 @@ async fn launch(
         Some(supervised) => Box::pin(supervisor::run(&command, supervised, &args.at, output)).await,
         None => Err(command.exec()),
     };
-    Err(ExecError::Start { command: command.get_program().to_owned(), error }.into())
+    Err(ExecError::Start {
+        command: command.get_program().to_owned(),
+        error,
+    }
+    .into())
 }
 
 async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End, CliError> {
@@ -138,14 +146,25 @@ async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End
         Some(dir) => Some(dir.clone()),
         None => configuration.data_dir(command)?,
     };
-    let dir = if condition.decides() { configuration.choose_data_dir(named, output)? } else { named };
+    let dir = if condition.decides() {
+        configuration.choose_data_dir(named, output)?
+    } else {
+        named
+    };
     if condition.decides() && dir.is_none() && configuration.has_built_in_template() {
         return Err(NO_DATA_DIR.into());
     }
-    let (client, waiting) = (&args.at.client()?, &mut WaitProgress::new(args.timeout, output));
+    let (client, waiting) = (
+        &args.at.client()?,
+        &mut WaitProgress::new(args.timeout, output),
+    );
     let end = match &dir {
         Some(dir) => {
-            let agent_timeout = if condition.decides() { args.agent_timeout } else { AgentTimeout::Never };
+            let agent_timeout = if condition.decides() {
+                args.agent_timeout
+            } else {
+                AgentTimeout::Never
+            };
             let launcher = Launcher {
                 client,
                 dir,
@@ -163,7 +182,9 @@ async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End
         None => start_without_data_dir(client, args, waiting).await,
     };
     match end {
-        Err(CliError::Client(error)) if error.is_transient() => Ok(End::Exit(waiting.report_timeout()?)),
+        Err(CliError::Client(error)) if error.is_transient() => {
+            Ok(End::Exit(waiting.report_timeout()?))
+        }
         end => end,
     }
 }
@@ -175,12 +196,17 @@ async fn start_without_data_dir(
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<End, CliError> {
     let (conditions, requester) = if args.what.decides() {
-        let info: api::Info = waiting.retry(async || client.get_json("/v1/info").await).await?;
+        let info: api::Info = waiting
+            .retry(async || client.get_json("/v1/info").await)
+            .await?;
         if info.config.server.is_some() {
             return Err(NO_DATA_DIR.into());
         }
         waiting.note("warning: no data directory is known, so a server that has lost its data may be initialised again; name it with --attest DIR");
-        (args.what.then_bootstrap().collect(), DecisionRequester::Server)
+        (
+            args.what.then_bootstrap().collect(),
+            DecisionRequester::Server,
+        )
     } else if let unmet @ Outcome::TimedOut = clone::wait(client, None, waiting).await? {
         return Ok(End::Exit(unmet));
     } else {
@@ -188,17 +214,34 @@ async fn start_without_data_dir(
     };
     let mut last = None;
     for condition in conditions {
-        match condition.wait(client, &requester, waiting.remaining(), waiting).await? {
+        match condition
+            .wait(client, &requester, waiting.remaining(), waiting)
+            .await?
+        {
             ConditionWaitResult::Met(response) => last = Some(response),
             unmet @ (ConditionWaitResult::TimedOut | ConditionWaitResult::Conflict(_)) => {
-                return Ok(End::Exit(outcome_if_unmet(&unmet, waiting)?.unwrap_or(Outcome::TimedOut)));
+                return Ok(End::Exit(
+                    outcome_if_unmet(&unmet, waiting)?.unwrap_or(Outcome::TimedOut),
+                ));
             }
         }
     }
     let decision: Decision = match last {
         Some(response) if args.what.decides() => client.parse(args.what.path(), &response)?,
-        _ => waiting.retry(async || client.get_json(BOOTSTRAP_PEEK_PATH).await).await?,
+        _ => {
+            waiting
+                .retry(async || client.get_json(BOOTSTRAP_PEEK_PATH).await)
+                .await?
+        }
     };
-    let prepared = decision.prepare(client, (&args.configuration, &args.command), &[], None, waiting).await?;
+    let prepared = decision
+        .prepare(
+            client,
+            (&args.configuration, &args.command),
+            &[],
+            None,
+            waiting,
+        )
+        .await?;
     Ok(End::Start(prepared.command, None))
 }

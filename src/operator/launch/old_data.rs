@@ -43,24 +43,39 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
     let snapshot = api.handle.snapshot();
     let verdict = check(&api, &snapshot).await?;
     Ok(ok_response(json(&OldDataVerdict {
-        server_id: snapshot.founding.server.as_ref().map(|server| server.report.server_id.to_string()),
+        server_id: snapshot
+            .founding
+            .server
+            .as_ref()
+            .map(|server| server.report.server_id.to_string()),
         may_move: verdict.is_ok(),
-        needs_operator: verdict.as_ref().is_err_and(|it| it.kind == ObstacleKind::Refused),
+        needs_operator: verdict
+            .as_ref()
+            .is_err_and(|it| it.kind == ObstacleKind::Refused),
         message: verdict.unwrap_or_else(|it| it.detail),
     })))
 }
 
 /// Returns the evidence that the old data may be moved aside now, or else the reason why it must stay.
-pub(crate) async fn check(api: &Api, snapshot: &Snapshot) -> Result<Result<String, Obstacle>, Stopped> {
-    Ok(match local(api, snapshot).check(&snapshot.founding, snapshot.about.id) {
-        Ok((data, cluster)) => {
-            let verdict = collect_evidence(api, snapshot, data, cluster).await?.check();
-            // The local state may have changed while the other agents were asked.
-            let latest = api.handle.snapshot();
-            local(api, &latest).check(&latest.founding, latest.about.id).and(verdict)
-        }
-        Err(why) => Err(why),
-    })
+pub(crate) async fn check(
+    api: &Api,
+    snapshot: &Snapshot,
+) -> Result<Result<String, Obstacle>, Stopped> {
+    Ok(
+        match local(api, snapshot).check(&snapshot.founding, snapshot.about.id) {
+            Ok((data, cluster)) => {
+                let verdict = collect_evidence(api, snapshot, data, cluster)
+                    .await?
+                    .check();
+                // The local state may have changed while the other agents were asked.
+                let latest = api.handle.snapshot();
+                local(api, &latest)
+                    .check(&latest.founding, latest.about.id)
+                    .and(verdict)
+            }
+            Err(why) => Err(why),
+        },
+    )
 }
 
 pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
@@ -68,7 +83,15 @@ pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
     let (config, driver) = (&*active.config, api.shared.driver.as_ref());
     // The reason for the removal may have arrived only with this check.
     let is_unrecorded = !removal_record::exists(config)
-        && api.handle.operator.repair.get().shared.history.keeps_out(snapshot.about.id) == Some(true);
+        && api
+            .handle
+            .operator
+            .repair
+            .get()
+            .shared
+            .history
+            .keeps_out(snapshot.about.id)
+            == Some(true);
     Local {
         lacks_driver: driver.is_none(),
         is_incompatible: api.handle.operator.launch.host().mismatch(now()).is_some(),
@@ -78,8 +101,12 @@ pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
         // A StatefulSet runs only the pods that it wants as members.
         is_kept_out: config.draft.statefulset.is_none()
             && (removal_record::is_in_effect(config) || is_unrecorded),
-        has_diverged: snapshot.myself().and_then(Position::of).is_some_and(Position::has_diverged),
-        may_be_running: api.handle.operator.repair.get().server_health.state != LocalServerState::Down,
+        has_diverged: snapshot
+            .myself()
+            .and_then(Position::of)
+            .is_some_and(Position::has_diverged),
+        may_be_running: api.handle.operator.repair.get().server_health.state
+            != LocalServerState::Down,
         is_unreadable: api.handle.operator.launch.host().is_data_unreadable(now()),
         has_log_index: driver.is_some_and(|it| it.kind().facts().data.is_some()),
     }
@@ -94,7 +121,8 @@ async fn collect_evidence(
     let is_peer = |member: &&Member| member.id != snapshot.about.id && cluster.has_voter(member.id);
     let peers: Vec<&Member> = snapshot.membership.active().filter(is_peer).collect();
     let ids: BTreeSet<NodeId> = peers.iter().map(|peer| peer.id).collect();
-    let leader = tokio::time::timeout(LEADER_TIMEOUT, ask_leader(api, &ids, snapshot.about.id)).await;
+    let leader =
+        tokio::time::timeout(LEADER_TIMEOUT, ask_leader(api, &ids, snapshot.about.id)).await;
     let reports = api.handle.survey_ways(ids).await?;
     let responses = Vec::from_iter(peers.into_iter().filter_map(|member| {
         let report = reports.get(&member.id)?;
@@ -118,7 +146,11 @@ async fn collect_evidence(
 /// if the quorum would survive. Returns that agent, and whether the server is still a member.
 async fn ask_leader(api: &Api, agents: &BTreeSet<NodeId>, me: NodeId) -> Option<(NodeId, bool)> {
     let ask = |agent: NodeId| async move {
-        let response = api.handle.wish(agent, (ChangeOperation::Remove, me.to_string()), None).await.ok()?;
+        let response = api
+            .handle
+            .wish(agent, (ChangeOperation::Remove, me.to_string()), None)
+            .await
+            .ok()?;
         match response.verdict {
             ChangeResultKind::Done => Some((agent, false)),
             ChangeResultKind::Plan => Some((agent, true)),

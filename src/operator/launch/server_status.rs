@@ -43,8 +43,14 @@ pub(crate) async fn put(
     body: Body,
 ) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
-    match api.handle.report_status(read_json(&headers, body, BODY_HINT).await?).await {
-        Err(HandleError::Refused(StatusRefused::Invalid(problem))) => Err(Problem::bad_request(problem)),
+    match api
+        .handle
+        .report_status(read_json(&headers, body, BODY_HINT).await?)
+        .await
+    {
+        Err(HandleError::Refused(StatusRefused::Invalid(problem))) => {
+            Err(Problem::bad_request(problem))
+        }
         step => Ok(ok_response(json(&ServerStatusResponse { step: step? }))),
     }
 }

@@ -19,7 +19,9 @@ pub(crate) struct Launch {
 
 impl Launch {
     pub(crate) fn new(changes: &Changes) -> Self {
-        Self { host: Published::new(changes) }
+        Self {
+            host: Published::new(changes),
+        }
     }
 
     pub(crate) fn host(&self) -> Arc<HostHistory> {
@@ -33,11 +35,13 @@ impl Launch {
     /// Stores the deadline of the first termination notice.
     #[cfg(feature = "aws")]
     pub(crate) fn record_termination_notice(&self, deadline: Instant) {
-        self.host.update(|host| host.deadline = host.deadline.or(Some(deadline)));
+        self.host
+            .update(|host| host.deadline = host.deadline.or(Some(deadline)));
     }
 
     pub(crate) fn record_leave_attempt(&self, obstacle: Option<String>, now: Instant) {
-        self.host.update(|host| host.leave_obstacle = obstacle.map(|why| (now, why)));
+        self.host
+            .update(|host| host.leave_obstacle = obstacle.map(|why| (now, why)));
     }
 
     /// Returns the reason why the local server is still a member, if this host is trying to leave permanently.

@@ -39,17 +39,31 @@ impl ChangeEvents {
         now: Instant,
     ) -> Vec<Event> {
         let id = |change: &ChangeRecord| (change.key(), change.unix_ms);
-        let before = self.known.replace(history.changes.iter().map(|it| (id(it), it.is_done)).collect());
+        let before = self.known.replace(
+            history
+                .changes
+                .iter()
+                .map(|it| (id(it), it.is_done))
+                .collect(),
+        );
         let events = history.done().filter_map(|change| {
-            let age_at_start = Duration::from_millis(started.unix_ms().saturating_sub(change.unix_ms));
+            let age_at_start =
+                Duration::from_millis(started.unix_ms().saturating_sub(change.unix_ms));
             let is_past = match before.as_ref().map(|known| known.get(&id(change))) {
                 None => true,
                 Some(None) => !age_at_start.is_zero(),
                 Some(Some(false)) => false,
                 Some(Some(true)) => return None,
             };
-            let at = started.instant.checked_sub(age_at_start).filter(|_| is_past).unwrap_or(now);
-            Some(Event { is_past, ..event(change, agents, at) })
+            let at = started
+                .instant
+                .checked_sub(age_at_start)
+                .filter(|_| is_past)
+                .unwrap_or(now);
+            Some(Event {
+                is_past,
+                ..event(change, agents, at)
+            })
         });
         self.recovery.take().into_iter().chain(events).collect()
     }
@@ -88,8 +102,17 @@ fn event(change: &ChangeRecord, agents: &Membership, at: Instant) -> Event {
     }
     let values = [("change", action), ("why", &why), ("cause", &change.cause)];
     let values = values.map(|(name, text)| (name, shown(text).into_owned()));
-    let event = Event::new(&notice::VOTERS_CHANGED, (at, at), vec![subject], None, &values);
-    Event { change: Some(change.clone()), ..event }
+    let event = Event::new(
+        &notice::VOTERS_CHANGED,
+        (at, at),
+        vec![subject],
+        None,
+        &values,
+    );
+    Event {
+        change: Some(change.clone()),
+        ..event
+    }
 }
 
 #[cfg(test)]
@@ -105,11 +128,24 @@ mod tests {
         let mut tracker = ChangeEvents::default();
         let mut past = |changes: &[ChangeRecord]| -> Vec<_> {
             let events = update(&mut tracker, changes).into_iter();
-            events.map(|event| (event.change.unwrap().sequence, event.is_past)).collect()
+            events
+                .map(|event| (event.change.unwrap().sequence, event.is_past))
+                .collect()
         };
         // The author of the first record has a clock that runs ahead.
-        let all = [removal(1, u64::MAX), removal(2, 0), removal(3, 0), removal(4, STARTED_MS + 1)];
-        let stored = [all[0].clone(), ChangeRecord { is_done: false, ..all[2].clone() }];
+        let all = [
+            removal(1, u64::MAX),
+            removal(2, 0),
+            removal(3, 0),
+            removal(4, STARTED_MS + 1),
+        ];
+        let stored = [
+            all[0].clone(),
+            ChangeRecord {
+                is_done: false,
+                ..all[2].clone()
+            },
+        ];
         assert_eq!(past(&stored), [(1, true)]);
         assert_eq!(past(&all), [(2, true), (3, false), (4, false)]);
         assert_eq!(past(&all), []);
@@ -117,7 +153,10 @@ mod tests {
 
     #[test]
     fn events_name_the_cause_or_the_requester_in_plain_text() {
-        let repair = ChangeRecord { replacement: Some("d".to_owned()), ..removal(1, 0) };
+        let repair = ChangeRecord {
+            replacement: Some("d".to_owned()),
+            ..removal(1, 0)
+        };
         let request = ChangeRecord {
             name: "{why}\n".to_owned(),
             requester: Some("a\u{1b}".to_owned()),
@@ -136,11 +175,28 @@ mod tests {
     }
 
     fn update(tracker: &mut ChangeEvents, changes: &[ChangeRecord]) -> Vec<Event> {
-        #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the test needs an arbitrary start time"
+        )]
         let instant = Instant::now();
-        let started = Clock { instant, wall: SystemTime::UNIX_EPOCH + Duration::from_millis(STARTED_MS) };
-        let history = History { changes: changes.to_vec(), ..History::default() };
-        tracker.update(&history, &Membership { index: 0, members: BTreeMap::new() }, started, instant)
+        let started = Clock {
+            instant,
+            wall: SystemTime::UNIX_EPOCH + Duration::from_millis(STARTED_MS),
+        };
+        let history = History {
+            changes: changes.to_vec(),
+            ..History::default()
+        };
+        tracker.update(
+            &history,
+            &Membership {
+                index: 0,
+                members: BTreeMap::new(),
+            },
+            started,
+            instant,
+        )
     }
 
     fn removal(sequence: u64, unix_ms: u64) -> ChangeRecord {

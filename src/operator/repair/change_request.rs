@@ -62,33 +62,57 @@ async fn send_to_leader(
 ) -> Result<ChangeResponse, ForwardError> {
     let snapshot = handle.snapshot();
     let send = async |agent: NodeId, ticket| {
-        let response =
-            timeout(LEADER_RESPONSE_TIMEOUT, handle.wish(agent, (operation, target.to_wire()), ticket));
+        let response = timeout(
+            LEADER_RESPONSE_TIMEOUT,
+            handle.wish(agent, (operation, target.to_wire()), ticket),
+        );
         let timed_out = |_| {
             let member = snapshot.membership.members.get(&agent);
-            ForwardError::TimedOut(member.map_or_else(|| agent.to_string(), |member| member.name.to_string()))
+            ForwardError::TimedOut(
+                member.map_or_else(|| agent.to_string(), |member| member.name.to_string()),
+            )
         };
-        response.await.map_err(timed_out)?.map_err(ForwardError::Stopped)
+        response
+            .await
+            .map_err(timed_out)?
+            .map_err(ForwardError::Stopped)
     };
     // A server that is waiting to join cannot name the leader, but the leader's agent sends its admission status.
-    let by_server = snapshot.server.as_ref().and_then(|server| server.leader.as_ref()?.id);
+    let by_server = snapshot
+        .server
+        .as_ref()
+        .and_then(|server| server.leader.as_ref()?.id);
     let leader = by_server.or(snapshot.founding.admits);
-    let is_working =
-        |id: &NodeId| snapshot.membership.members.get(id).is_some_and(|it| it.status.is_active());
+    let is_working = |id: &NodeId| {
+        snapshot
+            .membership
+            .members
+            .get(id)
+            .is_some_and(|it| it.status.is_active())
+    };
     if let Some(leader) = leader.filter(is_working) {
         return send(leader, ticket).await;
     }
     // If the leader has no agent, another voter's takes over. A stopped server cannot name the leader at all, and some
     // removals begin by stopping it.
-    let has_leader =
-        leader.is_some() || snapshot.server.as_ref().is_some_and(|server| server.leader.is_some());
+    let has_leader = leader.is_some()
+        || snapshot
+            .server
+            .as_ref()
+            .is_some_and(|server| server.leader.is_some());
     if has_leader || handle.operator.repair.get().server_health.state == LocalServerState::Down {
-        for voter in running_voters(&snapshot).into_iter().filter(|id| has_leader || *id != snapshot.about.id)
+        for voter in running_voters(&snapshot)
+            .into_iter()
+            .filter(|id| has_leader || *id != snapshot.about.id)
         {
             // Only a dry run shows who leads: any other agent would refuse the ticket as unknown.
             let plan = send(voter, None).await?;
             if plan.is_from_leader() {
-                return if ticket.is_some() { send(voter, ticket).await } else { Ok(plan) };
+                return if ticket.is_some() {
+                    send(voter, ticket).await
+                } else {
+                    Ok(plan)
+                };
             }
         }
     }
@@ -97,7 +121,19 @@ async fn send_to_leader(
 
 /// Returns the live agents of the voters whose servers are up.
 fn running_voters(snapshot: &Snapshot) -> Vec<NodeId> {
-    let is_voter = |id| snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.has_voter(id));
-    let running = snapshot.membership.active().filter(|agent| agent.founding.server_up == Some(true));
-    running.map(|agent| agent.id).filter(|id| is_voter(*id)).collect()
+    let is_voter = |id| {
+        snapshot
+            .founding
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.has_voter(id))
+    };
+    let running = snapshot
+        .membership
+        .active()
+        .filter(|agent| agent.founding.server_up == Some(true));
+    running
+        .map(|agent| agent.id)
+        .filter(|id| is_voter(*id))
+        .collect()
 }

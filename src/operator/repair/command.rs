@@ -11,7 +11,10 @@ use crate::{
     api::{
         self,
         status::ClusterStatus,
-        voters::{ChangeRequestBody, Member, RecoverRequest, VoterChangeResponse, VoterChangeStatus, Voters},
+        voters::{
+            ChangeRequestBody, Member, RecoverRequest, VoterChangeResponse, VoterChangeStatus,
+            Voters,
+        },
     },
     cli::{
         api_flags::ApiFlags,
@@ -126,7 +129,10 @@ async fn execute_change(
         Err(_) => args.node,
     };
     let i_will_lose_data = args.i_will_lose_data;
-    let mut request = VoterChangeSession { i_will_lose_data, ..VoterChangeSession::new(&client, verb, node) };
+    let mut request = VoterChangeSession {
+        i_will_lose_data,
+        ..VoterChangeSession::new(&client, verb, node)
+    };
     let mut message = String::new();
     // Set once the user has confirmed the plan.
     let mut has_begun = false;
@@ -143,9 +149,11 @@ async fn execute_change(
                 continue;
             }
             // Retry: a replacement server that has just started with an empty directory is discovered within seconds.
-            Err(ClientError::Refused { status: 409, detail, .. })
-                if request.operation == "replace" && now() < elected_by.min(until) =>
-            {
+            Err(ClientError::Refused {
+                status: 409,
+                detail,
+                ..
+            }) if request.operation == "replace" && now() < elected_by.min(until) => {
                 print_progress(format!("waiting: {detail}"), &mut message, output)?;
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
@@ -177,8 +185,7 @@ async fn execute_change(
         }
         if now() >= until {
             let timeout = humantime::format_duration(args.timeout);
-            let advice =
-                "any change already started continues: see `chronik-agent voters` or `chronik-agent status`";
+            let advice = "any change already started continues: see `chronik-agent voters` or `chronik-agent status`";
             writeln!(output.err, "timed out after {timeout}; {advice}")?;
             return Ok(Outcome::TimedOut);
         }
@@ -189,7 +196,11 @@ async fn execute_change(
 }
 
 /// Prints a progress line unless it repeats the previous one.
-fn print_progress(line: String, previous: &mut String, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print_progress(
+    line: String,
+    previous: &mut String,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
     if line != *previous {
         writeln!(output.err, "{line}")?;
         *previous = line;
@@ -198,11 +209,19 @@ fn print_progress(line: String, previous: &mut String, output: &mut Output<'_>) 
 }
 
 /// Prints a temporary error as the reason to wait. Propagates any other error.
-fn print_wait(error: ClientError, previous: &mut String, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print_wait(
+    error: ClientError,
+    previous: &mut String,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
     if !is_transient_error(&error) {
         return Err(error.into());
     }
-    let why = if let ClientError::Refused { detail, .. } = error { detail } else { error.to_string() };
+    let why = if let ClientError::Refused { detail, .. } = error {
+        detail
+    } else {
+        error.to_string()
+    };
     print_progress(format!("waiting: {why}"), previous, output)
 }
 
@@ -235,7 +254,11 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
         args.keep
     )?;
     let before = status(&client).await;
-    if before.iter().flat_map(|it| &it.problems).any(|it| it.code == "cluster_given_up") {
+    if before
+        .iter()
+        .flat_map(|it| &it.problems)
+        .any(|it| it.code == "cluster_given_up")
+    {
         writeln!(
             output.err,
             "Warning: this data is from before the last recovery. The later cluster stops, and its writes are not carried over."
@@ -245,16 +268,30 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
-    let request = RecoverRequest { keep: args.keep.clone(), i_will_lose_data: true };
-    match client.post_slow::<Voters>("/v1/voters/recover", &request).await {
+    let request = RecoverRequest {
+        keep: args.keep.clone(),
+        i_will_lose_data: true,
+    };
+    match client
+        .post_slow::<Voters>("/v1/voters/recover", &request)
+        .await
+    {
         Ok(voters) if recovery_method(&voters) == Some(Recovery::Running) => {}
         Ok(_) => writeln!(
             output.err,
             "unless `exec` restarts the server of {} by itself, stop it and start it through `chronik-agent exec` now",
             args.keep
         )?,
-        Err(ClientError::Refused { status: 503, detail, .. }) => {
-            writeln!(output.err, "{}; the recovery may begin once this is corrected", shown(&detail))?;
+        Err(ClientError::Refused {
+            status: 503,
+            detail,
+            ..
+        }) => {
+            writeln!(
+                output.err,
+                "{}; the recovery may begin once this is corrected",
+                shown(&detail)
+            )?;
             return Ok(Outcome::Failed);
         }
         Err(error) => return report_refusal(error, output),
@@ -276,8 +313,11 @@ async fn wait_for_recovery(
 ) -> Result<Outcome, CliError> {
     let (until, mut was_closed) = (now() + timeout, false);
     while now() < until {
-        let (voters, status): (Voters, _) = (client.get_json("/v1/voters").await?, status(client).await);
-        let is_new = status.as_ref().is_some_and(|it| it.cluster_id != old && it.writable == Some(true));
+        let (voters, status): (Voters, _) =
+            (client.get_json("/v1/voters").await?, status(client).await);
+        let is_new = status
+            .as_ref()
+            .is_some_and(|it| it.cluster_id != old && it.writable == Some(true));
         let store = status.and_then(|it| it.backup);
         if is_new || voters.leader.is_some() && voters.members.len() == 1 {
             if let Some(recovery) = store.and_then(|it| it.last_recovery).filter(|_| was_closed) {
@@ -286,7 +326,11 @@ async fn wait_for_recovery(
             writeln!(output.out, "done")?;
             return Ok(Outcome::Done);
         }
-        if was_closed && store.as_ref().is_some_and(|it| !it.recovering && it.recorded_cluster_id == old) {
+        if was_closed
+            && store
+                .as_ref()
+                .is_some_and(|it| !it.recovering && it.recorded_cluster_id == old)
+        {
             writeln!(
                 output.err,
                 "the recovery was cancelled: `chronik-agent status` shows whether the cluster has a leader"
@@ -318,13 +362,25 @@ struct VoterChangeSession<'a> {
 
 impl<'a> VoterChangeSession<'a> {
     fn new(client: &'a Client, operation: &'a str, node: String) -> Self {
-        Self { client, operation, node, i_will_lose_data: false, replacement: None, member: None }
+        Self {
+            client,
+            operation,
+            node,
+            i_will_lose_data: false,
+            replacement: None,
+            member: None,
+        }
     }
 
     async fn send(&self, ticket: Option<u64>) -> Result<VoterChangeResponse, ClientError> {
-        let request =
-            ChangeRequestBody { node: self.node.clone(), ticket, i_will_lose_data: self.i_will_lose_data };
-        self.client.post(&format!("/v1/voters/{}", self.operation), &request).await
+        let request = ChangeRequestBody {
+            node: self.node.clone(),
+            ticket,
+            i_will_lose_data: self.i_will_lose_data,
+        };
+        self.client
+            .post(&format!("/v1/voters/{}", self.operation), &request)
+            .await
     }
 
     /// Returns the member list, if the local server has a leader.
@@ -342,21 +398,34 @@ impl<'a> VoterChangeSession<'a> {
     async fn accept_plan(&mut self, replacement: Option<String>) {
         self.replacement = replacement;
         if self.operation == "remove" && self.member.is_none() {
-            let named = self.members().await.into_iter().flatten().find(|it| self.names(it));
+            let named = self
+                .members()
+                .await
+                .into_iter()
+                .flatten()
+                .find(|it| self.names(it));
             self.member = named.map(|it| it.member);
         }
     }
 
     /// Returns true if this is a removal whose member has left the list.
     async fn is_removed(&self) -> bool {
-        let Some(member) = &self.member else { return false };
-        self.members().await.is_some_and(|members| members.iter().all(|it| it.member != *member))
+        let Some(member) = &self.member else {
+            return false;
+        };
+        self.members()
+            .await
+            .is_some_and(|members| members.iter().all(|it| it.member != *member))
     }
 
     /// Continues a `voters replace` command after its request to remove the old voter timed out. If the member list
     /// shows that the voter was removed anyway, the next request adds the replacement server.
     async fn switch_to_add_if_removed(&mut self) {
-        if self.members().await.is_some_and(|members| !members.iter().any(|it| self.names(it))) {
+        if self
+            .members()
+            .await
+            .is_some_and(|members| !members.iter().any(|it| self.names(it)))
+        {
             self.switch_to_add(self.replacement.clone());
         }
     }
@@ -375,9 +444,9 @@ fn is_transient_error(error: &ClientError) -> bool {
     match error {
         ClientError::Refused { status, .. } => matches!(status, 409 | 503 | 504),
         ClientError::Silent { .. } => true,
-        ClientError::Unreachable { .. } | ClientError::Broken { .. } | ClientError::NotUnderstood { .. } => {
-            false
-        }
+        ClientError::Unreachable { .. }
+        | ClientError::Broken { .. }
+        | ClientError::NotUnderstood { .. } => false,
     }
 }
 
@@ -402,7 +471,11 @@ fn should_retry_plan(error: &ClientError, has_begun: bool, elected_by: Instant) 
 /// Prints a refusal from the leader's agent (HTTP 409) and returns a failed outcome. Propagates any other error.
 fn report_refusal(error: ClientError, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     match error {
-        ClientError::Refused { status: 409, detail, .. } => {
+        ClientError::Refused {
+            status: 409,
+            detail,
+            ..
+        } => {
             writeln!(output.err, "{detail}")?;
             Ok(Outcome::Failed)
         }
@@ -426,9 +499,15 @@ pub(crate) async fn remove_local_server(
     let (mut plan, mut message) = (String::new(), String::new());
     loop {
         match request.send(None).await {
-            Ok(VoterChangeResponse { verdict: VoterChangeStatus::Done, .. }) => return Ok(true),
             Ok(VoterChangeResponse {
-                verdict: VoterChangeStatus::Plan, ticket: Some(ticket), text, ..
+                verdict: VoterChangeStatus::Done,
+                ..
+            }) => return Ok(true),
+            Ok(VoterChangeResponse {
+                verdict: VoterChangeStatus::Plan,
+                ticket: Some(ticket),
+                text,
+                ..
             }) => {
                 print_progress(text, &mut plan, output)?;
                 // The next request shows the result of a successful step.
@@ -436,7 +515,9 @@ pub(crate) async fn remove_local_server(
                     print_wait(error, &mut message, output)?;
                 }
             }
-            Ok(response) => print_progress(format!("waiting: {}", response.text), &mut message, output)?,
+            Ok(response) => {
+                print_progress(format!("waiting: {}", response.text), &mut message, output)?
+            }
             Err(error) => print_wait(error, &mut message, output)?,
         }
         if now() >= until {

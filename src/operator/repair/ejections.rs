@@ -55,7 +55,10 @@ pub(crate) async fn announce(handle: Handle, state_dir: PathBuf) {
     }
     let repair = &handle.operator.repair;
     repair.state.update(|it| it.absent.is_ejecting = true);
-    systemd::ask_for_time("telling the other agents of the ejection", 2 * ANNOUNCEMENT_TIMEOUT);
+    systemd::ask_for_time(
+        "telling the other agents of the ejection",
+        2 * ANNOUNCEMENT_TIMEOUT,
+    );
 
     let deadline = now() + ANNOUNCEMENT_TIMEOUT;
     let mut unaware = unaware_hosts(&handle);
@@ -65,7 +68,10 @@ pub(crate) async fn announce(handle: Handle, state_dir: PathBuf) {
     }
 
     if !unaware.is_empty() {
-        tracing::warn!(hosts = unaware.join(", "), "not every agent has stored this host's ejection");
+        tracing::warn!(
+            hosts = unaware.join(", "),
+            "not every agent has stored this host's ejection"
+        );
     }
     let ejected = repair.get().absent.unmanaged.ejected.clone();
     save(&handle, &state_dir, ejected, Some(unaware)).await;
@@ -73,17 +79,33 @@ pub(crate) async fn announce(handle: Handle, state_dir: PathBuf) {
 
 fn unaware_hosts(handle: &Handle) -> Vec<String> {
     let snapshot = handle.snapshot();
-    let voters = snapshot.founding.cluster.as_ref().map_or(&[][..], |cluster| &cluster.voters);
+    let voters = snapshot
+        .founding
+        .cluster
+        .as_ref()
+        .map_or(&[][..], |cluster| &cluster.voters);
     let repair = handle.operator.repair.get();
-    repair.absent.unmanaged.ejected.unaware_hosts(snapshot.about.id, &snapshot.membership, voters)
+    repair
+        .absent
+        .unmanaged
+        .ejected
+        .unaware_hosts(snapshot.about.id, &snapshot.membership, voters)
 }
 
 /// Returns true if the file was written. A failure appears in the status.
-async fn save(handle: &Handle, state_dir: &Path, ejected: Ejected, unaware: Option<Vec<String>>) -> bool {
+async fn save(
+    handle: &Handle,
+    state_dir: &Path,
+    ejected: Ejected,
+    unaware: Option<Vec<String>>,
+) -> bool {
     let dir = state_dir.to_owned();
     let written = spawn_blocking(move || ejected_members::save(&dir, ejected, unaware)).await;
     let result = written.unwrap_or_else(|error| Err(error.into()));
 
-    handle.operator.repair.record_write("which members are ejected", &result);
+    handle
+        .operator
+        .repair
+        .record_write("which members are ejected", &result);
     result.is_ok()
 }

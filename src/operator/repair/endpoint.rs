@@ -47,19 +47,37 @@ fn index(snapshot: &Snapshot) -> u64 {
     snapshot.about.index_base() + snapshot.server.as_ref().map_or(0, |server| server.index)
 }
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
     let snapshot = api.snapshot(&query, index).await?;
     let voters = build_voters_response(&api.handle, &snapshot)?;
     let response = IndexedResponse::new(&snapshot, index(&snapshot), json(&voters));
-    let unindexed = (voters.data_lost.len(), &voters.versions, &voters.cluster_version);
+    let unindexed = (
+        voters.data_lost.len(),
+        &voters.versions,
+        &voters.cluster_version,
+    );
     let digest = BuildHasherDefault::<DefaultHasher>::new().hash_one(unindexed);
-    Ok(response.with_etag_suffix(&digest.to_string()).to_response(&headers))
+    Ok(response
+        .with_etag_suffix(&digest.to_string())
+        .to_response(&headers))
 }
 
-pub(crate) async fn add(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
-    forward_change_request(&api, ChangeOperation::Add, read_json(&headers, body, CHANGE_BODY_HINT).await?)
-        .await
+pub(crate) async fn add(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    forward_change_request(
+        &api,
+        ChangeOperation::Add,
+        read_json(&headers, body, CHANGE_BODY_HINT).await?,
+    )
+    .await
 }
 
 pub(crate) async fn remove(
@@ -67,8 +85,12 @@ pub(crate) async fn remove(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    forward_change_request(&api, ChangeOperation::Remove, read_json(&headers, body, CHANGE_BODY_HINT).await?)
-        .await
+    forward_change_request(
+        &api,
+        ChangeOperation::Remove,
+        read_json(&headers, body, CHANGE_BODY_HINT).await?,
+    )
+    .await
 }
 
 pub(crate) async fn replace(
@@ -76,16 +98,24 @@ pub(crate) async fn replace(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    forward_change_request(&api, ChangeOperation::Replace, read_json(&headers, body, CHANGE_BODY_HINT).await?)
-        .await
+    forward_change_request(
+        &api,
+        ChangeOperation::Replace,
+        read_json(&headers, body, CHANGE_BODY_HINT).await?,
+    )
+    .await
 }
 
 /// Returns an explanation if the agent cannot tell whether the local server is up: either the last poll's error, or
 /// that there has been no poll yet. Otherwise returns `None`.
 pub(crate) fn describe_unknown_state(api: &Api, seen: &PolledServerStatus) -> Option<String> {
-    let is_unknown = api.handle.operator.repair.get().server_health.state == LocalServerState::Unknown;
+    let is_unknown =
+        api.handle.operator.repair.get().server_health.state == LocalServerState::Unknown;
     is_unknown.then(|| {
-        seen.troubles.first().map_or("the server has not been polled yet; retry", String::as_str).to_owned()
+        seen.troubles
+            .first()
+            .map_or("the server has not been polled yet; retry", String::as_str)
+            .to_owned()
     })
 }
 
@@ -97,21 +127,33 @@ async fn forward_change_request(
 ) -> Result<Response, Problem> {
     let snapshot = api.handle.snapshot();
     if let Some(cluster) = serverless::cluster(&snapshot) {
-        let response = serverless::change(&api.handle, (&snapshot, cluster), operation, &request).await?;
+        let response =
+            serverless::change(&api.handle, (&snapshot, cluster), operation, &request).await?;
         return Ok(ok_response(json(&response)));
     }
 
     let seen = require_server_status(&snapshot)?;
     let node = former_id::resolve_text(&snapshot.membership, &request.node);
-    let target = ChangeTarget { node: &node, accepts_data_loss: request.i_will_lose_data };
+    let target = ChangeTarget {
+        node: &node,
+        accepts_data_loss: request.i_will_lose_data,
+    };
     let removes_local_server = target.is_departure(operation, snapshot.about.id);
     let response = change_request::forward(&api.handle, (operation, target), request.ticket).await;
-    let ChangeResponse { verdict, text, ticket, newcomer: joiner, .. } =
-        response.map_err(|error| describe_forward_error(api, seen, error))?;
+    let ChangeResponse {
+        verdict,
+        text,
+        ticket,
+        newcomer: joiner,
+        ..
+    } = response.map_err(|error| describe_forward_error(api, seen, error))?;
     // After `leave --for-good`, the agent may stop before it sees the new voter list.
     if removes_local_server && verdict == ChangeResultKind::Made {
         let written = removal_record::write(&api.shared.configuration.now().config);
-        api.handle.operator.repair.record_write(removal_record::SUBJECT, &written);
+        api.handle
+            .operator
+            .repair
+            .record_write(removal_record::SUBJECT, &written);
     }
     let verdict = match verdict {
         ChangeResultKind::Done => VoterChangeStatus::Done,
@@ -120,11 +162,19 @@ async fn forward_change_request(
         ChangeResultKind::Waits => VoterChangeStatus::Waits,
         ChangeResultKind::Refused => return Err(Problem::conflict(&text)),
     };
-    Ok(ok_response(json(&VoterChangeResponse { verdict, text, ticket, newcomer: joiner })))
+    Ok(ok_response(json(&VoterChangeResponse {
+        verdict,
+        text,
+        ticket,
+        newcomer: joiner,
+    })))
 }
 
 fn require_server_status(snapshot: &Snapshot) -> Result<&PolledServerStatus, Problem> {
-    if snapshot.myself().is_some_and(|me| me.role == Role::Observer) {
+    if snapshot
+        .myself()
+        .is_some_and(|me| me.role == Role::Observer)
+    {
         return Err(Problem::conflict(
             &"this agent is an observer, and only the servers' agents manage voters: see `chronik-agent servers`",
         ));
@@ -159,10 +209,16 @@ fn describe_forward_error(api: &Api, seen: &PolledServerStatus, error: ForwardEr
     }
 }
 
-pub(crate) fn build_voters_response(handle: &Handle, snapshot: &Snapshot) -> Result<VotersResponse, Problem> {
+pub(crate) fn build_voters_response(
+    handle: &Handle,
+    snapshot: &Snapshot,
+) -> Result<VotersResponse, Problem> {
     let seen = require_server_status(snapshot)?;
     // Other agents may have reported a newer voter list than the local server has applied. If so, count its voters too.
-    let is_newer = |cluster: &&Cluster| seen.applied.is_some_and(|applied| cluster.config_index > applied);
+    let is_newer = |cluster: &&Cluster| {
+        seen.applied
+            .is_some_and(|applied| cluster.config_index > applied)
+    };
     let newer = snapshot.founding.cluster.as_ref().filter(is_newer);
     let has_vote = |id| newer.is_some_and(|cluster| cluster.has_voter(id));
     let members = seen.members.iter().map(|member| Member {
@@ -187,16 +243,34 @@ pub(crate) fn build_voters_response(handle: &Handle, snapshot: &Snapshot) -> Res
         members: members.collect(),
         waits: waits.collect(),
     };
-    let ServerHealth { state, unknown, replication_pending, .. } =
-        handle.operator.repair.get().server_health.clone();
-    let data_lost =
-        handle.status(snapshot).problems.into_iter().filter(|problem| problem.code == "data_lost");
-    let verdict = handle.operator.repair.get().verdict.current.clone().map(|(verdict, _)| verdict);
+    let ServerHealth {
+        state,
+        unknown,
+        replication_pending,
+        ..
+    } = handle.operator.repair.get().server_health.clone();
+    let data_lost = handle
+        .status(snapshot)
+        .problems
+        .into_iter()
+        .filter(|problem| problem.code == "data_lost");
+    let verdict = handle
+        .operator
+        .repair
+        .get()
+        .verdict
+        .current
+        .clone()
+        .map(|(verdict, _)| verdict);
     let judged = verdict.iter().flat_map(|it| &it.members);
     Ok(VotersResponse {
-        versions: judged.filter_map(|it| Some((it.name.clone(), it.version.clone()?))).collect(),
+        versions: judged
+            .filter_map(|it| Some((it.name.clone(), it.version.clone()?)))
+            .collect(),
         cluster_version: verdict.and_then(|it| Some(it.cluster_version?.to_string())),
-        data_lost: data_lost.filter_map(|problem| problem.node.zip(problem.fix)).collect(),
+        data_lost: data_lost
+            .filter_map(|problem| problem.node.zip(problem.fix))
+            .collect(),
         voters,
         state: Some(state),
         troubles: seen.troubles.clone(),

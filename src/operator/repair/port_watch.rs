@@ -19,8 +19,9 @@ pub(crate) async fn watch(handle: Handle) -> Infallible {
 
         // An agent that knows its cluster has nothing to do until the event loop names some addresses.
         if handle.snapshot().founding.cluster.is_some() {
-            let has_work = changes
-                .wait_for(|it| !it.absent.addresses.is_empty() || !it.absent.unmanaged.listening.is_empty());
+            let has_work = changes.wait_for(|it| {
+                !it.absent.addresses.is_empty() || !it.absent.unmanaged.listening.is_empty()
+            });
             drop(has_work.await);
         }
     }
@@ -37,12 +38,21 @@ pub(crate) async fn refresh(handle: &Handle) {
             listening.insert(address);
         }
     }
-    handle.operator.repair.state.update(|it| it.absent.unmanaged.listening = listening);
+    handle
+        .operator
+        .repair
+        .state
+        .update(|it| it.absent.unmanaged.listening = listening);
 }
 
 fn addresses(handle: &Handle) -> BTreeSet<String> {
     let repair = handle.operator.repair.get();
-    let store = handle.operator.backup.link.as_ref().filter(|link| link.snapshots.is_some());
+    let store = handle
+        .operator
+        .backup
+        .link
+        .as_ref()
+        .filter(|link| link.snapshots.is_some());
     if repair.copy.support == Support::None && store.is_none() {
         return BTreeSet::new();
     }
@@ -50,9 +60,17 @@ fn addresses(handle: &Handle) -> BTreeSet<String> {
         return repair.absent.addresses.clone();
     }
 
-    let is_recorded =
-        store.is_some_and(|link| link.state().record.as_ref().is_some_and(|it| !it.members.is_empty()));
-    if is_recorded { seed_addresses(handle) } else { BTreeSet::new() }
+    let is_recorded = store.is_some_and(|link| {
+        link.state()
+            .record
+            .as_ref()
+            .is_some_and(|it| !it.members.is_empty())
+    });
+    if is_recorded {
+        seed_addresses(handle)
+    } else {
+        BTreeSet::new()
+    }
 }
 
 /// Returns the local server's peer port on each seed that has no live agent. The store's record lists no addresses.
@@ -61,14 +79,27 @@ fn seed_addresses(handle: &Handle) -> BTreeSet<String> {
     let Some(endpoints) = snapshot.myself().map(|me| &me.endpoints) else {
         return BTreeSet::new();
     };
-    let peer = endpoints.iter().find(|(name, _)| name.as_str().contains("peer"));
+    let peer = endpoints
+        .iter()
+        .find(|(name, _)| name.as_str().contains("peer"));
     let address = peer.or(endpoints.iter().next()).map(|(_, address)| address);
     let Some(port) = address.and_then(|it| it.rsplit_once(':')?.1.parse::<u16>().ok()) else {
         return BTreeSet::new();
     };
 
-    let managed: BTreeSet<_> = snapshot.membership.active().map(|member| member.addr.ip()).collect();
-    let seeds = snapshot.discovery.providers.iter().flat_map(|report| &report.addrs);
+    let managed: BTreeSet<_> = snapshot
+        .membership
+        .active()
+        .map(|member| member.addr.ip())
+        .collect();
+    let seeds = snapshot
+        .discovery
+        .providers
+        .iter()
+        .flat_map(|report| &report.addrs);
     let unmanaged = seeds.filter(|seed| !managed.contains(&seed.ip()));
-    unmanaged.take(MAX_SEEDS).map(|seed| SocketAddr::new(seed.ip(), port).to_string()).collect()
+    unmanaged
+        .take(MAX_SEEDS)
+        .map(|seed| SocketAddr::new(seed.ip(), port).to_string())
+        .collect()
 }

@@ -35,7 +35,8 @@ struct Plan {
 /// Returns the cluster, if its voters are the agents' own affair.
 pub(super) fn cluster(snapshot: &Snapshot) -> Option<&Cluster> {
     let cluster = snapshot.founding.cluster.as_ref()?;
-    (snapshot.server.is_none() && succession::is_serverless(cluster, &snapshot.membership)).then_some(cluster)
+    (snapshot.server.is_none() && succession::is_serverless(cluster, &snapshot.membership))
+        .then_some(cluster)
 }
 
 /// Returns the plan for a request, or carries it out if the request has the plan's ticket.
@@ -55,7 +56,12 @@ pub(super) async fn change(
             ));
         }
     };
-    let Some(plan) = plan else { return Ok(response(VoterChangeStatus::Done, format!("{node} is a voter"))) };
+    let Some(plan) = plan else {
+        return Ok(response(
+            VoterChangeStatus::Done,
+            format!("{node} is a voter"),
+        ));
+    };
 
     if !snapshot.quorum.has_quorum() {
         return Err(Problem::conflict(
@@ -80,17 +86,35 @@ pub(super) async fn change(
             })
         }
         Some(given) if given == ticket => execute(handle, plan).await,
-        Some(_) => Err(Problem::conflict(&"the voters have changed since that plan: request a new one")),
+        Some(_) => Err(Problem::conflict(
+            &"the voters have changed since that plan: request a new one",
+        )),
     }
 }
 
 async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Problem> {
-    let Plan { successor, predecessor, text } = plan;
-    let request = SuccessionRequest { successor, predecessor, until: now() + AGREEMENT_TIMEOUT };
-    handle.channels.succession_request.send_replace(Some(request));
+    let Plan {
+        successor,
+        predecessor,
+        text,
+    } = plan;
+    let request = SuccessionRequest {
+        successor,
+        predecessor,
+        until: now() + AGREEMENT_TIMEOUT,
+    };
+    handle
+        .channels
+        .succession_request
+        .send_replace(Some(request));
 
-    let is_voter =
-        |snapshot: &Snapshot, id| snapshot.founding.cluster.as_ref().is_some_and(|it| it.has_voter(id));
+    let is_voter = |snapshot: &Snapshot, id| {
+        snapshot
+            .founding
+            .cluster
+            .as_ref()
+            .is_some_and(|it| it.has_voter(id))
+    };
     let is_complete = |snapshot: &Snapshot| {
         is_voter(snapshot, successor) && predecessor.is_none_or(|id| !is_voter(snapshot, id))
     };
@@ -99,28 +123,38 @@ async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Pro
     }
 
     let snapshot = handle.snapshot();
-    let has_begun = predecessor.map_or(is_voter(&snapshot, successor), |id| !is_voter(&snapshot, id));
+    let has_begun = predecessor.map_or(is_voter(&snapshot, successor), |id| {
+        !is_voter(&snapshot, id)
+    });
     if !has_begun {
-        let text =
-            "the voters have not agreed yet; each must see the same members, and run release 0.6.0 or later";
+        let text = "the voters have not agreed yet; each must see the same members, and run release 0.6.0 or later";
         return Ok(response(VoterChangeStatus::Waits, text.to_owned()));
     }
 
     let newcomer = predecessor.map(|_| successor.to_string());
     Ok(VoterChangeResponse {
         newcomer,
-        ..response(VoterChangeStatus::Made, format!("the voters agreed to {text}"))
+        ..response(
+            VoterChangeStatus::Made,
+            format!("the voters agreed to {text}"),
+        )
     })
 }
 
 fn plan_replacement(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Result<Plan, Problem> {
     let members = &snapshot.membership.members;
-    let is_alive = |id: &NodeId| members.get(id).is_some_and(|member| member.status.is_active());
+    let is_alive = |id: &NodeId| {
+        members
+            .get(id)
+            .is_some_and(|member| member.status.is_active())
+    };
 
     // A successor often has the name of the host that it replaces, so a voter that is gone comes first.
     let named = cluster.voters.iter().filter_map(|voter| {
         let id = voter.id?;
-        let name = members.get(&id).map_or_else(|| voter.to_string(), |member| member.name.to_string());
+        let name = members
+            .get(&id)
+            .map_or_else(|| voter.to_string(), |member| member.name.to_string());
         (name == node || id.is_printed_as(node)).then_some(id)
     });
     let Some(predecessor) = named.min_by_key(is_alive) else {
@@ -129,11 +163,14 @@ fn plan_replacement(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Resul
         )));
     };
     if is_alive(&predecessor) {
-        return Err(Problem::conflict(&format!("{node} is alive: run `chronik-agent leave` on it first")));
+        return Err(Problem::conflict(&format!(
+            "{node} is alive: run `chronik-agent leave` on it first"
+        )));
     }
 
     let waiting = succession::waiting_hosts(cluster, &snapshot.membership);
-    let Some(successor) = waiting.min_by_key(|member| (member.id != snapshot.about.id, member.id)) else {
+    let Some(successor) = waiting.min_by_key(|member| (member.id != snapshot.about.id, member.id))
+    else {
         return Err(Problem::conflict(&format!(
             "no host is waiting to take the place of {node}: start an agent with the role `server` on a new one"
         )));
@@ -146,11 +183,19 @@ fn plan_replacement(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Resul
     }
 
     let text = format!("replace voter {node} with {}", successor.name);
-    Ok(Plan { successor: successor.id, predecessor: Some(predecessor), text })
+    Ok(Plan {
+        successor: successor.id,
+        predecessor: Some(predecessor),
+        text,
+    })
 }
 
 /// Returns `None` if the node is a voter already.
-fn plan_addition(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Result<Option<Plan>, Problem> {
+fn plan_addition(
+    snapshot: &Snapshot,
+    cluster: &Cluster,
+    node: &str,
+) -> Result<Option<Plan>, Problem> {
     let is_named = |member: &&Member| member.name.as_str() == node || member.id.is_printed_as(node);
     let Some(member) = snapshot.membership.active_servers().find(is_named) else {
         return Err(Problem::conflict(&format!(
@@ -175,5 +220,10 @@ fn plan_addition(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Result<O
 }
 
 fn response(verdict: VoterChangeStatus, text: String) -> VoterChangeResponse {
-    VoterChangeResponse { verdict, text, ticket: None, newcomer: None }
+    VoterChangeResponse {
+        verdict,
+        text,
+        ticket: None,
+        newcomer: None,
+    }
 }

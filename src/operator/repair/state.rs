@@ -27,7 +27,9 @@ pub(crate) struct Repair {
 
 impl Repair {
     pub(crate) fn new(changes: &Changes) -> Self {
-        Self { state: Published::new(changes) }
+        Self {
+            state: Published::new(changes),
+        }
     }
 
     pub(crate) fn get(&self) -> Arc<RepairState> {
@@ -54,7 +56,8 @@ impl Repair {
 
     /// Stores the committed index that `exec` has read from the stopped server's data.
     pub(crate) fn record_committed(&self, index: u64) {
-        self.state.update(|state| state.copy.committed = Some(index));
+        self.state
+            .update(|state| state.copy.committed = Some(index));
     }
 
     /// Reports a failed write of `subject` in the status, until one succeeds.
@@ -69,13 +72,19 @@ impl Repair {
                 if !was_failing {
                     tracing::warn!(%error, "the agent cannot store {subject}");
                 }
-                self.state.update(|state| _ = state.unsaved.insert(subject, error.to_string()));
+                self.state
+                    .update(|state| _ = state.unsaved.insert(subject, error.to_string()));
             }
         }
     }
 
     /// Follows the voters whose agents are missing, and cancels a pending recovery that their return refutes.
-    pub(crate) fn observe_absent(&self, machine: &mut Machine, watch: &mut MajorityWatch, now: Instant) {
+    pub(crate) fn observe_absent(
+        &self,
+        machine: &mut Machine,
+        watch: &mut MajorityWatch,
+        now: Instant,
+    ) {
         let last = self.get();
         watch.review(machine, &last.absent.unmanaged, now);
 
@@ -138,7 +147,11 @@ pub(crate) struct LocalCopy {
 
 impl LocalCopy {
     pub(crate) fn new(kind: Kind, outlived: Outlived) -> Self {
-        Self { support: kind.recovery_support(), committed: None, outlived }
+        Self {
+            support: kind.recovery_support(),
+            committed: None,
+            outlived,
+        }
     }
 
     pub(crate) fn handle_poll(&mut self, seen: &PolledServerStatus) {

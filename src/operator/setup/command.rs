@@ -16,8 +16,15 @@ use crate::{
 };
 
 /// `CliError` is public and exhaustive, so it cannot carry these commands' usage errors to `main`.
-const INVALID: Completion = Completion { exit_code: Some(64), ..FAILED };
-const FAILED: Completion = Completion { outcome: Outcome::Failed, degraded: false, exit_code: None };
+const INVALID: Completion = Completion {
+    exit_code: Some(64),
+    ..FAILED
+};
+const FAILED: Completion = Completion {
+    outcome: Outcome::Failed,
+    degraded: false,
+    exit_code: None,
+};
 
 /// Create, rotate or export a cluster's secrets
 #[derive(Debug, Args)]
@@ -45,35 +52,38 @@ pub(crate) struct SetupArgs {
 
 /// Defines `setup`. It ignores the agent's variables, so that every host gets the same settings.
 pub(crate) fn command() -> Command {
-    let adapt = |arg: Arg| {
-        let arg = arg.env(None).help_heading(None);
-        match arg.get_id().as_str() {
-            "skip-store" => arg.requires(Resettable::Reset).help("Do not try out the backup store first"),
-            "server" => arg
-                .value_name("chronik|etcd")
-                .help("The installed server [default: as in an earlier run, or etcd]"),
-            "voters" => arg.help("Number of voters, an odd number; further hosts are spares [default: 3]"),
-            "retry-join" => {
-                arg.help("Where to find the other hosts: a list of addresses, or a provider spec")
+    let adapt =
+        |arg: Arg| {
+            let arg = arg.env(None).help_heading(None);
+            match arg.get_id().as_str() {
+                "skip-store" => arg
+                    .requires(Resettable::Reset)
+                    .help("Do not try out the backup store first"),
+                "server" => arg
+                    .value_name("chronik|etcd")
+                    .help("The installed server [default: as in an earlier run, or etcd]"),
+                "voters" => arg
+                    .help("Number of voters, an odd number; further hosts are spares [default: 3]"),
+                "retry-join" => arg
+                    .help("Where to find the other hosts: a list of addresses, or a provider spec"),
+                "secrets" | "dry_run" | "backup" | "auto-recover" | "advertise" | "tls-name" => arg,
+                _ => arg.hide(true),
             }
-            "secrets" | "dry_run" | "backup" | "auto-recover" | "advertise" | "tls-name" => arg,
-            _ => arg.hide(true),
-        }
-    };
+        };
     SetupArgs::augment_args(Command::new("setup")).mut_args(adapt)
 }
 
 pub(crate) fn run(args: &SetupArgs, output: &mut Output<'_>) -> Completion {
     if args.agent.config.is_some() || args.agent.check {
-        let message =
-            "setup takes neither --config nor --check: give the settings as flags, and use --dry-run";
+        let message = "setup takes neither --config nor --check: give the settings as flags, and use --dry-run";
         return fail(INVALID, message, output);
     }
     #[cfg(all(feature = "tls", feature = "backup"))]
     {
         use super::install::{self, Error};
         // Hexadecimal, so that it is valid in a URL.
-        let token = zeroize::Zeroizing::new(data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>()));
+        let token =
+            zeroize::Zeroizing::new(data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>()));
         match install::run(&args.secrets, &token, &args.agent, args.dry_run, output.out) {
             Ok(()) => Outcome::Done.into(),
             Err(Error::Usage(message)) => fail(INVALID, &message, output),
@@ -81,7 +91,11 @@ pub(crate) fn run(args: &SetupArgs, output: &mut Output<'_>) -> Completion {
         }
     }
     #[cfg(not(all(feature = "tls", feature = "backup")))]
-    fail(INVALID, "setup needs a build with the features `tls` and `backup`", output)
+    fail(
+        INVALID,
+        "setup needs a build with the features `tls` and `backup`",
+        output,
+    )
 }
 
 #[cfg(all(feature = "tls", feature = "backup"))]
@@ -96,7 +110,11 @@ pub(crate) async fn secrets(args: &SecretsArgs, output: &mut Output<'_>) -> Comp
 
 #[cfg(not(all(feature = "tls", feature = "backup")))]
 pub(crate) fn secrets(_: &SecretsArgs, output: &mut Output<'_>) -> std::future::Ready<Completion> {
-    std::future::ready(fail(INVALID, "secrets needs a build with the features `tls` and `backup`", output))
+    std::future::ready(fail(
+        INVALID,
+        "secrets needs a build with the features `tls` and `backup`",
+        output,
+    ))
 }
 
 fn fail(completion: Completion, message: &str, output: &mut Output<'_>) -> Completion {

@@ -47,8 +47,11 @@ fn eject(args: &EjectArgs, output: &mut Output<'_>) -> Result<Outcome, String> {
             return Ok(Outcome::Failed);
         }
     }
-    let mut warn = |warning: String| _ = writeln!(output.err, "chronik-agent: warning: {}", shown(&warning));
-    let result = ejection.apply(&mut warn).map_err(|why| format!("cannot finish: {why}; run eject again"))?;
+    let mut warn =
+        |warning: String| _ = writeln!(output.err, "chronik-agent: warning: {}", shown(&warning));
+    let result = ejection
+        .apply(&mut warn)
+        .map_err(|why| format!("cannot finish: {why}; run eject again"))?;
     writeln!(output.out, "{result}").ok();
     Ok(Outcome::Done)
 }

@@ -29,10 +29,14 @@ pub(crate) fn run(
 ) -> Result<(), Error> {
     let secrets = &Secrets::read("--secrets", secrets_file).map_err(Error::Usage)?;
     if let Some(flag) = secret_sources::find_variable(options) {
-        return Err(Error::Usage(format!("--{flag}: the units do not get setup's environment: name a file")));
+        return Err(Error::Usage(format!(
+            "--{flag}: the units do not get setup's environment: name a file"
+        )));
     }
     let given = file_settings::from_options(options);
-    let server = Server::given(&given).map_err(Error::Usage)?.unwrap_or_else(host::installed_server);
+    let server = Server::given(&given)
+        .map_err(Error::Usage)?
+        .unwrap_or_else(host::installed_server);
     let settings = plan::settings(server, &given).map_err(Error::Usage)?;
     let config = Config::resolve(&file_settings::to_options(&settings), &Host::here())
         .map_err(|error| Error::Usage(error.to_string()))?;
@@ -44,12 +48,27 @@ pub(crate) fn run(
     let scratch = Scratch::lock()?;
     eject::check_not_ejected()?;
     let host = host::inspect(server, &config)?;
-    let client = if server == Server::Etcd { secrets.root_credential()? } else { String::new().into() };
-    let request = Request { given: &given, secrets, client: &client, token: new_token };
+    let client = if server == Server::Etcd {
+        secrets.root_credential()?
+    } else {
+        String::new().into()
+    };
+    let request = Request {
+        given: &given,
+        secrets,
+        client: &client,
+        token: new_token,
+    };
     let steps = plan::plan(&request, &host)?;
     // A rotation does not depend on the store.
     if !host.is_configured() {
-        let checked = scratch.check(settings.clone(), &request, &host, options.skips_store, secrets_file);
+        let checked = scratch.check(
+            settings.clone(),
+            &request,
+            &host,
+            options.skips_store,
+            secrets_file,
+        );
         if !checked.map_err(|error| format!("cannot check the settings: {error}"))? {
             return Err(Error::Failed(format!(
                 "nothing was changed: fix the error above; the check ran as the agent's user, with any credentials in {}",
@@ -66,12 +85,23 @@ pub(crate) fn run(
                 .map_err(|why| format!("cannot {step}: {why}; fix that, and run setup again"))?;
         } else if step.writes(layout::CONFIG) {
             let shown = FLAGS.iter().filter(|flag| settings.contains_key(flag.name));
-            let masked = shown.map(|flag| (flag.name, flag.show_parsed(&config.draft))).collect();
-            file_settings::to_toml(&masked).lines().for_each(|line| print(&format!("    {line}")));
+            let masked = shown
+                .map(|flag| (flag.name, flag.show_parsed(&config.draft)))
+                .collect();
+            file_settings::to_toml(&masked)
+                .lines()
+                .for_each(|line| print(&format!("    {line}")));
         }
     }
-    let [old, new] = [host.text(layout::BACKUP_KEY).unwrap_or_default(), &secrets.backup_keys].map(keys::ids);
-    if let Some(key) = new.first().filter(|key| old.first().is_some_and(|old| old != *key)) {
+    let [old, new] = [
+        host.text(layout::BACKUP_KEY).unwrap_or_default(),
+        &secrets.backup_keys,
+    ]
+    .map(keys::ids);
+    if let Some(key) = new
+        .first()
+        .filter(|key| old.first().is_some_and(|old| old != *key))
+    {
         print(&format!(
             "new backups need the key {key}…: check your saved copy with `backup verify --secrets COPY`"
         ));

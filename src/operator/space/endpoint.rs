@@ -15,11 +15,22 @@ use crate::{
     os::clock::now,
 };
 
-const BODY_HINT: &str = r#"send {"volumes":[{"path":"/var/lib/etcd","free_bytes":1000,"size_bytes":2000}]}"#;
+const BODY_HINT: &str =
+    r#"send {"volumes":[{"path":"/var/lib/etcd","free_bytes":1000,"size_bytes":2000}]}"#;
 
-pub(crate) async fn put(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
-    let (report, mut instruction) =
-        (read_json(&headers, body, BODY_HINT).await?, SpaceInstruction::default());
-    api.handle.operator.space.launcher.send_modify(|it| instruction = it.handle_report(report, now()));
+pub(crate) async fn put(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let (report, mut instruction) = (
+        read_json(&headers, body, BODY_HINT).await?,
+        SpaceInstruction::default(),
+    );
+    api.handle
+        .operator
+        .space
+        .launcher
+        .send_modify(|it| instruction = it.handle_report(report, now()));
     Ok(ok_response(json(&instruction)))
 }

@@ -21,7 +21,10 @@ pub(crate) struct Space {
 
 impl Space {
     pub(crate) fn new(changes: &Changes) -> Self {
-        Self { defragmenter: Published::new(changes), launcher: watch::Sender::default() }
+        Self {
+            defragmenter: Published::new(changes),
+            launcher: watch::Sender::default(),
+        }
     }
 
     pub(crate) fn defragmenter(&self) -> Arc<Defragmenter> {
@@ -39,5 +42,9 @@ impl Space {
 
 /// Returns the means to defragment the local server, if `--auto-defrag` applies to it.
 pub(crate) fn auto_defrag(config: &Config) -> Option<Arc<dyn Defrag>> {
-    config.server.as_ref().filter(|_| config.draft.auto_defrag)?.defrag(&config.server_tls)
+    config
+        .server
+        .as_ref()
+        .filter(|_| config.draft.auto_defrag)?
+        .defrag(&config.server_tls)
 }

@@ -30,8 +30,18 @@ struct DatabaseWatch {
 /// Returns at once unless the server can be defragmented.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let config = configuration.now().config.clone();
-    let Some(server) = config.server.as_ref().and_then(|it| it.defrag(&config.server_tls)) else { return };
-    let watch = DatabaseWatch { server, handle, configuration };
+    let Some(server) = config
+        .server
+        .as_ref()
+        .and_then(|it| it.defrag(&config.server_tls))
+    else {
+        return;
+    };
+    let watch = DatabaseWatch {
+        server,
+        handle,
+        configuration,
+    };
     loop {
         watch.pause().await;
         if let Some(method) = watch.observe().await {
@@ -45,12 +55,29 @@ impl DatabaseWatch {
     async fn pause(&self) {
         let (start, state) = (now(), &self.handle.operator);
         loop {
-            sleep(if state.space.defragmenter().wants_turn() { TURN_INTERVAL } else { POLL_INTERVAL }).await;
+            sleep(if state.space.defragmenter().wants_turn() {
+                TURN_INTERVAL
+            } else {
+                POLL_INTERVAL
+            })
+            .await;
             self.update(|_| ());
-            let is_quiet = |it: Database| !it.is_defragmenting && it.percent() < Some(WATCHED_PERCENT);
+            let is_quiet =
+                |it: Database| !it.is_defragmenting && it.percent() < Some(WATCHED_PERCENT);
             let is_calm = self.database().is_some_and(is_quiet)
-                && state.repair.get().verdict.current.as_ref().is_some_and(|(it, _)| it.is_writable)
-                && self.handle.snapshot().server.as_ref().is_some_and(|it| it.answers);
+                && state
+                    .repair
+                    .get()
+                    .verdict
+                    .current
+                    .as_ref()
+                    .is_some_and(|(it, _)| it.is_writable)
+                && self
+                    .handle
+                    .snapshot()
+                    .server
+                    .as_ref()
+                    .is_some_and(|it| it.answers);
             if state.turns.turn().is_granted(defrag::OWNER)
                 || now() >= start + POLL_INTERVAL * if is_calm { IDLE_POLLS } else { 1 }
             {
@@ -60,7 +87,10 @@ impl DatabaseWatch {
     }
 
     async fn observe(&self) -> Option<Method> {
-        let (turn, repair) = (self.handle.operator.turns.turn(), self.handle.operator.repair.get());
+        let (turn, repair) = (
+            self.handle.operator.turns.turn(),
+            self.handle.operator.repair.get(),
+        );
         let reading = self.server.read().await;
         let launcher = self.handle.operator.space.launcher().launcher(now());
         let inputs = Inputs {
@@ -84,10 +114,21 @@ impl DatabaseWatch {
     }
 
     async fn defragment(&self, method: Method) {
-        let (start, Database { file_bytes, used_bytes, .. }) = (now(), self.database().unwrap_or_default());
+        let (
+            start,
+            Database {
+                file_bytes,
+                used_bytes,
+                ..
+            },
+        ) = (now(), self.database().unwrap_or_default());
         tracing::info!(file_bytes, used_bytes, "defragmenting the database");
         let result = match method {
-            Method::Online => self.server.defragment().await.map_err(|error| error.to_string()),
+            Method::Online => self
+                .server
+                .defragment()
+                .await
+                .map_err(|error| error.to_string()),
             Method::Offline => self.order_launcher().await,
         };
         match &result {
@@ -115,10 +156,16 @@ impl DatabaseWatch {
 
     fn update(&self, change: impl FnOnce(&mut Defragmenter)) {
         let (snapshot, state) = (self.handle.snapshot(), &self.handle.operator);
-        let is_needed = state.repair.get().shared.depends_on(snapshot.about.id, &snapshot.membership);
+        let is_needed = state
+            .repair
+            .get()
+            .shared
+            .depends_on(snapshot.about.id, &snapshot.membership);
         state.space.defragmenter.update(|defragmenter| {
             change(defragmenter);
-            state.turns.follow_defragmenter(defragmenter, is_needed, now());
+            state
+                .turns
+                .follow_defragmenter(defragmenter, is_needed, now());
         });
     }
 }

@@ -9,7 +9,10 @@ use crate::{
     api::{
         backup::BackupStatus,
         failure_domains::FailureDomain,
-        status::{ClusterStatus, Health, Progress, ProviderStatus, ServerStatus, StatusProblem, VoterStatus},
+        status::{
+            ClusterStatus, Health, Progress, ProviderStatus, ServerStatus, StatusProblem,
+            VoterStatus,
+        },
     },
     cli::{
         api_flags::is_default,
@@ -71,12 +74,20 @@ impl AgentUnit {
     }
 }
 
-pub(crate) async fn run(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion, CliError> {
+pub(crate) async fn run(
+    args: &StatusArgs,
+    output: &mut Output<'_>,
+) -> Result<Completion, CliError> {
     let deadline = now() + START_TIMEOUT;
     loop {
         let result = Box::pin(query(args, output)).await;
-        let Err(CliError::Client(ClientError::Unreachable { at, .. })) = &result else { return result };
-        let Some(unit) = is_default(at).then(|| UnitProperties::read("chronik-agent")).flatten() else {
+        let Err(CliError::Client(ClientError::Unreachable { at, .. })) = &result else {
+            return result;
+        };
+        let Some(unit) = is_default(at)
+            .then(|| UnitProperties::read("chronik-agent"))
+            .flatten()
+        else {
             return result;
         };
         let journal = "see `journalctl -u chronik-agent`";
@@ -91,13 +102,24 @@ pub(crate) async fn run(args: &StatusArgs, output: &mut Output<'_>) -> Result<Co
                 tokio::time::sleep(EVIDENCE_INTERVAL).await;
                 continue;
             }
-            AgentUnit::Starting => format!("its unit is still starting: {journal} and `systemctl list-jobs`"),
-            AgentUnit::Failed => format!("it has exited with status {}: {check}", unit.get("ExecMainStatus")),
+            AgentUnit::Starting => {
+                format!("its unit is still starting: {journal} and `systemctl list-jobs`")
+            }
+            AgentUnit::Failed => format!(
+                "it has exited with status {}: {check}",
+                unit.get("ExecMainStatus")
+            ),
             AgentUnit::Stopped => {
-                format!("its unit is stopped: run `systemctl start chronik-agent`; if that fails, {check}")
+                format!(
+                    "its unit is stopped: run `systemctl start chronik-agent`; if that fails, {check}"
+                )
             }
         };
-        writeln!(output.err, "chronik-agent: cannot reach the agent at {at}: {why}").ok();
+        writeln!(
+            output.err,
+            "chronik-agent: cannot reach the agent at {at}: {why}"
+        )
+        .ok();
         return Ok(Outcome::Failed.into());
     }
 }
@@ -105,7 +127,9 @@ pub(crate) async fn run(args: &StatusArgs, output: &mut Output<'_>) -> Result<Co
 async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion, CliError> {
     if let Some(client) = args.view.single_shot_client() {
         // After a timeout, the status says what is unconfirmed.
-        tokio::time::timeout(EVIDENCE_TIMEOUT, wait_for_evidence(&client)).await.ok();
+        tokio::time::timeout(EVIDENCE_TIMEOUT, wait_for_evidence(&client))
+            .await
+            .ok();
     }
     let degraded = Cell::new(false);
     let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
@@ -118,21 +142,32 @@ async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion,
         })
     };
     match args.view.run(PATH, args.format, output, show).await {
-        Err(CliError::Client(error)) => {
-            Err(error.explain_missing_route("upgrade it, or use `chronik-agent quorum`").into())
-        }
-        result => Ok(Completion { outcome: result?, degraded: degraded.get(), exit_code: None }),
+        Err(CliError::Client(error)) => Err(error
+            .explain_missing_route("upgrade it, or use `chronik-agent quorum`")
+            .into()),
+        result => Ok(Completion {
+            outcome: result?,
+            degraded: degraded.get(),
+            exit_code: None,
+        }),
     }
 }
 
 /// Waits while the cluster is unhealthy only for lack of evidence, as it is just after a server has become ready.
 async fn wait_for_evidence(client: &Client) {
     while let Ok(status) = client.get_json::<ClusterStatus>(PATH).await
-        && let codes =
-            Vec::from_iter(status.problems.iter().filter(|it| it.degrades).map(|it| Code::named(&it.code)))
+        && let codes = Vec::from_iter(
+            status
+                .problems
+                .iter()
+                .filter(|it| it.degrades)
+                .map(|it| Code::named(&it.code)),
+        )
         && (status.health == Health::Unavailable && codes.contains(&Code::HealthUnconfirmed)
             || status.health == Health::Degraded
-                && codes.iter().all(|it| matches!(it, Code::HealthUnconfirmed | Code::VoterUnverified)))
+                && codes
+                    .iter()
+                    .all(|it| matches!(it, Code::HealthUnconfirmed | Code::VoterUnverified)))
     {
         tokio::time::sleep(EVIDENCE_INTERVAL).await;
     }
@@ -152,32 +187,72 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
     writeln!(output.out)?;
     let providers: Vec<_> = status.discovery.iter().map(provider).collect();
     let facts = [
-        ("Cluster", format!("{}, as seen by {}", status.cluster, status.node)),
-        ("Agents", format!("{} of {} alive", status.counts.agents_alive, status.counts.agents)),
-        ("Discovery", if providers.is_empty() { "no providers".to_owned() } else { providers.join(", ") }),
+        (
+            "Cluster",
+            format!("{}, as seen by {}", status.cluster, status.node),
+        ),
+        (
+            "Agents",
+            format!(
+                "{} of {} alive",
+                status.counts.agents_alive, status.counts.agents
+            ),
+        ),
+        (
+            "Discovery",
+            if providers.is_empty() {
+                "no providers".to_owned()
+            } else {
+                providers.join(", ")
+            },
+        ),
     ];
-    let facts = facts.into_iter().chain(status.backup.as_ref().map(|it| ("Backup", backup(it))));
-    table::show(output, &Vec::from_iter(facts.map(|(name, value)| vec![name.to_owned(), value])))?;
+    let facts = facts
+        .into_iter()
+        .chain(status.backup.as_ref().map(|it| ("Backup", backup(it))));
+    table::show(
+        output,
+        &Vec::from_iter(facts.map(|(name, value)| vec![name.to_owned(), value])),
+    )?;
     if !status.voters.is_empty() {
-        let heading = ["VOTER", "SERVER", "AGENT", "DOWN FOR"].map(str::to_owned).to_vec();
-        let rows: Vec<_> = std::iter::once(heading).chain(status.voters.iter().map(voter)).collect();
+        let heading = ["VOTER", "SERVER", "AGENT", "DOWN FOR"]
+            .map(str::to_owned)
+            .to_vec();
+        let rows: Vec<_> = std::iter::once(heading)
+            .chain(status.voters.iter().map(voter))
+            .collect();
         writeln!(output.out)?;
         table::show(output, &rows)?;
     }
     if !status.failure_domains.is_empty() {
-        let heading = ["LOCATION", "VOTERS ALIVE", "IF IT IS LOST"].map(str::to_owned).to_vec();
-        let rows: Vec<_> =
-            std::iter::once(heading).chain(status.failure_domains.iter().map(failure_domain)).collect();
+        let heading = ["LOCATION", "VOTERS ALIVE", "IF IT IS LOST"]
+            .map(str::to_owned)
+            .to_vec();
+        let rows: Vec<_> = std::iter::once(heading)
+            .chain(status.failure_domains.iter().map(failure_domain))
+            .collect();
         writeln!(output.out)?;
         table::show(output, &rows)?;
     }
     // These lines are not wrapped, so that their commands can be copied.
     for (problem, others) in group_notes(&status.problems) {
-        let label = if problem.degrades { "Problem:" } else { "Note:" };
+        let label = if problem.degrades {
+            "Problem:"
+        } else {
+            "Note:"
+        };
         writeln!(output.out, "\n{label:<8} {}", shown(&problem.message))?;
         if let Some(next) = &problem.next_action {
-            let cause = next.cause.as_ref().map(|cause| format!(" ({})", cause.replace('_', " ")));
-            let plan = format!("{} {}{}", next.action, until(next.due), cause.unwrap_or_default());
+            let cause = next
+                .cause
+                .as_ref()
+                .map(|cause| format!(" ({})", cause.replace('_', " ")));
+            let plan = format!(
+                "{} {}{}",
+                next.action,
+                until(next.due),
+                cause.unwrap_or_default()
+            );
             writeln!(output.out, "Next:    the agents will {}", shown(&plan))?;
             if let Some(delay) = &next.delay {
                 writeln!(output.out, "Delay:   {}", shown(delay))?;
@@ -198,7 +273,10 @@ fn group_notes(problems: &[StatusProblem]) -> Vec<(&StatusProblem, Vec<&str>)> {
     let mut groups: Vec<(&StatusProblem, Vec<&str>)> = Vec::new();
     for problem in problems {
         let words = anonymous_note(problem);
-        match groups.iter_mut().find(|(first, _)| words.is_some() && anonymous_note(first) == words) {
+        match groups
+            .iter_mut()
+            .find(|(first, _)| words.is_some() && anonymous_note(first) == words)
+        {
             Some((_, others)) => others.extend(problem.node.as_deref()),
             None => groups.push((problem, Vec::new())),
         }
@@ -207,8 +285,13 @@ fn group_notes(problems: &[StatusProblem]) -> Vec<(&StatusProblem, Vec<&str>)> {
 }
 
 fn anonymous_note(problem: &StatusProblem) -> Option<Vec<&str>> {
-    let name = problem.node.as_deref().filter(|_| !problem.degrades && problem.next_action.is_none())?;
-    let texts = [&problem.code, &problem.message].into_iter().chain(&problem.fix);
+    let name = problem
+        .node
+        .as_deref()
+        .filter(|_| !problem.degrades && problem.next_action.is_none())?;
+    let texts = [&problem.code, &problem.message]
+        .into_iter()
+        .chain(&problem.fix);
     Some(
         texts
             .flat_map(|text| text.split([' ', ',', ':', ';', '`', '\'']))
@@ -240,14 +323,24 @@ fn voter(voter: &VoterStatus) -> Vec<String> {
     vec![
         voter.name.clone(),
         server.to_owned(),
-        voter.agent.map_or_else(|| "not seen".to_owned(), |status| status.to_string()),
+        voter
+            .agent
+            .map_or_else(|| "not seen".to_owned(), |status| status.to_string()),
         voter.down_since.map_or_else(|| "-".to_owned(), age),
     ]
 }
 
 fn failure_domain(domain: &FailureDomain) -> Vec<String> {
-    let outcome = if domain.survives_loss { "quorum holds" } else { "no quorum" };
-    vec![domain.label(), format!("{} of {}", domain.voters_alive, domain.voters), outcome.to_owned()]
+    let outcome = if domain.survives_loss {
+        "quorum holds"
+    } else {
+        "no quorum"
+    };
+    vec![
+        domain.label(),
+        format!("{} of {}", domain.voters_alive, domain.voters),
+        outcome.to_owned(),
+    ]
 }
 
 fn provider(status: &ProviderStatus) -> String {
@@ -266,21 +359,28 @@ mod tests {
 
     #[test]
     fn equal_notes_are_printed_once() {
-        let problems =
-            [("a", 90, false), ("b", 95, false), ("c", 90, false), ("d", 90, true), ("e", 90, false)].map(
-                |(name, percent, degrades)| StatusProblem {
-                    code: "disk_nearly_full".to_owned(),
-                    cause: None,
-                    degrades,
-                    node: Some(name.to_owned()),
-                    message: format!("{name} reports: the data volume is {percent}% full"),
-                    fix: Some(format!("free space on {name}")),
-                    next_action: None,
-                },
-            );
+        let problems = [
+            ("a", 90, false),
+            ("b", 95, false),
+            ("c", 90, false),
+            ("d", 90, true),
+            ("e", 90, false),
+        ]
+        .map(|(name, percent, degrades)| StatusProblem {
+            code: "disk_nearly_full".to_owned(),
+            cause: None,
+            degrades,
+            node: Some(name.to_owned()),
+            message: format!("{name} reports: the data volume is {percent}% full"),
+            fix: Some(format!("free space on {name}")),
+            next_action: None,
+        });
         let groups = group_notes(&problems)
             .into_iter()
             .map(|(first, others)| (first.node.as_deref().unwrap(), others));
-        assert_eq!(Vec::from_iter(groups), [("a", vec!["c", "e"]), ("b", vec![]), ("d", vec![])]);
+        assert_eq!(
+            Vec::from_iter(groups),
+            [("a", vec!["c", "e"]), ("b", vec![]), ("d", vec![])]
+        );
     }
 }

@@ -15,11 +15,21 @@ use crate::{
     },
 };
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    api.snapshot(&Query::parse(&uri, &[])?, |_| api.handle.operator.status.get().index).await?;
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    api.snapshot(&Query::parse(&uri, &[])?, |_| {
+        api.handle.operator.status.get().index
+    })
+    .await?;
     // The index must not be newer than the content.
     let index = api.handle.operator.status.get().index;
-    let status = ClusterStatus { index, ..api.handle.status(&api.handle.snapshot()) };
+    let status = ClusterStatus {
+        index,
+        ..api.handle.status(&api.handle.snapshot())
+    };
     Ok(IndexedResponse::with_content_etag(status.index, json(&status)).to_response(&headers))
 }
 

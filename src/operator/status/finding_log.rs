@@ -42,10 +42,23 @@ impl FindingLog {
                 && (CAUSES.contains(code)
                     || findings.any(|found| found.code == code.as_str() && found.node == it.node))
         };
-        for Problem { code, cause, node, message, advice, .. } in status.problems.iter().filter(is_logged) {
-            let (code, fix) =
-                (cause.as_ref().unwrap_or(code).as_str(), kubernetes::platform().describe(advice));
-            let key = (shown(code).into_owned(), node.as_deref().map(|node| shown(node).into_owned()));
+        for Problem {
+            code,
+            cause,
+            node,
+            message,
+            advice,
+            ..
+        } in status.problems.iter().filter(is_logged)
+        {
+            let (code, fix) = (
+                cause.as_ref().unwrap_or(code).as_str(),
+                kubernetes::platform().describe(advice),
+            );
+            let key = (
+                shown(code).into_owned(),
+                node.as_deref().map(|node| shown(node).into_owned()),
+            );
             let mut due = before.remove(&key).unwrap_or(Some(now + LOG_DELAY));
             if due.take_if(|due| *due <= now).is_some() {
                 let (message, fix) = (shown(message), fix.as_deref().map(shown));

@@ -21,23 +21,38 @@ pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
     loop {
         let (active, is_rejected) = (configuration.now(), *rejections.borrow_and_update());
         let config = active.config.clone();
-        let reported = handle.operator.space.launcher().report(now()).map(|it| it.volumes.clone());
+        let reported = handle
+            .operator
+            .space
+            .launcher()
+            .report(now())
+            .map(|it| it.volumes.clone());
         let copies = handle.operator.space.launcher().old_copies.clone();
         let checked = tokio::task::spawn_blocking(move || {
-            let volumes = if config.server.is_some() { measure(&config, reported) } else { Vec::new() };
+            let volumes = if config.server.is_some() {
+                measure(&config, reported)
+            } else {
+                Vec::new()
+            };
             (check(&config, is_rejected, &volumes, &copies), volumes)
         });
         let (mut notes, volumes) = checked.await.unwrap_or_default();
         notes.extend(start_errors.borrow_and_update().iter().map(|error| {
             let message = format!("the agent would fail its next start: {error}");
-            Problem::note(Code::NextStartFails, Some(active.config.node_name.as_str()), message)
-                .with_fix("correct that before the agent or its host restarts")
+            Problem::note(
+                Code::NextStartFails,
+                Some(active.config.node_name.as_str()),
+                message,
+            )
+            .with_fix("correct that before the agent or its host restarts")
         }));
         handle.operator.status.state.update(|state| {
             state.volumes = volumes;
             state.notes = notes;
             state.is_repair_off = active.config.replace_failed.0.is_none();
-            state.statefulset.clone_from(&active.config.draft.statefulset);
+            state
+                .statefulset
+                .clone_from(&active.config.draft.statefulset);
         });
         tokio::select! {
             () = configuration.wait_for_reload(active.readings) => {}
@@ -48,14 +63,26 @@ pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
     }
 }
 
-fn check(config: &Config, is_rejected: bool, volumes: &[VolumeSpace], copies: &OldCopies) -> Vec<Problem> {
+fn check(
+    config: &Config,
+    is_rejected: bool,
+    volumes: &[VolumeSpace],
+    copies: &OldCopies,
+) -> Vec<Problem> {
     let me = Some(config.node_name.as_str());
     let rejected = is_rejected.then(|| {
-        Problem::note(Code::ConfigRejected, me, "the last reload failed, so the agent may not start again")
-            .with_fix("run `chronik-agent config reload` to reload and see the error")
+        Problem::note(
+            Code::ConfigRejected,
+            me,
+            "the last reload failed, so the agent may not start again",
+        )
+        .with_fix("run `chronik-agent config reload` to reload and see the error")
     });
     let full = nearly_full(me, volumes, copies);
-    [rejected, full, unrestricted_api(config)].into_iter().flatten().collect()
+    [rejected, full, unrestricted_api(config)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Returns the volumes of the data and the state. The agent may not see the server's mounts, so it prefers those that
@@ -63,7 +90,10 @@ fn check(config: &Config, is_rejected: bool, volumes: &[VolumeSpace], copies: &O
 fn measure(config: &Config, reported: Option<Vec<VolumeSpace>>) -> Vec<VolumeSpace> {
     let mut volumes = reported.unwrap_or_else(|| {
         let record = volume_record::read(&config.state_dir, true).unwrap_or_default();
-        record.mount_points().filter_map(|dir| VolumeSpace::of(&dir)).collect()
+        record
+            .mount_points()
+            .filter_map(|dir| VolumeSpace::of(&dir))
+            .collect()
     });
     volumes.extend(VolumeSpace::of(&config.state_dir));
     volumes.sort_by(|one, other| one.path.cmp(&other.path));
@@ -72,21 +102,34 @@ fn measure(config: &Config, reported: Option<Vec<VolumeSpace>>) -> Vec<VolumeSpa
 }
 
 fn nearly_full(me: Option<&str>, volumes: &[VolumeSpace], copies: &OldCopies) -> Option<Problem> {
-    let full = Vec::from_iter(volumes.iter().filter(|it| it.is_nearly_full()).map(|it| it.path.as_str()));
+    let full = Vec::from_iter(
+        volumes
+            .iter()
+            .filter(|it| it.is_nearly_full())
+            .map(|it| it.path.as_str()),
+    );
     // In a pod, the state shares the data's volume, which the agent knows only by that path.
     let is_elsewhere = |copy: &str| {
-        let holders = volumes.iter().filter(|it| Path::new(copy).starts_with(&it.path));
-        holders.max_by_key(|it| it.path.len()).is_some_and(|it| !it.is_nearly_full())
+        let holders = volumes
+            .iter()
+            .filter(|it| Path::new(copy).starts_with(&it.path));
+        holders
+            .max_by_key(|it| it.path.len())
+            .is_some_and(|it| !it.is_nearly_full())
     };
     let copies = copies.iter().filter(|(path, _)| !is_elsewhere(path));
-    let copies =
-        Vec::from_iter(copies.map(|(path, bytes)| format!("{path} ({} MiB)", bytes.div_ceil(1 << 20))));
+    let copies = Vec::from_iter(
+        copies.map(|(path, bytes)| format!("{path} ({} MiB)", bytes.div_ceil(1 << 20))),
+    );
     let message = format!("the volume of {} is over 90% full", full.join(" and "));
     let (message, fix) = if copies.is_empty() {
         (message, "free space there, or grow the volume")
     } else {
         (
-            format!("{message}; old data was moved aside to {}", copies.join(", ")),
+            format!(
+                "{message}; old data was moved aside to {}",
+                copies.join(", ")
+            ),
             "grow the volume, or free space by deleting the copies that you do not need",
         )
     };
@@ -96,8 +139,8 @@ fn nearly_full(me: Option<&str>, volumes: &[VolumeSpace], copies: &OldCopies) ->
 /// Returns a note if the agent is a system service that takes orders from every user. A pod has no other users, and an
 /// agent that was started by hand is usually an experiment.
 fn unrestricted_api(config: &Config) -> Option<Problem> {
-    let is_open =
-        config.http_token_file.is_none() && config.http.iter().any(|it| matches!(it, HttpAddr::Tcp(_)));
+    let is_open = config.http_token_file.is_none()
+        && config.http.iter().any(|it| matches!(it, HttpAddr::Tcp(_)));
     if !is_open || !systemd::manages_state_dir(&config.state_dir) {
         return None;
     }
@@ -110,5 +153,12 @@ fn unrestricted_api(config: &Config) -> Option<Problem> {
         "create an API token, as under \"Restrict changes\" in manual-setup.md".to_owned()
     };
     let message = "any user on this host can change the cluster through the agent's API";
-    Some(Problem::note(Code::ApiUnrestricted, Some(config.node_name.as_str()), message).with_fix(fix))
+    Some(
+        Problem::note(
+            Code::ApiUnrestricted,
+            Some(config.node_name.as_str()),
+            message,
+        )
+        .with_fix(fix),
+    )
 }

@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, time::Duration};
 use chronik_core::{
     membership::{Member, MemberStatus, ReservedTag},
     planner::NextStep,
-    status::{self, Backups, Code, Facts, LocalServer, Probe, ProbedMember, Problem, Settings, Status},
+    status::{
+        self, Backups, Code, Facts, LocalServer, Probe, ProbedMember, Problem, Settings, Status,
+    },
 };
 
 use crate::{
@@ -14,7 +16,8 @@ use crate::{
         backup::{BackupEntry, BackupStatus, LastRecovery, RecoveryTag},
         failure_domains::{self, FailureDomain},
         status::{
-            AgentCounts, ClusterStatus, NextAction, ProviderStatus, StatusProblem, StatusView, VoterStatus,
+            AgentCounts, ClusterStatus, NextAction, ProviderStatus, StatusProblem, StatusView,
+            VoterStatus,
         },
     },
     backup_state::{describe_recovery, timestamp},
@@ -23,7 +26,9 @@ use crate::{
     os::{clock::now, kubernetes},
     pki::finding::Finding,
     server_list::claimed_leader,
-    servers::{Kind, LocalServerState, PolledServerStatus, Recovery, ServerFlag, launch::data_dir::unix_ms},
+    servers::{
+        Kind, LocalServerState, PolledServerStatus, Recovery, ServerFlag, launch::data_dir::unix_ms,
+    },
     snapshot::{ProviderReport, Snapshot},
 };
 
@@ -41,14 +46,28 @@ pub(crate) struct Sources<'a> {
 
 /// Returns the response to `GET /v1/status`.
 pub(crate) fn current(state: &OperatorState, snapshot: &Snapshot) -> ClusterStatus {
-    let sources = Sources { snapshot, state, repair: &state.repair.get() };
+    let sources = Sources {
+        snapshot,
+        state,
+        repair: &state.repair.get(),
+    };
     sources.describe(&sources.assess())
 }
 
 impl Sources<'_> {
     pub(crate) fn assess(self) -> Status {
-        let (Self { snapshot, state, .. }, about) = (self, &self.snapshot.about);
-        let store = self.state.backup.link.as_ref().map(|link| link.state().clone());
+        let (
+            Self {
+                snapshot, state, ..
+            },
+            about,
+        ) = (self, &self.snapshot.about);
+        let store = self
+            .state
+            .backup
+            .link
+            .as_ref()
+            .map(|link| link.state().clone());
         let seeds = snapshot
             .discovery
             .providers
@@ -63,30 +82,55 @@ impl Sources<'_> {
             bootstrap: &snapshot.founding,
             quorum: &snapshot.quorum,
             encryption: &snapshot.encryption,
-            verdict: self.repair.verdict.current.as_ref().map(|(verdict, _)| verdict),
+            verdict: self
+                .repair
+                .verdict
+                .current
+                .as_ref()
+                .map(|(verdict, _)| verdict),
             committed_at: self.repair.shared.committed_at(),
             claimed_leader: claimed_leader(&snapshot.membership),
             data_lost: self.repair.data_loss.voters(snapshot),
-            server: snapshot.server.as_deref().map(|seen| local_server(seen, self.repair)),
+            server: snapshot
+                .server
+                .as_deref()
+                .map(|seen| local_server(seen, self.repair)),
             obstacle: state.launch.host().obstacle(now()),
             backups: store.as_ref().map(|state| Backups {
                 state,
-                has_snapshots: self.state.backup.link.as_ref().is_some_and(|it| it.snapshots.is_some()),
+                has_snapshots: self
+                    .state
+                    .backup
+                    .link
+                    .as_ref()
+                    .is_some_and(|it| it.snapshots.is_some()),
                 unix_ms: unix_ms(),
             }),
-            silent_seeds: seeds.filter(|addr| ![about.advertised, about.bound].contains(addr)).collect(),
+            silent_seeds: seeds
+                .filter(|addr| ![about.advertised, about.bound].contains(addr))
+                .collect(),
             settings: Settings {
                 platform: kubernetes::platform(),
                 has_providers: !snapshot.discovery.providers.is_empty(),
                 repairs: !state.status.get().is_repair_off,
-                statefulset: state.status.get().statefulset.clone().zip(state.cloud.get().replicas),
+                statefulset: state
+                    .status
+                    .get()
+                    .statefulset
+                    .clone()
+                    .zip(state.cloud.get().replicas),
             },
             standalone: self.standalone_problems(),
         })
     }
 
     fn standalone_problems(self) -> Vec<Problem> {
-        let (Self { snapshot, state, .. }, me) = (self, self.own_name());
+        let (
+            Self {
+                snapshot, state, ..
+            },
+            me,
+        ) = (self, self.own_name());
         let leave = state.launch.leave_obstacle(now()).map(|why| {
             Problem::note(
                 Code::LeavePending,
@@ -96,17 +140,30 @@ impl Sources<'_> {
         });
         let maintenance = state.turns.window().until(now()).map(|end| {
             let end = Time::at(&snapshot.about, end).0;
-            let message =
-                format!("maintenance mode is on until {end:.0}, so no voter is replaced automatically");
+            let message = format!(
+                "maintenance mode is on until {end:.0}, so no voter is replaced automatically"
+            );
             Problem::note(Code::Maintenance, None, message)
                 .with_fix("to end it sooner, run `chronik-agent maintenance off`")
         });
-        let recovered = self.last_recovery().map(|it| Problem::note(Code::Recovered, None, it.message));
+        let recovered = self
+            .last_recovery()
+            .map(|it| Problem::note(Code::Recovered, None, it.message));
         let unsaved = self.repair.unsaved.iter().map(|(subject, error)| {
-            Problem::new(Code::StateUnsaved, Some(&me), format!("{me} cannot store {subject}: {error}"))
-                .with_fix("free space in its --state-dir or repair that disk, before the agent restarts")
+            Problem::new(
+                Code::StateUnsaved,
+                Some(&me),
+                format!("{me} cannot store {subject}: {error}"),
+            )
+            .with_fix(
+                "free space in its --state-dir or repair that disk, before the agent restarts",
+            )
         });
-        let providers = snapshot.discovery.providers.iter().filter_map(provider_problem);
+        let providers = snapshot
+            .discovery
+            .providers
+            .iter()
+            .filter_map(provider_problem);
         providers
             .chain(unsaved)
             .chain(state.status.get().notes.clone())
@@ -121,13 +178,16 @@ impl Sources<'_> {
 
     fn unreachable_members(self) -> Vec<Problem> {
         let unreachable = &self.state.status.get().unreachable;
-        let members = unreachable.iter().filter_map(|id| self.snapshot.membership.members.get(id));
+        let members = unreachable
+            .iter()
+            .filter_map(|id| self.snapshot.membership.members.get(id));
 
         let problem = |member: &Member| {
             let Member { addr, metadata, .. } = member;
             let name = metadata.name.as_str();
-            let message =
-                format!("{name} sends messages, but this host cannot reach it at its address {addr}");
+            let message = format!(
+                "{name} sends messages, but this host cannot reach it at its address {addr}"
+            );
             Problem::new(Code::MemberUnreachable, Some(name), message).with_fix(format!(
                 "start the agent of {name} with an --advertise address that the others can reach, or open that port for \
                  UDP and TCP"
@@ -139,20 +199,36 @@ impl Sources<'_> {
     /// Includes the server's members whose agents are down or locked out, because their servers may still be running.
     fn lagging_hosts(self) -> Vec<Problem> {
         let snapshot = self.snapshot;
-        let is_listed = |id| snapshot.server.iter().flat_map(|it| &it.members).any(|it| it.id == Some(id));
+        let is_listed = |id| {
+            snapshot
+                .server
+                .iter()
+                .flat_map(|it| &it.members)
+                .any(|it| it.id == Some(id))
+        };
         let mut by_tag = BTreeMap::<_, Vec<_>>::new();
-        for member in
-            snapshot.membership.members.values().filter(|it| it.status.is_active() || is_listed(it.id))
+        for member in snapshot
+            .membership
+            .members
+            .values()
+            .filter(|it| it.status.is_active() || is_listed(it.id))
         {
             if let Some(tag) = ReservedTag::Secrets.of(&member.tags) {
                 by_tag.entry(tag).or_default().push(member.name.as_str());
             }
         }
-        let hosts = Vec::from_iter(by_tag.into_iter().map(|(tag, names)| (Fingerprints::decode(tag), names)));
+        let hosts = Vec::from_iter(
+            by_tag
+                .into_iter()
+                .map(|(tag, names)| (Fingerprints::decode(tag), names)),
+        );
         let (mut problems, me) = (fingerprints::differences(&hosts), self.own_name());
         // A restart helps only once the files agree. Each host reports this itself too, unless it has a worse fault.
         if problems.is_empty() {
-            let stale = hosts.iter().filter(|(ids, _)| ids.needs_restart()).flat_map(|(_, names)| names);
+            let stale = hosts
+                .iter()
+                .filter(|(ids, _)| ids.needs_restart())
+                .flat_map(|(_, names)| names);
             problems.extend(stale.filter(|name| **name != me).map(|name| {
                 let (code, message, fix) = Finding::RetiredCaTrusted.explain(name);
                 Problem::note(code, Some(name), message).with_fix(fix)
@@ -162,7 +238,9 @@ impl Sources<'_> {
     }
 
     pub(crate) fn describe(self, status: &Status) -> ClusterStatus {
-        let Self { snapshot, state, .. } = self;
+        let Self {
+            snapshot, state, ..
+        } = self;
         let author = self
             .repair
             .verdict
@@ -170,11 +248,15 @@ impl Sources<'_> {
             .as_ref()
             .and_then(|(it, _)| snapshot.membership.members.get(&it.author));
         let members = || snapshot.membership.members.values();
-        let providers = snapshot.discovery.providers.iter().map(|report| ProviderStatus {
-            provider: report.provider.to_owned(),
-            seeds: report.answered.map(|_| report.addrs.len()),
-            failures: report.failures,
-        });
+        let providers = snapshot
+            .discovery
+            .providers
+            .iter()
+            .map(|report| ProviderStatus {
+                provider: report.provider.to_owned(),
+                seeds: report.answered.map(|_| report.addrs.len()),
+                failures: report.failures,
+            });
         let voters = status.voters.iter().map(|it| VoterStatus {
             name: it.name.clone(),
             id: it.id,
@@ -211,9 +293,16 @@ impl Sources<'_> {
             local_progress: status.local_progress,
             failure_domains: self.failure_domains(status),
             voters: voters.collect(),
-            backup: self.state.backup.link.as_ref().map(|link| self.backup_status(link)),
+            backup: self
+                .state
+                .backup
+                .link
+                .as_ref()
+                .map(|link| self.backup_status(link)),
             counts: AgentCounts {
-                agents: members().filter(|member| member.status != MemberStatus::Left).count(),
+                agents: members()
+                    .filter(|member| member.status != MemberStatus::Left)
+                    .count(),
                 agents_alive: members().filter(|member| member.status.is_active()).count(),
             },
             discovery: providers.collect(),
@@ -221,10 +310,27 @@ impl Sources<'_> {
         }
     }
 
-    fn next_action(self, NextStep { action, cause, due_in_ms, delay, .. }: NextStep) -> Option<NextAction> {
+    fn next_action(
+        self,
+        NextStep {
+            action,
+            cause,
+            due_in_ms,
+            delay,
+            ..
+        }: NextStep,
+    ) -> Option<NextAction> {
         let (_, observed) = self.repair.verdict.current.as_ref()?;
-        let due = Time::at(&self.snapshot.about, observed.checked_add(Duration::from_millis(due_in_ms))?);
-        Some(NextAction { action, due, cause: Some(cause), delay })
+        let due = Time::at(
+            &self.snapshot.about,
+            observed.checked_add(Duration::from_millis(due_in_ms))?,
+        );
+        Some(NextAction {
+            action,
+            due,
+            cause: Some(cause),
+            delay,
+        })
     }
 
     /// With a verdict, only current voters count as alive.
@@ -233,29 +339,48 @@ impl Sources<'_> {
             return failure_domains::of(self.snapshot);
         }
         let current = || status.voters.iter().filter(|it| it.is_dependable());
-        let surplus =
-            status.failures_tolerated.and(current().count().checked_sub(self.snapshot.quorum.required));
-        failure_domains::with_liveness(self.snapshot, |id| current().any(|it| it.id == Some(id)), surplus)
+        let surplus = status
+            .failures_tolerated
+            .and(current().count().checked_sub(self.snapshot.quorum.required));
+        failure_domains::with_liveness(
+            self.snapshot,
+            |id| current().any(|it| it.id == Some(id)),
+            surplus,
+        )
     }
 
     fn backup_status(self, link: &BackupLink) -> BackupStatus {
         let last_recovery = self.last_recovery();
         let (state, listing) = (link.state(), link.listing());
         let recorded_cluster_id = state.record.as_ref().map(|record| record.cluster_id);
-        let cluster_id =
-            self.snapshot.founding.cluster.as_ref().map(|cluster| cluster.id).or(recorded_cluster_id);
-        let watcher = state.watcher.and_then(|node| self.snapshot.membership.members.get(&node));
+        let cluster_id = self
+            .snapshot
+            .founding
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.id)
+            .or(recorded_cluster_id);
+        let watcher = state
+            .watcher
+            .and_then(|node| self.snapshot.membership.members.get(&node));
         let tag = watcher.and_then(|member| ReservedTag::Recovery.of(&member.tags));
         let announced = tag.and_then(|tag| serde_json::from_str::<RecoveryTag>(tag).ok()?.latest);
         BackupStatus {
             supported: link.snapshots.is_some(),
-            store_up: state.store_error.is_none() && !(listing.is_refusing && state.backup_error.is_some()),
+            store_up: state.store_error.is_none()
+                && !(listing.is_refusing && state.backup_error.is_some()),
             latest: announced.or_else(|| listing.latest(cluster_id?).map(BackupEntry::from)),
             overdue: state.is_overdue,
             conflict: state.conflict.is_some(),
             recorded_cluster_id,
-            recovering: state.record.as_ref().is_some_and(|record| record.order.is_some()),
-            cancelled: state.record.as_ref().and_then(|record| Some(record.given_up.clone()?.1)),
+            recovering: state
+                .record
+                .as_ref()
+                .is_some_and(|record| record.order.is_some()),
+            cancelled: state
+                .record
+                .as_ref()
+                .and_then(|record| Some(record.given_up.clone()?.1)),
             last_recovery,
         }
     }
@@ -273,26 +398,42 @@ impl Sources<'_> {
     }
 
     fn own_name(self) -> String {
-        self.snapshot.myself().map_or_else(|| self.snapshot.about.id.to_string(), |me| me.name.to_string())
+        self.snapshot.myself().map_or_else(
+            || self.snapshot.about.id.to_string(),
+            |me| me.name.to_string(),
+        )
     }
 }
 
 fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer {
     let health = &repair.server_health;
-    let kind = seen.server.parse::<ServerFlag>().ok().map(|server| server.kind());
-    let (recovery, kind) = (kind.map(Kind::recovery_support).unwrap_or_default(), kind.map(Kind::facts));
+    let kind = seen
+        .server
+        .parse::<ServerFlag>()
+        .ok()
+        .map(|server| server.kind());
+    let (recovery, kind) = (
+        kind.map(Kind::recovery_support).unwrap_or_default(),
+        kind.map(Kind::facts),
+    );
     let members = seen.members.iter().map(|it| ProbedMember {
         id: it.id,
         name: it.name.clone(),
         address: it.address.clone(),
         is_up: (!health.unknown.contains_key(&it.member)).then_some(it.up),
-        is_leader: seen.leader.as_ref().is_some_and(|leader| leader.member == it.member),
+        is_leader: seen
+            .leader
+            .as_ref()
+            .is_some_and(|leader| leader.member == it.member),
     });
     LocalServer {
         recovery,
         recovers_on_start: kind.is_some_and(|it| matches!(it.recovery, Some(Recovery::Start))),
         has_readable_data: kind.is_some_and(|it| it.data.is_some()),
-        peer_endpoints: kind.and_then(|it| it.endpoints.first()).map(|it| it.names).unwrap_or_default(),
+        peer_endpoints: kind
+            .and_then(|it| it.endpoints.first())
+            .map(|it| it.names)
+            .unwrap_or_default(),
         probe: match health.state {
             LocalServerState::Up => Probe::Up,
             LocalServerState::Unknown if health.has_timed_out => Probe::Slow,
@@ -308,15 +449,27 @@ fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer 
         members: members.collect(),
         errors: seen.troubles.clone(),
         replication_pending: health.replication_pending.clone(),
-        waits: seen.waits.iter().map(|it| (it.name.clone(), it.code, it.message.clone())).collect(),
+        waits: seen
+            .waits
+            .iter()
+            .map(|it| (it.name.clone(), it.code, it.message.clone()))
+            .collect(),
         unmanaged: repair.absent.unmanaged.clone(),
     }
 }
 
 fn provider_problem(report: &ProviderReport) -> Option<Problem> {
-    let message = format!("provider {} is failing: {}", report.provider, report.error.as_ref()?);
+    let message = format!(
+        "provider {} is failing: {}",
+        report.provider,
+        report.error.as_ref()?
+    );
     let is_lasting = report.failures >= PROVIDER_FAILURES || report.answered.is_none();
-    let problem = if is_lasting { Problem::new } else { Problem::note };
+    let problem = if is_lasting {
+        Problem::new
+    } else {
+        Problem::note
+    };
     Some(
         problem(Code::ProviderFailed, None, message)
             .with_fix("fix the cause; the provider is retried automatically"),

@@ -16,7 +16,9 @@ pub(crate) struct StatusInputs {
 
 impl StatusInputs {
     pub(crate) fn new(changes: &Changes) -> Self {
-        Self { state: Published::new(changes) }
+        Self {
+            state: Published::new(changes),
+        }
     }
 
     pub(crate) fn get(&self) -> Arc<StatusState> {

@@ -26,14 +26,19 @@ impl StatusTracker {
     /// Ends the long polls if the status has changed.
     pub(crate) fn publish(&self, inputs: &StatusInputs, index_base: u64) {
         if self.has_changed {
-            inputs.state.update(|state| state.index = state.index.max(index_base).wrapping_add(1));
+            inputs
+                .state
+                .update(|state| state.index = state.index.max(index_base).wrapping_add(1));
         }
     }
 }
 
 /// Clears the index, and the due time of a repair, which varies by milliseconds from one verdict to the next.
 fn comparable(mut status: ClusterStatus) -> ClusterStatus {
-    let planned = status.problems.iter_mut().filter_map(|problem| problem.next_action.as_mut());
+    let planned = status
+        .problems
+        .iter_mut()
+        .filter_map(|problem| problem.next_action.as_mut());
     planned.for_each(|next| next.due = Time(jiff::Timestamp::UNIX_EPOCH));
     ClusterStatus { index: 0, ..status }
 }

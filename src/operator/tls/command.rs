@@ -67,7 +67,11 @@ pub(crate) fn run(
 ) -> Result<Outcome, CliError> {
     let result = match action {
         Action::Init => init(ca_file),
-        Action::Issue { name, out, valid_for } => issue(ca_file, name, out, *valid_for),
+        Action::Issue {
+            name,
+            out,
+            valid_for,
+        } => issue(ca_file, name, out, *valid_for),
         Action::Rotate => change(
             ca_file,
             |it| it.rotate(wall_time()),
@@ -79,34 +83,54 @@ pub(crate) fn run(
         Ok(message) => writeln!(output.out, "{message}")?,
         Err(error) => writeln!(output.err, "{}", shown(error))?,
     }
-    Ok(if result.is_ok() { Outcome::Done } else { Outcome::Failed })
+    Ok(if result.is_ok() {
+        Outcome::Done
+    } else {
+        Outcome::Failed
+    })
 }
 
 fn init(path: &Path) -> Result<String, String> {
     private_file::require_file(path)?;
     if path.exists() {
-        return Err(format!("{} already exists: use that CA, or give another --ca-file", path.display()));
+        return Err(format!(
+            "{} already exists: use that CA, or give another --ca-file",
+            path.display()
+        ));
     }
     let authority = Authority::generate(wall_time())?;
     path.parent()
         .map_or(Ok(()), fs::create_dir_all)
         .and_then(|()| atomic_file::create_new(path, authority.to_pem().as_bytes(), 0o600))
         .map_err(cannot_write(path))?;
-    Ok(describe(path, &authority, "set --tls-ca-file on their agents"))
+    Ok(describe(
+        path,
+        &authority,
+        "set --tls-ca-file on their agents",
+    ))
 }
 
 fn issue(ca_file: &Path, name: &str, dir: &Path, lifetime: Duration) -> Result<String, String> {
     let authority = Authority::read(ca_file)?;
     let credential = authority.issue_client(name, wall_time(), Some(lifetime))?;
-    let [ca, cert, key] =
-        ["ca.crt".to_owned(), format!("{name}.crt"), format!("{name}.key")].map(|it| dir.join(it));
+    let [ca, cert, key] = [
+        "ca.crt".to_owned(),
+        format!("{name}.crt"),
+        format!("{name}.key"),
+    ]
+    .map(|it| dir.join(it));
     let bundle = read_certificates(&ca);
     let is_renewal = (authority.is_trusted_by(&bundle)
         || find_anchor(authority.certificates(), &bundle).is_some())
         && Authority::read(&ca).is_err()
         && (!key.exists() && !cert.exists()
-            || read_certificates(&cert).first().is_some_and(|it| it.subject == format!("CN={name}")));
-    if let Some(other) = [&key, &cert, &ca].into_iter().find(|it| it.exists() && !is_renewal) {
+            || read_certificates(&cert)
+                .first()
+                .is_some_and(|it| it.subject == format!("CN={name}")));
+    if let Some(other) = [&key, &cert, &ca]
+        .into_iter()
+        .find(|it| it.exists() && !is_renewal)
+    {
         return Err(format!(
             "{} exists, and was not issued by this CA: give another --out DIR",
             other.display()
@@ -114,13 +138,17 @@ fn issue(ca_file: &Path, name: &str, dir: &Path, lifetime: Duration) -> Result<S
     }
     fs::create_dir_all(dir).map_err(cannot_write(dir))?;
     let (bundle, has_root) = authority.client_bundle(&bundle);
-    for (path, text, mode) in
-        [(&ca, &bundle, 0o644), (&key, &credential.key, 0o600), (&cert, &credential.cert, 0o644)]
-    {
+    for (path, text, mode) in [
+        (&ca, &bundle, 0o644),
+        (&key, &credential.key, 0o600),
+        (&cert, &credential.cert, 0o644),
+    ] {
         replace(path, text, mode)?;
     }
-    let ([ca, cert, key], end) =
-        ([&ca, &cert, &key].map(|it| it.display()), format_time(unix_seconds(credential.expires)));
+    let ([ca, cert, key], end) = (
+        [&ca, &cert, &key].map(|it| it.display()),
+        format_time(unix_seconds(credential.expires)),
+    );
     let mut message = format!("Wrote {cert}, {key} and {ca}. The certificate expires at {end}.");
     if !has_root {
         message += &format!(
@@ -132,8 +160,9 @@ fn issue(ca_file: &Path, name: &str, dir: &Path, lifetime: Duration) -> Result<S
 
 fn retire(authority: &Authority) -> Result<Authority, String> {
     let retired = Some(authority.retire_others()).filter(|it| it != authority);
-    retired
-        .ok_or_else(|| "the file has only one CA, so nothing was retired: run `tls rotate` first".to_owned())
+    retired.ok_or_else(|| {
+        "the file has only one CA, so nothing was retired: run `tls rotate` first".to_owned()
+    })
 }
 
 fn change(

@@ -15,8 +15,16 @@ use crate::{
     pki::finding::TlsReport,
 };
 
-pub(crate) async fn put(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
+pub(crate) async fn put(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
     let report: TlsReport = read_json(&headers, body, r#"send {"findings":[]}"#).await?;
-    api.handle.operator.tls.launcher.send_replace(Some((now(), report.clone())));
+    api.handle
+        .operator
+        .tls
+        .launcher
+        .send_replace(Some((now(), report.clone())));
     Ok(ok_response(json(&report)))
 }

@@ -20,7 +20,10 @@ pub(crate) struct Tls {
 
 impl Tls {
     pub(crate) fn new(changes: &Changes) -> Self {
-        Self { state: Published::new(changes), launcher: watch::Sender::default() }
+        Self {
+            state: Published::new(changes),
+            launcher: watch::Sender::default(),
+        }
     }
 
     pub(crate) fn get(&self) -> Arc<Credentials> {

@@ -46,18 +46,43 @@ struct CertificateWatch {
 /// Returns at once if there is no certificate to watch.
 pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
     let settings = config.draft.tls.clone();
-    let managed = config.server.as_ref().and_then(|it| it.managed_tls(&config.server_tls));
-    let may_use_tls = |it: &ServerFlag| it.is_secure() || managed.is_some() || settings.ca_file.is_some();
-    let Some(server) = config.server.clone().filter(|it| cfg!(feature = "tls") && may_use_tls(it)) else {
+    let managed = config
+        .server
+        .as_ref()
+        .and_then(|it| it.managed_tls(&config.server_tls));
+    let may_use_tls =
+        |it: &ServerFlag| it.is_secure() || managed.is_some() || settings.ca_file.is_some();
+    let Some(server) = config
+        .server
+        .clone()
+        .filter(|it| cfg!(feature = "tls") && may_use_tls(it))
+    else {
         return;
     };
     let own = settings.ca_file.map(|ca_file| {
-        HostCertificate::new(ca_file, config.state_dir.clone(), Vec::new(), Some(settings.lifetime.0))
+        HostCertificate::new(
+            ca_file,
+            config.state_dir.clone(),
+            Vec::new(),
+            Some(settings.lifetime.0),
+        )
     });
-    let mut watch = CertificateWatch { handle, config, server, managed, own, presented: BTreeMap::new() };
+    let mut watch = CertificateWatch {
+        handle,
+        config,
+        server,
+        managed,
+        own,
+        presented: BTreeMap::new(),
+    };
     loop {
         if let Some(tls) = watch.check().await {
-            watch.handle.operator.tls.state.update(|state| state.tls = tls);
+            watch
+                .handle
+                .operator
+                .tls
+                .state
+                .update(|state| state.tls = tls);
         }
         sleep(settings.lifetime.check_interval()).await;
     }
@@ -66,9 +91,16 @@ pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
 impl CertificateWatch {
     async fn check(&mut self) -> Option<TlsState> {
         self.probe_local_server().await;
-        let served = self.presented.get(SERVER).or(self.presented.get(PEER)).map(|(_, chain)| chain.clone());
-        let (mut own, files, chain) =
-            (self.own.clone(), self.config.server_tls.clone(), served.clone().unwrap_or_default());
+        let served = self
+            .presented
+            .get(SERVER)
+            .or(self.presented.get(PEER))
+            .map(|(_, chain)| chain.clone());
+        let (mut own, files, chain) = (
+            self.own.clone(),
+            self.config.server_tls.clone(),
+            served.clone().unwrap_or_default(),
+        );
         let refreshed = spawn_blocking(move || {
             // While the server is down, it is not known whether `exec` will take an unrelated CA.
             let last = own
@@ -82,24 +114,44 @@ impl CertificateWatch {
                     find_anchor(ca.certificates(), &chain).is_some()
                 }
             };
-            let finding = own.as_mut().and_then(|it| it.refresh(is_accepted, wall_time()).1);
-            let [ca, cert, _] = own.as_ref().map_or([files.ca, files.cert, None], |it| it.files().map(Some));
+            let finding = own
+                .as_mut()
+                .and_then(|it| it.refresh(is_accepted, wall_time()).1);
+            let [ca, cert, _] = own
+                .as_ref()
+                .map_or([files.ca, files.cert, None], |it| it.files().map(Some));
             let ids = own.as_ref().and_then(HostCertificate::authority_ids);
-            (own, ids, finding, [ca, cert].map(|it| it.as_deref().map(read_certificates).unwrap_or_default()))
+            (
+                own,
+                ids,
+                finding,
+                [ca, cert].map(|it| it.as_deref().map(read_certificates).unwrap_or_default()),
+            )
         });
         let (own, ids, finding, [trusted, agent]) = refreshed.await.ok()?;
         self.own = own;
         let mut findings = Vec::from_iter(finding);
         if self.own.is_some() {
-            let report =
-                self.handle.operator.tls.launcher.borrow().clone().filter(|(at, _)| now() < *at + REPORT_TTL);
+            let report = self
+                .handle
+                .operator
+                .tls
+                .launcher
+                .borrow()
+                .clone()
+                .filter(|(at, _)| now() < *at + REPORT_TTL);
             self.publish_ids(ids, report.as_ref().map(|(_, it)| it), served.is_some());
             let is_plain = served.is_some_and(|it| it.is_empty());
-            findings.extend(
-                report.map_or(Vec::from_iter(is_plain.then_some(Finding::NotInUse)), |(_, it)| it.findings),
-            );
-            let has_leader =
-                self.handle.snapshot().server.as_ref().is_some_and(|it| it.answers && it.leader.is_some());
+            findings.extend(report.map_or(
+                Vec::from_iter(is_plain.then_some(Finding::NotInUse)),
+                |(_, it)| it.findings,
+            ));
+            let has_leader = self
+                .handle
+                .snapshot()
+                .server
+                .as_ref()
+                .is_some_and(|it| it.answers && it.leader.is_some());
             if (!has_leader || findings.contains(&Finding::RetiredCaTrusted))
                 && !trusted.is_empty()
                 && let Some(mismatch) = self.check_peers(&trusted).await
@@ -109,17 +161,34 @@ impl CertificateWatch {
                 findings.push(mismatch);
             }
         }
-        let (name, certificates) = (self.config.node_name.as_str(), self.expiries(&trusted, &agent));
-        Some(TlsState::assess(name, certificates, &findings, self.own.is_some(), unix_seconds(wall_time())))
+        let (name, certificates) = (
+            self.config.node_name.as_str(),
+            self.expiries(&trusted, &agent),
+        );
+        Some(TlsState::assess(
+            name,
+            certificates,
+            &findings,
+            self.own.is_some(),
+            unix_seconds(wall_time()),
+        ))
     }
 
     fn publish_ids(&self, own: Option<Vec<String>>, report: Option<&TlsReport>, is_serving: bool) {
         let own = own.unwrap_or_else(|| vec![UNKNOWN.to_owned()]);
-        let is_running = is_serving || self.handle.snapshot().server.as_ref().is_none_or(|it| it.answers);
+        let is_running = is_serving
+            || self
+                .handle
+                .snapshot()
+                .server
+                .as_ref()
+                .is_none_or(|it| it.answers);
         let loaded = match report {
             Some(it) if !it.trusted.is_empty() => it.trusted.clone(),
             // An earlier release's `exec` only compares them with the file.
-            Some(it) if it.findings.contains(&Finding::RetiredCaTrusted) => vec!["retired".to_owned()],
+            Some(it) if it.findings.contains(&Finding::RetiredCaTrusted) => {
+                vec!["retired".to_owned()]
+            }
             Some(it) if it.findings.is_empty() => own.clone(),
             Some(_) | None => Vec::from_iter(is_running.then(|| UNKNOWN.to_owned())),
         };
@@ -147,14 +216,23 @@ impl CertificateWatch {
             (SERVER, self.server.address().filter(|_| has_tls)),
             (PEER, peer.and_then(|it| self.peer_address(&it.endpoints))),
         ];
-        for (role, address) in ports.into_iter().filter_map(|(role, address)| Some((role, address?))) {
+        for (role, address) in ports
+            .into_iter()
+            .filter_map(|(role, address)| Some((role, address?)))
+        {
             let is_calm = |(at, chain): &(Instant, Vec<Certificate>)| {
                 now() < *at + PROBE_INTERVAL
-                    && chain.iter().all(|it| unix_seconds(wall_time()) < it.validity.expiry(None).warn_at)
+                    && chain
+                        .iter()
+                        .all(|it| unix_seconds(wall_time()) < it.validity.expiry(None).warn_at)
             };
             if is_automatic || !answers || !self.presented.get(role).is_some_and(is_calm) {
-                match presented_chain(&address, &self.config.server_tls, self.server.kind() == Kind::Nats)
-                    .await
+                match presented_chain(
+                    &address,
+                    &self.config.server_tls,
+                    self.server.kind() == Kind::Nats,
+                )
+                .await
                 {
                     Some(chain) => self.presented.insert(role, (now(), chain)),
                     None if answers => None,
@@ -168,13 +246,19 @@ impl CertificateWatch {
     async fn check_peers(&self, trusted: &[Certificate]) -> Option<Finding> {
         let snapshot = self.handle.snapshot();
         let mut checks = Vec::new();
-        for peer in
-            snapshot.membership.active_servers().filter(|it| it.id != snapshot.about.id).take(MAX_PEERS)
+        for peer in snapshot
+            .membership
+            .active_servers()
+            .filter(|it| it.id != snapshot.about.id)
+            .take(MAX_PEERS)
         {
             checks.push(async {
-                let chain =
-                    presented_chain(&self.peer_address(&peer.endpoints)?, &self.config.server_tls, false)
-                        .await?;
+                let chain = presented_chain(
+                    &self.peer_address(&peer.endpoints)?,
+                    &self.config.server_tls,
+                    false,
+                )
+                .await?;
                 let is_valid = chain.first()?.validity.contains(unix_seconds(wall_time()));
                 match find_anchor(trusted, &chain) {
                     None => Some(Finding::ForeignPeer(peer.name.to_string())),
@@ -186,23 +270,40 @@ impl CertificateWatch {
     }
 
     fn peer_address(&self, endpoints: &Endpoints) -> Option<String> {
-        self.managed.as_ref()?.peer_address(endpoints).map(str::to_owned)
+        self.managed
+            .as_ref()?
+            .peer_address(endpoints)
+            .map(str::to_owned)
     }
 
     /// Returns the certificate of each role that ends first. Of the `trusted` CAs, only those in use count.
     fn expiries(&self, trusted: &[Certificate], agent: &[Certificate]) -> Vec<Watched> {
-        let presented = self.presented.iter().map(|(role, (_, chain))| (*role, &chain[..]));
+        let presented = self
+            .presented
+            .iter()
+            .map(|(role, (_, chain))| (*role, &chain[..]));
         // With `--peer-auto-tls`, etcd verifies nothing.
         let verified = presented.filter(|it| !matches!(it, (PEER, [only]) if only.is_self_signed));
         let mut chains = Vec::from_iter(verified.chain([("agent", agent)]));
-        let anchors =
-            Vec::from_iter(chains.iter().filter_map(|(_, chain)| find_anchor(trusted, chain)).cloned());
+        let anchors = Vec::from_iter(
+            chains
+                .iter()
+                .filter_map(|(_, chain)| find_anchor(trusted, chain))
+                .cloned(),
+        );
         chains.push(("ca", &anchors));
-        let lifetime = self.own.as_ref().map(|_| self.config.draft.tls.lifetime.0.as_secs());
+        let lifetime = self
+            .own
+            .as_ref()
+            .map(|_| self.config.draft.tls.lifetime.0.as_secs());
         let watched = chains.into_iter().filter_map(|(role, chain)| {
             let first = chain.iter().min_by_key(|it| it.validity.not_after)?;
             let expiry = first.validity.expiry(lifetime.filter(|_| role != "ca"));
-            Some(Watched { role, subject: first.subject.clone(), expiry })
+            Some(Watched {
+                role,
+                subject: first.subject.clone(),
+                expiry,
+            })
         });
         watched.collect()
     }

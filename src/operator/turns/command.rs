@@ -72,20 +72,27 @@ pub(crate) async fn run(
 ) -> Result<Completion, CliError> {
     let response = match &args.act {
         Some(MaintenanceSubcommand::Run(args)) => return turn::run(args, output, interrupt).await,
-        Some(MaintenanceSubcommand::Acquire(args)) => return Ok(turn::acquire(args, output).await?.into()),
-        Some(MaintenanceSubcommand::Release(args)) => return Ok(turn::release(args, output).await?.into()),
+        Some(MaintenanceSubcommand::Acquire(args)) => {
+            return Ok(turn::acquire(args, output).await?.into());
+        }
+        Some(MaintenanceSubcommand::Release(args)) => {
+            return Ok(turn::release(args, output).await?.into());
+        }
         Some(MaintenanceSubcommand::Token { at }) => {
             writeln!(output.out, "{}", at.token()?.turn_password())?;
             return Ok(Outcome::Done.into());
         }
         None => args.at.client()?.get_json(PATH).await,
         Some(MaintenanceSubcommand::On { at, duration }) => {
-            let request = MaintenanceRequest { duration: humantime::format_duration(*duration).to_string() };
+            let request = MaintenanceRequest {
+                duration: humantime::format_duration(*duration).to_string(),
+            };
             at.client()?.put(PATH, &request).await
         }
         Some(MaintenanceSubcommand::Off { at }) => at.client()?.delete(PATH).await,
     };
-    let status: MaintenanceStatus = response.map_err(|error| error.explain_missing_route("upgrade it"))?;
+    let status: MaintenanceStatus =
+        response.map_err(|error| error.explain_missing_route("upgrade it"))?;
     match args.format {
         Format::Json => writeln!(output.out, "{}", serde_json::json!(status))?,
         Format::Table => print(&status, output)?,
@@ -97,7 +104,11 @@ fn print(status: &MaintenanceStatus, output: &mut Output<'_>) -> std::io::Result
     match status.until.zip(status.remaining_s) {
         Some((until, seconds)) => {
             let remaining = humantime::format_duration(Duration::from_secs(seconds));
-            writeln!(output.out, "maintenance mode is on for another {remaining}, until {:.0}", until.0)?;
+            writeln!(
+                output.out,
+                "maintenance mode is on for another {remaining}, until {:.0}",
+                until.0
+            )?;
         }
         None => writeln!(output.out, "maintenance mode is off")?,
     }

@@ -32,27 +32,41 @@ use crate::{
 
 const BODY_HINT: &str = r#"send {"owner":"patching"}"#;
 const MAX_OWNER_BYTES: usize = 256;
-const NEEDED: &str =
-    "this host has the turn, but the quorum may now depend on its server; see `chronik-agent status`";
+const NEEDED: &str = "this host has the turn, but the quorum may now depend on its server; see `chronik-agent status`";
 const CANCELLED: &str =
     "this request is cancelled: follow `chronik-agent status`, and ask again if the update is safe";
 const ACCEPT_COST: &str = "`chronik-agent status` names that data: accept this with --i-will-lose-data, or with the \
                            FleetLock group i-will-lose-data";
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
     let index = api.handle.operator.status.get().index;
     Ok(IndexedResponse::with_content_etag(index, json(&status(&api))).to_response(&headers))
 }
 
-pub(crate) async fn put(State(api): State<Api>, headers: HeaderMap, body: Body) -> Result<Response, Problem> {
-    Ok(ok_response(json(&request(&api, read_json(&headers, body, BODY_HINT).await?)?)))
+pub(crate) async fn put(
+    State(api): State<Api>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    Ok(ok_response(json(&request(
+        &api,
+        read_json(&headers, body, BODY_HINT).await?,
+    )?)))
 }
 
 pub(crate) async fn delete(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["owner", "node", "failed"])?;
     if let Some(owner) = query.one("failed")? {
-        api.handle.operator.turns.turn.update(|turn| turn.fail(owner));
+        api.handle
+            .operator
+            .turns
+            .turn
+            .update(|turn| turn.fail(owner));
     }
     match query.one("node")? {
         Some(name) => dismiss(&api, name)?,
@@ -64,17 +78,29 @@ pub(crate) async fn delete(State(api): State<Api>, uri: Uri) -> Result<Response,
 /// Asks for the turn or renews the request, and returns its state for this owner.
 pub(crate) fn request(
     api: &Api,
-    TurnRequest { owner, timeout, until, i_will_lose_data }: TurnRequest,
+    TurnRequest {
+        owner,
+        timeout,
+        until,
+        i_will_lose_data,
+    }: TurnRequest,
 ) -> Result<TurnStatus, Problem> {
     if !(1..=MAX_OWNER_BYTES).contains(&owner.len()) {
-        let detail =
-            format!("the client's name has {} bytes, instead of 1 to {MAX_OWNER_BYTES}", owner.len());
+        let detail = format!(
+            "the client's name has {} bytes, instead of 1 to {MAX_OWNER_BYTES}",
+            owner.len()
+        );
         return Err(Problem::bad_request(detail));
     }
-    let timeout =
-        parse_duration(timeout.as_deref().unwrap_or(DEFAULT_TURN_TIMEOUT)).map_err(Problem::bad_request)?;
+    let timeout = parse_duration(timeout.as_deref().unwrap_or(DEFAULT_TURN_TIMEOUT))
+        .map_err(Problem::bad_request)?;
     if api.shared.driver.is_none() {
-        if api.handle.snapshot().myself().is_none_or(|me| me.role == Role::Server) {
+        if api
+            .handle
+            .snapshot()
+            .myself()
+            .is_none_or(|me| me.role == Role::Server)
+        {
             return Err(Problem::conflict(
                 &"this agent cannot tell when its server may stop: start it with --server, or with --role observer \
                   if the host has no server",
@@ -87,19 +113,32 @@ pub(crate) fn request(
             ..status(api)
         });
     }
-    request_restart(api, &Ask { owner, purpose: Purpose::Restart, timeout, until }, i_will_lose_data)
+    request_restart(
+        api,
+        &Ask {
+            owner,
+            purpose: Purpose::Restart,
+            timeout,
+            until,
+        },
+        i_will_lose_data,
+    )
 }
 
 fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnStatus, Problem> {
     let (turns, repair) = (&api.handle.operator.turns, api.handle.operator.repair.get());
     let snapshot = api.handle.snapshot();
-    let failed = repair.shared.failed_turn(snapshot.about.id, turns.turn().ledger());
+    let failed = repair
+        .shared
+        .failed_turn(snapshot.about.id, turns.turn().ledger());
     let refused = finding(api, &Code::TurnRefused);
     let cost = restart_cost(api);
     let facts = RestartFacts {
         is_rollout_stopped: failed.is_some(),
         risks_data: !i_will_lose_data && cost.is_some(),
-        is_server_needed: repair.shared.depends_on(snapshot.about.id, &snapshot.membership),
+        is_server_needed: repair
+            .shared
+            .depends_on(snapshot.about.id, &snapshot.membership),
         is_server_down: repair.server_health.state == LocalServerState::Down,
         lacks_verdict: repair.verdict.current.is_none(),
         is_refused: refused.is_some(),
@@ -110,7 +149,11 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
         // A later read could show another client's grant.
         after.clone_from(turn);
     });
-    let status = describe(api, &after, after.request_state().unwrap_or(turn::State::Waiting));
+    let status = describe(
+        api,
+        &after,
+        after.request_state().unwrap_or(turn::State::Waiting),
+    );
     let reason = match response {
         RestartResponse::Open => return Ok(status),
         RestartResponse::Suspended => NEEDED.to_owned(),
@@ -130,7 +173,11 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
             }));
         }
     };
-    Ok(TurnStatus { state: turn::State::Waiting, reason: Some(reason), ..status })
+    Ok(TurnStatus {
+        state: turn::State::Waiting,
+        reason: Some(reason),
+        ..status
+    })
 }
 
 /// Returns what a restart costs, if the local server may be serving data that cannot do without it.
@@ -138,7 +185,11 @@ fn restart_cost(api: &Api) -> Option<&'static str> {
     let snapshot = api.handle.snapshot();
     let health = api.handle.operator.repair.get().server_health.clone();
 
-    let is_voter = snapshot.founding.cluster.as_ref().is_some_and(|it| it.has_voter(snapshot.about.id));
+    let is_voter = snapshot
+        .founding
+        .cluster
+        .as_ref()
+        .is_some_and(|it| it.has_voter(snapshot.about.id));
     if !is_voter {
         return None;
     }
@@ -154,21 +205,35 @@ fn restart_cost(api: &Api) -> Option<&'static str> {
 }
 
 pub(super) fn release(api: &Api, owner: Option<&str>) {
-    api.handle.operator.turns.turn.update(|turn| turn.release_restart(owner, now()));
+    api.handle
+        .operator
+        .turns
+        .turn
+        .update(|turn| turn.release_restart(owner, now()));
 }
 
 fn dismiss(api: &Api, name: &str) -> Result<(), Problem> {
-    let TurnStatus { holder, mut overdue, .. } = status(api);
+    let TurnStatus {
+        holder,
+        mut overdue,
+        ..
+    } = status(api);
     overdue.extend(holder);
     if api.shared.driver.is_none() {
-        return Err(Problem::conflict(&"only an agent with --server can end another host's turn"));
+        return Err(Problem::conflict(
+            &"only an agent with --server can end another host's turn",
+        ));
     }
     if !overdue.iter().any(|it| it == name) {
         return Err(Problem::conflict(&format!(
             "{name:?} has no open turn; the hosts that have one are {overdue:?}"
         )));
     }
-    api.handle.operator.turns.turn.update(|turn| turn.dismiss(name));
+    api.handle
+        .operator
+        .turns
+        .turn
+        .update(|turn| turn.dismiss(name));
     Ok(())
 }
 
@@ -193,15 +258,25 @@ fn describe(api: &Api, own: &HostTurn, state: turn::State) -> TurnStatus {
         owner: own.ask().map(|ask| ask.owner.clone()),
         reason,
         holder: ledger.turn.as_ref().map(|turn| turn.name.clone()),
-        overdue: ledger.unfinished.iter().map(|turn| turn.name.clone()).collect(),
+        overdue: ledger
+            .unfinished
+            .iter()
+            .map(|turn| turn.name.clone())
+            .collect(),
     }
 }
 
 /// Returns the planner's finding about this host, with its fix.
 fn finding(api: &Api, code: &Code) -> Option<String> {
-    let (state, name) = (api.handle.operator.repair.get(), api.handle.snapshot().myself()?.name.to_string());
+    let (state, name) = (
+        api.handle.operator.repair.get(),
+        api.handle.snapshot().myself()?.name.to_string(),
+    );
     let mut findings = state.verdict.current.as_ref()?.0.findings.iter();
     let Finding { message, fix, .. } =
         findings.find(|it| it.node.as_ref() == Some(&name) && it.code == code.as_str())?;
-    Some(fix.as_ref().map_or_else(|| message.clone(), |fix| format!("{message}; {fix}")))
+    Some(
+        fix.as_ref()
+            .map_or_else(|| message.clone(), |fix| format!("{message}; {fix}")),
+    )
 }

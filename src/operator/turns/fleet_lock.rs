@@ -45,12 +45,13 @@ pub(crate) async fn lock(
     };
     let deadline = now() + GRANT_TIMEOUT + api.shared.configuration.now().config.draft.drain_time();
     loop {
-        let status =
-            endpoint::request(&api, request.clone()).map_err(|it| it.for_fleet_lock("turn_refused"))?;
+        let status = endpoint::request(&api, request.clone())
+            .map_err(|it| it.for_fleet_lock("turn_refused"))?;
         if status.state == TurnState::Granted {
             return Ok(ok_response(json(&status)));
         }
-        let late = (now() >= deadline).then(|| "the leader's agent has not granted the turn yet".to_owned());
+        let late = (now() >= deadline)
+            .then(|| "the leader's agent has not granted the turn yet".to_owned());
         if let Some(reason) = status.reason.or(late) {
             return Err(Problem::new(StatusCode::CONFLICT, reason).for_fleet_lock("turn_waiting"));
         }
@@ -70,18 +71,27 @@ pub(crate) async fn unlock(
 /// Returns the client. The protocol's header keeps web pages out, as the content type does on other routes.
 async fn client(headers: &HeaderMap, body: Body) -> Result<FleetLockClient, Problem> {
     let invalid = |problem: Problem| problem.for_fleet_lock("invalid_request");
-    if headers.get("fleet-lock-protocol").is_none_or(|value| value != "true") {
+    if headers
+        .get("fleet-lock-protocol")
+        .is_none_or(|value| value != "true")
+    {
         return Err(invalid(Problem::bad_request(
             "the request needs the header `fleet-lock-protocol: true`",
         )));
     }
-    let FleetLockRequest { client_params: FleetLockClient { id, group } } =
-        parse_json(headers, body, BODY_HINT).await.map_err(invalid)?;
-    let is_label =
-        !group.is_empty() && group.bytes().all(|it| it.is_ascii_alphanumeric() || b".-".contains(&it));
+    let FleetLockRequest {
+        client_params: FleetLockClient { id, group },
+    } = parse_json(headers, body, BODY_HINT)
+        .await
+        .map_err(invalid)?;
+    let is_label = !group.is_empty()
+        && group
+            .bytes()
+            .all(|it| it.is_ascii_alphanumeric() || b".-".contains(&it));
     if id.is_empty() || !is_label {
-        let detail =
-            format!("the client needs an id, and a group of letters, digits, dots and hyphens; {BODY_HINT}");
+        let detail = format!(
+            "the client needs an id, and a group of letters, digits, dots and hyphens; {BODY_HINT}"
+        );
         return Err(invalid(Problem::bad_request(detail)));
     }
     Ok(FleetLockClient { id, group })

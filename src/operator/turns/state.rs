@@ -19,7 +19,10 @@ pub(crate) struct Turns {
 
 impl Turns {
     pub(crate) fn new(changes: &Changes) -> Self {
-        Self { turn: Published::new(changes), window: Published::new(changes) }
+        Self {
+            turn: Published::new(changes),
+            window: Published::new(changes),
+        }
     }
 
     pub(crate) fn turn(&self) -> Arc<HostTurn> {
@@ -53,6 +56,7 @@ impl Turns {
         is_server_needed: bool,
         now: Instant,
     ) {
-        self.turn.update(|turn| defragmenter.update_turn(turn, is_server_needed, now));
+        self.turn
+            .update(|turn| defragmenter.update_turn(turn, is_server_needed, now));
     }
 }

@@ -12,23 +12,42 @@ use crate::{
 };
 
 pub(crate) fn restore(handle: &Handle, config: &Config) {
-    let turn =
-        HostTurn::new(rand::random(), held_turn::load(&config.state_dir), shutdown::is_scheduled(), now());
-    handle.operator.turns.turn.update(|it| *it = turn.with_drain_time(config.draft.drain_time()));
+    let turn = HostTurn::new(
+        rand::random(),
+        held_turn::load(&config.state_dir),
+        shutdown::is_scheduled(),
+        now(),
+    );
+    handle
+        .operator
+        .turns
+        .turn
+        .update(|it| *it = turn.with_drain_time(config.draft.drain_time()));
 }
 
 /// Saves the turn whenever it changes. A failure does not hold up the turn, because a reboot may be the cure.
 pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) {
-    let (mut states, mut saved) = (handle.operator.turns.turn.subscribe(), held_turn::load(&state_dir));
-    while let Ok(held) = states.wait_for(|it| it.held() != saved).await.map(|it| it.held()) {
+    let (mut states, mut saved) = (
+        handle.operator.turns.turn.subscribe(),
+        held_turn::load(&state_dir),
+    );
+    while let Ok(held) = states
+        .wait_for(|it| it.held() != saved)
+        .await
+        .map(|it| it.held())
+    {
         match (&saved, &held) {
-            (None, Some((_, ask))) => tracing::info!(owner = ask.owner, "this host has the maintenance turn"),
+            (None, Some((_, ask))) => {
+                tracing::info!(owner = ask.owner, "this host has the maintenance turn")
+            }
             (_, None) => tracing::info!("this host has released its maintenance turn"),
             (Some(_), Some(_)) => {}
         }
         saved.clone_from(&held);
         let dir = state_dir.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || held_turn::save(&dir, held)).await {
+        if let Ok(Err(error)) =
+            tokio::task::spawn_blocking(move || held_turn::save(&dir, held)).await
+        {
             tracing::warn!(%error, "cannot save the maintenance turn; a restart of the agent releases it");
         }
     }

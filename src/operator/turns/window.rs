@@ -30,9 +30,12 @@ const RETENTION: Duration = Duration::from_secs(120);
 /// # Errors
 /// Fails if the text is not a duration from one second to [`MAX_DURATION`].
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let is_allowed = |duration: &Duration| (Duration::from_secs(1)..=MAX_DURATION).contains(duration);
+    let is_allowed =
+        |duration: &Duration| (Duration::from_secs(1)..=MAX_DURATION).contains(duration);
     let duration = humantime::parse_duration(text).ok().filter(is_allowed);
-    duration.ok_or_else(|| format!("{text:?} is not a duration between 1s and 24h: write 30m, for example"))
+    duration.ok_or_else(|| {
+        format!("{text:?} is not a duration between 1s and 24h: write 30m, for example")
+    })
 }
 
 /// One agent's copy of the maintenance window.
@@ -64,23 +67,42 @@ struct WindowTag {
 impl Maintenance {
     /// Returns the end of the window if it is open at `now`.
     pub(crate) fn until(&self, now: Instant) -> Option<Instant> {
-        self.window.map(|window| window.end).filter(|end| *end > now)
+        self.window
+            .map(|window| window.end)
+            .filter(|end| *end > now)
     }
 
     /// Replaces the window with one that ends after `duration`, which is zero to close it.
     ///
     /// The new version supersedes all that this agent has seen. `unix_ms` only orders concurrent commands.
-    pub(crate) fn set(&mut self, duration: Duration, membership: &Membership, unix_ms: u64, now: Instant) {
-        let seen = membership.members.values().filter_map(WindowTag::of).map(|tag| tag.version);
+    pub(crate) fn set(
+        &mut self,
+        duration: Duration,
+        membership: &Membership,
+        unix_ms: u64,
+        now: Instant,
+    ) {
+        let seen = membership
+            .members
+            .values()
+            .filter_map(WindowTag::of)
+            .map(|tag| tag.version);
         let latest = seen.chain(self.window.map(|window| window.version)).max();
-        let version = latest.map_or(0, |latest| latest.saturating_add(1)).max(unix_ms);
+        let version = latest
+            .map_or(0, |latest| latest.saturating_add(1))
+            .max(unix_ms);
         self.replace(version, now + duration, true);
     }
 
     /// Adopts the latest window among the other members' tags, and updates the tag of this agent, `me`.
     pub(crate) fn merge(&mut self, membership: &Membership, me: NodeId, now: Instant) {
         // The tag of a member that is down can be of any age.
-        let tags = || membership.active().filter(|member| member.id != me).filter_map(WindowTag::of);
+        let tags = || {
+            membership
+                .active()
+                .filter(|member| member.id != me)
+                .filter_map(WindowTag::of)
+        };
         if let Some(tag) = tags().max_by_key(|tag| (tag.version, Reverse(tag.seconds))) {
             let end = now + Duration::from_secs(tag.seconds);
             match &mut self.window {
@@ -91,13 +113,22 @@ impl Maintenance {
                 Some(_) | None => self.replace(tag.version, end, false),
             }
         }
-        self.window.take_if(|window| now >= window.forget_at && !tags().any(WindowTag::is_open));
-        let is_server = membership.members.get(&me).is_some_and(|member| member.role == Role::Server);
-        let current = self.window.filter(|window| is_server || window.is_local).map(|window| window.tag(now));
+        self.window
+            .take_if(|window| now >= window.forget_at && !tags().any(WindowTag::is_open));
+        let is_server = membership
+            .members
+            .get(&me)
+            .is_some_and(|member| member.role == Role::Server);
+        let current = self
+            .window
+            .filter(|window| is_server || window.is_local)
+            .map(|window| window.tag(now));
         let is_recent = self
             .published
             .zip(current)
-            .is_some_and(|((last, at), current)| last.agrees_with(current) && now < at + REFRESH_INTERVAL);
+            .is_some_and(|((last, at), current)| {
+                last.agrees_with(current) && now < at + REFRESH_INTERVAL
+            });
         if !is_recent {
             self.published = current.map(|tag| (tag, now));
         }
@@ -112,7 +143,9 @@ impl Maintenance {
     pub(crate) fn unconfirmed(&self, membership: &Membership, now: Instant) -> Vec<String> {
         let open = |tag: Option<WindowTag>| tag.filter(|tag| tag.is_open()).map(|tag| tag.version);
         let expected = open(self.window.map(|window| window.tag(now)));
-        let differing = membership.active_servers().filter(|member| open(WindowTag::of(member)) != expected);
+        let differing = membership
+            .active_servers()
+            .filter(|member| open(WindowTag::of(member)) != expected);
         let mut names: Vec<_> = differing.map(|member| member.name.to_string()).collect();
         names.sort();
         names
@@ -120,8 +153,16 @@ impl Maintenance {
 
     fn replace(&mut self, version: u64, end: Instant, is_local: bool) {
         // A member that is cut off keeps the previous window open until its scheduled end.
-        let forget_at = self.window.map_or(end, |previous| previous.forget_at).max(end + RETENTION);
-        self.window = Some(Window { version, end, forget_at, is_local });
+        let forget_at = self
+            .window
+            .map_or(end, |previous| previous.forget_at)
+            .max(end + RETENTION);
+        self.window = Some(Window {
+            version,
+            end,
+            forget_at,
+            is_local,
+        });
     }
 }
 
@@ -140,7 +181,10 @@ impl WindowTag {
     fn of(member: &Member) -> Option<Self> {
         let (version, seconds) = ReservedTag::Maintenance.of(&member.tags)?.split_once(':')?;
         let seconds = seconds.parse::<u64>().ok()?.min(MAX_DURATION.as_secs());
-        Some(Self { version: version.parse().ok()?, seconds })
+        Some(Self {
+            version: version.parse().ok()?,
+            seconds,
+        })
     }
 
     fn is_open(self) -> bool {
@@ -184,7 +228,13 @@ mod tests {
         cluster.run(2);
         assert_eq!(cluster.open(), [false; 3]);
         cluster.run(300);
-        assert!(cluster.membership.members.values().all(|member| member.tags.is_empty()));
+        assert!(
+            cluster
+                .membership
+                .members
+                .values()
+                .all(|member| member.tags.is_empty())
+        );
     }
 
     #[test]
@@ -218,14 +268,24 @@ mod tests {
 
     #[test]
     fn tag_that_never_changes_opens_one_window_of_limited_length() {
-        for (value, is_valid) in [("7:18446744073709551615", true), ("7:-1", false), ("soon", false)] {
+        for (value, is_valid) in [
+            ("7:18446744073709551615", true),
+            ("7:-1", false),
+            ("soon", false),
+        ] {
             let mut cluster = Cluster::new();
-            ReservedTag::Maintenance
-                .write(&mut Arc::make_mut(&mut cluster.member(1).metadata).tags, Some(value));
+            ReservedTag::Maintenance.write(
+                &mut Arc::make_mut(&mut cluster.member(1).metadata).tags,
+                Some(value),
+            );
             for (hours, is_open) in [(0, is_valid), (23, is_valid), (25, false), (26, false)] {
                 let now = cluster.now + Duration::from_secs(hours * 3600);
                 cluster.agents[0].merge(&cluster.membership, id(0), now);
-                assert_eq!(cluster.agents[0].until(now).is_some(), is_open, "{value} after {hours} h");
+                assert_eq!(
+                    cluster.agents[0].until(now).is_some(),
+                    is_open,
+                    "{value} after {hours} h"
+                );
             }
         }
     }
@@ -244,8 +304,11 @@ mod tests {
     impl Cluster {
         #[expect(clippy::disallowed_methods, reason = "the origin of simulated time")]
         fn new() -> Self {
-            let mut cluster =
-                Self { agents: Default::default(), membership: Membership::default(), now: Instant::now() };
+            let mut cluster = Self {
+                agents: Default::default(),
+                membership: Membership::default(),
+                now: Instant::now(),
+            };
             (0..3).for_each(|agent| cluster.restart(agent));
             cluster
         }
@@ -281,7 +344,12 @@ mod tests {
         }
 
         fn set(&mut self, agent: usize, seconds: u64, unix_ms: u64) {
-            self.agents[agent].set(Duration::from_secs(seconds), &self.membership, unix_ms, self.now);
+            self.agents[agent].set(
+                Duration::from_secs(seconds),
+                &self.membership,
+                unix_ms,
+                self.now,
+            );
             self.gossip();
             self.gossip();
         }
@@ -299,14 +367,18 @@ mod tests {
                 if self.membership.members[&id].status.is_active() {
                     maintenance.merge(&self.membership, id, self.now);
                     let member = self.membership.members.get_mut(&id).unwrap();
-                    ReservedTag::Maintenance
-                        .write(&mut Arc::make_mut(&mut member.metadata).tags, maintenance.tag().as_deref());
+                    ReservedTag::Maintenance.write(
+                        &mut Arc::make_mut(&mut member.metadata).tags,
+                        maintenance.tag().as_deref(),
+                    );
                 }
             }
         }
 
         fn open(&self) -> [bool; 3] {
-            self.agents.each_ref().map(|agent| agent.until(self.now).is_some())
+            self.agents
+                .each_ref()
+                .map(|agent| agent.until(self.now).is_some())
         }
     }
 }

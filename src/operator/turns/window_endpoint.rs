@@ -33,7 +33,11 @@ const BODY_HINT: &str = r#"send {"duration":"30m"}"#;
 /// gossip.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn get(State(api): State<Api>, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
     let snapshot = api.handle.snapshot();
     let body = json(&status(&api, &snapshot));
@@ -46,7 +50,11 @@ pub(crate) async fn start(
     body: Body,
 ) -> Result<Response, Problem> {
     let MaintenanceRequest { duration } = read_json(&headers, body, BODY_HINT).await?;
-    set(&api, window::parse_duration(&duration).map_err(Problem::bad_request)?).await
+    set(
+        &api,
+        window::parse_duration(&duration).map_err(Problem::bad_request)?,
+    )
+    .await
 }
 
 pub(crate) async fn end(State(api): State<Api>) -> Result<Response, Problem> {
@@ -68,9 +76,19 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> MaintenanceStatus {
 /// Sets the window, and waits until the other agents repeat it, so that the caller can shut this host down at once.
 async fn set(api: &Api, duration: Duration) -> Result<Response, Problem> {
     let (snapshot, now) = (api.handle.snapshot(), now());
-    let unix_ms = Clock { instant: now, wall: snapshot.about.started.wall_at(now) }.unix_ms();
-    api.handle.operator.turns.window.update(|it| it.set(duration, &snapshot.membership, unix_ms, now));
-    let confirmed = api.handle.wait_for(|snapshot| status(api, snapshot).unconfirmed.is_empty());
+    let unix_ms = Clock {
+        instant: now,
+        wall: snapshot.about.started.wall_at(now),
+    }
+    .unix_ms();
+    api.handle
+        .operator
+        .turns
+        .window
+        .update(|it| it.set(duration, &snapshot.membership, unix_ms, now));
+    let confirmed = api
+        .handle
+        .wait_for(|snapshot| status(api, snapshot).unconfirmed.is_empty());
     if let Ok(Err(stopped)) = tokio::time::timeout(CONFIRMATION_TIMEOUT, confirmed).await {
         return Err(stopped.into());
     }

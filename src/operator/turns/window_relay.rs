@@ -19,14 +19,17 @@ pub(crate) struct MaintenanceRelay {
 impl MaintenanceRelay {
     /// Merges the members' tags into the window, and publishes this node's tag if it has changed.
     pub(crate) fn sync(&mut self, machine: &mut Machine, turns: &Turns, now: Instant) {
-        turns.window.update(|window| window.merge(machine.membership(), machine.me().id, now));
+        turns
+            .window
+            .update(|window| window.merge(machine.membership(), machine.me().id, now));
         let window = turns.window();
         self.log(window.until(now), now);
         machine.set_tag(ReservedTag::Maintenance, window.tag().as_deref(), now);
     }
 
     fn log(&mut self, until: Option<Instant>, now: Instant) {
-        let remaining = |end: Instant| humantime::format_duration(Duration::from_secs((end - now).as_secs()));
+        let remaining =
+            |end: Instant| humantime::format_duration(Duration::from_secs((end - now).as_secs()));
         match (self.logged, until) {
             (None, Some(end)) => tracing::info!(
                 remaining = %remaining(end),

@@ -47,19 +47,33 @@ enum LogDestination {
 
 impl LogDestination {
     fn detect() -> Self {
-        let variable = |name| std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
-        let device = rustix::fs::fstat(io::stderr()).map(|file| format!("{}:{}", file.st_dev, file.st_ino));
+        let variable = |name| {
+            std::env::var_os(name)
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned()
+        };
+        let device =
+            rustix::fs::fstat(io::stderr()).map(|file| format!("{}:{}", file.st_dev, file.st_ino));
         Self::from_environment(
             io::stderr().is_terminal(),
             &device.unwrap_or_default(),
-            [&variable("JOURNAL_STREAM"), &variable("NO_COLOR"), &variable("TERM")],
+            [
+                &variable("JOURNAL_STREAM"),
+                &variable("NO_COLOR"),
+                &variable("TERM"),
+            ],
         )
     }
 
     /// Detects where standard error goes, from the values of `JOURNAL_STREAM`, `NO_COLOR` and `TERM`. It is the systemd
     /// journal only if `JOURNAL_STREAM` equals `device`, which identifies standard error; the variable alone is not
     /// enough, because child processes inherit it (systemd.exec(5)). A non-empty `NO_COLOR` disables colours.
-    fn from_environment(is_terminal: bool, device: &str, [journal, no_color, term]: [&str; 3]) -> Self {
+    fn from_environment(
+        is_terminal: bool,
+        device: &str,
+        [journal, no_color, term]: [&str; 3],
+    ) -> Self {
         if !journal.is_empty() && journal == device {
             Self::Journal
         } else if is_terminal && no_color.is_empty() && term != "dumb" {
@@ -112,9 +126,15 @@ where
             .iter()
             .any(|name| what.target().starts_with(name))
     });
-    lines.with(hide_aws_secrets).with(hide_clients).with(level_filter).init();
+    lines
+        .with(hide_aws_secrets)
+        .with(hide_clients)
+        .with(level_filter)
+        .init();
     // A reload fails only if the subscriber was dropped, and it lives as long as the process.
-    Levels(Arc::new(move |levels| drop(handle.reload(former_targets::translate(&levels)))))
+    Levels(Arc::new(move |levels| {
+        drop(handle.reload(former_targets::translate(&levels)))
+    }))
 }
 
 #[cfg(test)]
@@ -137,6 +157,9 @@ mod tests {
                 LogDestination::Plain
             );
         }
-        assert_eq!(LogDestination::from_environment(false, "", ["", "", "xterm"]), LogDestination::Plain);
+        assert_eq!(
+            LogDestination::from_environment(false, "", ["", "", "xterm"]),
+            LogDestination::Plain
+        );
     }
 }

@@ -15,7 +15,10 @@ use crate::servers::{
 };
 
 /// The Raft port, by which members identify each other.
-pub(super) const RAFT: DefaultEndpoint = DefaultEndpoint { names: &["raft"], port: 5001 };
+pub(super) const RAFT: DefaultEndpoint = DefaultEndpoint {
+    names: &["raft"],
+    port: 5001,
+};
 /// Timeout for each of the three requests of a poll.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
 
@@ -85,14 +88,21 @@ struct ChangeReply {
 
 impl AdminApi {
     pub(super) fn local(url: Url, tls: TlsFiles) -> Self {
-        Self { client: Client::new(url, tls).with_secret(KEY_HEADER) }
+        Self {
+            client: Client::new(url, tls).with_secret(KEY_HEADER),
+        }
     }
 
     /// Returns the API on the host of `raft_addr`, at the same port as this one. It sends no API key.
     pub(super) fn peer(&self, raft_addr: &str) -> Result<Self, String> {
-        let address: Address =
-            raft_addr.parse().map_err(|error| format!("invalid Raft address {raft_addr:?}: {error}"))?;
-        Ok(Self { client: self.client.for_address(address.host, self.client.url().port) })
+        let address: Address = raft_addr
+            .parse()
+            .map_err(|error| format!("invalid Raft address {raft_addr:?}: {error}"))?;
+        Ok(Self {
+            client: self
+                .client
+                .for_address(address.host, self.client.url().port),
+        })
     }
 
     /// Like [`Self::peer`], for the server whose agent advertises `endpoints`.
@@ -106,10 +116,15 @@ impl AdminApi {
         if self.health(PROBE_TIMEOUT).await?.node_id != id {
             return Err(self.fault(HEALTH, Fault::Refused(format!("it is not node {id}"))));
         }
-        Ok(Self { client: self.client.clone().with_secret(KEY_HEADER) })
+        Ok(Self {
+            client: self.client.clone().with_secret(KEY_HEADER),
+        })
     }
 
-    pub(super) async fn health(&self, within: Duration) -> Result<ChronikMemberView, ServerRequestError> {
+    pub(super) async fn health(
+        &self,
+        within: Duration,
+    ) -> Result<ChronikMemberView, ServerRequestError> {
         let reply = self.client.send(HEALTH, None, within).await?;
         self.parse(HEALTH, &reply.body)
     }
@@ -122,16 +137,23 @@ impl AdminApi {
 
     /// Reads the leader and all partitions, which are sorted by topic and number.
     pub(super) async fn status(&self, within: Duration) -> Result<Status, ServerRequestError> {
-        let body = self.client.get_up_to(STATUS, MAX_STATUS_BYTES, within).await?;
+        let body = self
+            .client
+            .get_up_to(STATUS, MAX_STATUS_BYTES, within)
+            .await?;
 
         // A long list would delay the agent's other work.
         let api = self.clone();
         let parsing = tokio::task::spawn_blocking(move || {
             let mut status: Status = api.parse(STATUS, &body)?;
-            status.partitions.sort_by(|one, other| one.key().cmp(&other.key()));
+            status
+                .partitions
+                .sort_by(|one, other| one.key().cmp(&other.key()));
             Ok(status)
         });
-        parsing.await.map_err(|error| self.fault(STATUS, Fault::Broken(error.to_string())))?
+        parsing
+            .await
+            .map_err(|error| self.fault(STATUS, Fault::Broken(error.to_string())))?
     }
 
     /// Asks for a membership change.
@@ -141,7 +163,10 @@ impl AdminApi {
         body: &Value,
         within: Duration,
     ) -> Result<(), ServerRequestError> {
-        let reply = self.client.send(path, Some(body.to_string().into()), within).await?;
+        let reply = self
+            .client
+            .send(path, Some(body.to_string().into()), within)
+            .await?;
         let reply: ChangeReply = self.parse(path, &reply.body)?;
         if !reply.success {
             return Err(self.fault(path, Fault::refused(&reply.message)));
@@ -161,7 +186,10 @@ impl AdminApi {
 impl Status {
     /// Returns this list's entry for `partition` from another list, if both name the same leader.
     pub(super) fn led_row(&self, partition: &Partition) -> Option<&Partition> {
-        let position = self.partitions.binary_search_by(|it| it.key().cmp(&partition.key())).ok()?;
+        let position = self
+            .partitions
+            .binary_search_by(|it| it.key().cmp(&partition.key()))
+            .ok()?;
         let row = &self.partitions[position];
         (row.leader == partition.leader).then_some(row)
     }
@@ -186,5 +214,9 @@ pub(super) fn pause_after(took: Duration, result: &Result<Status, ServerRequestE
         Ok(status) => status.partitions.len() > MAX_CHEAP_PARTITIONS,
         Err(error) => matches!(error.fault, Fault::Silent(_)),
     };
-    if is_expensive { (took * PAUSE_FACTOR).min(MAX_PAUSE) } else { Duration::ZERO }
+    if is_expensive {
+        (took * PAUSE_FACTOR).min(MAX_PAUSE)
+    } else {
+        Duration::ZERO
+    }
 }

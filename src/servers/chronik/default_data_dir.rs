@@ -13,8 +13,14 @@ const DEFAULT_DATA_DIR: &str = "./data";
 ///
 /// In the first release `--attest` did not change the template's default. A server that was set up that way keeps its
 /// data in `./data`, and must not be restarted on the `--attest` directory, where it would find none.
-pub(super) fn choose(named: Option<PathBuf>, file: &Path, outputs: &[PathBuf]) -> (PathBuf, Option<String>) {
-    let Some(named) = named else { return (DEFAULT_DATA_DIR.into(), None) };
+pub(super) fn choose(
+    named: Option<PathBuf>,
+    file: &Path,
+    outputs: &[PathBuf],
+) -> (PathBuf, Option<String>) {
+    let Some(named) = named else {
+        return (DEFAULT_DATA_DIR.into(), None);
+    };
     if !uses_default(file) || !has_data_only_in_default(&named, outputs) {
         return (named, None);
     }
@@ -28,16 +34,22 @@ pub(super) fn choose(named: Option<PathBuf>, file: &Path, outputs: &[PathBuf]) -
 /// Returns true if the configuration file from the previous start names the default data directory.
 fn uses_default(file: &Path) -> bool {
     let table = read_previous(file).parse::<toml::Table>().ok();
-    table.is_some_and(|table| table.get("data_dir").and_then(toml::Value::as_str) == Some(DEFAULT_DATA_DIR))
+    table.is_some_and(|table| {
+        table.get("data_dir").and_then(toml::Value::as_str) == Some(DEFAULT_DATA_DIR)
+    })
 }
 
 /// Returns true if Chronik's data is in its default directory and not in `named`, the directory given on the command
 /// line. Returns false if both have data, so that data which the user has copied to `named` is used.
 fn has_data_only_in_default(named: &Path, outputs: &[PathBuf]) -> bool {
     let has_data = |dir: &Path| data_dir::has_data(dir, outputs).ok();
-    let Ok(default) = fs::canonicalize(DEFAULT_DATA_DIR) else { return false };
+    let Ok(default) = fs::canonicalize(DEFAULT_DATA_DIR) else {
+        return false;
+    };
     let is_unused = match fs::canonicalize(named) {
-        Ok(named) => named != default && (default.starts_with(&named) || has_data(&named) == Some(false)),
+        Ok(named) => {
+            named != default && (default.starts_with(&named) || has_data(&named) == Some(false))
+        }
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
     is_unused && has_data(&default) == Some(true)

@@ -27,7 +27,10 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         ..Capabilities::NONE
     },
     new_driver: |url, endpoints, tls, _| {
-        Box::new(Chronik::new(AdminApi::local(url.clone(), tls.clone()), endpoints))
+        Box::new(Chronik::new(
+            AdminApi::local(url.clone(), tls.clone()),
+            endpoints,
+        ))
     },
 };
 
@@ -35,8 +38,14 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[
         RAFT,
-        DefaultEndpoint { names: &["kafka"], port: 9092 },
-        DefaultEndpoint { names: &["wal"], port: 9291 },
+        DefaultEndpoint {
+            names: &["kafka"],
+            port: 9092,
+        },
+        DefaultEndpoint {
+            names: &["wal"],
+            port: 9291,
+        },
     ],
     default_url: Some("http://127.0.0.1:6092"),
     data: None,
@@ -54,13 +63,19 @@ const CLUSTER_JOIN: &str = "{% set founded = founders | default([]) | map(attrib
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     output: Some("cluster.toml"),
     programs: &["chronik-server"],
-    cluster_settings: ClusterSettings { names: &["peers"], default_files: &[] },
+    cluster_settings: ClusterSettings {
+        names: &["peers"],
+        default_files: &[],
+    },
     configure: merge_user_config::configure,
     is_always_rewritten: true,
     variables: &[
         ("CHRONIK_UNIFIED_API_PORT", "{{ api_port | default }}"),
         // The API's listener, which the other agents query at the host of the Raft address.
-        ("CHRONIK_BIND", "{{ '[::]' if wildcard(node, endpoint(node, 'raft')) == '[::]' else '' }}"),
+        (
+            "CHRONIK_BIND",
+            "{{ '[::]' if wildcard(node, endpoint(node, 'raft')) == '[::]' else '' }}",
+        ),
         ("CHRONIK_ADMIN_API_KEY", "{{ api_key | default }}"),
         ("CHRONIK_CLUSTER_JOIN", CLUSTER_JOIN),
     ],

@@ -29,11 +29,17 @@ impl InSyncTracker {
 
             for &follower in partition.isr.iter().filter(|id| **id != leader) {
                 let key = (partition.partition, follower);
-                let has_no_lag = partition.replica_lag.iter().any(|it| it.node_id == follower && it.lag == 0);
+                let has_no_lag = partition
+                    .replica_lag
+                    .iter()
+                    .any(|it| it.node_id == follower && it.lag == 0);
                 let counts_from = if has_no_lag {
                     now
                 } else {
-                    earlier.and_then(|it| it.get(&key)).copied().unwrap_or(now + GRACE_PERIOD)
+                    earlier
+                        .and_then(|it| it.get(&key))
+                        .copied()
+                        .unwrap_or(now + GRACE_PERIOD)
                 };
 
                 times.insert(key, counts_from);
@@ -64,8 +70,16 @@ mod tests {
             (17, vec![1, 3], 0, vec![1, 3]),
             (18, vec![1, 2, 3], 5, vec![1, 3]),
         ] {
-            let replica_lag = vec![ReplicaLag { node_id: 2, lag: lag_of_2 }];
-            let mut partitions = [Partition { leader: Some(1), isr, replica_lag, ..Partition::default() }];
+            let replica_lag = vec![ReplicaLag {
+                node_id: 2,
+                lag: lag_of_2,
+            }];
+            let mut partitions = [Partition {
+                leader: Some(1),
+                isr,
+                replica_lag,
+                ..Partition::default()
+            }];
             tracker.confirm(1, &mut partitions, start + Duration::from_secs(seconds));
             assert_eq!(partitions[0].isr, confirmed, "after {seconds} s");
         }

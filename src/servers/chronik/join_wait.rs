@@ -33,7 +33,12 @@ pub(super) struct JoinWait {
 
 impl JoinWait {
     pub(super) fn new(now: Instant) -> Self {
-        Self { began: now, replicas: BTreeMap::new(), changed_at: now, all_running_since: None }
+        Self {
+            began: now,
+            replicas: BTreeMap::new(),
+            changed_at: now,
+            all_running_since: None,
+        }
     }
 
     /// Returns why node `me` must not start yet, given the partitions as a follower of the Raft leader lists them. Their
@@ -57,11 +62,16 @@ impl JoinWait {
                 REASSIGNMENT_DELAY.as_secs()
             ));
         }
-        if self.all_running_since.is_some_and(|since| now >= since + FAILOVER_TIMEOUT) {
+        if self
+            .all_running_since
+            .is_some_and(|since| now >= since + FAILOVER_TIMEOUT)
+        {
             return None;
         }
 
-        let led = partitions.iter().find(|it| it.leader == Some(me) && it.replicas.len() > 1)?;
+        let led = partitions
+            .iter()
+            .find(|it| it.leader == Some(me) && it.replicas.len() > 1)?;
         Some(format!(
             "this empty server is the leader of {}, whose messages it would delete; it starts when the partition has failed \
              over, which needs its other replicas to run",
@@ -78,7 +88,9 @@ impl JoinWait {
         let previous = std::mem::take(&mut self.replicas);
         for partition in partitions {
             let key = (partition.topic.clone(), partition.partition);
-            let is_reassigned = previous.get(&key).is_some_and(|replicas| *replicas != partition.replicas);
+            let is_reassigned = previous
+                .get(&key)
+                .is_some_and(|replicas| *replicas != partition.replicas);
             // While its predecessor counts as in sync, a failover could choose this server.
             if is_reassigned || partition.isr.contains(&me) {
                 self.changed_at = now;
@@ -127,8 +139,11 @@ mod tests {
         /// Returns true if the server starts, and never leads while it is running.
         fn is_lossless(&self, mutant: Mutant) -> bool {
             let start = now() + REASSIGNMENT_DELAY;
-            let mut wait =
-                JoinWait::new(if mutant == Mutant::NoDelay { start - REASSIGNMENT_DELAY } else { start });
+            let mut wait = JoinWait::new(if mutant == Mutant::NoDelay {
+                start - REASSIGNMENT_DELAY
+            } else {
+                start
+            });
             let mut leads_since = self.leads_at_first.then_some(0);
 
             for second in 0..400 {
@@ -136,19 +151,31 @@ mod tests {
                 if self.reassignment == Some(second) {
                     leads_since = Some(second);
                 }
-                if is_replica_up && leads_since.is_some_and(|since| second >= since + FAILOVER_SECONDS) {
+                if is_replica_up
+                    && leads_since.is_some_and(|since| second >= since + FAILOVER_SECONDS)
+                {
                     leads_since = None;
                 }
 
                 let is_seen_leading = leads_since.is_some() && mutant != Mutant::IgnoreLeader;
                 let leader = Some(if is_seen_leading { ME } else { 1 });
-                let partitions = [Partition { leader, replicas: vec![1, 2, ME], ..Partition::default() }];
+                let partitions = [Partition {
+                    leader,
+                    replicas: vec![1, 2, ME],
+                    ..Partition::default()
+                }];
                 let are_all_running = is_replica_up || mutant == Mutant::IgnoreOutage;
                 if wait
-                    .obstacle(ME, &partitions, are_all_running, start + Duration::from_secs(second))
+                    .obstacle(
+                        ME,
+                        &partitions,
+                        are_all_running,
+                        start + Duration::from_secs(second),
+                    )
                     .is_none()
                 {
-                    return leads_since.is_none() && self.reassignment.is_none_or(|at| at <= second);
+                    return leads_since.is_none()
+                        && self.reassignment.is_none_or(|at| at <= second);
                 }
             }
             false
@@ -160,7 +187,11 @@ mod tests {
         for leads_at_first in [false, true] {
             for reassignment in (0..=30).map(Some).chain([None]) {
                 for outage in [0..0, 0..20, 20..70, 0..200, 50..250] {
-                    runs.push(Run { leads_at_first, reassignment, outage });
+                    runs.push(Run {
+                        leads_at_first,
+                        reassignment,
+                        outage,
+                    });
                 }
             }
         }
@@ -174,7 +205,10 @@ mod tests {
             assert!(run.is_lossless(Mutant::None), "{run:?}");
         }
         for mutant in [Mutant::NoDelay, Mutant::IgnoreLeader, Mutant::IgnoreOutage] {
-            assert!(runs.iter().any(|run| !run.is_lossless(mutant)), "{mutant:?}");
+            assert!(
+                runs.iter().any(|run| !run.is_lossless(mutant)),
+                "{mutant:?}"
+            );
         }
     }
 
@@ -183,10 +217,19 @@ mod tests {
         let start = now();
         let mut wait = JoinWait::new(start);
 
-        for (second, isr, starts) in [(40, vec![1, ME], false), (42, vec![1], false), (46, vec![1], true)] {
-            let partitions =
-                [Partition { leader: Some(1), replicas: vec![1, ME], isr, ..Partition::default() }];
-            let obstacle = wait.obstacle(ME, &partitions, true, start + Duration::from_secs(second));
+        for (second, isr, starts) in [
+            (40, vec![1, ME], false),
+            (42, vec![1], false),
+            (46, vec![1], true),
+        ] {
+            let partitions = [Partition {
+                leader: Some(1),
+                replicas: vec![1, ME],
+                isr,
+                ..Partition::default()
+            }];
+            let obstacle =
+                wait.obstacle(ME, &partitions, true, start + Duration::from_secs(second));
             assert_eq!(obstacle.is_none(), starts, "after {second} s");
         }
     }
@@ -197,9 +240,15 @@ mod tests {
         assert_eq!(JoinWait::new(start).obstacle(ME, &[], true, start), None);
 
         let mut wait = JoinWait::new(start);
-        let lost = [Partition { leader: Some(ME), replicas: vec![ME, 1], ..Partition::default() }];
-        let starts =
-            [0, 119, 120].map(|at| wait.obstacle(ME, &lost, true, start + Duration::from_secs(at)).is_none());
+        let lost = [Partition {
+            leader: Some(ME),
+            replicas: vec![ME, 1],
+            ..Partition::default()
+        }];
+        let starts = [0, 119, 120].map(|at| {
+            wait.obstacle(ME, &lost, true, start + Duration::from_secs(at))
+                .is_none()
+        });
         assert_eq!(starts, [false, false, true]);
     }
 }

@@ -42,7 +42,11 @@ impl MemberChanges<'_> {
         let view = self.api.health(REQUEST_TIMEOUT).await?;
 
         match change {
-            MemberChange::Admit { endpoints, number: Some(id), .. } => {
+            MemberChange::Admit {
+                endpoints,
+                number: Some(id),
+                ..
+            } => {
                 let request = self.add_request(*id, endpoints)?;
                 self.check(ADD, None)?;
                 self.commit(ADD, &request, *id).await
@@ -66,12 +70,18 @@ impl MemberChanges<'_> {
     ///
     /// Nothing comes between the two requests. Chronik counts its voters every 30 seconds, and reassigns the partitions
     /// only if that number has changed.
-    pub(super) async fn add_again(&self, id: u16, endpoints: &Endpoints) -> Result<(), ServerRequestError> {
+    pub(super) async fn add_again(
+        &self,
+        id: u16,
+        endpoints: &Endpoints,
+    ) -> Result<(), ServerRequestError> {
         let request = self.add_request(id, endpoints)?;
         self.check(REMOVE, Some(id))?;
 
         // Without `force`, Chronik would move the node's replicas to the others.
-        let removal = self.commit(REMOVE, &json!({"node_id": id, "force": true}), id).await;
+        let removal = self
+            .commit(REMOVE, &json!({"node_id": id, "force": true}), id)
+            .await;
         if let Err(error) = removal {
             // A later step may have failed after the voter was removed.
             let view = self.api.health(REQUEST_TIMEOUT).await?;
@@ -95,12 +105,16 @@ impl MemberChanges<'_> {
         self.check(REMOVE, Some(id))?;
 
         let force = view.voters.len() < MIN_MEMBERS_WITHOUT_FORCE;
-        self.commit(REMOVE, &json!({"node_id": id, "force": force}), id).await
+        self.commit(REMOVE, &json!({"node_id": id, "force": force}), id)
+            .await
     }
 
     fn add_request(&self, id: u16, endpoints: &Endpoints) -> Result<Value, ServerRequestError> {
-        let address =
-            |at: usize| Kind::Chronik.facts().endpoints[at].of(endpoints).map(|(_, address)| address);
+        let address = |at: usize| {
+            Kind::Chronik.facts().endpoints[at]
+                .of(endpoints)
+                .map(|(_, address)| address)
+        };
         let (Some(raft), Some(kafka), Some(wal)) = (address(0), address(1), address(2)) else {
             let problem = "the joining agent does not advertise the raft, kafka and wal endpoints; run it with --server chronik";
             return Err(self.refusal(ADD, problem));
@@ -119,7 +133,11 @@ impl MemberChanges<'_> {
     /// Asks Chronik to add or remove node `id`, and waits until the leader has applied the change. The wait is needed
     /// because 2.10 replies before the change is committed.
     async fn commit(&self, path: &str, request: &Value, id: u16) -> Result<(), ServerRequestError> {
-        let limit = if self.is_replicated { STEPWISE_TIMEOUT } else { COMMIT_TIMEOUT };
+        let limit = if self.is_replicated {
+            STEPWISE_TIMEOUT
+        } else {
+            COMMIT_TIMEOUT
+        };
         let must_vote = path == ADD;
 
         let mut is_accepted = false;
@@ -141,7 +159,8 @@ impl MemberChanges<'_> {
         match timeout(limit, applied).await {
             Ok(result) => result,
             Err(_) if is_accepted => {
-                self.views.send_modify(ChronikMemberViews::handle_uncommitted_change);
+                self.views
+                    .send_modify(ChronikMemberViews::handle_uncommitted_change);
                 Err(self.refusal(path, &self.views.borrow().uncommitted_change()))
             }
             Err(_) => Err(self.api.fault(path, Fault::Silent(limit))),

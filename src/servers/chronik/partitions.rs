@@ -35,9 +35,13 @@ pub(super) fn single_copy(list: &List, members: BTreeSet<String>) -> Placement {
     let mut has_gap = false;
     for partition in &status.partitions {
         match partition.leader {
-            Some(leader) => {
-                groups.add(partition, Copies { assigned: [leader].into(), in_sync: [leader].into() })
-            }
+            Some(leader) => groups.add(
+                partition,
+                Copies {
+                    assigned: [leader].into(),
+                    in_sync: [leader].into(),
+                },
+            ),
             None => has_gap = true,
         }
     }
@@ -55,7 +59,10 @@ pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
     let members = || lists.keys().map(u16::to_string).collect();
     let Some(List::Finished { status, .. }) = lists.get(&me) else {
         let pending = unlisted_by(me, lists.get(&me));
-        return Placement::new(Vec::new(), Some(pending)).pinned().replicated().unfinished(members());
+        return Placement::new(Vec::new(), Some(pending))
+            .pinned()
+            .replicated()
+            .unfinished(members());
     };
 
     let mut groups = Groups::default();
@@ -73,23 +80,37 @@ pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
         let assigned = BTreeSet::from_iter(partition.replicas.iter().copied());
         if behind.is_none() && !assigned.is_subset(&in_sync) {
             let (current, all) = (assigned.intersection(&in_sync).count(), assigned.len());
-            behind = Some(format!("{} has {current} of {all} replicas in sync", partition.name()));
+            behind = Some(format!(
+                "{} has {current} of {all} replicas in sync",
+                partition.name()
+            ));
         }
         groups.add(partition, Copies { assigned, in_sync });
     }
 
     let is_unfinished = unknown.is_some();
-    let placement = Placement::new(groups.finish(), unknown.or(behind)).pinned().replicated();
-    if is_unfinished { placement.unfinished(members()) } else { placement }
+    let placement = Placement::new(groups.finish(), unknown.or(behind))
+        .pinned()
+        .replicated();
+    if is_unfinished {
+        placement.unfinished(members())
+    } else {
+        placement
+    }
 }
 
 /// Returns true if node `id` has a replica of a partition that takes no writes without it, even if all others are in sync.
 pub(super) fn is_indispensable(id: u16, partitions: &[Partition]) -> bool {
-    partitions.iter().any(|it| it.replicas.contains(&id) && it.replicas.len() <= MIN_IN_SYNC)
+    partitions
+        .iter()
+        .any(|it| it.replicas.contains(&id) && it.replicas.len() <= MIN_IN_SYNC)
 }
 
 /// Returns the replicas that the partition's leader reports as in sync, or says why they are unknown.
-fn in_sync_replicas(partition: &Partition, lists: &BTreeMap<u16, List>) -> Result<BTreeSet<u16>, String> {
+fn in_sync_replicas(
+    partition: &Partition,
+    lists: &BTreeMap<u16, List>,
+) -> Result<BTreeSet<u16>, String> {
     let Some(leader) = partition.leader else {
         return Ok(BTreeSet::new());
     };
@@ -102,7 +123,10 @@ fn in_sync_replicas(partition: &Partition, lists: &BTreeMap<u16, List>) -> Resul
     match status.led_row(partition) {
         Some(row) => Ok(row.isr.iter().copied().collect()),
         // The two lists were read at different times.
-        None => Err(format!("node {leader} has not reported on {} yet", partition.name())),
+        None => Err(format!(
+            "node {leader} has not reported on {} yet",
+            partition.name()
+        )),
     }
 }
 
@@ -124,17 +148,28 @@ impl Groups {
 
     /// The merged groups come first, because messages name only the first few.
     fn finish(self) -> Vec<ReplicaGroup> {
-        let merged = self.merged.iter().map(|(copies, count)| copies.group(format!("{count} partitions")));
+        let merged = self
+            .merged
+            .iter()
+            .map(|(copies, count)| copies.group(format!("{count} partitions")));
         merged.chain(self.named).collect()
     }
 }
 
 impl Copies {
     fn group(&self, name: String) -> ReplicaGroup {
-        let redundancy =
-            if self.assigned.len() > 1 { Redundancy::Replicated(MIN_IN_SYNC) } else { Redundancy::Fixed };
+        let redundancy = if self.assigned.len() > 1 {
+            Redundancy::Replicated(MIN_IN_SYNC)
+        } else {
+            Redundancy::Fixed
+        };
         let names = |ids: &BTreeSet<u16>| ids.iter().map(u16::to_string).collect();
-        ReplicaGroup::new(name, redundancy, names(&self.assigned), names(&self.in_sync))
+        ReplicaGroup::new(
+            name,
+            redundancy,
+            names(&self.assigned),
+            names(&self.in_sync),
+        )
     }
 }
 
@@ -157,9 +192,16 @@ mod tests {
             (List::Unknown, 0, 2),
         ] {
             let placement = single_copy(&list, ["1", "2"].map(str::to_owned).into());
-            assert_eq!((placement.groups.len(), placement.unlisted.len()), (groups, unlisted), "{list:?}");
+            assert_eq!(
+                (placement.groups.len(), placement.unlisted.len()),
+                (groups, unlisted),
+                "{list:?}"
+            );
             for ReplicaGroup { name, holders, .. } in placement.groups {
-                assert_eq!((&*name, holders), ("partition 1 of topic events", ["2".to_owned()].into()));
+                assert_eq!(
+                    (&*name, holders),
+                    ("partition 1 of topic events", ["2".to_owned()].into())
+                );
             }
         }
     }
@@ -175,15 +217,26 @@ mod tests {
                 Some(2),
                 Some("partition 0 of topic events has 2 of 3 replicas in sync"),
             ),
-            (List::Absent, Some(0), Some("partition 0 of topic events has 0 of 3 replicas in sync")),
-            (List::Unknown, None, Some("node 2 has not listed its partitions yet")),
+            (
+                List::Absent,
+                Some(0),
+                Some("partition 0 of topic events has 0 of 3 replicas in sync"),
+            ),
+            (
+                List::Unknown,
+                None,
+                Some("node 2 has not listed its partitions yet"),
+            ),
             (
                 finished(vec![partition(0, Some(3), &[1, 2, 3])]),
                 None,
                 Some("node 2 has not reported on partition 0 of topic events yet"),
             ),
         ] {
-            let placement = replicated(1, &[(1, local.clone()), (2, of_leader), (3, local.clone())].into());
+            let placement = replicated(
+                1,
+                &[(1, local.clone()), (2, of_leader), (3, local.clone())].into(),
+            );
             assert_eq!(placement.groups.first().map(|it| it.current.len()), current);
             assert_eq!(placement.pending.as_deref(), pending);
             assert_eq!(placement.unlisted.is_empty(), current.is_some());
@@ -192,12 +245,16 @@ mod tests {
 
     #[test]
     fn weak_partition_is_found_among_thirty_thousand() {
-        let mut partitions = Vec::from_iter((0..30_000).map(|at| partition(at, Some(1), &[1, 2, 3])));
+        let mut partitions =
+            Vec::from_iter((0..30_000).map(|at| partition(at, Some(1), &[1, 2, 3])));
         partitions[29_999].isr = vec![1];
 
         let placement = replicated(1, &[(1, finished(partitions))].into());
         assert_eq!(placement.groups.len(), MAX_NAMED + 2);
-        assert_eq!(placement.groups.iter().map(|it| it.current.len()).min(), Some(1));
+        assert_eq!(
+            placement.groups.iter().map(|it| it.current.len()).min(),
+            Some(1)
+        );
     }
 
     fn partition(partition: u32, leader: Option<u16>, isr: &[u16]) -> Partition {
@@ -213,6 +270,12 @@ mod tests {
     }
 
     fn finished(partitions: Vec<Partition>) -> List {
-        List::Finished { began: now(), status: Arc::new(Status { leader_id: Some(1), partitions }) }
+        List::Finished {
+            began: now(),
+            status: Arc::new(Status {
+                leader_id: Some(1),
+                partitions,
+            }),
+        }
     }
 }

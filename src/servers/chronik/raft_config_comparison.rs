@@ -76,7 +76,10 @@ impl ChronikMemberViews {
     }
 
     pub(super) fn handle_peers(&mut self, peers: BTreeMap<u16, ChronikPeerProbe>) {
-        if let Some(Leadership { seen_up, lost_log, .. }) = &mut self.leadership {
+        if let Some(Leadership {
+            seen_up, lost_log, ..
+        }) = &mut self.leadership
+        {
             for (id, peer) in &peers {
                 if matches!(peer, ChronikPeerProbe::Up(_)) {
                     seen_up.insert(*id);
@@ -90,7 +93,16 @@ impl ChronikMemberViews {
 
     pub(super) fn handle_addresses(&mut self, addresses: BTreeMap<u16, String>) {
         let entry = |(id, now): (u16, String)| {
-            (id, (self.addresses.get(&id).map_or(&now, |(first, _)| first).clone(), now))
+            (
+                id,
+                (
+                    self.addresses
+                        .get(&id)
+                        .map_or(&now, |(first, _)| first)
+                        .clone(),
+                    now,
+                ),
+            )
         };
         self.addresses = addresses.into_iter().map(entry).collect();
     }
@@ -125,14 +137,19 @@ impl ChronikMemberViews {
 
     /// Returns the text that follows every advice to restart a server that is serving.
     pub(super) fn restart_cost(&self) -> &'static str {
-        if self.is_replicated { "" } else { ", which makes its partitions unavailable meanwhile" }
+        if self.is_replicated {
+            ""
+        } else {
+            ", which makes its partitions unavailable meanwhile"
+        }
     }
 
     /// Explains why the local server names no leader.
     pub(super) fn missing_leader(&self) -> String {
         let me = self.local.node_id;
         if 2 * self.views().count() <= self.local.voters.len() {
-            return "Chronik has no leader; start a majority of the members and check their logs".to_owned();
+            return "Chronik has no leader; start a majority of the members and check their logs"
+                .to_owned();
         }
         format!(
             "node {me} knows no leader, although a majority of the others is running; if this persists after a change of \
@@ -160,22 +177,28 @@ impl ChronikMemberViews {
     /// Raft is safe only while the members' configurations differ by at most one change, so no member may fall two
     /// changes behind.
     pub(super) fn change_blocker(&self, leaving: Option<u16>) -> Option<String> {
-        self.peers.iter().filter(|(id, _)| Some(**id) != leaving).find_map(|(id, peer)| match peer {
-            ChronikPeerProbe::Up(view) => {
-                self.problem(view).or_else(|| self.lost_log(*id)).or_else(|| self.moved(*id))
-            }
-            ChronikPeerProbe::Unknown(error) => {
-                Some(format!("cannot verify the voters of node {id}: {error}"))
-            }
-            // It gets the current configuration from its agent when it starts.
-            ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => None,
-        })
+        self.peers
+            .iter()
+            .filter(|(id, _)| Some(**id) != leaving)
+            .find_map(|(id, peer)| match peer {
+                ChronikPeerProbe::Up(view) => self
+                    .problem(view)
+                    .or_else(|| self.lost_log(*id))
+                    .or_else(|| self.moved(*id)),
+                ChronikPeerProbe::Unknown(error) => {
+                    Some(format!("cannot verify the voters of node {id}: {error}"))
+                }
+                // It gets the current configuration from its agent when it starts.
+                ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => None,
+            })
     }
 
     /// Describes disagreements between the Chronik members about the leader or the voters, each with its fix. A
     /// difference seen in only one probe is left out, because followers apply changes slightly after the leader.
     pub(super) fn problems(&self) -> Vec<String> {
-        let ChronikMemberView { node_id, voters, .. } = &self.local;
+        let ChronikMemberView {
+            node_id, voters, ..
+        } = &self.local;
         let cost = self.restart_cost();
         if self.is_disputed_leader() && !self.is_in_majority() {
             return vec![format!(
@@ -183,10 +206,15 @@ impl ChronikMemberViews {
                  so it may have missed a membership change; restart Chronik on node {node_id}{cost}"
             )];
         }
-        let persistent =
-            self.views().filter(|view| self.previous.get(&view.node_id) == self.peers.get(&view.node_id));
+        let persistent = self
+            .views()
+            .filter(|view| self.previous.get(&view.node_id) == self.peers.get(&view.node_id));
         let mut problems: Vec<_> = persistent.filter_map(|view| self.problem(view)).collect();
-        if self.leadership.as_ref().is_some_and(|leadership| leadership.has_uncommitted_change) {
+        if self
+            .leadership
+            .as_ref()
+            .is_some_and(|leadership| leadership.has_uncommitted_change)
+        {
             problems.push(self.uncommitted_change());
         }
         problems.extend(self.views().filter_map(|view| self.moved(view.node_id)));
@@ -216,7 +244,10 @@ impl ChronikMemberViews {
     }
 
     fn moved(&self, id: u16) -> Option<String> {
-        let (first, now) = self.addresses.get(&id).filter(|(first, now)| first != now)?;
+        let (first, now) = self
+            .addresses
+            .get(&id)
+            .filter(|(first, now)| first != now)?;
         let me = self.local.node_id;
         let cost = self.restart_cost();
         Some(format!(
@@ -234,26 +265,37 @@ impl ChronikMemberViews {
                 "nodes {me} and {id} both claim to be the leader; restart Chronik on both, one at a time{cost}"
             )),
             (true, false) if differs => Some(missed_change(peer, local, cost)),
-            (false, true) if differs && !self.is_in_majority() => Some(missed_change(local, peer, cost)),
+            (false, true) if differs && !self.is_in_majority() => {
+                Some(missed_change(local, peer, cost))
+            }
             _ => None,
         }
     }
 
     /// Returns true if more than half of the responding members, including the local one, have the local configuration.
     fn is_in_majority(&self) -> bool {
-        let differing = self.views().filter(|view| view.voters != self.local.voters).count();
+        let differing = self
+            .views()
+            .filter(|view| view.voters != self.local.voters)
+            .count();
         2 * differing <= self.views().count()
     }
 
     fn views(&self) -> impl Iterator<Item = &ChronikMemberView> {
-        self.peers
-            .values()
-            .filter_map(|peer| if let ChronikPeerProbe::Up(view) = peer { Some(view) } else { None })
+        self.peers.values().filter_map(|peer| {
+            if let ChronikPeerProbe::Up(view) = peer {
+                Some(view)
+            } else {
+                None
+            }
+        })
     }
 }
 
 fn missed_change(follower: &ChronikMemberView, leader: &ChronikMemberView, cost: &str) -> String {
-    let ChronikMemberView { node_id, voters, .. } = follower;
+    let ChronikMemberView {
+        node_id, voters, ..
+    } = follower;
     format!(
         "node {node_id} missed a membership change: it has voters {voters:?} and the leader has {:?}; \
          restart Chronik on node {node_id}{cost}",
@@ -271,11 +313,18 @@ mod tests {
     #[test]
     fn missed_change_blocks_at_once_and_is_reported_when_it_lasts() {
         let mut views = node_1(true, FOUR);
-        let peers = BTreeMap::from([up(2, false, FOUR), up(3, false, THREE), (4, ChronikPeerProbe::Down)]);
+        let peers = BTreeMap::from([
+            up(2, false, FOUR),
+            up(3, false, THREE),
+            (4, ChronikPeerProbe::Down),
+        ]);
         let message = "node 3 missed a membership change: it has voters {1, 2, 3} and the leader has {1, 2, 3, 4}; \
                        restart Chronik on node 3, which makes its partitions unavailable meanwhile";
         views.handle_peers(peers.clone());
-        assert_eq!((views.change_blocker(None).as_deref(), views.problems()), (Some(message), vec![]));
+        assert_eq!(
+            (views.change_blocker(None).as_deref(), views.problems()),
+            (Some(message), vec![])
+        );
         views.handle_peers(peers);
         assert_eq!(views.problems(), [message]);
         assert_eq!(views.change_blocker(Some(2)).as_deref(), Some(message));
@@ -284,9 +333,11 @@ mod tests {
 
     #[test]
     fn new_leader_needs_a_majority_for_its_configuration() {
-        for (third, is_disputed) in
-            [(up(3, false, THREE), false), (up(3, false, FOUR), true), ((3, ChronikPeerProbe::Stopped), true)]
-        {
+        for (third, is_disputed) in [
+            (up(3, false, THREE), false),
+            (up(3, false, FOUR), true),
+            ((3, ChronikPeerProbe::Stopped), true),
+        ] {
             let mut views = node_1(false, THREE);
             views.handle_peers([up(2, false, FOUR), third].into());
             views.handle_local(view(1, true, THREE));
@@ -298,7 +349,10 @@ mod tests {
     fn leader_is_not_trusted_before_the_first_probe() {
         let mut views = ChronikMemberViews::default();
         views.handle_local(view(1, true, THREE));
-        assert_eq!((views.is_disputed_leader(), views.problems()), (true, vec![]));
+        assert_eq!(
+            (views.is_disputed_leader(), views.problems()),
+            (true, vec![])
+        );
         views.handle_peers([up(2, false, THREE)].into());
         views.handle_local(view(1, true, THREE));
         assert!(!views.is_disputed_leader());
@@ -319,14 +373,31 @@ mod tests {
         for (history, blocks) in [
             ([running(), ChronikPeerProbe::Stopped, running()], true),
             ([running(), ChronikPeerProbe::Down, running()], false),
-            ([ChronikPeerProbe::Stopped, ChronikPeerProbe::Stopped, running()], false),
-            ([running(), ChronikPeerProbe::Stopped, ChronikPeerProbe::Stopped], false),
+            (
+                [
+                    ChronikPeerProbe::Stopped,
+                    ChronikPeerProbe::Stopped,
+                    running(),
+                ],
+                false,
+            ),
+            (
+                [
+                    running(),
+                    ChronikPeerProbe::Stopped,
+                    ChronikPeerProbe::Stopped,
+                ],
+                false,
+            ),
         ] {
             let mut views = node_1(true, THREE);
             for peer in history {
                 views.handle_peers([(2, peer)].into());
             }
-            assert_eq!((views.change_blocker(None).is_some(), views.problems()), (blocks, vec![]));
+            assert_eq!(
+                (views.change_blocker(None).is_some(), views.problems()),
+                (blocks, vec![])
+            );
             views.handle_local(view(1, false, THREE));
             views.handle_local(view(1, true, THREE));
             assert_eq!(views.change_blocker(None), None);
@@ -368,8 +439,16 @@ mod tests {
         views.handle_peers([up(3, false, THREE)].into());
         for (address, problems) in [("a:1", 0), ("b:1", 1), ("c:1", 1), ("a:1", 0)] {
             views.handle_addresses([(3, address.to_owned())].into());
-            let expected = format!("node 3 has moved to {address}, but node 1 still connects to a:1");
-            assert_eq!(views.problems().iter().filter(|it| it.starts_with(&expected)).count(), problems);
+            let expected =
+                format!("node 3 has moved to {address}, but node 1 still connects to a:1");
+            assert_eq!(
+                views
+                    .problems()
+                    .iter()
+                    .filter(|it| it.starts_with(&expected))
+                    .count(),
+                problems
+            );
         }
     }
 
@@ -385,6 +464,10 @@ mod tests {
     }
 
     fn view(node_id: u16, is_leader: bool, voters: &[u16]) -> ChronikMemberView {
-        ChronikMemberView { node_id, is_leader, voters: voters.iter().copied().collect() }
+        ChronikMemberView {
+            node_id,
+            is_leader,
+            voters: voters.iter().copied().collect(),
+        }
     }
 }

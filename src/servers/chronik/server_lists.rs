@@ -94,14 +94,17 @@ impl ServerLists {
         }
 
         let mut changes = self.servers.subscribe();
-        let is_running = |servers: &Servers, id| servers.0.get(id).is_some_and(|it| it.is_request_running);
-        let finished = changes.wait_for(|servers| !started.iter().any(|id| is_running(servers, id)));
+        let is_running =
+            |servers: &Servers, id| servers.0.get(id).is_some_and(|it| it.is_request_running);
+        let finished =
+            changes.wait_for(|servers| !started.iter().any(|id| is_running(servers, id)));
         timeout(within, finished).await.ok();
     }
 
     pub(super) fn record_version(&self, id: u16, version: &str) {
-        self.servers
-            .send_modify(|servers| servers.0.entry(id).or_default().version = Some(version.to_owned()));
+        self.servers.send_modify(|servers| {
+            servers.0.entry(id).or_default().version = Some(version.to_owned())
+        });
     }
 
     /// Forgets the servers that are no longer members, and finds the stalled ones among the rest.
@@ -122,19 +125,23 @@ impl ServerLists {
     }
 
     fn start_if_due(&self, id: u16, source: Source) -> bool {
-        let is_waiting =
-            |server: &Server| server.is_request_running || server.due.is_some_and(|due| now() < due);
+        let is_waiting = |server: &Server| {
+            server.is_request_running || server.due.is_some_and(|due| now() < due)
+        };
         if self.get().0.get(&id).is_some_and(is_waiting) {
             return false;
         }
-        self.servers.send_modify(|servers| servers.0.entry(id).or_default().is_request_running = true);
+        self.servers
+            .send_modify(|servers| servers.0.entry(id).or_default().is_request_running = true);
 
         let servers = self.servers.clone();
         self.requests.send_modify(|requests| {
             while requests.try_join_next().is_some() {}
             requests.spawn(async move {
                 let reply = source.ask(id).await;
-                servers.send_modify(|servers| servers.0.entry(id).or_default().record(id, reply, now()));
+                servers.send_modify(|servers| {
+                    servers.0.entry(id).or_default().record(id, reply, now())
+                });
             });
         });
         true
@@ -143,7 +150,10 @@ impl ServerLists {
 
 impl Servers {
     pub(super) fn list(&self, id: u16) -> List {
-        self.0.get(&id).map(|server| server.list.clone()).unwrap_or_default()
+        self.0
+            .get(&id)
+            .map(|server| server.list.clone())
+            .unwrap_or_default()
     }
 
     pub(super) fn version(&self, id: u16) -> Option<&str> {
@@ -151,7 +161,10 @@ impl Servers {
     }
 
     pub(super) fn versions(&self) -> Vec<&str> {
-        self.0.values().filter_map(|server| server.version.as_deref()).collect()
+        self.0
+            .values()
+            .filter_map(|server| server.version.as_deref())
+            .collect()
     }
 
     pub(super) fn is_stalled(&self, id: u16) -> bool {
@@ -168,14 +181,22 @@ impl Servers {
 
         let named: Vec<(u16, Instant)> = self.0.values().filter_map(Server::named_leader).collect();
         for server in self.0.values_mut() {
-            let (Some(since), List::Finished { began, .. }) = (server.leaderless_since, &server.list) else {
+            let (Some(since), List::Finished { began, .. }) =
+                (server.leaderless_since, &server.list)
+            else {
                 continue;
             };
 
             // Only what the others have said meanwhile shows that there is a leader.
-            let followers =
-                |leader: u16| named.iter().filter(|(other, at)| *other == leader && *at >= since).count();
-            let has_leader = named.iter().any(|(leader, _)| followers(*leader) > voters.len() / 2);
+            let followers = |leader: u16| {
+                named
+                    .iter()
+                    .filter(|(other, at)| *other == leader && *at >= since)
+                    .count()
+            };
+            let has_leader = named
+                .iter()
+                .any(|(leader, _)| followers(*leader) > voters.len() / 2);
             if has_leader && *began >= since + STALL_TIMEOUT {
                 server.is_stalled = true;
             }
@@ -200,7 +221,8 @@ impl Server {
         let List::Finished { began, status } = &mut self.list else {
             return;
         };
-        self.in_sync.confirm(id, &mut Arc::make_mut(status).partitions, *began);
+        self.in_sync
+            .confirm(id, &mut Arc::make_mut(status).partitions, *began);
 
         if status.leader_id.is_some() {
             self.leaderless_since = None;
@@ -226,9 +248,17 @@ impl Source {
             Self::Peer(peer) => peer,
         };
 
-        let without_list = |version, list| Reply { version, list, pause: Duration::ZERO };
+        let without_list = |version, list| Reply {
+            version,
+            list,
+            pause: Duration::ZERO,
+        };
         let failed = |error: ServerRequestError| {
-            let list = if error.fault.is_inconclusive() { List::Failed(error) } else { List::Absent };
+            let list = if error.fault.is_inconclusive() {
+                List::Failed(error)
+            } else {
+                List::Absent
+            };
             without_list(None, list)
         };
         let api = match peer.identify(id).await {
@@ -243,7 +273,10 @@ impl Source {
         if !Behaviour::of(&version).is_some_and(|it| it.is_replicated) {
             return without_list(Some(version), List::Unknown);
         }
-        Reply { version: Some(version), ..read_list(&api).await }
+        Reply {
+            version: Some(version),
+            ..read_list(&api).await
+        }
     }
 }
 
@@ -253,10 +286,17 @@ async fn read_list(api: &AdminApi) -> Reply {
     let pause = pause_after(now() - began, &result);
 
     let list = match result {
-        Ok(status) => List::Finished { began, status: Arc::new(status) },
+        Ok(status) => List::Finished {
+            began,
+            status: Arc::new(status),
+        },
         Err(error) => List::Failed(error),
     };
-    Reply { version: None, list, pause }
+    Reply {
+        version: None,
+        list,
+        pause,
+    }
 }
 
 #[cfg(test)]
@@ -270,9 +310,16 @@ mod tests {
         let mut stalled_after = |seconds, leaders: [Option<u16>; 3]| {
             let began = start + Duration::from_secs(seconds);
             for (id, leader_id) in (1..).zip(leaders) {
-                let status = Arc::new(Status { leader_id, partitions: Vec::new() });
+                let status = Arc::new(Status {
+                    leader_id,
+                    partitions: Vec::new(),
+                });
                 let version = Some("2.20.7".to_owned());
-                let reply = Reply { version, list: List::Finished { began, status }, pause: Duration::ZERO };
+                let reply = Reply {
+                    version,
+                    list: List::Finished { began, status },
+                    pause: Duration::ZERO,
+                };
                 servers.0.entry(id).or_default().record(id, reply, began);
             }
             servers.review(&[1, 2, 3]);
@@ -282,8 +329,16 @@ mod tests {
         assert!(stalled_after(0, [Some(1), Some(1), None]).is_empty());
         assert!(stalled_after(9, [Some(1), Some(1), None]).is_empty());
         assert_eq!(stalled_after(10, [Some(1), Some(1), None]), [3]);
-        assert_eq!(stalled_after(11, [None, None, None]), [3], "an election does not revive it");
-        assert_eq!(stalled_after(60, [None, None, None]), [3], "the others have no leader to miss");
+        assert_eq!(
+            stalled_after(11, [None, None, None]),
+            [3],
+            "an election does not revive it"
+        );
+        assert_eq!(
+            stalled_after(60, [None, None, None]),
+            [3],
+            "the others have no leader to miss"
+        );
         assert!(stalled_after(61, [Some(2), Some(2), Some(2)]).is_empty());
     }
 }

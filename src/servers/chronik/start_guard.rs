@@ -70,10 +70,17 @@ enum PeerList {
 
 impl ChronikStartGuard {
     pub(super) fn new(api: AdminApi) -> Self {
-        Self { api, join_wait: watch::Sender::default(), obstacle: watch::Sender::default() }
+        Self {
+            api,
+            join_wait: watch::Sender::default(),
+            obstacle: watch::Sender::default(),
+        }
     }
 
-    async fn check_now(&self, start: &ServerStart<'_>) -> Result<Option<Box<dyn StartStep>>, Obstacle> {
+    async fn check_now(
+        &self,
+        start: &ServerStart<'_>,
+    ) -> Result<Option<Box<dyn StartStep>>, Obstacle> {
         let dir = data_dir(start.dir, start.outputs, start.set);
         let installed = installed_version(start.command, start.env).await;
         let origin = data_origin(&dir, start.set)?;
@@ -122,7 +129,9 @@ impl ChronikStartGuard {
 
     fn other_voters(&self, start: &ServerStart<'_>) -> BTreeMap<u16, Option<AdminApi>> {
         let others = start.voters.iter().filter(|(id, _)| **id != start.me);
-        others.map(|(id, endpoints)| (*id, self.api.peer_at(endpoints))).collect()
+        others
+            .map(|(id, endpoints)| (*id, self.api.peer_at(endpoints)))
+            .collect()
     }
 
     /// Holds back an empty server that could become the leader of a partition.
@@ -131,9 +140,15 @@ impl ChronikStartGuard {
             return Ok(());
         }
 
-        let following =
-            BTreeMap::from_iter(peers.iter().filter_map(|it| Some((it.id, it.status_with_leader()?))));
-        let mut wait = self.join_wait.send_replace(None).unwrap_or_else(|| JoinWait::new(now()));
+        let following = BTreeMap::from_iter(
+            peers
+                .iter()
+                .filter_map(|it| Some((it.id, it.status_with_leader()?))),
+        );
+        let mut wait = self
+            .join_wait
+            .send_replace(None)
+            .unwrap_or_else(|| JoinWait::new(now()));
         let reason = match following.values().next() {
             Some(status) => {
                 let partitions = with_leaders_in_sync(status, &following);
@@ -166,7 +181,8 @@ impl StartGuard for ChronikStartGuard {
             let began = now();
             let result = self.check_now(start).await;
             let pause = RECHECK_INTERVAL.max(now() - began);
-            self.obstacle.send_replace(result.as_ref().err().map(|it| (it.clone(), now() + pause)));
+            self.obstacle
+                .send_replace(result.as_ref().err().map(|it| (it.clone(), now() + pause)));
             result
         })
     }
@@ -183,7 +199,12 @@ struct StoreTopics {
 
 impl StartStep for StoreTopics {
     fn run(self: Box<Self>, notes: &mut Vec<String>) -> io::Result<BoxFuture<'static, ()>> {
-        let Self { mut store, dir, outputs, is_unchecked } = *self;
+        let Self {
+            mut store,
+            dir,
+            outputs,
+            is_unchecked,
+        } = *self;
         if is_unchecked {
             notes.push(UNCHECKED_VERSION.to_owned());
         }
@@ -214,14 +235,20 @@ impl Peer {
 fn with_leaders_in_sync(status: &Status, lists: &BTreeMap<u16, &Status>) -> Vec<Partition> {
     let mut partitions = status.partitions.clone();
     for partition in &mut partitions {
-        let row = partition.leader.and_then(|leader| lists.get(&leader)?.led_row(partition));
+        let row = partition
+            .leader
+            .and_then(|leader| lists.get(&leader)?.led_row(partition));
         partition.isr = row.map(|row| row.isr.clone()).unwrap_or_default();
     }
     partitions
 }
 
 async fn ask(id: u16, peer: Option<&AdminApi>, needs_list: bool) -> Peer {
-    let absent = |error: String| Peer { id, version: None, list: PeerList::Absent(error) };
+    let absent = |error: String| Peer {
+        id,
+        version: None,
+        list: PeerList::Absent(error),
+    };
     let Some(peer) = peer else {
         return absent(format!("node {id} has no address"));
     };
@@ -230,9 +257,17 @@ async fn ask(id: u16, peer: Option<&AdminApi>, needs_list: bool) -> Peer {
         Err(error) => return absent(error.to_string()),
     };
 
-    let version = peer.version(PROBE_TIMEOUT).await.ok().and_then(|text| Version::parse(&text));
+    let version = peer
+        .version(PROBE_TIMEOUT)
+        .await
+        .ok()
+        .and_then(|text| Version::parse(&text));
     if !needs_list {
-        return Peer { id, version, list: PeerList::NotAsked };
+        return Peer {
+            id,
+            version,
+            list: PeerList::NotAsked,
+        };
     }
     let list = match api.status(STATUS_TIMEOUT).await {
         Ok(status) => PeerList::Listed(status),
@@ -255,13 +290,20 @@ fn require_list(peers: &[Peer], is_joining: bool) -> Result<(), String> {
     }
 
     let voters = peers.len() + 1;
-    let must_wait = if is_joining { voters > 1 } else { withheld.len() > voters / 2 };
+    let must_wait = if is_joining {
+        voters > 1
+    } else {
+        withheld.len() > voters / 2
+    };
     if !must_wait {
         return Ok(());
     }
 
     let (errors, fix) = if withheld.is_empty() {
-        (absent, "start a voter, and make its API port reachable from this host")
+        (
+            absent,
+            "start a voter, and make its API port reachable from this host",
+        )
     } else {
         (
             withheld,
@@ -297,19 +339,35 @@ fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obsta
     }
 
     if let Some((_, text)) = set.iter().find(|(key, _)| key == DATA_VERSION) {
-        let problem = format!("--set {DATA_VERSION}={text:?} is not a version: write one such as 2.16.2");
-        return Version::parse(text).map(DataOrigin::of).ok_or_else(|| Refused.because(problem));
+        let problem =
+            format!("--set {DATA_VERSION}={text:?} is not a version: write one such as 2.16.2");
+        return Version::parse(text)
+            .map(DataOrigin::of)
+            .ok_or_else(|| Refused.because(problem));
     }
-    Ok(if topic_store::exists(dir) { DataOrigin::Unreplicated } else { DataOrigin::Unknown })
+    Ok(if topic_store::exists(dir) {
+        DataOrigin::Unreplicated
+    } else {
+        DataOrigin::Unknown
+    })
 }
 
 /// Runs `chronik-server --version`. Returns `None` if a container or a script hides the program.
 async fn installed_version(command: &[OsString], given: &[(String, String)]) -> Option<Version> {
-    let given = given.iter().map(|(name, value)| (name.into(), value.into()));
+    let given = given
+        .iter()
+        .map(|(name, value)| (name.into(), value.into()));
     let env = std::env::vars_os().chain(given).collect();
-    let mut launch = ServerCommandLine { argv: command.to_vec(), env, programs: &["chronik-server*"] };
+    let mut launch = ServerCommandLine {
+        argv: command.to_vec(),
+        env,
+        programs: &["chronik-server*"],
+    };
     for word in launch.wrapper() {
-        if let Some((name, value)) = word.split_once('=').filter(|(name, _)| !name.starts_with('-')) {
+        if let Some((name, value)) = word
+            .split_once('=')
+            .filter(|(name, _)| !name.starts_with('-'))
+        {
             launch.env.insert(name.into(), value.into());
         }
     }
@@ -320,17 +378,30 @@ async fn installed_version(command: &[OsString], given: &[(String, String)]) -> 
 
     // A script that drops its arguments would start the server.
     let mut start = Vec::new();
-    fs::File::open(&program).ok()?.take(MAX_TEXT_BYTES as u64).read_to_end(&mut start).ok()?;
+    fs::File::open(&program)
+        .ok()?
+        .take(MAX_TEXT_BYTES as u64)
+        .read_to_end(&mut start)
+        .ok()?;
     let script = String::from_utf8_lossy(&start);
-    let forwards_arguments = ["$@", "${@}", "$*", "${*}"].iter().any(|it| script.contains(it));
+    let forwards_arguments = ["$@", "${@}", "$*", "${*}"]
+        .iter()
+        .any(|it| script.contains(it));
     if !start.starts_with(b"\x7fELF") && !forwards_arguments {
         return None;
     }
 
     let mut command = tokio::process::Command::new(program);
-    command.arg("--version").envs(launch.env).env_remove("NOTIFY_SOCKET");
-    let output = subprocess::run(command, &[], VERSION_TIMEOUT, MAX_TEXT_BYTES).await.ok()?;
-    String::from_utf8_lossy(&output).split_whitespace().find_map(Version::parse)
+    command
+        .arg("--version")
+        .envs(launch.env)
+        .env_remove("NOTIFY_SOCKET");
+    let output = subprocess::run(command, &[], VERSION_TIMEOUT, MAX_TEXT_BYTES)
+        .await
+        .ok()?;
+    String::from_utf8_lossy(&output)
+        .split_whitespace()
+        .find_map(Version::parse)
 }
 
 #[cfg(test)]
@@ -339,8 +410,12 @@ mod tests {
 
     #[test]
     fn member_waits_for_the_topics_only_while_a_majority_runs() {
-        let listed: fn() -> PeerList =
-            || PeerList::Listed(Status { leader_id: None, partitions: Vec::new() });
+        let listed: fn() -> PeerList = || {
+            PeerList::Listed(Status {
+                leader_id: None,
+                partitions: Vec::new(),
+            })
+        };
         let withheld: fn() -> PeerList = || PeerList::Withheld(String::new());
         let absent: fn() -> PeerList = || PeerList::Absent(String::new());
 
@@ -350,7 +425,11 @@ mod tests {
             ([withheld, absent], true, false),
             ([absent, absent], true, false),
         ] {
-            let peers = others.map(|list| Peer { id: 0, version: None, list: list() });
+            let peers = others.map(|list| Peer {
+                id: 0,
+                version: None,
+                list: list(),
+            });
             let starts = [false, true].map(|is_joining| require_list(&peers, is_joining).is_ok());
             assert_eq!(starts, [member_starts, newcomer_starts], "{peers:?}");
         }

@@ -89,7 +89,10 @@ impl TopicStore {
         lists: BTreeMap<u16, Status>,
     ) -> Result<Self, Obstacle> {
         let unreadable = |error| {
-            ObstacleKind::Refused.because(format!("cannot read the topics in {}: {error}", dir.display()))
+            ObstacleKind::Refused.because(format!(
+                "cannot read the topics in {}: {error}",
+                dir.display()
+            ))
         };
         let voters = Vec::from_iter(peers.keys().copied().chain([me]));
         let (log, mut catalog) = MetadataLog::read(&dir, me, &voters).map_err(unreadable)?;
@@ -102,8 +105,15 @@ impl TopicStore {
             }
         }
 
-        let answers = lists.iter().map(|(id, status)| (*id, topic_list(status))).collect();
-        let lists = Lists { me, voters, answers };
+        let answers = lists
+            .iter()
+            .map(|(id, status)| (*id, topic_list(status)))
+            .collect();
+        let lists = Lists {
+            me,
+            voters,
+            answers,
+        };
         catalog.update(&lists);
 
         let unknown = Vec::from_iter(stored.keys().filter(|name| !catalog.knows(name)));
@@ -111,12 +121,26 @@ impl TopicStore {
             return Err(unknown_topics(&dir, &unknown));
         }
 
-        catalog.prune(&lists, |name| log.creates(name) || stored.contains_key(name));
-        Ok(Self { local, peers, me, segment: metadata_log::first_segment(&dir), dir, log, catalog })
+        catalog.prune(&lists, |name| {
+            log.creates(name) || stored.contains_key(name)
+        });
+        Ok(Self {
+            local,
+            peers,
+            me,
+            segment: metadata_log::first_segment(&dir),
+            dir,
+            log,
+            catalog,
+        })
     }
 
     /// Makes the topics the last segment in `dir`, so that they override what the server has logged itself.
-    pub(super) fn prepare_start(&mut self, dir: PathBuf, notes: &mut Vec<String>) -> io::Result<()> {
+    pub(super) fn prepare_start(
+        &mut self,
+        dir: PathBuf,
+        notes: &mut Vec<String>,
+    ) -> io::Result<()> {
         self.segment = metadata_log::first_segment(&dir);
         self.dir = dir;
         notes.extend(self.set_deleted_topics_aside()?);
@@ -211,12 +235,20 @@ impl TopicStore {
             let status = api.status(PEER_TIMEOUT + 3 * took).await.ok()?;
             Some((*id, topic_list(&status)))
         };
-        let mut answers =
-            BTreeMap::from_iter(join_all(self.peers.iter().map(list_of)).await.into_iter().flatten());
+        let mut answers = BTreeMap::from_iter(
+            join_all(self.peers.iter().map(list_of))
+                .await
+                .into_iter()
+                .flatten(),
+        );
         answers.insert(self.me, topic_list(&own));
 
         let voters = self.peers.keys().copied().chain([self.me]).collect();
-        self.catalog.update(&Lists { me: self.me, voters, answers });
+        self.catalog.update(&Lists {
+            me: self.me,
+            voters,
+            answers,
+        });
         (Ok(()), pause)
     }
 
@@ -226,7 +258,10 @@ impl TopicStore {
 
         // A hung disk must not keep signals from reaching the server.
         let writing = tokio::task::spawn_blocking(move || write_segment(&path, &bytes));
-        writing.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        writing
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())
     }
 
     /// Moves the logs of deleted topics to the archive, and returns a note about each. Chronik would delete them, but they
@@ -244,8 +279,10 @@ impl TopicStore {
             create_dir_inheriting_owner(&archive)?;
             fs::rename(self.dir.join(MESSAGE_LOGS).join(&name), &target)?;
             sync_dir(&archive)?;
-            notes
-                .push(format!("the topic {name:?} has been deleted; its log is now in {}", target.display()));
+            notes.push(format!(
+                "the topic {name:?} has been deleted; its log is now in {}",
+                target.display()
+            ));
         }
         Ok(notes)
     }
@@ -270,7 +307,11 @@ fn stored_topics(dir: &Path) -> io::Result<BTreeMap<String, SystemTime>> {
     let mut topics = BTreeMap::new();
     for entry in fs::read_dir(logs)? {
         let path = entry?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name = path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         if path.is_dir()
             && !name.starts_with(INTERNAL_PREFIX)
             && let Some(written_at) = last_write(&path)?
@@ -285,7 +326,11 @@ fn stored_topics(dir: &Path) -> io::Result<BTreeMap<String, SystemTime>> {
 fn last_write(path: &Path) -> io::Result<Option<SystemTime>> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_dir() {
-        return if metadata.len() > 0 { metadata.modified().map(Some) } else { Ok(None) };
+        return if metadata.len() > 0 {
+            metadata.modified().map(Some)
+        } else {
+            Ok(None)
+        };
     }
 
     let mut times = Vec::new();
@@ -296,7 +341,8 @@ fn last_write(path: &Path) -> io::Result<Option<SystemTime>> {
 }
 
 fn unknown_topics(dir: &Path, names: &[&String]) -> Obstacle {
-    let mut list = Vec::from_iter(names.iter().take(MAX_NAMES).map(|name| format!("{name:?}"))).join(", ");
+    let mut list =
+        Vec::from_iter(names.iter().take(MAX_NAMES).map(|name| format!("{name:?}"))).join(", ");
     if names.len() > MAX_NAMES {
         list += &format!(" and {} more", names.len() - MAX_NAMES);
     }
@@ -311,5 +357,10 @@ fn unknown_topics(dir: &Path, names: &[&String]) -> Obstacle {
 fn write_segment(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let written = create_dir_inheriting_owner(parent_dir(path))
         .and_then(|()| atomic_file::replace(path, bytes, SEGMENT_MODE));
-    written.map_err(|error| io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display())))
+    written.map_err(|error| {
+        io::Error::new(
+            error.kind(),
+            format!("cannot write {}: {error}", path.display()),
+        )
+    })
 }

@@ -22,7 +22,11 @@ pub(super) enum DataOrigin {
 
 impl DataOrigin {
     pub(super) fn of(version: Version) -> Self {
-        if version < REPLICATION { Self::Unreplicated } else { Self::Replicated }
+        if version < REPLICATION {
+            Self::Unreplicated
+        } else {
+            Self::Replicated
+        }
     }
 }
 
@@ -45,7 +49,9 @@ pub(super) fn refusal(installed: Version, data: DataOrigin, peers: &[Version]) -
         DataOrigin::Replicated if own == DataOrigin::Unreplicated => Some(format!(
             "Chronik {installed} would delete the messages that a later version has stored here: install that version again"
         )),
-        DataOrigin::Unreplicated if own == DataOrigin::Replicated => Some(old_data(installed, "is")),
+        DataOrigin::Unreplicated if own == DataOrigin::Replicated => {
+            Some(old_data(installed, "is"))
+        }
         DataOrigin::Unknown if own == DataOrigin::Replicated => {
             // These versions leave no trace of their own, so the data may well be theirs.
             let is_between = |version: &Version| (REPLICATION..RAFT_CATALOG).contains(version);
@@ -94,7 +100,11 @@ mod tests {
         ] {
             let versions = Vec::from_iter(peers.iter().filter_map(|it| Version::parse(it)));
             let refusal = refusal(Version::parse(installed).unwrap(), data, &versions);
-            assert_eq!(refusal.is_none(), starts, "{installed} on {data:?} beside {peers:?}: {refusal:?}");
+            assert_eq!(
+                refusal.is_none(),
+                starts,
+                "{installed} on {data:?} beside {peers:?}: {refusal:?}"
+            );
         }
     }
 }

@@ -167,14 +167,41 @@ mod tests {
         for (versions, is_replicated, refusal) in [
             (&["2.10.4"][..], false, None),
             (&["2.20.5", "2.20.7"], true, None),
-            (&["2.20.7", "2.20.4"], true, Some("Chronik 2.20.4 cannot add a server safely before 2.20.5")),
-            (&["2.20.7", "2.16.7"], false, Some("Chronik 2.16.7 cannot add a server safely before 2.20.5")),
-            (&["2.20.7", "2.10.4"], false, Some("Chronik 2.20.7 and 2.10.4 cannot share a cluster")),
-            (&["3.0.0-rc1"], true, Some("Chronik 3.0.0-rc1 is newer than any version that this agent knows")),
-            (&["2.9.0"], false, Some("Chronik 2.9.0 is older than any version that this agent knows")),
-            (&["2.20.7", "dev"], false, Some("Chronik reports the unknown version \"dev\"")),
+            (
+                &["2.20.7", "2.20.4"],
+                true,
+                Some("Chronik 2.20.4 cannot add a server safely before 2.20.5"),
+            ),
+            (
+                &["2.20.7", "2.16.7"],
+                false,
+                Some("Chronik 2.16.7 cannot add a server safely before 2.20.5"),
+            ),
+            (
+                &["2.20.7", "2.10.4"],
+                false,
+                Some("Chronik 2.20.7 and 2.10.4 cannot share a cluster"),
+            ),
+            (
+                &["3.0.0-rc1"],
+                true,
+                Some("Chronik 3.0.0-rc1 is newer than any version that this agent knows"),
+            ),
+            (
+                &["2.9.0"],
+                false,
+                Some("Chronik 2.9.0 is older than any version that this agent knows"),
+            ),
+            (
+                &["2.20.7", "dev"],
+                false,
+                Some("Chronik reports the unknown version \"dev\""),
+            ),
         ] {
-            let expected = ClusterRules { is_replicated, refusal: refusal.map(str::to_owned) };
+            let expected = ClusterRules {
+                is_replicated,
+                refusal: refusal.map(str::to_owned),
+            };
             assert_eq!(ClusterRules::of(versions), expected, "{versions:?}");
         }
     }
@@ -184,12 +211,23 @@ mod tests {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/servers/chronik.md");
         let rows: Vec<String> = TABLE.iter().map(row).collect();
         let table = rows.join("\n");
-        assert!(std::fs::read_to_string(page).unwrap().contains(&table), "{page} must contain:\n{table}");
+        assert!(
+            std::fs::read_to_string(page).unwrap().contains(&table),
+            "{page} must contain:\n{table}"
+        );
     }
 
     fn row(behaviour: &Behaviour) -> String {
-        let copies = if behaviour.is_replicated { "The in-sync replicas" } else { "One" };
-        let topics = if behaviour.forgets_topics { "`exec`" } else { "Chronik" };
+        let copies = if behaviour.is_replicated {
+            "The in-sync replicas"
+        } else {
+            "One"
+        };
+        let topics = if behaviour.forgets_topics {
+            "`exec`"
+        } else {
+            "Chronik"
+        };
         let changes = match behaviour.changes {
             Changes::KeepVoter if behaviour.discards_raft_log => {
                 "With consent. After a restart, a change in size waits for an election".to_owned()

@@ -21,13 +21,20 @@ pub(crate) async fn presented_chain(
     files: &TlsFiles,
     has_greeting: bool,
 ) -> Option<Vec<Certificate>> {
-    let mut stream = timeout(TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
+    let mut stream = timeout(TIMEOUT, TcpStream::connect(address))
+        .await
+        .ok()?
+        .ok()?;
     if has_greeting {
         // With `handshake_first`, there is none.
         let mut greeting = BufReader::new(&mut stream).take(MAX_GREETING_BYTES);
-        timeout(TIMEOUT, greeting.read_until(b'\n', &mut Vec::new())).await.ok();
+        timeout(TIMEOUT, greeting.read_until(b'\n', &mut Vec::new()))
+            .await
+            .ok();
     }
-    let chain = timeout(TIMEOUT, Box::pin(handshake(stream, address, files))).await.ok()??;
+    let chain = timeout(TIMEOUT, Box::pin(handshake(stream, address, files)))
+        .await
+        .ok()??;
     chain.iter().map(|der| x509::parse(der).ok()).collect()
 }
 
@@ -40,7 +47,11 @@ async fn handshake(stream: TcpStream, address: &str, files: &TlsFiles) -> Option
 
     let (connector, chain) =
         super::tls::connector::recording(files.cert.as_deref(), files.key.as_deref()).ok()?;
-    let name = address.rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned();
+    let name = address
+        .rsplit_once(':')?
+        .0
+        .trim_matches(['[', ']'])
+        .to_owned();
     let is_plain = match connector.connect(name.try_into().ok()?, stream).await {
         Ok(mut stream) => {
             stream.shutdown().await.ok();
@@ -50,7 +61,10 @@ async fn handshake(stream: TcpStream, address: &str, files: &TlsFiles) -> Option
         }
         Err(error) => {
             matches!(error.kind(), UnexpectedEof | ConnectionReset)
-                || matches!(error.get_ref().and_then(|it| it.downcast_ref()), Some(Error::InvalidMessage(_)))
+                || matches!(
+                    error.get_ref().and_then(|it| it.downcast_ref()),
+                    Some(Error::InvalidMessage(_))
+                )
         }
     };
     chain.get().cloned().or(is_plain.then(Vec::new))

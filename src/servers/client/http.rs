@@ -91,27 +91,45 @@ impl Client {
 
     /// Returns a client that sends the server's admin credential in this header.
     pub(crate) fn with_secret(self, header: &'static str) -> Self {
-        Self { credential: RequestCredential::Secret(header), ..self }
+        Self {
+            credential: RequestCredential::Secret(header),
+            ..self
+        }
     }
 
     /// Returns a client for the same port that sends this auth token.
     pub(crate) fn with_token(&self, token: HeaderValue) -> Self {
-        Self { credential: RequestCredential::Token(token), ..self.clone() }
+        Self {
+            credential: RequestCredential::Token(token),
+            ..self.clone()
+        }
     }
 
     /// Returns a client for another host and port, with the same scheme and certificates. It sends no credential.
     pub(crate) fn for_address(&self, host: Host, port: u16) -> Self {
-        self.for_url(Url { host, port, ..self.url.clone() })
+        self.for_url(Url {
+            host,
+            port,
+            ..self.url.clone()
+        })
     }
 
     /// Like [`Self::for_address`], with any scheme.
     pub(crate) fn for_url(&self, url: Url) -> Self {
-        Self { url, credential: RequestCredential::Anonymous, ..self.clone() }
+        Self {
+            url,
+            credential: RequestCredential::Anonymous,
+            ..self.clone()
+        }
     }
 
     /// Reads the server's admin credential, if a secret file is configured.
     pub(crate) fn secret(&self) -> Result<Option<String>, Fault> {
-        self.tls.secret.as_deref().map(admin_credential::read).transpose()
+        self.tls
+            .secret
+            .as_deref()
+            .map(admin_credential::read)
+            .transpose()
     }
 
     pub(crate) fn tls(&self) -> &TlsFiles {
@@ -125,7 +143,11 @@ impl Client {
     /// Wraps `fault`, the reason why a request failed, in an error that also names the server's URL and the request
     /// path.
     pub(crate) fn fault(&self, path: &str, fault: Fault) -> ServerRequestError {
-        ServerRequestError { place: self.url.to_string(), path: path.to_owned(), fault }
+        ServerRequestError {
+            place: self.url.to_string(),
+            path: path.to_owned(),
+            fault,
+        }
     }
 
     /// Sends a `POST` request with `body` to `path`, or a `GET` request if `body` is `None`. The request times out
@@ -137,8 +159,18 @@ impl Client {
         body: Option<Bytes>,
         within: Duration,
     ) -> Result<Reply, ServerRequestError> {
-        let method = if body.is_some() { Method::POST } else { Method::GET };
-        self.send_with_timeout(path, (method, body.unwrap_or_default()), BodyReadMode::Whole, within).await
+        let method = if body.is_some() {
+            Method::POST
+        } else {
+            Method::GET
+        };
+        self.send_with_timeout(
+            path,
+            (method, body.unwrap_or_default()),
+            BodyReadMode::Whole,
+            within,
+        )
+        .await
     }
 
     /// Like [`Self::send`], for a `GET` request that has a body.
@@ -148,12 +180,17 @@ impl Client {
         body: Bytes,
         within: Duration,
     ) -> Result<Reply, ServerRequestError> {
-        self.send_with_timeout(path, (Method::GET, body), BodyReadMode::Whole, within).await
+        self.send_with_timeout(path, (Method::GET, body), BodyReadMode::Whole, within)
+            .await
     }
 
     /// GETs `path` and returns only the start of the body. For responses of unbounded length whose useful part comes
     /// first.
-    pub(crate) async fn get_prefix(&self, path: &str, within: Duration) -> Result<Bytes, ServerRequestError> {
+    pub(crate) async fn get_prefix(
+        &self,
+        path: &str,
+        within: Duration,
+    ) -> Result<Bytes, ServerRequestError> {
         self.get_up_to(path, MAX_BODY_BYTES, within).await
     }
 
@@ -164,9 +201,14 @@ impl Client {
         limit: usize,
         within: Duration,
     ) -> Result<Bytes, ServerRequestError> {
-        self.send_with_timeout(path, (Method::GET, Bytes::new()), BodyReadMode::Prefix(limit), within)
-            .await
-            .map(|reply| reply.body)
+        self.send_with_timeout(
+            path,
+            (Method::GET, Bytes::new()),
+            BodyReadMode::Prefix(limit),
+            within,
+        )
+        .await
+        .map(|reply| reply.body)
     }
 
     async fn send_with_timeout(
@@ -176,7 +218,8 @@ impl Client {
         read_mode: BodyReadMode,
         within: Duration,
     ) -> Result<Reply, ServerRequestError> {
-        let result = tokio::time::timeout(within, self.send_request(path, content, read_mode)).await;
+        let result =
+            tokio::time::timeout(within, self.send_request(path, content, read_mode)).await;
         let fault = match result {
             Ok(Ok(reply)) => return Ok(reply),
             Ok(Err(fault)) => tls::diagnose(&self.url, &self.tls, fault).await,
@@ -191,12 +234,17 @@ impl Client {
         content: (Method, Bytes),
         read_mode: BodyReadMode,
     ) -> Result<Reply, Fault> {
-        let Self { url, credential, .. } = self;
+        let Self {
+            url, credential, ..
+        } = self;
         let mut request = request(url, path, content);
         let auth_header = match credential {
             RequestCredential::Anonymous => None,
             RequestCredential::Secret(header) => match self.secret()? {
-                Some(secret) => Some((HeaderName::from_static(header), sensitive_header_value(&secret)?)),
+                Some(secret) => Some((
+                    HeaderName::from_static(header),
+                    sensitive_header_value(&secret)?,
+                )),
                 None => None,
             },
             RequestCredential::Token(token) => Some((AUTHORIZATION, token.clone())),
@@ -204,7 +252,11 @@ impl Client {
         request.headers_mut().extend(auth_header);
         let (client, is_read) = (self.clone(), request.method() == Method::GET);
         let delivery = Box::pin(async move { client.deliver(request, read_mode).await });
-        let reply = if is_read { self.reads.run(delivery).await } else { delivery.await };
+        let reply = if is_read {
+            self.reads.run(delivery).await
+        } else {
+            delivery.await
+        };
         match reply {
             // If the credential is missing, the server's error names the header that it expects.
             Err(Fault::Refused(message)) if matches!(credential, RequestCredential::Secret(header) if mentions_header(&message, header)) => {
@@ -214,7 +266,11 @@ impl Client {
         }
     }
 
-    async fn deliver(&self, request: Request<Full<Bytes>>, read_mode: BodyReadMode) -> Result<Reply, Fault> {
+    async fn deliver(
+        &self,
+        request: Request<Full<Bytes>>,
+        read_mode: BodyReadMode,
+    ) -> Result<Reply, Fault> {
         let Self { url, tls, idle, .. } = self;
         let is_read = request.method() == Method::GET;
         if is_read
@@ -226,7 +282,9 @@ impl Client {
             return Ok(reply);
         }
         // This also resolves a host name, within the same timeout.
-        let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
+        let stream = TcpStream::connect(url.authority())
+            .await
+            .map_err(|error| unreachable(&error))?;
         let mut connection = if url.is_secure {
             handshake(url, tls::connect_tls(stream, url, tls).await?).await?
         } else {
@@ -242,7 +300,8 @@ impl Client {
 
 /// Builds a header value that is marked as sensitive, so that it is never logged.
 pub(crate) fn sensitive_header_value(secret: &str) -> Result<HeaderValue, Fault> {
-    let mut value = HeaderValue::from_str(secret).map_err(|error| Fault::Secret(error.to_string()))?;
+    let mut value =
+        HeaderValue::from_str(secret).map_err(|error| Fault::Secret(error.to_string()))?;
     value.set_sensitive(true);
     Ok(value)
 }
@@ -266,14 +325,21 @@ fn request(url: &Url, path: &str, (method, body): (Method, Bytes)) -> Request<Fu
 pub(crate) fn unreachable(error: &io::Error) -> Fault {
     // Strip the redundant number from "Connection refused (os error 111)".
     let text = error.to_string();
-    Fault::Unreachable(text.split(" (os error").next().unwrap_or(&text).to_lowercase())
+    Fault::Unreachable(
+        text.split(" (os error")
+            .next()
+            .unwrap_or(&text)
+            .to_lowercase(),
+    )
 }
 
 async fn handshake(
     url: &Url,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) -> Result<Connection<Sender>, Fault> {
-    let (sender, io) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+    let (sender, io) = http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(broken)?;
     Ok(Connection::new(url, sender, io))
 }
 
@@ -287,12 +353,20 @@ async fn exchange(
     match head.status {
         StatusCode::OK => {}
         status if status.is_redirection() => {
-            let to = head.headers.get(LOCATION).map(|to| String::from_utf8_lossy(to.as_bytes()));
-            return Err(Fault::Redirect(to.unwrap_or_default().chars().take(200).collect()));
+            let to = head
+                .headers
+                .get(LOCATION)
+                .map(|to| String::from_utf8_lossy(to.as_bytes()));
+            return Err(Fault::Redirect(
+                to.unwrap_or_default().chars().take(200).collect(),
+            ));
         }
         status => {
             let body = Limited::new(body, MAX_ERROR_BODY_BYTES).collect().await;
-            return Err(refusal(status, &body.map(|body| body.to_bytes()).unwrap_or_default()));
+            return Err(refusal(
+                status,
+                &body.map(|body| body.to_bytes()).unwrap_or_default(),
+            ));
         }
     }
     let body = if let BodyReadMode::Prefix(limit) = read_mode {
@@ -300,13 +374,19 @@ async fn exchange(
     } else {
         read_whole_body(body).await?
     };
-    Ok(Reply { headers: head.headers, body })
+    Ok(Reply {
+        headers: head.headers,
+        body,
+    })
 }
 
 /// Converts hyper's error into the reason why the request failed. A TLS alert or a reply that is not HTTP is kept apart
 /// from a broken connection, because it shows that the server is running.
 fn broken(error: hyper::Error) -> Fault {
-    match error.source().and_then(|cause| cause.downcast_ref::<io::Error>()) {
+    match error
+        .source()
+        .and_then(|cause| cause.downcast_ref::<io::Error>())
+    {
         Some(cause) if cause.kind() == io::ErrorKind::InvalidData => Fault::Tls(cause.to_string()),
         Some(cause) => Fault::Broken(cause.to_string()),
         None if error.is_parse() => Fault::not_understood(error),
@@ -315,13 +395,16 @@ fn broken(error: hyper::Error) -> Fault {
 }
 
 async fn read_whole_body(body: Incoming) -> Result<Bytes, Fault> {
-    let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|error| {
-        if error.is::<LengthLimitError>() {
-            Fault::TooLong(MAX_BODY_BYTES)
-        } else {
-            Fault::Broken(error.to_string())
-        }
-    })?;
+    let body = Limited::new(body, MAX_BODY_BYTES)
+        .collect()
+        .await
+        .map_err(|error| {
+            if error.is::<LengthLimitError>() {
+                Fault::TooLong(MAX_BODY_BYTES)
+            } else {
+                Fault::Broken(error.to_string())
+            }
+        })?;
     Ok(body.to_bytes())
 }
 
@@ -360,7 +443,9 @@ mod tests {
     #[tokio::test]
     async fn only_reads_reuse_a_connection_and_survive_its_loss() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap())
+            .parse()
+            .unwrap();
         let server = async {
             let mut open = Vec::new();
             // Each request's connection, and whether it is answered.
@@ -379,8 +464,20 @@ mod tests {
         };
         let client = Client::new(url, TlsFiles::default());
         let requests = async {
-            for (body, number) in [(None, "0"), (None, "0"), (Some(Bytes::new()), "1"), (None, "2")] {
-                assert_eq!(client.send("/", body, Duration::from_secs(30)).await.unwrap().body, number);
+            for (body, number) in [
+                (None, "0"),
+                (None, "0"),
+                (Some(Bytes::new()), "1"),
+                (None, "2"),
+            ] {
+                assert_eq!(
+                    client
+                        .send("/", body, Duration::from_secs(30))
+                        .await
+                        .unwrap()
+                        .body,
+                    number
+                );
             }
         };
         tokio::join!(server, requests);
@@ -389,9 +486,18 @@ mod tests {
     #[test]
     fn http_error_includes_server_message() {
         for (body, expected) in [
-            (r#"{"error":"not the leader"}"#, Fault::refused("not the leader")),
-            (r#"{"code":14,"message":"unhealthy cluster"}"#, Fault::refused("unhealthy cluster")),
-            ("bad\u{1b} certificate\n", Fault::refused("HTTP 400: bad certificate")),
+            (
+                r#"{"error":"not the leader"}"#,
+                Fault::refused("not the leader"),
+            ),
+            (
+                r#"{"code":14,"message":"unhealthy cluster"}"#,
+                Fault::refused("unhealthy cluster"),
+            ),
+            (
+                "bad\u{1b} certificate\n",
+                Fault::refused("HTTP 400: bad certificate"),
+            ),
             ("\n", Fault::Status(400)),
         ] {
             assert_eq!(refusal(StatusCode::BAD_REQUEST, body.as_bytes()), expected);

@@ -3,7 +3,10 @@
 use std::io;
 
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
+    io::{
+        AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _,
+        BufReader,
+    },
     net::TcpStream,
 };
 
@@ -34,7 +37,9 @@ pub(crate) struct LineConnection {
 impl LineConnection {
     /// Connects without TLS.
     pub(crate) async fn open(url: &Url) -> Result<Self, Fault> {
-        let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
+        let stream = TcpStream::connect(url.authority())
+            .await
+            .map_err(|error| unreachable(&error))?;
         Ok(Self {
             stream: BufReader::new(Box::new(stream)),
             limit: MAX_BYTES,
@@ -46,7 +51,11 @@ impl LineConnection {
     /// Upgrades the connection to TLS, discarding any unread plain text.
     pub(crate) async fn upgrade_to_tls(self, url: &Url, files: &TlsFiles) -> Result<Self, Fault> {
         let stream = tls::connect_tls(self.stream.into_inner(), url, files).await?;
-        Ok(Self { stream: BufReader::new(Box::new(stream)), is_handshake_unconfirmed: true, ..self })
+        Ok(Self {
+            stream: BufReader::new(Box::new(stream)),
+            is_handshake_unconfirmed: true,
+            ..self
+        })
     }
 
     /// Allows `limit` bytes to be read from now on.
@@ -59,14 +68,23 @@ impl LineConnection {
     }
 
     pub(crate) async fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), Fault> {
-        self.stream.write_all(bytes).await.map_err(|error| self.fault(&error))?;
-        self.stream.flush().await.map_err(|error| self.fault(&error))
+        self.stream
+            .write_all(bytes)
+            .await
+            .map_err(|error| self.fault(&error))?;
+        self.stream
+            .flush()
+            .await
+            .map_err(|error| self.fault(&error))
     }
 
     /// Reads one line and strips its terminator.
     pub(crate) async fn line(&mut self) -> Result<String, Fault> {
         let mut line = Vec::new();
-        let read = (&mut self.stream).take(self.remaining).read_until(b'\n', &mut line).await;
+        let read = (&mut self.stream)
+            .take(self.remaining)
+            .read_until(b'\n', &mut line)
+            .await;
         self.finish_read(read, line.ends_with(b"\n"))?;
         Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
     }
@@ -75,7 +93,9 @@ impl LineConnection {
     pub(crate) async fn body(&mut self, length: u64) -> Result<Vec<u8>, Fault> {
         let body = self.bytes(length).await?;
         if self.bytes(2).await? != b"\r\n" {
-            return Err(Fault::not_understood("a message does not have its declared length"));
+            return Err(Fault::not_understood(
+                "a message does not have its declared length",
+            ));
         }
         Ok(body)
     }
@@ -83,7 +103,10 @@ impl LineConnection {
     /// Reads exactly `length` bytes.
     pub(crate) async fn bytes(&mut self, length: u64) -> Result<Vec<u8>, Fault> {
         let mut bytes = Vec::new();
-        let read = (&mut self.stream).take(length.min(self.remaining)).read_to_end(&mut bytes).await;
+        let read = (&mut self.stream)
+            .take(length.min(self.remaining))
+            .read_to_end(&mut bytes)
+            .await;
         self.finish_read(read, bytes.len() as u64 == length)?;
         Ok(bytes)
     }
@@ -91,7 +114,10 @@ impl LineConnection {
     /// Reads until the server closes the connection. An empty reply is an error.
     pub(crate) async fn read_until_closed(&mut self) -> Result<Vec<u8>, Fault> {
         let mut bytes = Vec::new();
-        let read = (&mut self.stream).take(self.remaining).read_to_end(&mut bytes).await;
+        let read = (&mut self.stream)
+            .take(self.remaining)
+            .read_to_end(&mut bytes)
+            .await;
         self.finish_read(read, (1..self.remaining).contains(&(bytes.len() as u64)))?;
         Ok(bytes)
     }
@@ -105,7 +131,9 @@ impl LineConnection {
         self.remaining = self.remaining.saturating_sub(read as u64);
         match (is_complete, self.remaining) {
             (true, _) => Ok(()),
-            (false, 0) => Err(Fault::TooLong(usize::try_from(self.limit).unwrap_or(usize::MAX))),
+            (false, 0) => Err(Fault::TooLong(
+                usize::try_from(self.limit).unwrap_or(usize::MAX),
+            )),
             (false, _) => Err(self.fault(&io::Error::other("it closed the connection"))),
         }
     }
@@ -115,7 +143,9 @@ impl LineConnection {
         if error.kind() == io::ErrorKind::InvalidData {
             Fault::Tls(error.to_string())
         } else if self.is_handshake_unconfirmed {
-            Fault::Tls(format!("the server may have rejected the client certificate: {error}"))
+            Fault::Tls(format!(
+                "the server may have rejected the client certificate: {error}"
+            ))
         } else {
             Fault::Broken(error.to_string())
         }

@@ -54,7 +54,9 @@ impl Reads {
                 }
             });
         });
-        result.await.map_err(|error| Fault::Broken(error.to_string()))?
+        result
+            .await
+            .map_err(|error| Fault::Broken(error.to_string()))?
     }
 }
 
@@ -63,7 +65,12 @@ impl<S> Connection<S> {
         let mut task = JoinSet::new();
         // The request reports any error.
         task.spawn(async move { drop(io.await) });
-        Self { sender, url: url.clone(), opened_at: now(), _task: task }
+        Self {
+            sender,
+            url: url.clone(),
+            opened_at: now(),
+            _task: task,
+        }
     }
 }
 
@@ -76,7 +83,10 @@ impl<S> Pool<S> {
         let mut taken = None;
         self.0.send_modify(|idle| {
             idle.retain(|it| now < it.opened_at + MAX_AGE);
-            taken = idle.iter().rposition(|it| it.url == *url).map(|at| idle.remove(at));
+            taken = idle
+                .iter()
+                .rposition(|it| it.url == *url)
+                .map(|at| idle.remove(at));
         });
         taken
     }
@@ -100,7 +110,9 @@ mod tests {
     async fn read_outlasts_its_caller() {
         let (reads, (answer, answered), (finish, finished)) =
             (Reads::default(), oneshot::channel(), oneshot::channel());
-        let read = reads.run(Box::pin(async move { Ok(finish.send(answered.await.is_ok())) }));
+        let read = reads.run(Box::pin(
+            async move { Ok(finish.send(answered.await.is_ok())) },
+        ));
         timeout(Duration::ZERO, read).await.unwrap_err();
         answer.send(()).unwrap();
         assert!(finished.await.unwrap());

@@ -52,19 +52,30 @@ pub(crate) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> Result<tokio_rustls::client::TlsStream<S>, Fault> {
     use tokio_rustls::rustls::{Error, pki_types::ServerName};
 
-    let connector =
-        connector::load(files.ca.as_deref(), files.cert.as_deref(), files.key.as_deref(), protocols);
+    let connector = connector::load(
+        files.ca.as_deref(),
+        files.cert.as_deref(),
+        files.key.as_deref(),
+        protocols,
+    );
     let connector = connector.map_err(Fault::Tls)?;
     let name = url.host.to_string().trim_matches(['[', ']']).to_owned();
     let name = ServerName::try_from(name).map_err(|error| Fault::Tls(error.to_string()))?;
-    Box::pin(connector.connect(name, stream)).await.map_err(|error| {
-        Fault::Tls(match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            None | Some(Error::InvalidMessage(_)) => {
-                format!("{error}; if the port does not use TLS, use {}:// in --server", url.schemes.plain)
-            }
-            Some(_) => error.to_string(),
+    Box::pin(connector.connect(name, stream))
+        .await
+        .map_err(|error| {
+            Fault::Tls(
+                match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+                    None | Some(Error::InvalidMessage(_)) => {
+                        format!(
+                            "{error}; if the port does not use TLS, use {}:// in --server",
+                            url.schemes.plain
+                        )
+                    }
+                    Some(_) => error.to_string(),
+                },
+            )
         })
-    })
 }
 
 /// Always fails in a build without TLS.
@@ -89,13 +100,21 @@ pub(crate) async fn diagnose(url: &Url, files: &TlsFiles, fault: Fault) -> Fault
     let mismatch = async {
         match (&fault, url.is_secure) {
             (Fault::Broken(_) | Fault::NotUnderstood(_) | Fault::Silent(_), false) => {
-                let problem = format!("the port requires TLS; use {}:// in --server", url.schemes.secure);
-                replies_with_tls(url, &client_hello()).await?.then_some(problem)
+                let problem = format!(
+                    "the port requires TLS; use {}:// in --server",
+                    url.schemes.secure
+                );
+                replies_with_tls(url, &client_hello())
+                    .await?
+                    .then_some(problem)
             }
             (Fault::Broken(_), true) => detect_certificate_rejection(url, files).await,
             // A line-based server is still waiting for the end of what it takes for a command.
             (Fault::Silent(_), true) => {
-                let problem = format!("the port does not use TLS; use {}:// in --server", url.schemes.plain);
+                let problem = format!(
+                    "the port does not use TLS; use {}:// in --server",
+                    url.schemes.plain
+                );
                 (!replies_with_tls(url, b"PING\r\n").await?).then_some(problem)
             }
             _ => None,
@@ -115,17 +134,36 @@ async fn replies_with_tls(url: &Url, message: &[u8]) -> Option<bool> {
 /// Builds a minimal TLS 1.2 ClientHello (RFC 5246, section 7.4.1.2), spelled out so that a build without TLS can send
 /// it too.
 fn client_hello() -> Vec<u8> {
-    let (record, handshake, version, random) = ([0x16, 3, 1, 0, 45], [1, 0, 0, 41], [3, 3], [0; 32]);
+    let (record, handshake, version, random) =
+        ([0x16, 3, 1, 0, 45], [1, 0, 0, 41], [3, 3], [0; 32]);
     let (no_session, one_cipher_suite, no_compression) = ([0], [0, 2, 0xc0, 0x2f], [1, 0]);
-    [&record[..], &handshake, &version, &random, &no_session, &one_cipher_suite, &no_compression].concat()
+    [
+        &record[..],
+        &handshake,
+        &version,
+        &random,
+        &no_session,
+        &one_cipher_suite,
+        &no_compression,
+    ]
+    .concat()
 }
 
 /// Returns an error message if the server completes the handshake and then closes an idle connection, which suggests
 /// that it rejects the client certificate.
 async fn detect_certificate_rejection(url: &Url, files: &TlsFiles) -> Option<String> {
     let stream = TcpStream::connect(url.authority()).await.ok()?;
-    let error = connect_tls(stream, url, files).await.ok()?.read_u8().await.err()?;
-    let cause = if files.cert.is_some() { "rejects the" } else { "requires a" };
+    let error = connect_tls(stream, url, files)
+        .await
+        .ok()?
+        .read_u8()
+        .await
+        .err()?;
+    let cause = if files.cert.is_some() {
+        "rejects the"
+    } else {
+        "requires a"
+    };
     Some(format!(
         "the server closes the connection after the handshake, so it probably {cause} client certificate: {error}"
     ))
@@ -140,16 +178,31 @@ mod tests {
     #[tokio::test]
     async fn tls_mismatch_requires_reply_in_other_protocol() {
         let alert: &[u8] = &[0x15, 3, 3, 0, 2, 2, 40];
-        let (broken, silent) = (Fault::Broken("closed".to_owned()), Fault::Silent(Duration::ZERO));
+        let (broken, silent) = (
+            Fault::Broken("closed".to_owned()),
+            Fault::Silent(Duration::ZERO),
+        );
         for (scheme, fault, reply, mismatch) in [
-            ("http", &broken, alert, Some("the port requires TLS; use https:// in --server")),
+            (
+                "http",
+                &broken,
+                alert,
+                Some("the port requires TLS; use https:// in --server"),
+            ),
             ("http", &broken, b"HTTP/1.1 400", None),
             ("http", &broken, b"", None),
-            ("https", &silent, b"+PONG\r\n", Some("the port does not use TLS; use http:// in --server")),
+            (
+                "https",
+                &silent,
+                b"+PONG\r\n",
+                Some("the port does not use TLS; use http:// in --server"),
+            ),
             ("https", &silent, alert, None),
         ] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let url = format!("{scheme}://{}", listener.local_addr().unwrap()).parse().unwrap();
+            let url = format!("{scheme}://{}", listener.local_addr().unwrap())
+                .parse()
+                .unwrap();
             let server = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 assert_ne!(stream.read(&mut [0; 64]).await.unwrap(), 0);
@@ -157,7 +210,10 @@ mod tests {
             };
             let files = TlsFiles::default();
             let (found, ()) = tokio::join!(diagnose(&url, &files, fault.clone()), server);
-            assert_eq!(found, mismatch.map_or(fault.clone(), |text| Fault::Tls(text.to_owned())));
+            assert_eq!(
+                found,
+                mismatch.map_or(fault.clone(), |text| Fault::Tls(text.to_owned()))
+            );
         }
     }
 }

@@ -30,7 +30,11 @@ pub struct Schemes {
 }
 
 /// The schemes `http://` and `https://`.
-pub(crate) const HTTP: Schemes = Schemes { plain: "http", secure: "https", port: 2379 };
+pub(crate) const HTTP: Schemes = Schemes {
+    plain: "http",
+    secure: "https",
+    port: 2379,
+};
 
 impl Url {
     /// Parses a URL that has one of these schemes.
@@ -38,7 +42,11 @@ impl Url {
     /// # Errors
     /// Fails if the URL is invalid. The message is worded to follow the flag's value.
     pub(crate) fn read(text: &str, schemes: Schemes) -> Result<Self, String> {
-        let Schemes { plain, secure, port } = schemes;
+        let Schemes {
+            plain,
+            secure,
+            port,
+        } = schemes;
         let shape = || {
             format!(
                 "has an invalid URL `{text}`: write {plain}://HOST:PORT, such as {plain}://127.0.0.1:{port}"
@@ -51,7 +59,12 @@ impl Url {
         };
         let Address { host, port } = rest.trim_end_matches('/').parse().map_err(|_| shape())?;
         let port = port.ok_or_else(shape)?.get();
-        Ok(Self { schemes, is_secure, host, port })
+        Ok(Self {
+            schemes,
+            is_secure,
+            host,
+            port,
+        })
     }
 
     /// Returns `HOST:PORT` as written in a URL.
@@ -65,7 +78,9 @@ impl Url {
     /// Fails if the address is invalid. The message is worded to follow the flag.
     pub fn of_port(text: &str) -> Result<Self, String> {
         let read = Self::read(&format!("http://{text}"), HTTP);
-        read.map_err(|_| format!("has an invalid address `{text}`: write HOST:PORT, such as 127.0.0.1:2181"))
+        read.map_err(|_| {
+            format!("has an invalid address `{text}`: write HOST:PORT, such as 127.0.0.1:2181")
+        })
     }
 }
 
@@ -89,14 +104,23 @@ impl FromStr for Url {
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Schemes { plain, secure, .. } = self.schemes;
-        write!(f, "{}://{}", if self.is_secure { secure } else { plain }, self.authority())
+        write!(
+            f,
+            "{}://{}",
+            if self.is_secure { secure } else { plain },
+            self.authority()
+        )
     }
 }
 
 /// Formats a host and port reported by a server in the form that agents advertise, with brackets around an IPv6
 /// address.
 pub(crate) fn address(host: &str, port: impl fmt::Display) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
 }
 
 #[cfg(test)]
@@ -105,16 +129,31 @@ mod tests {
 
     #[test]
     fn url_requires_scheme_host_and_port() {
-        for text in ["http://127.0.0.1:2379", "https://etcd-1:2379", "http://[::1]:2379"] {
+        for text in [
+            "http://127.0.0.1:2379",
+            "https://etcd-1:2379",
+            "http://[::1]:2379",
+        ] {
             assert_eq!(text.parse::<Url>().unwrap().to_string(), text);
         }
-        assert_eq!("http://a:1/".parse::<Url>().unwrap().to_string(), "http://a:1");
-        for text in
-            ["127.0.0.1:2379", "ftp://a:1", "http://a", "http://a:0", "http://a:1/v3", "http://u:p@a:1", ""]
-        {
+        assert_eq!(
+            "http://a:1/".parse::<Url>().unwrap().to_string(),
+            "http://a:1"
+        );
+        for text in [
+            "127.0.0.1:2379",
+            "ftp://a:1",
+            "http://a",
+            "http://a:0",
+            "http://a:1/v3",
+            "http://u:p@a:1",
+            "",
+        ] {
             let error = text.parse::<Url>().unwrap_err();
             assert!(
-                error.starts_with(&format!("has an invalid URL `{text}`: write http://HOST:PORT")),
+                error.starts_with(&format!(
+                    "has an invalid URL `{text}`: write http://HOST:PORT"
+                )),
                 "{error}"
             );
         }

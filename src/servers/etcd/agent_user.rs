@@ -46,24 +46,42 @@ pub(super) struct LoginReader(watch::Sender<Option<([u8; 32], Login)>>);
 
 impl LoginReader {
     pub(super) async fn read(&self, client: &Client) -> io::Result<Login> {
-        let Some(secret) = client.secret().map_err(|fault| io::Error::other(client.fault("", fault)))? else {
-            let Some(path) = client.tls().cert.as_ref().filter(|_| client.url().is_secure) else {
+        let Some(secret) = client
+            .secret()
+            .map_err(|fault| io::Error::other(client.fault("", fault)))?
+        else {
+            let Some(path) = client
+                .tls()
+                .cert
+                .as_ref()
+                .filter(|_| client.url().is_secure)
+            else {
                 return Ok(Login::None);
             };
-            let pem = fs::read_to_string(path)
-                .map_err(|error| io::Error::other(format!("cannot read {} ({error})", path.display())))?;
+            let pem = fs::read_to_string(path).map_err(|error| {
+                io::Error::other(format!("cannot read {} ({error})", path.display()))
+            })?;
             return Ok(common_name(&pem).map_or(Login::None, |user| Login::Certificate { user }));
         };
         let digest: [u8; 32] = Sha256::digest(&secret).into();
-        if let Some((_, login)) = self.0.borrow().clone().filter(|(known, _)| *known == digest) {
+        if let Some((_, login)) = self
+            .0
+            .borrow()
+            .clone()
+            .filter(|(known, _)| *known == digest)
+        {
             return Ok(login);
         }
         let invalid = || io::Error::other("--server-secret-file must contain USER:PASSWORD");
         let (user, password) = secret.split_once(':').ok_or_else(invalid)?;
         let password = password.to_owned();
         let hash = tokio::task::spawn_blocking(|| bcrypt::hash(password, BCRYPT_COST)).await?;
-        let hash = hash.map_err(|error| io::Error::other(format!("cannot hash the password ({error})")))?;
-        let login = Login::Password { user: user.to_owned(), hash };
+        let hash =
+            hash.map_err(|error| io::Error::other(format!("cannot hash the password ({error})")))?;
+        let login = Login::Password {
+            user: user.to_owned(),
+            hash,
+        };
         self.0.send_replace(Some((digest, login.clone())));
         Ok(login)
     }
@@ -86,8 +104,14 @@ pub(super) fn requests(path: &Path, login: &Login) -> io::Result<Vec<Vec<u8>>> {
     };
     let grant = |role: &str| request(GRANT_ROLE, &[name, role]);
     let roles = match user(path, name)? {
-        Some(user) if hash.is_none_or(|hash| user.options.is_empty() && user.hash.len() == hash.len()) => {
-            return Ok(if user.roles.iter().any(|role| role == ROOT) { vec![] } else { vec![grant(ROOT)] });
+        Some(user)
+            if hash.is_none_or(|hash| user.options.is_empty() && user.hash.len() == hash.len()) =>
+        {
+            return Ok(if user.roles.iter().any(|role| role == ROOT) {
+                vec![]
+            } else {
+                vec![grant(ROOT)]
+            });
         }
         user => user.unwrap_or_default().roles,
     };
@@ -106,7 +130,9 @@ pub(super) fn requests(path: &Path, login: &Login) -> io::Result<Vec<Vec<u8>>> {
 /// Stores the agent's password in the restored database at `path`.
 pub(super) fn set_password(path: &Path, login: &Login) -> io::Result<()> {
     if !requests(path, login)?.is_empty() {
-        return Err(io::Error::other("etcd did not create the agent's user: check --server-secret-file"));
+        return Err(io::Error::other(
+            "etcd did not create the agent's user: check --server-secret-file",
+        ));
     }
     if let Login::Password { user: name, hash } = login
         && is_enabled(path)?
@@ -122,27 +148,46 @@ fn is_enabled(path: &Path) -> io::Result<bool> {
 }
 
 fn user(path: &Path, name: &str) -> io::Result<Option<User>> {
-    Ok(database::get(path, USERS, name.as_bytes())?.map(|user| User::decode(&user[..])).transpose()?)
+    Ok(database::get(path, USERS, name.as_bytes())?
+        .map(|user| User::decode(&user[..]))
+        .transpose()?)
 }
 
 /// Encodes a request by root whose fields are `texts`.
 fn request(kind: u32, texts: &[&str]) -> Vec<u8> {
     let texts: Vec<Vec<u8>> = texts.iter().map(|text| text.as_bytes().to_vec()).collect();
     let fields: Vec<_> = (1..).zip(&texts).collect();
-    message(&[], &[(REQUEST_HEADER, &message(&[1], &[(2, &ROOT.into())])), (kind, &message(&[], &fields))])
+    message(
+        &[],
+        &[
+            (REQUEST_HEADER, &message(&[1], &[(2, &ROOT.into())])),
+            (kind, &message(&[], &fields)),
+        ],
+    )
 }
 
 /// Returns the CommonName of the first certificate's subject (RFC 5280, section 4.1). Like Go, it takes the last one.
 fn common_name(pem: &str) -> Option<String> {
     const SEQUENCE: u8 = 0x30;
     const COMMON_NAME: [u8; 5] = [0x06, 3, 0x55, 4, 3];
-    let text = pem.split_once("-----BEGIN CERTIFICATE-----")?.1.split_once('-')?.0;
-    let der = BASE64.decode(text.split_whitespace().collect::<String>().as_bytes()).ok()?;
+    let text = pem
+        .split_once("-----BEGIN CERTIFICATE-----")?
+        .1
+        .split_once('-')?
+        .0;
+    let der = BASE64
+        .decode(text.split_whitespace().collect::<String>().as_bytes())
+        .ok()?;
     let signed = der_values(der_values(&der).next()?.1).next()?.1;
     // The subject follows the algorithm, the issuer and the validity.
-    let subject = der_values(signed).filter(|(tag, _)| *tag == SEQUENCE).nth(3)?.1;
+    let subject = der_values(signed)
+        .filter(|(tag, _)| *tag == SEQUENCE)
+        .nth(3)?
+        .1;
     let attributes = der_values(subject).flat_map(|(_, set)| der_values(set));
-    let name = attributes.filter_map(|(_, attribute)| attribute.strip_prefix(&COMMON_NAME)).last()?;
+    let name = attributes
+        .filter_map(|(_, attribute)| attribute.strip_prefix(&COMMON_NAME))
+        .last()?;
     String::from_utf8(der_values(name).next()?.1.to_vec()).ok()
 }
 
@@ -151,7 +196,10 @@ fn der_values(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (&[tag, short], rest) = bytes.split_first_chunk()?;
         let (long, rest) = rest.split_at_checked(short.saturating_sub(0x80).into())?;
-        let long = long.iter().map(|byte| usize::from(*byte)).reduce(|length, byte| length << 8 | byte);
+        let long = long
+            .iter()
+            .map(|byte| usize::from(*byte))
+            .reduce(|length, byte| length << 8 | byte);
         let (contents, rest) = rest.split_at_checked(long.unwrap_or(short.into()))?;
         bytes = rest;
         Some((tag, contents))

@@ -48,7 +48,10 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(client: Client) -> Self {
-        Self { client, token: watch::Sender::new(None) }
+        Self {
+            client,
+            token: watch::Sender::new(None),
+        }
     }
 
     /// Calls the etcd API `method`. If etcd replies with an authentication error, logs in and calls it again. `limit`
@@ -72,7 +75,8 @@ impl Session {
         limit: Duration,
     ) -> Result<grpc::Response, ServerRequestError> {
         let open = || Box::pin(grpc::open(&self.client, method.grpc, self.metadata(), &[]));
-        self.with_login(|| self.attempt(method, limit, open())).await
+        self.with_login(|| self.attempt(method, limit, open()))
+            .await
     }
 
     async fn with_login<R, F: Future<Output = Result<R, ServerRequestError>>>(
@@ -80,10 +84,18 @@ impl Session {
         send: impl Fn() -> F,
     ) -> Result<R, ServerRequestError> {
         let rejection = match send().await {
-            Err(error @ ServerRequestError { fault: Fault::Secret(_), .. }) => error,
+            Err(
+                error @ ServerRequestError {
+                    fault: Fault::Secret(_),
+                    ..
+                },
+            ) => error,
             result => return result,
         };
-        let secret = self.client.secret().map_err(|fault| self.client.fault("", fault))?;
+        let secret = self
+            .client
+            .secret()
+            .map_err(|fault| self.client.fault("", fault))?;
         self.log_in(&secret.ok_or(rejection)?).await?;
         send().await
     }
@@ -100,10 +112,18 @@ impl Session {
         let would_expose_token = self.client.url().is_secure && !url.is_secure;
         let remote = Self::new(Client::new(url, self.client.tls().clone()));
         let rejection = match remote.send(method, request, limit).await {
-            Err(error @ ServerRequestError { fault: Fault::Secret(_), .. }) if !would_expose_token => error,
+            Err(
+                error @ ServerRequestError {
+                    fault: Fault::Secret(_),
+                    ..
+                },
+            ) if !would_expose_token => error,
             result => return result,
         };
-        let secret = self.client.secret().map_err(|fault| self.client.fault("", fault))?;
+        let secret = self
+            .client
+            .secret()
+            .map_err(|fault| self.client.fault("", fault))?;
         // A separate session, so that polls do not keep this token from expiring.
         let local = Self::new(self.client.clone());
         local.log_in(&secret.ok_or(rejection)?).await?;
@@ -113,20 +133,29 @@ impl Session {
 
     async fn log_in(&self, secret: &str) -> Result<(), ServerRequestError> {
         let error = |fault| self.client.fault(LOGIN.grpc, fault);
-        let invalid = || error(Fault::Secret("the file must contain USER:PASSWORD".to_owned()));
+        let invalid = || {
+            error(Fault::Secret(
+                "the file must contain USER:PASSWORD".to_owned(),
+            ))
+        };
         let (name, password) = secret.split_once(':').ok_or_else(invalid)?;
-        let request = LoginRequest { name: name.to_owned(), password: password.to_owned() };
+        let request = LoginRequest {
+            name: name.to_owned(),
+            password: password.to_owned(),
+        };
         match self.send(LOGIN, &request, LOGIN_TIMEOUT).await {
             Ok(Login { token }) => {
-                self.token.send_replace(Some(sensitive_header_value(&token).map_err(error)?));
+                self.token
+                    .send_replace(Some(sensitive_header_value(&token).map_err(error)?));
                 Ok(())
             }
             // Older versions reject a leftover token after `auth disable`.
             Err(refusal) if is_refusal(&refusal, "authentication is not enabled") => Ok(()),
             // The server has just answered, so it is not down.
-            Err(ServerRequestError { fault: Fault::Silent(_), .. }) => {
-                Err(error(Fault::refused("the login timed out")))
-            }
+            Err(ServerRequestError {
+                fault: Fault::Silent(_),
+                ..
+            }) => Err(error(Fault::refused("the login timed out"))),
             Err(other) => Err(other),
         }
     }
@@ -138,7 +167,12 @@ impl Session {
         request: &(impl Message + Serialize),
         limit: Duration,
     ) -> Result<R, ServerRequestError> {
-        self.attempt(method, limit, Box::pin(self.exchange(method, request, limit))).await
+        self.attempt(
+            method,
+            limit,
+            Box::pin(self.exchange(method, request, limit)),
+        )
+        .await
     }
 
     /// Returns true if etcd has asked for a login, and has not rejected the token since.
@@ -147,7 +181,11 @@ impl Session {
     }
 
     fn metadata(&self) -> HeaderMap {
-        self.token.borrow().iter().map(|token| (HeaderName::from_static("token"), token.clone())).collect()
+        self.token
+            .borrow()
+            .iter()
+            .map(|token| (HeaderName::from_static("token"), token.clone()))
+            .collect()
     }
 
     async fn attempt<R>(
@@ -157,7 +195,9 @@ impl Session {
         exchange: impl Future<Output = Result<R, Fault>>,
     ) -> Result<R, ServerRequestError> {
         let result = timeout(limit, exchange).await;
-        let result = result.unwrap_or(Err(Fault::Silent(limit))).map_err(classify);
+        let result = result
+            .unwrap_or(Err(Fault::Silent(limit)))
+            .map_err(classify);
         // A token names a Raft index. A member that was restored to an earlier index blocks on it instead of rejecting
         // it.
         if matches!(result, Err(Fault::Secret(_) | Fault::Silent(_))) {
@@ -183,14 +223,26 @@ impl Session {
             // Makes a member without a leader fail the login immediately.
             metadata.insert("hasleader", HeaderValue::from_static("true"));
         }
-        match grpc::call(&self.client, method.grpc, metadata, &request.encode_to_vec()).await {
+        match grpc::call(
+            &self.client,
+            method.grpc,
+            metadata,
+            &request.encode_to_vec(),
+        )
+        .await
+        {
             Err(Fault::Broken(_)) => {}
             response => return R::decode(response?).map_err(Fault::not_understood),
         }
-        let client = token.map_or_else(|| self.client.clone(), |token| self.client.with_token(token));
+        let client = token.map_or_else(
+            || self.client.clone(),
+            |token| self.client.with_token(token),
+        );
         let body = serde_json::to_vec(request).map_err(Fault::not_understood)?;
-        let reply =
-            client.send(method.gateway, Some(body.into()), limit).await.map_err(|error| error.fault)?;
+        let reply = client
+            .send(method.gateway, Some(body.into()), limit)
+            .await
+            .map_err(|error| error.fault)?;
         serde_json::from_slice(&reply.body).map_err(Fault::not_understood)
     }
 }
@@ -203,7 +255,9 @@ pub(super) fn is_refusal(error: &ServerRequestError, text: &str) -> bool {
 /// Turns etcd's generic refusal into a more specific error, based on its message: authentication failed, the member has
 /// no leader, or the member is stopping. Other errors are returned unchanged.
 fn classify(fault: Fault) -> Fault {
-    let Fault::Refused(message) = &fault else { return fault };
+    let Fault::Refused(message) = &fault else {
+        return fault;
+    };
     match message.as_str() {
         // "not capable" lasts until the first leader has set the cluster version.
         "etcdserver: no leader" | "etcdserver: not capable" => Fault::Leaderless,

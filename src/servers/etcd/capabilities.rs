@@ -8,7 +8,9 @@ use chronik_core::{
 };
 use futures_util::future::BoxFuture;
 
-use super::{PEER, hashes::EtcdHashes, merge_user_config, peer_scheme, restore, shared_port, stored_members};
+use super::{
+    PEER, hashes::EtcdHashes, merge_user_config, peer_scheme, restore, shared_port, stored_members,
+};
 use crate::servers::{
     capabilities::{ManagedTls, PeerInspection, PeerSchemes, StartingMember},
     client::{tls::TlsFiles, url::Url},
@@ -37,7 +39,11 @@ impl PeerInspection for EtcdAccess {
         })
     }
 
-    fn rejects_certificate<'a>(&'a self, voter: &'a Endpoints, files: &'a TlsFiles) -> BoxFuture<'a, bool> {
+    fn rejects_certificate<'a>(
+        &'a self,
+        voter: &'a Endpoints,
+        files: &'a TlsFiles,
+    ) -> BoxFuture<'a, bool> {
         Box::pin(peer_scheme::rejects_certificate(voter, files))
     }
 

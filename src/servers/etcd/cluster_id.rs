@@ -8,15 +8,21 @@ use sha1::{Digest as _, Sha1};
 
 /// Returns the id of a new cluster with this token and one member for each of these peer URLs.
 pub(super) fn compute_cluster_id(urls: impl Iterator<Item = String>, token: &str) -> u64 {
-    let mut members: Vec<u64> =
-        urls.map(|url| hash_to_id(Sha1::new().chain_update(url).chain_update(token))).collect();
+    let mut members: Vec<u64> = urls
+        .map(|url| hash_to_id(Sha1::new().chain_update(url).chain_update(token)))
+        .collect();
     members.sort_unstable();
-    hash_to_id(members.iter().fold(Sha1::new(), |hash, member| hash.chain_update(member.to_be_bytes())))
+    hash_to_id(members.iter().fold(Sha1::new(), |hash, member| {
+        hash.chain_update(member.to_be_bytes())
+    }))
 }
 
 fn hash_to_id(hash: Sha1) -> u64 {
     let digest = hash.finalize();
-    digest.iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte))
+    digest
+        .iter()
+        .take(8)
+        .fold(0, |id, byte| id << 8 | u64::from(*byte))
 }
 
 #[cfg(test)]
@@ -27,6 +33,9 @@ mod tests {
     fn computed_id_matches_real_etcd() {
         // Seen with etcd 3.4.23, --initial-cluster default=http://127.0.0.1:33380 --initial-cluster-token tok.
         let url = "http://127.0.0.1:33380".to_owned();
-        assert_eq!(compute_cluster_id([url].into_iter(), "tok"), 18_442_473_120_952_679_702);
+        assert_eq!(
+            compute_cluster_id([url].into_iter(), "tok"),
+            18_442_473_120_952_679_702
+        );
     }
 }

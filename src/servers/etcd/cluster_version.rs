@@ -5,7 +5,9 @@ use std::path::Path;
 use chronik_core::server_version::MinorVersion;
 use tokio::sync::watch;
 
-use super::{database, local_member::LocalEtcdMember, peer_client::read_versions, restore_tools::DATABASE};
+use super::{
+    database, local_member::LocalEtcdMember, peer_client::read_versions, restore_tools::DATABASE,
+};
 
 /// The cluster version until all initial members have answered.
 const UNDECIDED: MinorVersion = MinorVersion { major: 3, minor: 0 };
@@ -25,8 +27,10 @@ impl ClusterVersionReader {
 
 pub(super) fn stored(data_dir: &Path) -> Option<MinorVersion> {
     parse(
-        str::from_utf8(&database::get(&data_dir.join(DATABASE), b"cluster", b"clusterVersion").ok()??)
-            .ok()?,
+        str::from_utf8(
+            &database::get(&data_dir.join(DATABASE), b"cluster", b"clusterVersion").ok()??,
+        )
+        .ok()?,
     )
 }
 

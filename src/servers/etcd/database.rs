@@ -37,12 +37,18 @@ pub(super) fn applied_index(path: &Path) -> io::Result<u64> {
 
 /// Returns the active alarms, each an encoded `AlarmMember`.
 pub(super) fn alarms(path: &Path) -> io::Result<Vec<Vec<u8>>> {
-    Ok(read(path, |reader| reader.bucket(b"alarm"))?.into_iter().map(|(key, _)| key).collect())
+    Ok(read(path, |reader| reader.bucket(b"alarm"))?
+        .into_iter()
+        .map(|(key, _)| key)
+        .collect())
 }
 
 /// Returns the members, each as JSON.
 pub(super) fn members(path: &Path) -> io::Result<Vec<Vec<u8>>> {
-    Ok(read(path, |reader| reader.bucket(b"members"))?.into_iter().map(|(_, value)| value.bytes).collect())
+    Ok(read(path, |reader| reader.bucket(b"members"))?
+        .into_iter()
+        .map(|(_, value)| value.bytes)
+        .collect())
 }
 
 #[cfg(all(feature = "tls", feature = "backup"))]
@@ -55,12 +61,27 @@ pub(super) fn get(path: &Path, bucket: &[u8], key: &[u8]) -> io::Result<Option<V
 }
 
 /// Replaces the part `old` of a value by `new`, which is as long. Pages have no checksum, so nothing else changes.
-pub(super) fn overwrite(path: &Path, bucket: &[u8], key: &[u8], old: &[u8], new: &[u8]) -> io::Result<()> {
+pub(super) fn overwrite(
+    path: &Path,
+    bucket: &[u8],
+    key: &[u8],
+    old: &[u8],
+    new: &[u8],
+) -> io::Result<()> {
     let offset = read(path, |reader| {
         let value = find(reader.bucket(bucket)?, key).filter(|_| !new.is_empty())?;
-        Some(value.offset + value.bytes.windows(new.len()).position(|part| part == old)? as u64)
+        Some(
+            value.offset
+                + value
+                    .bytes
+                    .windows(new.len())
+                    .position(|part| part == old)? as u64,
+        )
     })?;
-    File::options().write(true).open(path)?.write_all_at(new, offset)
+    File::options()
+        .write(true)
+        .open(path)?
+        .write_all_at(new, offset)
 }
 
 /// Returns the size without the preallocated space at the end. Fails if the file is shorter.
@@ -74,17 +95,25 @@ pub(super) fn used_bytes(path: &Path) -> io::Result<u64> {
 
 /// Returns true if an etcd has the database open.
 pub(super) fn is_in_use(path: &Path) -> bool {
-    File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    File::open(path)
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 fn find(pairs: Pairs, wanted: &[u8]) -> Option<Extent> {
-    pairs.into_iter().find(|(key, _)| key == wanted).map(|(_, value)| value)
+    pairs
+        .into_iter()
+        .find(|(key, _)| key == wanted)
+        .map(|(_, value)| value)
 }
 
 fn read<T>(path: &Path, query: impl FnOnce(&mut Reader) -> Option<T>) -> io::Result<T> {
     let failed = |why: String| io::Error::other(format!("cannot read {} ({why})", path.display()));
     let file = File::open(path).map_err(|error| failed(error.to_string()))?;
-    let mut reader = Reader { file, page_bytes: 0, budget: MAX_READ_BYTES };
+    let mut reader = Reader {
+        file,
+        page_bytes: 0,
+        budget: MAX_READ_BYTES,
+    };
     query(&mut reader).ok_or_else(|| failed("it is not a valid etcd database".to_owned()))
 }
 
@@ -122,7 +151,11 @@ impl Reader {
         let header = self.read(offset + HEADER_BYTES as u64, 64)?;
         let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
         let checksum = header.iter().take(56).fold(0xcbf2_9ce4_8422_2325, mix);
-        let found = (u32_at(&header, 0)?, u32_at(&header, 4)?, u64_at(&header, 56)?);
+        let found = (
+            u32_at(&header, 0)?,
+            u32_at(&header, 4)?,
+            u64_at(&header, 56)?,
+        );
         (found == (MAGIC, VERSION, checksum)).then_some([
             u64_at(&header, 48)?,
             u64_at(&header, 16)?,
@@ -133,7 +166,11 @@ impl Reader {
     /// Returns all keys and values of the tree at `root`, in no particular order.
     fn pairs(&mut self, root: Extent) -> Option<Pairs> {
         let (mut pairs, mut pending) = (Vec::new(), vec![root]);
-        while let Some(Extent { offset: start, bytes: page }) = pending.pop() {
+        while let Some(Extent {
+            offset: start,
+            bytes: page,
+        }) = pending.pop()
+        {
             let [flags, count] = [8, 10].map(|at| bytes_at(&page, at).map(u16::from_ne_bytes));
             let is_branch = flags.filter(|flags| [BRANCH, LEAF].contains(flags))? == BRANCH;
             for number in 1..=usize::from(count?) {
@@ -142,10 +179,17 @@ impl Reader {
                     pending.push(self.page(u64_at(element, 8)?)?);
                     continue;
                 }
-                let [offset, key, value] = [4, 8, 12].map(|at| usize::try_from(u32_at(element, at)?).ok());
+                let [offset, key, value] =
+                    [4, 8, 12].map(|at| usize::try_from(u32_at(element, at)?).ok());
                 let (key, rest) = element.get(offset?..)?.split_at_checked(key?)?;
                 let offset = start + (page.len() - rest.len()) as u64;
-                pairs.push((key.to_vec(), Extent { offset, bytes: rest.get(..value?)?.to_vec() }));
+                pairs.push((
+                    key.to_vec(),
+                    Extent {
+                        offset,
+                        bytes: rest.get(..value?)?.to_vec(),
+                    },
+                ));
             }
         }
         Some(pairs)
@@ -154,13 +198,17 @@ impl Reader {
     fn page(&mut self, id: u64) -> Option<Extent> {
         let offset = id.checked_mul(self.page_bytes)?;
         let overflow = u32_at(&self.read(offset, HEADER_BYTES as u64)?, 12)?;
-        self.read(offset, self.page_bytes * (u64::from(overflow) + 1)).map(|bytes| Extent { offset, bytes })
+        self.read(offset, self.page_bytes * (u64::from(overflow) + 1))
+            .map(|bytes| Extent { offset, bytes })
     }
 
     fn read(&mut self, offset: u64, length: u64) -> Option<Vec<u8>> {
         self.budget = self.budget.checked_sub(length)?;
         let mut bytes = vec![0; usize::try_from(length).ok()?];
-        self.file.read_exact_at(&mut bytes, offset).ok().map(|()| bytes)
+        self.file
+            .read_exact_at(&mut bytes, offset)
+            .ok()
+            .map(|()| bytes)
     }
 }
 

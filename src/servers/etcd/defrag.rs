@@ -28,7 +28,10 @@ pub(super) struct EtcdDefrag {
 
 impl EtcdDefrag {
     pub(super) fn new(client: Client) -> Self {
-        Self { session: Session::new(client), installation: Installation::default() }
+        Self {
+            session: Session::new(client),
+            installation: Installation::default(),
+        }
     }
 }
 
@@ -38,19 +41,35 @@ impl Defrag for EtcdDefrag {
     }
 
     fn defragment(&self) -> ServerChangeFuture<'_> {
-        Box::pin(async { self.session.call(DEFRAGMENT, &Empty {}, defrag::TIMEOUT).await.map(|Empty {}| ()) })
+        Box::pin(async {
+            self.session
+                .call(DEFRAGMENT, &Empty {}, defrag::TIMEOUT)
+                .await
+                .map(|Empty {}| ())
+        })
     }
 
     fn prepare_offline(&self, server: &[OsString], dir: &Path) -> io::Result<OfflineDefrag> {
-        Ok(Box::pin(offline_defrag::run(offline_defrag::command(&self.installation, server, dir)?)))
+        Ok(Box::pin(offline_defrag::run(offline_defrag::command(
+            &self.installation,
+            server,
+            dir,
+        )?)))
     }
 
     fn clear_alarm(&self) -> BoxFuture<'_, Result<bool, ServerRequestError>> {
         Box::pin(async {
-            let query = AlarmRequest { alarm: NO_SPACE, ..AlarmRequest::default() };
+            let query = AlarmRequest {
+                alarm: NO_SPACE,
+                ..AlarmRequest::default()
+            };
             let Alarms { alarms } = self.session.call(ALARM, &query, COMMIT_TIMEOUT).await?;
             for &Alarm { member } in &alarms {
-                let request = AlarmRequest { action: DEACTIVATE, member, alarm: NO_SPACE };
+                let request = AlarmRequest {
+                    action: DEACTIVATE,
+                    member,
+                    alarm: NO_SPACE,
+                };
                 let Empty {} = self.session.call(ALARM, &request, COMMIT_TIMEOUT).await?;
             }
             Ok(!alarms.is_empty())

@@ -9,7 +9,9 @@ use super::{
 use crate::servers::{
     admin_credential,
     client::{http::Client, url::Url},
-    descriptor::{AddressSyntax, Capabilities, Demo, DemoAddresses, Descriptor, Detach, Properties},
+    descriptor::{
+        AddressSyntax, Capabilities, Demo, DemoAddresses, Descriptor, Detach, Properties,
+    },
     error::Fault,
     kind::{LogDirSettings, Recovery, ServerKindProperties},
     launch::built_in_template::{BuiltInTemplate, ClusterSettings},
@@ -29,7 +31,10 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
              OLD/member/snap/db --skip-hash-check --data-dir DIR --name NAME --initial-cluster NAME=PEER_URL \
              --initial-advertise-peer-urls PEER_URL` as etcd's user and with the same --wal-dir",
         ),
-        detach: Some(Detach { prepare: restore::prepare_detached, install: restore::install }),
+        detach: Some(Detach {
+            prepare: restore::prepare_detached,
+            install: restore::install,
+        }),
         package_subdir: Some("default"),
         templates: &[TEMPLATE],
         demo: Some(DEMO),
@@ -37,7 +42,12 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
     },
     address: AddressSyntax::url(str::parse),
     capabilities: Capabilities {
-        snapshots: |url, _, tls| Some(Arc::new(EtcdSnapshots::new(Client::new(url.clone(), tls.clone())))),
+        snapshots: |url, _, tls| {
+            Some(Arc::new(EtcdSnapshots::new(Client::new(
+                url.clone(),
+                tls.clone(),
+            ))))
+        },
         defrag: Some(|url, tls| Arc::new(EtcdDefrag::new(Client::new(url, tls)))),
         managed_tls: Some(|url, tls| Arc::new(EtcdAccess { url, tls })),
         peer_inspection: Some(|url, tls| Arc::new(EtcdAccess { url, tls })),
@@ -52,7 +62,10 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[PEER, CLIENT],
     default_url: Some("http://127.0.0.1:2379"),
-    data: Some(LogDirSettings { log_dir: "wal_dir", log_dir_variable: "ETCD_WAL_DIR" }),
+    data: Some(LogDirSettings {
+        log_dir: "wal_dir",
+        log_dir_variable: "ETCD_WAL_DIR",
+    }),
     is_named_by_exec: false,
     takes_place_itself: false,
     is_missed: false,
@@ -80,13 +93,20 @@ const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     ..BuiltInTemplate::new("etcd", include_str!("templates/etcd.args"))
 };
 
-const DEMO: Demo = Demo { program: "etcd", agent_flags: demo_agent_flags, arguments: demo_arguments };
+const DEMO: Demo = Demo {
+    program: "etcd",
+    agent_flags: demo_agent_flags,
+    arguments: demo_arguments,
+};
 
 fn check_secret(path: &Path) -> Result<(), Fault> {
     if admin_credential::read(path)?.contains(':') {
         return Ok(());
     }
-    Err(Fault::Secret(format!("{}: the file must contain USER:PASSWORD", path.display())))
+    Err(Fault::Secret(format!(
+        "{}: the file must contain USER:PASSWORD",
+        path.display()
+    )))
 }
 
 fn demo_agent_flags(DemoAddresses { client, peer }: DemoAddresses) -> Vec<String> {
@@ -99,7 +119,16 @@ fn demo_agent_flags(DemoAddresses { client, peer }: DemoAddresses) -> Vec<String
 
 fn demo_arguments(DemoAddresses { client, peer }: DemoAddresses, data_dir: &Path) -> Vec<OsString> {
     let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
-    let urls =
-        ["--listen-client-urls", &client, "--advertise-client-urls", &client, "--listen-peer-urls", &peer];
-    ["--data-dir".into(), data_dir.into()].into_iter().chain(urls.map(OsString::from)).collect()
+    let urls = [
+        "--listen-client-urls",
+        &client,
+        "--advertise-client-urls",
+        &client,
+        "--listen-peer-urls",
+        &peer,
+    ];
+    ["--data-dir".into(), data_dir.into()]
+        .into_iter()
+        .chain(urls.map(OsString::from))
+        .collect()
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::{
     authenticated_client::{Session, is_refusal},
     messages::{
-        ADD_USER, ENABLE_AUTH, Empty, EtcdMemberListResponse, GRANT_ROLE, GrantRequest, LIST, LOGIN,
-        LoginRequest, SET_PASSWORD, STATUS, Status,
+        ADD_USER, ENABLE_AUTH, Empty, EtcdMemberListResponse, GRANT_ROLE, GrantRequest, LIST,
+        LOGIN, LoginRequest, SET_PASSWORD, STATUS, Status,
     },
     peer_client::{EtcdPeerClient, read_versions},
 };
@@ -35,15 +35,25 @@ pub(crate) async fn enable_auth(url: Url, files: TlsFiles) {
 }
 
 async fn attempt(session: &Session) -> Result<(), ServerRequestError> {
-    let secret = session.client.secret().map_err(|fault| session.client.fault("", fault))?;
+    let secret = session
+        .client
+        .secret()
+        .map_err(|fault| session.client.fault("", fault))?;
     let Some((ROOT, password)) = secret.as_deref().and_then(|secret| secret.split_once(':')) else {
         let problem = "with --etcd-enable-auth, the file must contain root:PASSWORD";
         return Err(session.client.fault("", Fault::Secret(problem.to_owned())));
     };
-    let user = LoginRequest { name: ROOT.to_owned(), password: password.to_owned() };
+    let user = LoginRequest {
+        name: ROOT.to_owned(),
+        password: password.to_owned(),
+    };
     match session.send::<Empty>(LOGIN, &user, CHANGE_TIMEOUT).await {
         Err(error) if is_refusal(&error, "authentication is not enabled") => {}
-        Ok(_) | Err(ServerRequestError { fault: Fault::Secret(_), .. }) => return Ok(()),
+        Ok(_)
+        | Err(ServerRequestError {
+            fault: Fault::Secret(_),
+            ..
+        }) => return Ok(()),
         Err(error) => return Err(error),
     }
     check_versions(session).await?;
@@ -54,9 +64,17 @@ async fn attempt(session: &Session) -> Result<(), ServerRequestError> {
         }
         result => result?,
     };
-    let grant = GrantRequest { user: ROOT.to_owned(), role: ROOT.to_owned() };
-    session.call::<Empty>(GRANT_ROLE, &grant, CHANGE_TIMEOUT).await?;
-    session.call::<Empty>(ENABLE_AUTH, &Empty {}, CHANGE_TIMEOUT).await.map(drop)
+    let grant = GrantRequest {
+        user: ROOT.to_owned(),
+        role: ROOT.to_owned(),
+    };
+    session
+        .call::<Empty>(GRANT_ROLE, &grant, CHANGE_TIMEOUT)
+        .await?;
+    session
+        .call::<Empty>(ENABLE_AUTH, &Empty {}, CHANGE_TIMEOUT)
+        .await
+        .map(drop)
 }
 
 /// Since 3.5, etcd replicates only a password's hash. A 3.4 member ignores that, and would give root an empty password.
@@ -66,11 +84,12 @@ async fn check_versions(session: &Session) -> Result<(), ServerRequestError> {
     let list: EtcdMemberListResponse = session.call(LIST, &Empty {}, CHANGE_TIMEOUT).await?;
     let peers = EtcdPeerClient::new(session.client.clone());
     let members = peers.record(list.members);
-    let mut versions = peers.versions(&members.iter().collect::<Vec<_>>(), Duration::ZERO).await;
+    let mut versions = peers
+        .versions(&members.iter().collect::<Vec<_>>(), Duration::ZERO)
+        .await;
     versions.extend(read_versions(&session.client).await.map(|it| it.cluster));
     if !is_old(&local.version) && versions.iter().any(is_old) {
-        let problem =
-            "another member runs etcd 3.4: upgrade it, or pass --etcd-enable-auth to a 3.4 voter's agent";
+        let problem = "another member runs etcd 3.4: upgrade it, or pass --etcd-enable-auth to a 3.4 voter's agent";
         return Err(session.client.fault("", Fault::refused(problem)));
     }
     Ok(())

@@ -31,7 +31,10 @@ pub(super) fn export(
 ) -> io::Result<File> {
     let own = dirs.dir.join(DATABASE);
     if database::is_in_use(&own) {
-        return Err(io::Error::other(format!("etcd still uses {}: stop it first", own.display())));
+        return Err(io::Error::other(format!(
+            "etcd still uses {}: stop it first",
+            own.display()
+        )));
     }
     let (source, tail) = stored_data(dirs)?;
     let (requests, owner) = (tail.requests(), fs::metadata(&own)?);
@@ -39,19 +42,31 @@ pub(super) fn export(
         if requests.is_empty() {
             let (bytes, copy) = (database::used_bytes(&source)?, work.join("copy"));
             check_space(work, bytes)?;
-            io::copy(&mut File::open(&source)?.take(bytes), &mut File::create(&copy)?)?;
+            io::copy(
+                &mut File::open(&source)?.take(bytes),
+                &mut File::create(&copy)?,
+            )?;
             return seal(&copy);
         }
         // The requests go into both the log and the database.
-        let added: u64 = requests.iter().map(|request| 2 * request.len() as u64).sum();
+        let added: u64 = requests
+            .iter()
+            .map(|request| 2 * request.len() as u64)
+            .sum();
         check_space(work, fs::metadata(&source)?.len() + added + WAL_BYTES)?;
-        seal(&RestoreTools::new(&command_line(command), installed, work, &owner)?.replay(&source, requests)?)
+        seal(
+            &RestoreTools::new(&command_line(command), installed, work, &owner)?
+                .replay(&source, requests)?,
+        )
     })
 }
 
 /// Makes a snapshot of the database `copy`, in place.
 fn seal(copy: &Path) -> io::Result<File> {
-    if database::alarms(copy)?.iter().any(|alarm| number(alarm, 2) == Some(CORRUPT)) {
+    if database::alarms(copy)?
+        .iter()
+        .any(|alarm| number(alarm, 2) == Some(CORRUPT))
+    {
         return Err(io::Error::other(CORRUPT_ALARM));
     }
     let mut file = File::options().read(true).write(true).open(copy)?;

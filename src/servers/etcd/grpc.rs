@@ -41,16 +41,26 @@ impl Response {
     /// Returns the next message of a stream, or `None` once it has ended successfully.
     pub(super) async fn message(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
-            if let Some(([0, length @ ..], rest)) = self.received.split_first_chunk::<PREFIX_BYTES>()
-                && let Some(length) = rest.get(..u32::from_be_bytes(*length) as usize).map(<[u8]>::len)
+            if let Some(([0, length @ ..], rest)) =
+                self.received.split_first_chunk::<PREFIX_BYTES>()
+                && let Some(length) = rest
+                    .get(..u32::from_be_bytes(*length) as usize)
+                    .map(<[u8]>::len)
             {
                 return Ok(Some(
-                    self.received.split_to(PREFIX_BYTES + length).freeze().slice(PREFIX_BYTES..),
+                    self.received
+                        .split_to(PREFIX_BYTES + length)
+                        .freeze()
+                        .slice(PREFIX_BYTES..),
                 ));
             }
             if !self.receive().await? {
                 check_status(&self.trailers().await?)?;
-                return self.received.is_empty().then_some(None).ok_or_else(invalid_framing);
+                return self
+                    .received
+                    .is_empty()
+                    .then_some(None)
+                    .ok_or_else(invalid_framing);
             }
         }
     }
@@ -63,15 +73,29 @@ impl Response {
 
     /// Buffers the next chunk of the body. Returns false at its end.
     async fn receive(&mut self) -> Result<bool, Fault> {
-        let Some(chunk) = self.body.data().await.transpose().map_err(broken)? else { return Ok(false) };
-        self.body.flow_control().release_capacity(chunk.len()).map_err(broken)?;
+        let Some(chunk) = self.body.data().await.transpose().map_err(broken)? else {
+            return Ok(false);
+        };
+        self.body
+            .flow_control()
+            .release_capacity(chunk.len())
+            .map_err(broken)?;
         self.received.extend_from_slice(&chunk);
-        if self.received.len() > MAX_BODY_BYTES { Err(Fault::TooLong(MAX_BODY_BYTES)) } else { Ok(true) }
+        if self.received.len() > MAX_BODY_BYTES {
+            Err(Fault::TooLong(MAX_BODY_BYTES))
+        } else {
+            Ok(true)
+        }
     }
 
     async fn trailers(&mut self) -> Result<HeaderMap, Fault> {
         // A response without a body may carry its status in the headers.
-        Ok(self.body.trailers().await.map_err(broken)?.unwrap_or_else(|| self.headers.clone()))
+        Ok(self
+            .body
+            .trailers()
+            .await
+            .map_err(broken)?
+            .unwrap_or_else(|| self.headers.clone()))
     }
 }
 
@@ -90,13 +114,24 @@ pub(super) async fn call(
         return open(client, path, metadata, message).await?.single().await;
     }
     let (owned, path, message) = (client.clone(), path.to_owned(), message.to_vec());
-    client.reads.run(Box::pin(async move { read(&owned, &path, metadata, &message).await })).await
+    client
+        .reads
+        .run(Box::pin(async move {
+            read(&owned, &path, metadata, &message).await
+        }))
+        .await
 }
 
-async fn read(client: &Client, path: &str, metadata: HeaderMap, message: &[u8]) -> Result<Bytes, Fault> {
+async fn read(
+    client: &Client,
+    path: &str,
+    metadata: HeaderMap,
+    message: &[u8],
+) -> Result<Bytes, Fault> {
     let (url, idle) = (client.url(), &client.idle_grpc);
     if let Some(connection) = idle.take(url, now())
-        && let Ok(mut response) = exchange(connection, request(url, path, metadata.clone())?, message).await
+        && let Ok(mut response) =
+            exchange(connection, request(url, path, metadata.clone())?, message).await
         && let Ok(reply) = response.single().await
     {
         idle.put(response.connection);
@@ -116,8 +151,12 @@ pub(super) async fn open(
     message: &[u8],
 ) -> Result<Response, Fault> {
     let url = client.url();
-    let stream = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
-    stream.set_nodelay(true).map_err(|error| unreachable(&error))?;
+    let stream = TcpStream::connect(url.authority())
+        .await
+        .map_err(|error| unreachable(&error))?;
+    stream
+        .set_nodelay(true)
+        .map_err(|error| unreachable(&error))?;
     let stream: Box<dyn Stream> = if url.is_secure {
         // Offering HTTP/1.1 too lets the handshake succeed on a port that only serves the gateway.
         Box::new(tls::secured_with_alpn(stream, url, client.tls(), &["h2", "http/1.1"]).await?)
@@ -126,13 +165,22 @@ pub(super) async fn open(
     };
     let mut builder = h2::client::Builder::new();
     builder.enable_push(false).max_header_list_size(16 << 10);
-    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+    builder
+        .initial_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES);
     let (sender, io) = builder.handshake(stream).await.map_err(broken)?;
-    exchange(Connection::new(url, sender, io), request(url, path, metadata)?, message).await
+    exchange(
+        Connection::new(url, sender, io),
+        request(url, path, metadata)?,
+        message,
+    )
+    .await
 }
 
 fn request(url: &Url, path: &str, metadata: HeaderMap) -> Result<Request<()>, Fault> {
-    let request = Request::post(format!("{url}{path}")).header(CONTENT_TYPE, GRPC).header("te", "trailers");
+    let request = Request::post(format!("{url}{path}"))
+        .header(CONTENT_TYPE, GRPC)
+        .header("te", "trailers");
     let mut request = request.body(()).map_err(Fault::not_understood)?;
     request.headers_mut().extend(metadata);
     Ok(request)
@@ -151,12 +199,22 @@ async fn exchange(
     let (response, mut upload) = sender.send_request(request, false).map_err(broken)?;
     upload.send_data(frame(message), true).map_err(broken)?;
     let (head, body) = response.await.map_err(broken)?.into_parts();
-    let is_grpc =
-        head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(GRPC.as_bytes()));
+    let is_grpc = head
+        .headers
+        .get(CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(GRPC.as_bytes()));
     if head.status != StatusCode::OK || !is_grpc {
-        return Err(Fault::Broken(format!("HTTP {} instead of a gRPC response", head.status)));
+        return Err(Fault::Broken(format!(
+            "HTTP {} instead of a gRPC response",
+            head.status
+        )));
     }
-    let mut response = Response { headers: head.headers, body, received: BytesMut::new(), connection };
+    let mut response = Response {
+        headers: head.headers,
+        body,
+        received: BytesMut::new(),
+        connection,
+    };
     if !response.receive().await? {
         check_status(&response.trailers().await?)?;
         return Err(invalid_framing());
@@ -185,15 +243,25 @@ fn frame(message: &[u8]) -> Bytes {
 fn unframe(trailers: &HeaderMap, body: Bytes) -> Result<Bytes, Fault> {
     check_status(trailers)?;
     let message = body.slice(body.len().min(PREFIX_BYTES)..);
-    if frame(&message) == body { Ok(message) } else { Err(invalid_framing()) }
+    if frame(&message) == body {
+        Ok(message)
+    } else {
+        Err(invalid_framing())
+    }
 }
 
 fn check_status(trailers: &HeaderMap) -> Result<(), Fault> {
-    let text = |name| trailers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
-    let status =
-        text("grpc-status").ok_or_else(|| Fault::not_understood("the gRPC response has no status"))?;
+    let text = |name| {
+        trailers
+            .get(name)
+            .map(|value| String::from_utf8_lossy(value.as_bytes()))
+    };
+    let status = text("grpc-status")
+        .ok_or_else(|| Fault::not_understood("the gRPC response has no status"))?;
     if status != "0" {
-        return Err(Fault::refused(&text("grpc-message").unwrap_or(format!("gRPC status {status}").into())));
+        return Err(Fault::refused(
+            &text("grpc-message").unwrap_or(format!("gRPC status {status}").into()),
+        ));
     }
     Ok(())
 }
@@ -205,17 +273,29 @@ mod tests {
     #[test]
     fn response_needs_zero_status_and_exactly_one_message() {
         let read = |trailers: &[(&str, &str)], body: &'static [u8]| {
-            let trailers =
-                trailers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+            let trailers = trailers
+                .iter()
+                .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
             unframe(&trailers.collect(), Bytes::from_static(body))
         };
         let (ok, failed) = (("grpc-status", "0"), ("grpc-status", "14"));
         assert_eq!(read(&[ok], b"\0\0\0\0\x02hi").unwrap(), "hi");
-        assert_eq!(read(&[failed, ("grpc-message", "no leader")], b""), Err(Fault::refused("no leader")));
+        assert_eq!(
+            read(&[failed, ("grpc-message", "no leader")], b""),
+            Err(Fault::refused("no leader"))
+        );
         assert_eq!(read(&[failed], b""), Err(Fault::refused("gRPC status 14")));
         assert!(read(&[], b"\0\0\0\0\0").unwrap_err().is_inconclusive());
-        for body in [&b""[..], b"\0\0\0\0\x03hi", b"\0\0\0\0\x01hi", b"\x01\0\0\0\x02hi"] {
-            assert_eq!(read(&[ok], body), Err(Fault::not_understood("invalid gRPC framing")));
+        for body in [
+            &b""[..],
+            b"\0\0\0\0\x03hi",
+            b"\0\0\0\0\x01hi",
+            b"\x01\0\0\0\x02hi",
+        ] {
+            assert_eq!(
+                read(&[ok], body),
+                Err(Fault::not_understood("invalid gRPC framing"))
+            );
         }
     }
 }

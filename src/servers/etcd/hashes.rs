@@ -14,7 +14,8 @@ use super::{
     authenticated_client::{Session, is_refusal},
     local_member::READ_TIMEOUT,
     messages::{
-        Count, CountRequest, Empty, EtcdMemberListResponse, HASH, Hash, HashRequest, LIST, Member, RANGE, hex,
+        Count, CountRequest, Empty, EtcdMemberListResponse, HASH, Hash, HashRequest, LIST, Member,
+        RANGE, hex,
     },
     peer_client::cluster_of,
     takeover::api_urls,
@@ -41,7 +42,11 @@ pub(super) struct EtcdHashes {
 impl EtcdHashes {
     pub(super) fn new(url: Url, tls: TlsFiles, local: Identity, data_bytes: u64) -> Self {
         let timeout = MIN_TIMEOUT + Duration::from_secs(data_bytes / MIN_BYTES_PER_SECOND);
-        Self { session: Session::new(Client::new(url, tls)), local, timeout }
+        Self {
+            session: Session::new(Client::new(url, tls)),
+            local,
+            timeout,
+        }
     }
 
     /// Hashes the local member, and then those `others` that respond. A member applies no write while it hashes, so
@@ -53,22 +58,39 @@ impl EtcdHashes {
     ) -> Result<Hashes, ServerRequestError> {
         let list: EtcdMemberListResponse = self.session.call(LIST, &Empty {}, READ_TIMEOUT).await?;
         let id_of = |member: &Member| self.identity(member).server_id(Kind::Etcd);
-        let me = list.members.iter().find(|it| self.identity(it) == self.local);
-        let (me, id) = me.and_then(|it| Some((it, id_of(it)?))).ok_or_else(|| self.other_server())?;
+        let me = list
+            .members
+            .iter()
+            .find(|it| self.identity(it) == self.local);
+        let (me, id) = me
+            .and_then(|it| Some((it, id_of(it)?)))
+            .ok_or_else(|| self.other_server())?;
         let own = self.hash_or_latest(me, revision).await?;
         let mut members = BTreeMap::from([(id, own)]);
         // For the revision of its last compaction, 3.4 returns an error, and 3.5 may return a hash from before it.
         let asked = Some(own.revision).filter(|it| *it != own.compacted);
         for member in &list.members {
-            let Some(id) = id_of(member).filter(|id| others.contains(id)) else { continue };
+            let Some(id) = id_of(member).filter(|id| others.contains(id)) else {
+                continue;
+            };
             match self.hash_or_latest(member, asked).await {
                 Ok(hash) => members.extend([(id, hash)]),
-                Err(error) => tracing::info!(member = member.name, %error, "cannot compare a member's data"),
+                Err(error) => {
+                    tracing::info!(member = member.name, %error, "cannot compare a member's data")
+                }
             }
         }
-        let keys: Count = self.session.call(RANGE, &CountRequest::all(own.revision), self.timeout).await?;
+        let keys: Count = self
+            .session
+            .call(RANGE, &CountRequest::all(own.revision), self.timeout)
+            .await?;
         let is_quiet = keys.header.revision == own.revision;
-        Ok(Hashes { revision: own.revision, is_quiet, has_keys: keys.count > 0, members })
+        Ok(Hashes {
+            revision: own.revision,
+            is_quiet,
+            has_keys: keys.count > 0,
+            members,
+        })
     }
 
     async fn hash_or_latest(
@@ -82,17 +104,39 @@ impl EtcdHashes {
         }
     }
 
-    async fn hash(&self, member: &Member, revision: Option<u64>) -> Result<MemberHash, ServerRequestError> {
-        let request = HashRequest { revision: revision.unwrap_or(0) };
-        let Hash { header, hash, compact_revision } = self.ask(member, &request).await?;
+    async fn hash(
+        &self,
+        member: &Member,
+        revision: Option<u64>,
+    ) -> Result<MemberHash, ServerRequestError> {
+        let request = HashRequest {
+            revision: revision.unwrap_or(0),
+        };
+        let Hash {
+            header,
+            hash,
+            compact_revision,
+        } = self.ask(member, &request).await?;
         let (compacted, latest) = (compact_revision.try_into().unwrap_or(0), header.revision);
-        Ok(MemberHash { value: hash, compacted, revision: revision.unwrap_or(latest), latest })
+        Ok(MemberHash {
+            value: hash,
+            compacted,
+            revision: revision.unwrap_or(latest),
+            latest,
+        })
     }
 
     /// Asks the peer port, which needs no login and also serves a learner, and then the API.
-    async fn ask(&self, member: &Member, request: &HashRequest) -> Result<Hash, ServerRequestError> {
+    async fn ask(
+        &self,
+        member: &Member,
+        request: &HashRequest,
+    ) -> Result<Hash, ServerRequestError> {
         let is_final = |result: &Result<Hash, ServerRequestError>| {
-            result.as_ref().err().is_none_or(|it| lacks_revision(it) || matches!(it.fault, Fault::Silent(_)))
+            result
+                .as_ref()
+                .err()
+                .is_none_or(|it| lacks_revision(it) || matches!(it.fault, Fault::Silent(_)))
         };
         let identity = self.identity(member);
         let verify = |hash: Hash| {
@@ -101,12 +145,20 @@ impl EtcdHashes {
                 .ok_or_else(|| self.other_server())
         };
         if identity == self.local {
-            return self.session.call(HASH, request, self.timeout).await.and_then(verify);
+            return self
+                .session
+                .call(HASH, request, self.timeout)
+                .await
+                .and_then(verify);
         }
         let mut result = self.ask_peer_port(member, request).await;
         for url in api_urls(member) {
             if !is_final(&result) {
-                let next = self.session.call_at(url, HASH, request, self.timeout).await.and_then(verify);
+                let next = self
+                    .session
+                    .call_at(url, HASH, request, self.timeout)
+                    .await
+                    .and_then(verify);
                 result = if is_final(&next) { next } else { result };
             }
         }
@@ -118,10 +170,14 @@ impl EtcdHashes {
         member: &Member,
         request: &HashRequest,
     ) -> Result<Hash, ServerRequestError> {
-        let url =
-            member.peer_urls.iter().find_map(|url| url.parse().ok()).ok_or_else(|| self.other_server())?;
+        let url = member
+            .peer_urls
+            .iter()
+            .find_map(|url| url.parse().ok())
+            .ok_or_else(|| self.other_server())?;
         let client = Client::new(url, self.session.client.tls().clone());
-        let invalid = |error: serde_json::Error| client.fault(PEER_HASH, Fault::not_understood(error));
+        let invalid =
+            |error: serde_json::Error| client.fault(PEER_HASH, Fault::not_understood(error));
         let body = serde_json::to_vec(request).map_err(invalid)?;
         let reply = Box::pin(client.get_with_body(PEER_HASH, body.into(), self.timeout)).await?;
         if cluster_of(&reply).as_ref() != Some(&self.local.group) {
@@ -131,11 +187,17 @@ impl EtcdHashes {
     }
 
     fn identity(&self, member: &Member) -> Identity {
-        Identity { group: self.local.group.clone(), member: hex(member.id) }
+        Identity {
+            group: self.local.group.clone(),
+            member: hex(member.id),
+        }
     }
 
     fn other_server(&self) -> ServerRequestError {
-        self.session.client.fault(HASH.grpc, Fault::not_understood("the member is not at its listed address"))
+        self.session.client.fault(
+            HASH.grpc,
+            Fault::not_understood("the member is not at its listed address"),
+        )
     }
 }
 

@@ -45,20 +45,26 @@ impl Installation {
     pub(super) fn unwrapped_version(&self, launch: &ServerCommandLine) -> Option<Version> {
         let (program, mut magic) = (launch.locate(launch.argv.first()?.to_str()?)?, [0; 4]);
         fs::File::open(&program).ok()?.read_exact(&mut magic).ok()?;
-        (launch.executable()? == program && magic == *b"\x7fELF").then(|| self.server_version(launch))?
+        (launch.executable()? == program && magic == *b"\x7fELF")
+            .then(|| self.server_version(launch))?
     }
 
     /// Returns the first tool that can restore for the server. One of another version writes another format.
     pub(super) fn restore_tool(&self, launch: &ServerCommandLine) -> io::Result<PathBuf> {
         let (etcd, wanted, mut problem) = (server(launch), self.server_version(launch), None);
         for name in ["etcdutl", "etcdctl"] {
-            let beside = etcd.as_ref().map(|etcd| etcd.with_file_name(name)).filter(|tool| tool.is_file());
+            let beside = etcd
+                .as_ref()
+                .map(|etcd| etcd.with_file_name(name))
+                .filter(|tool| tool.is_file());
             for tool in beside.into_iter().chain(launch.locate(name)) {
                 let why = match self.version(launch, &tool, "version") {
                     Ok(found) if name == "etcdctl" && found >= (3, 6) => {
                         "cannot restore since 3.6".to_owned()
                     }
-                    Ok(found) if wanted.is_none_or(|wanted| wanted == found) => return path::absolute(tool),
+                    Ok(found) if wanted.is_none_or(|wanted| wanted == found) => {
+                        return path::absolute(tool);
+                    }
                     Ok((major, minor)) => format!("has the version {major}.{minor}"),
                     Err(why) => format!("failed ({why})"),
                 };
@@ -70,11 +76,20 @@ impl Installation {
             Some((major, minor)) => format!("etcdutl {major}.{minor}"),
             None => "etcdutl".to_owned(),
         };
-        let problem = problem.as_deref().unwrap_or("neither etcdutl nor etcdctl is in PATH");
-        Err(io::Error::other(format!("{problem}: install {needed} next to etcd")))
+        let problem = problem
+            .as_deref()
+            .unwrap_or("neither etcdutl nor etcdctl is in PATH");
+        Err(io::Error::other(format!(
+            "{problem}: install {needed} next to etcd"
+        )))
     }
 
-    fn version(&self, launch: &ServerCommandLine, program: &Path, argument: &str) -> Result<Version, String> {
+    fn version(
+        &self,
+        launch: &ServerCommandLine,
+        program: &Path,
+        argument: &str,
+    ) -> Result<Version, String> {
         let file = fs::metadata(program).map_err(|error| error.to_string())?;
         let file = (file.dev(), file.ino(), file.ctime(), file.ctime_nsec());
         if let Some(known) = self.0.borrow().get(program)
@@ -85,19 +100,33 @@ impl Installation {
         }
         let mut command = command(launch, program);
         command.arg(argument);
-        let version = subprocess::block_on(subprocess::run(command, &[], TIMEOUT, MAX_OUTPUT_BYTES))
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string())
-            .and_then(|output| parse(&output).ok_or_else(|| "it printed no version".to_owned()));
-        let reading = Reading { file, time: now(), version: version.clone() };
-        self.0.send_modify(|known| known.extend([(program.to_owned(), reading)]));
+        let version =
+            subprocess::block_on(subprocess::run(command, &[], TIMEOUT, MAX_OUTPUT_BYTES))
+                .map_err(|error| error.to_string())?
+                .map_err(|error| error.to_string())
+                .and_then(|output| {
+                    parse(&output).ok_or_else(|| "it printed no version".to_owned())
+                });
+        let reading = Reading {
+            file,
+            time: now(),
+            version: version.clone(),
+        };
+        self.0
+            .send_modify(|known| known.extend([(program.to_owned(), reading)]));
         version
     }
 }
 
 /// Returns the path of etcd; `None` if a wrapper hides it.
 pub(super) fn server(launch: &ServerCommandLine) -> Option<PathBuf> {
-    path::absolute(launch.executable().filter(|etcd| etcd.is_file()).or_else(|| launch.locate("etcd"))?).ok()
+    path::absolute(
+        launch
+            .executable()
+            .filter(|etcd| etcd.is_file())
+            .or_else(|| launch.locate("etcd"))?,
+    )
+    .ok()
 }
 
 /// Returns a command without the real server's variables. `ETCD_WAL_DIR` would even point a replay at the real log.

@@ -77,11 +77,16 @@ impl LocalEtcdMember {
             }
         });
         match &result {
-            Err(ServerRequestError { fault: Fault::Silent(_), .. }) if silence.is_some() => {
+            Err(ServerRequestError {
+                fault: Fault::Silent(_),
+                ..
+            }) if silence.is_some() => {
                 return from_peer_port;
             }
             // The peer port may have answered last.
-            Ok(poll) => self.is_leaderless.send_modify(|it| *it = poll.leader.is_none()),
+            Ok(poll) => self
+                .is_leaderless
+                .send_modify(|it| *it = poll.leader.is_none()),
             Err(_) => {}
         }
         self.served_at.send_replace(result.is_ok().then(now));
@@ -104,24 +109,39 @@ impl LocalEtcdMember {
     }
 
     fn read_timeout(&self) -> Duration {
-        if self.served_at.borrow().is_some() { SERVING_TIMEOUT } else { READ_TIMEOUT }
+        if self.served_at.borrow().is_some() {
+            SERVING_TIMEOUT
+        } else {
+            READ_TIMEOUT
+        }
     }
 
     /// Reads the local etcd member's state through the v3 API. The applied index is read before the member list, so the
     /// list is at least as recent as that index.
     pub(super) async fn read_from_api(&self) -> Result<ServerPollResult, ServerRequestError> {
-        let status: Status = self.session.call(STATUS, &Empty {}, self.read_timeout()).await?;
+        let status: Status = self
+            .session
+            .call(STATUS, &Empty {}, self.read_timeout())
+            .await?;
         let identity = self.identity(STATUS, &status.header)?;
-        self.data_version.send_replace(status.header.revision.wrapping_add(status.header.raft_term));
-        self.database_bytes.send_replace(Some(status.database_bytes));
+        self.data_version
+            .send_replace(status.header.revision.wrapping_add(status.header.raft_term));
+        self.database_bytes
+            .send_replace(Some(status.database_bytes));
         let members = if status.is_learner {
-            self.learner_members(&identity, self.peer_list().await).await?
+            self.learner_members(&identity, self.peer_list().await)
+                .await?
         } else {
             self.voter_members(&identity).await?
         };
         self.is_leaderless.send_replace(status.leader == 0);
-        let explain =
-            |error: String| if error == "etcdserver: no leader" { NO_LEADER.to_owned() } else { error };
+        let explain = |error: String| {
+            if error == "etcdserver: no leader" {
+                NO_LEADER.to_owned()
+            } else {
+                error
+            }
+        };
         Ok(ServerPollResult {
             identity,
             version: Some(status.version),
@@ -157,9 +177,15 @@ impl LocalEtcdMember {
             return Err(login);
         }
         let listed = self.peer_list().await;
-        let group =
-            listed.as_ref().ok().map(|(cluster, _)| cluster.clone()).or_else(|| metrics.cluster(known));
-        let identity = Identity { group: group.ok_or(login)?, member: metrics.member };
+        let group = listed
+            .as_ref()
+            .ok()
+            .map(|(cluster, _)| cluster.clone())
+            .or_else(|| metrics.cluster(known));
+        let identity = Identity {
+            group: group.ok_or(login)?,
+            member: metrics.member,
+        };
         let members = if is_learner {
             self.learner_members(&identity, listed).await?
         } else {
@@ -173,7 +199,11 @@ impl LocalEtcdMember {
             index: Some(metrics.applied),
             list_version: None,
             members,
-            troubles: if metrics.has_leader { Vec::new() } else { vec![NO_LEADER.to_owned()] },
+            troubles: if metrics.has_leader {
+                Vec::new()
+            } else {
+                vec![NO_LEADER.to_owned()]
+            },
         })
     }
 
@@ -192,9 +222,16 @@ impl LocalEtcdMember {
         };
         self.is_leaderless.send_replace(true);
         // A joining member is missing from its own list until it has replayed the entry that added it.
-        let me = members.iter().find(|member| self.address.iter().any(|own| member.addresses.contains(own)));
+        let me = members.iter().find(|member| {
+            self.address
+                .iter()
+                .any(|own| member.addresses.contains(own))
+        });
         Ok(ServerPollResult {
-            identity: Identity { group, member: me.ok_or_else(leaderless)?.member.clone() },
+            identity: Identity {
+                group,
+                member: me.ok_or_else(leaderless)?.member.clone(),
+            },
             version: None,
             leader: None,
             index: None,
@@ -204,15 +241,30 @@ impl LocalEtcdMember {
         })
     }
 
-    async fn voter_members(&self, identity: &Identity) -> Result<Vec<ServerMember>, ServerRequestError> {
-        let list: EtcdMemberListResponse = self.session.call(LIST, &Empty {}, self.read_timeout()).await?;
+    async fn voter_members(
+        &self,
+        identity: &Identity,
+    ) -> Result<Vec<ServerMember>, ServerRequestError> {
+        let list: EtcdMemberListResponse = self
+            .session
+            .call(LIST, &Empty {}, self.read_timeout())
+            .await?;
         let other = self.identity(LIST, &list.header)?;
         if *identity != other {
-            return Err(self.error(LIST.grpc, Fault::TwoServers(describe(identity), describe(&other))));
+            return Err(self.error(
+                LIST.grpc,
+                Fault::TwoServers(describe(identity), describe(&other)),
+            ));
         }
         let members = self.peers.record(list.members);
-        if members.iter().all(|member| member.member != identity.member) {
-            let problem = format!("member {} is missing from its own member list", identity.member);
+        if members
+            .iter()
+            .all(|member| member.member != identity.member)
+        {
+            let problem = format!(
+                "member {} is missing from its own member list",
+                identity.member
+            );
             return Err(self.error(LIST.grpc, Fault::NotUnderstood(problem)));
         }
         Ok(members)
@@ -228,8 +280,10 @@ impl LocalEtcdMember {
     ) -> Result<Vec<ServerMember>, ServerRequestError> {
         match listed {
             Ok((cluster, members)) if cluster == identity.group => Ok(members),
-            Ok((cluster, _)) => Err(self
-                .error("", Fault::TwoServers(describe(identity), format!("a member of cluster {cluster}")))),
+            Ok((cluster, _)) => Err(self.error(
+                "",
+                Fault::TwoServers(describe(identity), format!("a member of cluster {cluster}")),
+            )),
             Err(error) if error.fault.is_inconclusive() && self.is_on_advertised_host().await => {
                 Ok(vec![ServerMember {
                     member: identity.member.clone(),
@@ -249,7 +303,12 @@ impl LocalEtcdMember {
     /// agent advertises. Only then can that peer address be assumed to belong to the polled server.
     async fn is_on_advertised_host(&self) -> bool {
         let url = self.session.client.url();
-        if self.address.iter().flat_map(|address| Url::of_port(address)).any(|peer| peer.host == url.host) {
+        if self
+            .address
+            .iter()
+            .flat_map(|address| Url::of_port(address))
+            .any(|peer| peer.host == url.host)
+        {
             return true;
         }
         for addr in lookup_host(url.authority()).await.into_iter().flatten() {
@@ -262,13 +321,24 @@ impl LocalEtcdMember {
     }
 
     async fn peer_list(&self) -> Result<(String, Vec<ServerMember>), ServerRequestError> {
-        let missing = || self.error("", Fault::not_understood("the agent advertises no peer endpoint"));
-        self.peers.local(self.address.as_deref().ok_or_else(missing)?, READ_TIMEOUT).await
+        let missing = || {
+            self.error(
+                "",
+                Fault::not_understood("the agent advertises no peer endpoint"),
+            )
+        };
+        self.peers
+            .local(self.address.as_deref().ok_or_else(missing)?, READ_TIMEOUT)
+            .await
     }
 
     fn identity(&self, method: Method, header: &Header) -> Result<Identity, ServerRequestError> {
-        let missing =
-            || self.error(method.grpc, Fault::not_understood("the response has no cluster or member id"));
+        let missing = || {
+            self.error(
+                method.grpc,
+                Fault::not_understood("the response has no cluster or member id"),
+            )
+        };
         header.identity().ok_or_else(missing)
     }
 

@@ -39,10 +39,15 @@ pub(super) struct LogTail {
 
 impl LogTail {
     pub(super) fn read(dir: &Path, applied: u64) -> io::Result<Self> {
-        let mut tail = Self { applied, ..Self::default() };
+        let mut tail = Self {
+            applied,
+            ..Self::default()
+        };
         let mut paths = files(dir).map_err(io::Error::other)?;
         paths.sort();
-        let needed = paths.iter().rposition(|path| first_index(path).is_some_and(|first| first <= applied));
+        let needed = paths
+            .iter()
+            .rposition(|path| first_index(path).is_some_and(|first| first <= applied));
         for path in paths.iter().skip(needed.unwrap_or_default()) {
             tail.extend(BufReader::new(File::open(path)?));
         }
@@ -51,13 +56,22 @@ impl LogTail {
 
     /// Returns the highest index that is both present and known to be committed.
     pub(super) fn committed_index(&self) -> u64 {
-        self.commit.clamp(self.applied, self.applied.saturating_add(self.entries.len() as u64))
+        self.commit.clamp(
+            self.applied,
+            self.applied.saturating_add(self.entries.len() as u64),
+        )
     }
 
     /// Returns the last entry; `None` if the log does not reach the applied index.
     pub(super) fn end(&self) -> Option<LogEnd> {
-        let term = self.entries.last().map_or(self.applied_term, |entry| number(entry, 2))?;
-        Some(LogEnd::new(term, self.applied.saturating_add(self.entries.len() as u64)))
+        let term = self
+            .entries
+            .last()
+            .map_or(self.applied_term, |entry| number(entry, 2))?;
+        Some(LogEnd::new(
+            term,
+            self.applied.saturating_add(self.entries.len() as u64),
+        ))
     }
 
     /// Returns the clients' requests.
@@ -65,11 +79,18 @@ impl LogTail {
     /// This includes those after the commit index, as Raft would if the member were elected. etcd does not flush a
     /// change of that index alone, so they may have been applied and acknowledged.
     pub(super) fn requests(&self) -> Vec<Vec<u8>> {
-        let normal = self.entries.iter().filter(|entry| number(entry, 1).unwrap_or_default() == 0);
+        let normal = self
+            .entries
+            .iter()
+            .filter(|entry| number(entry, 1).unwrap_or_default() == 0);
         normal
             .filter_map(|entry| field(entry, 4))
             .filter(|request| field(request, REQUEST_HEADER.into()).is_some())
-            .filter(|request| SKIPPED_REQUESTS.iter().all(|tag| field(request, *tag).is_none()))
+            .filter(|request| {
+                SKIPPED_REQUESTS
+                    .iter()
+                    .all(|tag| field(request, *tag).is_none())
+            })
             .map(<[u8]>::to_vec)
             .collect()
     }
@@ -100,8 +121,9 @@ impl LogTail {
             SNAPSHOT if is_intact() => {
                 // The log's entry at the applied index may be a deposed leader's, which the snapshot has overruled.
                 self.applied_term = None;
-                let is_stale =
-                    |it: &Vec<u8>| number(it, 3) > number(data, 1) && number(it, 2) < number(data, 2);
+                let is_stale = |it: &Vec<u8>| {
+                    number(it, 3) > number(data, 1) && number(it, 2) < number(data, 2)
+                };
                 if self.entries.first().is_some_and(is_stale) {
                     self.entries.clear();
                 }
@@ -116,8 +138,16 @@ impl LogTail {
 
 /// Adds committed `requests` to the log that the restore tool has just created in `dir`. Returns the last index.
 pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
-    let unknown = || io::Error::other(format!("the restored log in {} has an unknown format", dir.display()));
-    let path = files(dir).map_err(io::Error::other)?.pop().ok_or_else(unknown)?;
+    let unknown = || {
+        io::Error::other(format!(
+            "the restored log in {} has an unknown format",
+            dir.display()
+        ))
+    };
+    let path = files(dir)
+        .map_err(io::Error::other)?
+        .pop()
+        .ok_or_else(unknown)?;
     let file = File::options().read(true).write(true).open(path)?;
     let mut state = [None; 3];
     let (end, checksum) = scan(BufReader::new(&file), |kind, data, is_intact| {
@@ -126,8 +156,13 @@ pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
         }
         true
     });
-    let [Some(term), Some(vote), Some(mut index)] = state else { return Err(unknown()) };
-    let mut writer = RecordWriter { log: Vec::new(), checksum };
+    let [Some(term), Some(vote), Some(mut index)] = state else {
+        return Err(unknown());
+    };
+    let mut writer = RecordWriter {
+        log: Vec::new(),
+        checksum,
+    };
     for request in requests {
         index += 1;
         writer.push(ENTRY, message(&[0, term, index], &[(4, request)]));
@@ -139,9 +174,14 @@ pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
 /// Records that all of `tail`, which was read from the log in `dir`, is committed. A torn end is cut off as etcd would do
 /// it, after the file has been copied.
 pub(super) fn commit_all(dir: &Path, tail: &LogTail) -> io::Result<()> {
-    let Some(path) = files(dir).map_err(io::Error::other)?.into_iter().max() else { return Ok(()) };
+    let Some(path) = files(dir).map_err(io::Error::other)?.into_iter().max() else {
+        return Ok(());
+    };
     let log = fs::read(&path)?;
-    let (mut state, mut last) = (None, (0, first_index(&path).unwrap_or_default().saturating_sub(1)));
+    let (mut state, mut last) = (
+        None,
+        (0, first_index(&path).unwrap_or_default().saturating_sub(1)),
+    );
     let (end, checksum) = scan(&log[..], |kind, data, is_intact| {
         let get = |tag| number(data, tag).unwrap_or_default();
         match kind {
@@ -163,28 +203,50 @@ pub(super) fn commit_all(dir: &Path, tail: &LogTail) -> io::Result<()> {
         atomic_file::replace(&path.with_extension("wal.broken"), &log, 0o600)?;
         file.set_len(end)?;
     }
-    let mut writer = RecordWriter { log: Vec::new(), checksum };
-    writer.push(STATE, message(&[term.max(last.0), if last.0 > term { 0 } else { vote }, last.1], &[]));
-    file.write_all_at(&writer.log, end).and_then(|()| file.sync_all())
+    let mut writer = RecordWriter {
+        log: Vec::new(),
+        checksum,
+    };
+    writer.push(
+        STATE,
+        message(
+            &[
+                term.max(last.0),
+                if last.0 > term { 0 } else { vote },
+                last.1,
+            ],
+            &[],
+        ),
+    );
+    file.write_all_at(&writer.log, end)
+        .and_then(|()| file.sync_all())
 }
 
 /// Returns the request that clears `alarm`, if that is about space. etcd raises it again if the database is still full.
 pub(super) fn disarm_request(alarm: &[u8]) -> Option<Vec<u8>> {
-    let disarm = message(&[DEACTIVATE, number(alarm, 1).unwrap_or_default(), NO_SPACE], &[]);
+    let disarm = message(
+        &[DEACTIVATE, number(alarm, 1).unwrap_or_default(), NO_SPACE],
+        &[],
+    );
     let request = message(&[], &[(10, &disarm), (REQUEST_HEADER, &message(&[1], &[]))]);
     (number(alarm, 2) == Some(NO_SPACE)).then_some(request)
 }
 
 /// Calls `visit` with each record's type, its data and a test of its checksum, until it returns false. Returns the offset
 /// and the checksum at the end of the last accepted record.
-fn scan(mut log: impl Read, mut visit: impl FnMut(u64, &[u8], &dyn Fn() -> bool) -> bool) -> (u64, u32) {
+fn scan(
+    mut log: impl Read,
+    mut visit: impl FnMut(u64, &[u8], &dyn Fn() -> bool) -> bool,
+) -> (u64, u32) {
     let (mut end, mut previous, mut buffer) = (0, 0, Vec::new());
     while let Some((kind, _)) = read_next_record(&mut log, &mut buffer)
         && let Some((head, rest)) = buffer.split_first_chunk()
         && let Some(record) = lengths(*head).and_then(|(length, _)| rest.get(..length))
     {
-        let (checksum, data) =
-            (number(record, 2).unwrap_or_default() as u32, field(record, 3).unwrap_or_default());
+        let (checksum, data) = (
+            number(record, 2).unwrap_or_default() as u32,
+            field(record, 3).unwrap_or_default(),
+        );
         if !visit(kind, data, &|| crc32c(previous, data) == checksum) {
             break;
         }
@@ -205,8 +267,13 @@ impl RecordWriter {
         self.checksum = crc32c(self.checksum, &data);
         let record = message(&[kind, self.checksum.into()], &[(3, &data)]);
         let padding = record.len().next_multiple_of(8) - record.len();
-        let top_byte = if padding == 0 { 0 } else { 0x80 | padding as u64 };
-        self.log.extend((top_byte << 56 | record.len() as u64).to_le_bytes());
+        let top_byte = if padding == 0 {
+            0
+        } else {
+            0x80 | padding as u64
+        };
+        self.log
+            .extend((top_byte << 56 | record.len() as u64).to_le_bytes());
         self.log.extend(record);
         self.log.resize(self.log.len() + padding, 0);
     }
@@ -215,8 +282,12 @@ impl RecordWriter {
 /// Encodes a protobuf message that has `numbers` in its first fields, followed by length-delimited fields.
 pub(super) fn message(numbers: &[u64], nested: &[(u32, &Vec<u8>)]) -> Vec<u8> {
     let mut encoded = Vec::new();
-    (1..).zip(numbers).for_each(|(tag, number)| uint64::encode(tag, number, &mut encoded));
-    nested.iter().for_each(|(tag, value)| bytes::encode(*tag, *value, &mut encoded));
+    (1..)
+        .zip(numbers)
+        .for_each(|(tag, number)| uint64::encode(tag, number, &mut encoded));
+    nested
+        .iter()
+        .for_each(|(tag, value)| bytes::encode(*tag, *value, &mut encoded));
     encoded
 }
 
@@ -227,7 +298,9 @@ fn crc32c(previous: u32, data: &[u8]) -> u32 {
         std::array::from_fn(|byte| (0..8).fold(byte as u32, shift))
     });
     let table = &*TABLE;
-    !data.iter().fold(!previous, |crc, byte| (crc >> 8) ^ table[usize::from(crc as u8 ^ *byte)])
+    !data.iter().fold(!previous, |crc, byte| {
+        (crc >> 8) ^ table[usize::from(crc as u8 ^ *byte)]
+    })
 }
 
 #[cfg(test)]
@@ -241,19 +314,31 @@ mod tests {
 
     #[test]
     fn tail_has_uncommitted_entries_but_no_replaced_ones() {
-        let old = [entry(1, 4), entry(1, 5), entry(1, 6), entry(1, 7), commit(5)];
+        let old = [
+            entry(1, 4),
+            entry(1, 5),
+            entry(1, 6),
+            entry(1, 7),
+            commit(5),
+        ];
         let after = |record| read(&log(&[&old[..], &[record]].concat()));
         assert_eq!(read(&log(&old)), (5, vec![15, 16, 17]));
         assert_eq!(after(entry(2, 6)), (5, vec![15, 26]));
         assert_eq!(after(entry(2, 4)), (4, vec![]));
         assert_eq!(after((SNAPSHOT, message(&[4, 2], &[]))), (4, vec![]));
-        assert_eq!(after((SNAPSHOT, message(&[4, 1], &[]))), (5, vec![15, 16, 17]));
+        assert_eq!(
+            after((SNAPSHOT, message(&[4, 1], &[]))),
+            (5, vec![15, 16, 17])
+        );
     }
 
     #[test]
     fn end_has_the_term_of_the_last_valid_entry() {
         let end = |records: &[_]| tail(&log(records)).end().map(|end| (end.term, end.index));
-        assert_eq!(end(&[entry(1, 4), entry(1, 5), entry(1, 6), entry(2, 5)]), Some((2, 5)));
+        assert_eq!(
+            end(&[entry(1, 4), entry(1, 5), entry(1, 6), entry(2, 5)]),
+            Some((2, 5))
+        );
         assert_eq!(end(&[entry(1, 4), entry(1, 5), entry(2, 4)]), Some((2, 4)));
         assert_eq!(end(&[entry(1, 4), entry(1, 6)]), Some((1, 4)));
         assert_eq!(end(&[entry(1, 3)]), None);
@@ -270,7 +355,10 @@ mod tests {
 
     #[test]
     fn whole_log_is_committed_and_a_torn_end_is_saved() {
-        let (dir, intact) = (tempfile::tempdir().unwrap(), log(&[entry(1, 5), commit(4), entry(2, 6)]));
+        let (dir, intact) = (
+            tempfile::tempdir().unwrap(),
+            log(&[entry(1, 5), commit(4), entry(2, 6)]),
+        );
         let path = dir.path().join("0000000000000000-0000000000000000.wal");
         let mut torn = log(&[entry(1, 5), commit(4), entry(2, 6), entry(9, 7)]);
         let at = torn.windows(2).position(|id| id == [0x08, 97]).unwrap();
@@ -279,7 +367,10 @@ mod tests {
             fs::write(&path, &bytes).unwrap();
             commit_all(dir.path(), &tail(&bytes)).unwrap();
             assert_eq!(read(&fs::read(&path).unwrap()), (6, vec![15, 26]));
-            assert_eq!(fs::read(path.with_extension("wal.broken")).ok(), (bytes == torn).then_some(bytes));
+            assert_eq!(
+                fs::read(path.with_extension("wal.broken")).ok(),
+                (bytes == torn).then_some(bytes)
+            );
         }
     }
 
@@ -288,7 +379,14 @@ mod tests {
         let publish = message(&[1], &[(REQUEST_HEADER, &vec![]), (1301, &vec![])]);
         let publish_v2 = message(&[2], &[(2, &b"PUT".to_vec())]);
         let record = |index, request| (ENTRY, message(&[0, 1, index], &[(4, &request)]));
-        assert_eq!(read(&log(&[record(5, publish), record(6, publish_v2), entry(1, 7)])), (4, vec![17]));
+        assert_eq!(
+            read(&log(&[
+                record(5, publish),
+                record(6, publish_v2),
+                entry(1, 7)
+            ])),
+            (4, vec![17])
+        );
     }
 
     /// Builds an entry whose request has the term and the index as the digits of its id.
@@ -303,13 +401,18 @@ mod tests {
 
     fn log(records: &[(u64, Vec<u8>)]) -> Vec<u8> {
         let mut writer = RecordWriter::default();
-        records.iter().for_each(|(kind, data)| writer.push(*kind, data.clone()));
+        records
+            .iter()
+            .for_each(|(kind, data)| writer.push(*kind, data.clone()));
         writer.log
     }
 
     /// Reads a log for a database at index 4.
     fn tail(log: &[u8]) -> LogTail {
-        let mut tail = LogTail { applied: 4, ..LogTail::default() };
+        let mut tail = LogTail {
+            applied: 4,
+            ..LogTail::default()
+        };
         tail.extend(log);
         tail
     }
@@ -317,6 +420,12 @@ mod tests {
     /// Returns the committed index and the requests' ids.
     fn read(log: &[u8]) -> (u64, Vec<u64>) {
         let tail = tail(log);
-        (tail.committed_index(), tail.requests().iter().filter_map(|it| number(it, 1)).collect())
+        (
+            tail.committed_index(),
+            tail.requests()
+                .iter()
+                .filter_map(|it| number(it, 1))
+                .collect(),
+        )
     }
 }

@@ -19,30 +19,53 @@ pub(super) struct Method {
     pub(super) gateway: &'static str,
 }
 
-pub(super) const STATUS: Method = method("/etcdserverpb.Maintenance/Status", "/v3/maintenance/status");
+pub(super) const STATUS: Method =
+    method("/etcdserverpb.Maintenance/Status", "/v3/maintenance/status");
 /// With an empty request, this lists the alarms.
 pub(super) const ALARM: Method = method("/etcdserverpb.Maintenance/Alarm", "/v3/maintenance/alarm");
-pub(super) const DEFRAGMENT: Method =
-    method("/etcdserverpb.Maintenance/Defragment", "/v3/maintenance/defragment");
-pub(super) const MOVE_LEADER: Method =
-    method("/etcdserverpb.Maintenance/MoveLeader", "/v3/maintenance/transfer-leadership");
+pub(super) const DEFRAGMENT: Method = method(
+    "/etcdserverpb.Maintenance/Defragment",
+    "/v3/maintenance/defragment",
+);
+pub(super) const MOVE_LEADER: Method = method(
+    "/etcdserverpb.Maintenance/MoveLeader",
+    "/v3/maintenance/transfer-leadership",
+);
 /// The gateway has this path from 3.5.10 on.
-pub(super) const HASH: Method = method("/etcdserverpb.Maintenance/HashKV", "/v3/maintenance/hashkv");
+pub(super) const HASH: Method =
+    method("/etcdserverpb.Maintenance/HashKV", "/v3/maintenance/hashkv");
 pub(super) const RANGE: Method = method("/etcdserverpb.KV/Range", "/v3/kv/range");
-pub(super) const LIST: Method = method("/etcdserverpb.Cluster/MemberList", "/v3/cluster/member/list");
+pub(super) const LIST: Method = method(
+    "/etcdserverpb.Cluster/MemberList",
+    "/v3/cluster/member/list",
+);
 pub(super) const ADD: Method = method("/etcdserverpb.Cluster/MemberAdd", "/v3/cluster/member/add");
-pub(super) const PROMOTE: Method =
-    method("/etcdserverpb.Cluster/MemberPromote", "/v3/cluster/member/promote");
-pub(super) const REMOVE: Method = method("/etcdserverpb.Cluster/MemberRemove", "/v3/cluster/member/remove");
-pub(super) const UPDATE: Method = method("/etcdserverpb.Cluster/MemberUpdate", "/v3/cluster/member/update");
+pub(super) const PROMOTE: Method = method(
+    "/etcdserverpb.Cluster/MemberPromote",
+    "/v3/cluster/member/promote",
+);
+pub(super) const REMOVE: Method = method(
+    "/etcdserverpb.Cluster/MemberRemove",
+    "/v3/cluster/member/remove",
+);
+pub(super) const UPDATE: Method = method(
+    "/etcdserverpb.Cluster/MemberUpdate",
+    "/v3/cluster/member/update",
+);
 pub(super) const LOGIN: Method = method("/etcdserverpb.Auth/Authenticate", "/v3/auth/authenticate");
 /// Like [`SET_PASSWORD`], this takes the fields of a [`LoginRequest`].
 pub(super) const ADD_USER: Method = method("/etcdserverpb.Auth/UserAdd", "/v3/auth/user/add");
-pub(super) const SET_PASSWORD: Method =
-    method("/etcdserverpb.Auth/UserChangePassword", "/v3/auth/user/changepw");
-pub(super) const GRANT_ROLE: Method = method("/etcdserverpb.Auth/UserGrantRole", "/v3/auth/user/grant");
+pub(super) const SET_PASSWORD: Method = method(
+    "/etcdserverpb.Auth/UserChangePassword",
+    "/v3/auth/user/changepw",
+);
+pub(super) const GRANT_ROLE: Method =
+    method("/etcdserverpb.Auth/UserGrantRole", "/v3/auth/user/grant");
 pub(super) const ENABLE_AUTH: Method = method("/etcdserverpb.Auth/AuthEnable", "/v3/auth/enable");
-pub(super) const SNAPSHOT: Method = method("/etcdserverpb.Maintenance/Snapshot", "/v3/maintenance/snapshot");
+pub(super) const SNAPSHOT: Method = method(
+    "/etcdserverpb.Maintenance/Snapshot",
+    "/v3/maintenance/snapshot",
+);
 
 /// `AlarmType.NOSPACE` and `AlarmRequest.DEACTIVATE`.
 pub(super) const NO_SPACE: u64 = 1;
@@ -188,7 +211,12 @@ pub(super) struct CountRequest {
 
 impl CountRequest {
     pub(super) fn all(revision: u64) -> Self {
-        Self { key: vec![0], range_end: vec![0], revision, count_only: true }
+        Self {
+            key: vec![0],
+            range_end: vec![0],
+            revision,
+            count_only: true,
+        }
     }
 }
 
@@ -237,8 +265,10 @@ pub(super) struct Header {
 impl Header {
     /// Returns the identity of the responding member; `None` if an id is missing, which protobuf decodes as zero.
     pub(super) fn identity(&self) -> Option<Identity> {
-        (self.cluster_id != 0 && self.member_id != 0)
-            .then(|| Identity { group: hex(self.cluster_id), member: hex(self.member_id) })
+        (self.cluster_id != 0 && self.member_id != 0).then(|| Identity {
+            group: hex(self.cluster_id),
+            member: hex(self.member_id),
+        })
     }
 }
 
@@ -295,7 +325,10 @@ pub(super) struct Member {
 
 impl From<Member> for ServerMember {
     fn from(member: Member) -> Self {
-        let address = |url: String| url.split_once("://").map_or(url.clone(), |(_, rest)| rest.to_owned());
+        let address = |url: String| {
+            url.split_once("://")
+                .map_or(url.clone(), |(_, rest)| rest.to_owned())
+        };
         Self {
             member: hex(member.id),
             // A member publishes its name when it first starts.
@@ -346,10 +379,15 @@ mod tests {
     #[test]
     fn parses_captured_responses() {
         let status: Status = serde_json::from_str(STATUS_RESPONSE).unwrap();
-        let identity =
-            Identity { group: "fff0d3975212fd16".to_owned(), member: "daa54702714a88a8".to_owned() };
+        let identity = Identity {
+            group: "fff0d3975212fd16".to_owned(),
+            member: "daa54702714a88a8".to_owned(),
+        };
         assert_eq!(status.header.identity().unwrap(), identity);
-        assert_eq!((hex(status.leader), status.applied), (identity.member.clone(), 4));
+        assert_eq!(
+            (hex(status.leader), status.applied),
+            (identity.member.clone(), 4)
+        );
         assert_eq!(status.database_bytes, 20480);
         let members: Vec<Member> = serde_json::from_str(PEERS_RESPONSE).unwrap();
         let members: Vec<ServerMember> = members.into_iter().map(ServerMember::from).collect();
@@ -373,7 +411,10 @@ mod tests {
     fn omitted_status_fields_default_to_zero() {
         let text = r#"{"header":{"cluster_id":"1","member_id":"2"},"version":"3.4.23","errors":["etcdserver: no leader"]}"#;
         let status: Status = serde_json::from_str(text).unwrap();
-        assert_eq!((status.leader, status.applied, status.errors.len()), (0, 0, 1));
+        assert_eq!(
+            (status.leader, status.applied, status.errors.len()),
+            (0, 0, 1)
+        );
     }
 
     #[test]

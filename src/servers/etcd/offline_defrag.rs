@@ -13,7 +13,11 @@ use super::{
 use crate::servers::subprocess;
 
 /// Returns the tool's command for the data in `dir`, which belongs to `server`.
-pub(super) fn command(installed: &Installation, server: &[OsString], dir: &Path) -> io::Result<Command> {
+pub(super) fn command(
+    installed: &Installation,
+    server: &[OsString],
+    dir: &Path,
+) -> io::Result<Command> {
     let launch = command_line(server);
     let mut command = installation::command(&launch, &installed.restore_tool(&launch)?);
     command.args(["defrag", "--data-dir"]).arg(dir);
@@ -29,5 +33,7 @@ pub(super) fn command(installed: &Installation, server: &[OsString], dir: &Path)
 pub(super) async fn run(command: Command) -> Result<(), String> {
     let tool = command.as_std().get_program().display().to_string();
     let result = subprocess::run(command, &[], TIMEOUT, MAX_OUTPUT_BYTES).await;
-    result.map(drop).map_err(|why| format!("{tool} failed ({why})"))
+    result
+        .map(drop)
+        .map_err(|why| format!("{tool} failed ({why})"))
 }

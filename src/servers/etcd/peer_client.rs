@@ -38,12 +38,21 @@ pub(super) struct EtcdPeerClient {
 impl EtcdPeerClient {
     /// Creates a peer client that uses the certificates of `client`, but never its password.
     pub(super) fn new(client: Client) -> Self {
-        Self { client, urls: watch::Sender::new(Vec::new()), versions: Default::default() }
+        Self {
+            client,
+            urls: watch::Sender::new(Vec::new()),
+            versions: Default::default(),
+        }
     }
 
     /// Converts etcd's member list, and remembers the URL schemes of its peer addresses.
     pub(super) fn record(&self, members: Vec<Member>) -> Vec<ServerMember> {
-        self.urls.send_replace(members.iter().flat_map(|member| member.peer_urls.clone()).collect());
+        self.urls.send_replace(
+            members
+                .iter()
+                .flat_map(|member| member.peer_urls.clone())
+                .collect(),
+        );
         members.into_iter().map(ServerMember::from).collect()
     }
 
@@ -57,7 +66,11 @@ impl EtcdPeerClient {
             .clone()
             .find(|(_, listed)| *listed == address)
             .or(listed.max_by_key(|(scheme, _)| *scheme == "https"));
-        let guess = if self.client.url().is_secure { "https" } else { "http" };
+        let guess = if self.client.url().is_secure {
+            "https"
+        } else {
+            "http"
+        };
         format!("{}://{address}", found.map_or(guess, |(scheme, _)| scheme))
     }
 
@@ -69,7 +82,10 @@ impl EtcdPeerClient {
         limit: Duration,
     ) -> Result<(String, Vec<ServerMember>), ServerRequestError> {
         let url = self.parse(address)?;
-        let other = Url { is_secure: !url.is_secure, ..url.clone() };
+        let other = Url {
+            is_secure: !url.is_secure,
+            ..url.clone()
+        };
         let (cluster, members) = match self.members(url, limit).await {
             Err(error) if error.fault.is_inconclusive() && self.urls.borrow().is_empty() => {
                 self.members(other, limit).await.map_err(|_| error)?
@@ -82,9 +98,14 @@ impl EtcdPeerClient {
     /// Checks concurrently which of `members` are up, by querying their peer ports. A member counts as up only if the
     /// etcd at its address reports the cluster id `cluster`.
     pub(super) async fn probe(&self, cluster: &str, members: &[&ServerMember]) -> MemberHealth {
-        let checks = members
-            .iter()
-            .map(|member| join_all(member.addresses.iter().map(|address| self.cluster_at(address))));
+        let checks = members.iter().map(|member| {
+            join_all(
+                member
+                    .addresses
+                    .iter()
+                    .map(|address| self.cluster_at(address)),
+            )
+        });
         let (results, _) = tokio::join!(join_all(checks), self.versions(members, VERSION_MAX_AGE));
         let mut health = MemberHealth::default();
         for (member, results) in members.iter().zip(results) {
@@ -92,7 +113,9 @@ impl EtcdPeerClient {
             if results.iter().flatten().any(|found| found == cluster) {
                 health.up.insert(member.member.clone());
             } else if let Some(error) = errors.find(|error| error.fault.is_inconclusive()) {
-                health.unknown.insert(member.member.clone(), error.to_string());
+                health
+                    .unknown
+                    .insert(member.member.clone(), error.to_string());
             }
         }
         health
@@ -100,10 +123,23 @@ impl EtcdPeerClient {
 
     /// Returns the known versions of `members`, after asking those that were not asked within `max_age`. Forgets all
     /// other members.
-    pub(super) async fn versions(&self, members: &[&ServerMember], max_age: Duration) -> Vec<String> {
-        join_all(members.iter().map(|member| self.refresh_version(member, max_age))).await;
-        self.versions.send_modify(|known| known.retain(|id, _| members.iter().any(|it| it.member == *id)));
-        members.iter().filter_map(|member| self.known_version(member)).collect()
+    pub(super) async fn versions(
+        &self,
+        members: &[&ServerMember],
+        max_age: Duration,
+    ) -> Vec<String> {
+        join_all(
+            members
+                .iter()
+                .map(|member| self.refresh_version(member, max_age)),
+        )
+        .await;
+        self.versions
+            .send_modify(|known| known.retain(|id, _| members.iter().any(|it| it.member == *id)));
+        members
+            .iter()
+            .filter_map(|member| self.known_version(member))
+            .collect()
     }
 
     pub(super) fn known_version(&self, member: &ServerMember) -> Option<String> {
@@ -111,7 +147,12 @@ impl EtcdPeerClient {
     }
 
     async fn refresh_version(&self, member: &ServerMember, max_age: Duration) {
-        if self.versions.borrow().get(&member.member).is_some_and(|(asked, _)| now() - *asked < max_age) {
+        if self
+            .versions
+            .borrow()
+            .get(&member.member)
+            .is_some_and(|(asked, _)| now() - *asked < max_age)
+        {
             return;
         }
         let answer = async {
@@ -119,7 +160,8 @@ impl EtcdPeerClient {
             Some(read_versions(&self.client.for_url(url)).await?.server)
         };
         let version = answer.await.or_else(|| self.known_version(member));
-        self.versions.send_modify(|known| known.extend([(member.member.clone(), (now(), version))]));
+        self.versions
+            .send_modify(|known| known.extend([(member.member.clone(), (now(), version))]));
     }
 
     async fn cluster_at(&self, address: &str) -> Result<String, ServerRequestError> {
@@ -128,30 +170,51 @@ impl EtcdPeerClient {
 
     fn parse(&self, address: &str) -> Result<Url, ServerRequestError> {
         let url = self.url(address);
-        url.parse()
-            .map_err(|_| self.client.fault("", Fault::NotUnderstood(format!("unsupported peer URL {url:?}"))))
+        url.parse().map_err(|_| {
+            self.client.fault(
+                "",
+                Fault::NotUnderstood(format!("unsupported peer URL {url:?}")),
+            )
+        })
     }
 
-    async fn members(&self, url: Url, limit: Duration) -> Result<(String, Vec<Member>), ServerRequestError> {
+    async fn members(
+        &self,
+        url: Url,
+        limit: Duration,
+    ) -> Result<(String, Vec<Member>), ServerRequestError> {
         let client = self.client.for_url(url);
         let reply = Box::pin(client.send(MEMBERS, None, limit)).await?;
         let invalid = |problem: &str| client.fault(MEMBERS, Fault::not_understood(problem));
-        let cluster = cluster_of(&reply).ok_or_else(|| invalid("the response has no cluster id"))?;
-        let members = serde_json::from_slice(&reply.body).map_err(|error| invalid(&error.to_string()))?;
+        let cluster =
+            cluster_of(&reply).ok_or_else(|| invalid("the response has no cluster id"))?;
+        let members =
+            serde_json::from_slice(&reply.body).map_err(|error| invalid(&error.to_string()))?;
         Ok((cluster, members))
     }
 }
 
 /// Returns the cluster id in a peer port's response.
 pub(super) fn cluster_of(reply: &Reply) -> Option<String> {
-    u64::from_str_radix(reply.headers.get("x-etcd-cluster-id")?.to_str().ok()?, 16).ok().map(hex)
+    u64::from_str_radix(reply.headers.get("x-etcd-cluster-id")?.to_str().ok()?, 16)
+        .ok()
+        .map(hex)
 }
 
 pub(super) fn other_members(poll: &ServerPollResult) -> Vec<&ServerMember> {
-    poll.members.iter().filter(|member| member.member != poll.identity.member).collect()
+    poll.members
+        .iter()
+        .filter(|member| member.member != poll.identity.member)
+        .collect()
 }
 
 /// Reads the versions from a peer port or a client port.
 pub(super) async fn read_versions(client: &Client) -> Option<Versions> {
-    serde_json::from_slice(&Box::pin(client.send("/version", None, PROBE_TIMEOUT)).await.ok()?.body).ok()
+    serde_json::from_slice(
+        &Box::pin(client.send("/version", None, PROBE_TIMEOUT))
+            .await
+            .ok()?
+            .body,
+    )
+    .ok()
 }

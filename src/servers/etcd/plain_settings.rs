@@ -32,42 +32,82 @@ impl PlainSettings {
         if let Some(path) = settings.path("config-file")? {
             let text = fs::read_to_string(&path).map_err(|error| error.to_string());
             let file = text.and_then(|it| EtcdYamlDocument::parse(&it));
-            settings.file = Some(file.map_err(|error| format!("cannot read {}: {error}", path.display()))?);
+            settings.file =
+                Some(file.map_err(|error| format!("cannot read {}: {error}", path.display()))?);
         }
-        let dirs = ServerDataDirs { dir: settings.data_dir()?, log_dir: settings.path("wal-dir")? };
+        let dirs = ServerDataDirs {
+            dir: settings.data_dir()?,
+            log_dir: settings.path("wal-dir")?,
+        };
         let no_member = || {
             let dir = dirs.dir.display();
             format!(
                 "{dir} holds no member of a cluster: mount its volume, or wait until this host has joined"
             )
         };
-        let (id, peer_urls) = dirs.etcd_peer_urls().map_err(|it| it.to_string())?.ok_or_else(no_member)?;
+        let (id, peer_urls) = dirs
+            .etcd_peer_urls()
+            .map_err(|it| it.to_string())?
+            .ok_or_else(no_member)?;
         // This can fail under writes, but a running server has these settings.
-        let stored = database::get(&dirs.dir.join("member/snap/db"), b"members", hex(id).as_bytes());
-        let stored: Option<Member> = stored.ok().flatten().and_then(|it| serde_json::from_slice(&it).ok());
-        settings.set_member(&Member { peer_urls, ..stored.unwrap_or_default() }).ok_or_else(no_member)?;
+        let stored = database::get(
+            &dirs.dir.join("member/snap/db"),
+            b"members",
+            hex(id).as_bytes(),
+        );
+        let stored: Option<Member> = stored
+            .ok()
+            .flatten()
+            .and_then(|it| serde_json::from_slice(&it).ok());
+        settings
+            .set_member(&Member {
+                peer_urls,
+                ..stored.unwrap_or_default()
+            })
+            .ok_or_else(no_member)?;
         Ok(settings)
     }
 
     fn parse(arguments: &[String], environment: &[String]) -> Result<Self, String> {
-        let pairs =
-            environment.iter().filter(|it| it.starts_with("ETCD_")).filter_map(|it| it.split_once('='));
-        let variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let (mut settings, mut words) = (Self { variables, file: None }, arguments.iter().peekable());
+        let pairs = environment
+            .iter()
+            .filter(|it| it.starts_with("ETCD_"))
+            .filter_map(|it| it.split_once('='));
+        let variables = pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
+        let (mut settings, mut words) = (
+            Self {
+                variables,
+                file: None,
+            },
+            arguments.iter().peekable(),
+        );
         // A negative number is a value.
         let is_flag = |word: &str| {
-            word.starts_with('-') && word.trim_start_matches('-').starts_with(char::is_alphabetic)
+            word.starts_with('-')
+                && word
+                    .trim_start_matches('-')
+                    .starts_with(char::is_alphabetic)
         };
         while let Some(word) = words.next() {
             if !is_flag(word) {
-                return Err(format!("etcd's argument {word:?} is not a flag: correct ExecStart"));
+                return Err(format!(
+                    "etcd's argument {word:?} is not a flag: correct ExecStart"
+                ));
             }
             let (key, value) = split_flag(word);
             let value = value.or_else(|| words.next_if(|it| !is_flag(it)).map(String::as_str));
             settings.set(key, value.unwrap_or("true"));
         }
-        match settings.variables.iter().find(|(_, value)| value.contains("{{") || value.contains("{%")) {
-            Some((name, _)) => Err(format!("the setting {name} is a template: put its value in the unit")),
+        match settings
+            .variables
+            .iter()
+            .find(|(_, value)| value.contains("{{") || value.contains("{%"))
+        {
+            Some((name, _)) => Err(format!(
+                "the setting {name} is a template: put its value in the unit"
+            )),
             None => Ok(settings),
         }
     }
@@ -75,7 +115,9 @@ impl PlainSettings {
     /// With data, etcd ignores the initial cluster. Without, `existing` keeps it from founding one, and a list without
     /// peers keeps it from joining under its old id, which would forget its votes.
     fn set_member(&mut self, member: &Member) -> Option<()> {
-        let name = Some(member.name.clone()).filter(|it| !it.is_empty()).or_else(|| self.get("name"))?;
+        let name = Some(member.name.clone())
+            .filter(|it| !it.is_empty())
+            .or_else(|| self.get("name"))?;
         let alone = Vec::from_iter(member.peer_urls.iter().map(|url| format!("{name}={url}")));
         self.set("name", &name);
         self.set("initial-advertise-peer-urls", &member.peer_urls.join(","));
@@ -110,9 +152,13 @@ impl PlainSettings {
         let has_plain = |key| self.get(key).is_some_and(|urls| urls.contains("http://"));
         let has_plain_peer = has_plain("initial-advertise-peer-urls");
         let is_automatic = if is_running {
-            self.get("cert-file").is_some_and(|it| PathBuf::from(it).file_name() == issued.file_name())
+            self.get("cert-file")
+                .is_some_and(|it| PathBuf::from(it).file_name() == issued.file_name())
         } else {
-            let has_own = auto_tls::CONFLICTS.iter().filter_map(|key| self.get(key)).any(|it| it != "false");
+            let has_own = auto_tls::CONFLICTS
+                .iter()
+                .filter_map(|key| self.get(key))
+                .any(|it| it != "false");
             self.file.is_none() && !has_own && (issued.exists() || !has_plain_peer)
         };
         if !is_automatic {
@@ -126,10 +172,16 @@ impl PlainSettings {
         }
         let urls = |key: &str| {
             let value = self.get(key).filter(|_| key.ends_with("-urls"))?;
-            Some(Setting { origin: format!("--{key}"), value })
+            Some(Setting {
+                origin: format!("--{key}"),
+                value,
+            })
         };
-        let flags =
-            auto_tls::flags(urls, &json!({"ca_file": ca, "cert_file": cert, "key_file": key}), "https");
+        let flags = auto_tls::flags(
+            urls,
+            &json!({"ca_file": ca, "cert_file": cert, "key_file": key}),
+            "https",
+        );
         for flag in flags.map_err(|error| error.to_string())? {
             let (key, value) = split_flag(&flag);
             self.set(key, value.unwrap_or("true"));
@@ -144,14 +196,23 @@ impl PlainSettings {
 
     /// Returns the host and the port of each HTTPS URL in a setting.
     pub(crate) fn tls_addresses(&self, key: &str) -> Vec<(&str, &str)> {
-        let urls = self.variables.get(&env_variable_name(key)).map_or("", String::as_str);
-        urls.split(',').filter_map(|it| it.strip_prefix("https://")).map(split_address).collect()
+        let urls = self
+            .variables
+            .get(&env_variable_name(key))
+            .map_or("", String::as_str);
+        urls.split(',')
+            .filter_map(|it| it.strip_prefix("https://"))
+            .map(split_address)
+            .collect()
     }
 
     /// Returns the variables, and the text of any configuration file, which they expect at `file_path`.
     pub(crate) fn render(self, file_path: String) -> (BTreeMap<String, String>, Option<String>) {
         match self.file {
-            Some(file) => ([(env_variable_name("config-file"), file_path)].into(), Some(file.render())),
+            Some(file) => (
+                [(env_variable_name("config-file"), file_path)].into(),
+                Some(file.render()),
+            ),
             None => (self.variables, None),
         }
     }
@@ -159,22 +220,28 @@ impl PlainSettings {
     fn get(&self, key: &str) -> Option<String> {
         match &self.file {
             Some(file) => file.get(key),
-            None => self.variables.get(&env_variable_name(key)).filter(|it| !it.is_empty()).cloned(),
+            None => self
+                .variables
+                .get(&env_variable_name(key))
+                .filter(|it| !it.is_empty())
+                .cloned(),
         }
     }
 
     fn set(&mut self, key: &str, value: &str) {
         match &mut self.file {
             Some(file) => file.set(key, Some(value)),
-            None => self.variables.extend([(env_variable_name(key), value.to_owned())]),
+            None => self
+                .variables
+                .extend([(env_variable_name(key), value.to_owned())]),
         }
     }
 
     fn path(&self, key: &str) -> Result<Option<PathBuf>, String> {
         match self.get(key) {
-            Some(path) if !path.starts_with('/') => {
-                Err(format!("etcd's {key} {path:?} is relative: make it absolute"))
-            }
+            Some(path) if !path.starts_with('/') => Err(format!(
+                "etcd's {key} {path:?} is relative: make it absolute"
+            )),
             path => Ok(path.map(PathBuf::from)),
         }
     }
@@ -190,14 +257,20 @@ mod tests {
                      --initial-cluster-state=new --initial-cluster a=http://a:1,b=http://b:1";
         let mut settings = parse(flags, "ETCD_MAX_WALS=1 ETCD_DISCOVERY_SRV=x HOME=/").unwrap();
         settings.set_member(&member("http://a:1")).unwrap();
-        let lines = Vec::from_iter(settings.variables.iter().map(|(name, value)| format!("{name}={value}")));
+        let lines = Vec::from_iter(
+            settings
+                .variables
+                .iter()
+                .map(|(name, value)| format!("{name}={value}")),
+        );
         assert_eq!(
             lines.join(" "),
             "ETCD_ENABLE_PPROF=true ETCD_INITIAL_ADVERTISE_PEER_URLS=http://a:1 ETCD_INITIAL_CLUSTER=a=http://a:1 \
              ETCD_INITIAL_CLUSTER_STATE=existing ETCD_MAX_WALS=7 ETCD_NAME=a ETCD_QUOTA_BACKEND_BYTES=-1"
         );
 
-        settings.file = EtcdYamlDocument::parse("force-new-cluster: true\ninitial-cluster-state: new").ok();
+        settings.file =
+            EtcdYamlDocument::parse("force-new-cluster: true\ninitial-cluster-state: new").ok();
         settings.set_member(&member("http://a:1")).unwrap();
         assert_eq!(settings.get("force-new-cluster"), None);
         assert_eq!(settings.get("initial-cluster-state").unwrap(), "existing");
@@ -206,17 +279,43 @@ mod tests {
     #[test]
     fn only_complete_automatic_tls_is_replaced() {
         for (flags, peer, is_running, expected) in [
-            ("--cert-file=/none/.chronik-tls.crt", "https://a:1", true, Some(true)),
-            ("--cert-file=/none/.chronik-tls.crt", "http://a:1", true, None),
-            ("--cert-file=/none/.chronik-tls.crt --listen-client-urls=http://a:2", "https://a:1", true, None),
+            (
+                "--cert-file=/none/.chronik-tls.crt",
+                "https://a:1",
+                true,
+                Some(true),
+            ),
+            (
+                "--cert-file=/none/.chronik-tls.crt",
+                "http://a:1",
+                true,
+                None,
+            ),
+            (
+                "--cert-file=/none/.chronik-tls.crt --listen-client-urls=http://a:2",
+                "https://a:1",
+                true,
+                None,
+            ),
             ("--cert-file=/own.crt", "https://a:1", true, Some(false)),
             ("--peer-auto-tls", "https://a:1", false, Some(false)),
-            ("--listen-client-urls=http://a:2", "https://a:1", false, Some(true)),
+            (
+                "--listen-client-urls=http://a:2",
+                "https://a:1",
+                false,
+                Some(true),
+            ),
             ("", "http://a:1", false, Some(false)),
         ] {
             let mut settings = parse(flags, "ETCD_DATA_DIR=/none").unwrap();
             settings.set_member(&member(peer)).unwrap();
-            assert_eq!(settings.replace_auto_tls(Default::default(), is_running).ok(), expected, "{flags}");
+            assert_eq!(
+                settings
+                    .replace_auto_tls(Default::default(), is_running)
+                    .ok(),
+                expected,
+                "{flags}"
+            );
         }
     }
 
@@ -242,6 +341,10 @@ mod tests {
     }
 
     fn member(url: &str) -> Member {
-        Member { name: "a".to_owned(), peer_urls: vec![url.to_owned()], ..Member::default() }
+        Member {
+            name: "a".to_owned(),
+            peer_urls: vec![url.to_owned()],
+            ..Member::default()
+        }
     }
 }

@@ -26,8 +26,7 @@ const UNSAFE_ALARM_QUERY: [&str; 2] = ["3.5.3", "3.5.4"];
 
 const CORRUPT_FIX: &str = "find the member that differs with `etcdctl endpoint hashkv --cluster`, stop it and move its \
                            data directory aside, then run `etcdctl alarm disarm`";
-const COMPACT: &str =
-    "run `etcdctl compact --physical REVISION` with the revision from `etcdctl endpoint status -w json`";
+const COMPACT: &str = "run `etcdctl compact --physical REVISION` with the revision from `etcdctl endpoint status -w json`";
 
 /// Who defragments the members and clears a NOSPACE alarm.
 #[derive(Debug, Clone, Copy)]
@@ -43,22 +42,37 @@ pub(super) async fn check_writes(local: &LocalEtcdMember, poll: &ServerPollResul
         return WriteCheck::TimedOut;
     }
     let result = commit(local, poll, COMMIT_TIMEOUT).await;
-    let fix =
-        if poll.members.iter().all(|it| it.votes) { SpaceFix::Operator } else { SpaceFix::OperatorWithSpare };
+    let fix = if poll.members.iter().all(|it| it.votes) {
+        SpaceFix::Operator
+    } else {
+        SpaceFix::OperatorWithSpare
+    };
     // An alarm cannot be disarmed without a quorum.
-    alarm(&poll.troubles, fix).filter(|_| result != WriteCheck::TimedOut).unwrap_or(result)
+    alarm(&poll.troubles, fix)
+        .filter(|_| result != WriteCheck::TimedOut)
+        .unwrap_or(result)
 }
 
 /// Commits a Raft entry that changes neither a key nor the revision, by listing the alarms. Every member must store it,
 /// so a hung disk shows as lag even in an idle cluster.
-pub(super) async fn commit(local: &LocalEtcdMember, poll: &ServerPollResult, limit: Duration) -> WriteCheck {
+pub(super) async fn commit(
+    local: &LocalEtcdMember,
+    poll: &ServerPollResult,
+    limit: Duration,
+) -> WriteCheck {
     // The probes keep these up to date.
-    let others = local.peers.versions(&other_members(poll), Duration::MAX).await;
+    let others = local
+        .peers
+        .versions(&other_members(poll), Duration::MAX)
+        .await;
     let is_unsafe = |version: &String| UNSAFE_ALARM_QUERY.contains(&version.as_str());
     // The session's own timeout must not expire: it would discard the token, and a login needs a commit too.
     let request = async {
         if poll.version.as_ref().is_none_or(is_unsafe) || others.iter().any(is_unsafe) {
-            local.session.send(LIST, &ListRequest { linearizable: true }, CHANGE_TIMEOUT).await
+            local
+                .session
+                .send(LIST, &ListRequest { linearizable: true }, CHANGE_TIMEOUT)
+                .await
         } else {
             local.session.send(ALARM, &Empty {}, CHANGE_TIMEOUT).await
         }
@@ -66,7 +80,9 @@ pub(super) async fn commit(local: &LocalEtcdMember, poll: &ServerPollResult, lim
     match timeout(limit, request).await {
         Ok(Ok(Empty {})) => WriteCheck::Committed,
         // etcd has "too many requests" if it is far behind in applying its log.
-        Ok(Err(error)) if error.fault == Fault::Leaderless || is_refusal(&error, "too many requests") => {
+        Ok(Err(error))
+            if error.fault == Fault::Leaderless || is_refusal(&error, "too many requests") =>
+        {
             WriteCheck::TimedOut
         }
         Ok(Err(_)) => WriteCheck::Unknown,
@@ -86,14 +102,27 @@ pub(super) fn alarm(troubles: &[String], fix: SpaceFix) -> Option<WriteCheck> {
              (etcdctl in 3.4) and start it; then run `etcdctl alarm disarm`"
         }
     };
-    let space_fix = format!("{COMPACT}, {steps}; if the database stays full, delete keys or raise the quota");
+    let space_fix =
+        format!("{COMPACT}, {steps}; if the database stays full, delete keys or raise the quota");
     let alarms = [
-        ("CORRUPT", "its members' data differs", CORRUPT_FIX.to_owned()),
-        ("NOSPACE", "its database has reached --quota-backend-bytes", space_fix),
+        (
+            "CORRUPT",
+            "its members' data differs",
+            CORRUPT_FIX.to_owned(),
+        ),
+        (
+            "NOSPACE",
+            "its database has reached --quota-backend-bytes",
+            space_fix,
+        ),
     ];
-    let (name, meaning, fix) =
-        alarms.into_iter().find(|(name, ..)| troubles.iter().any(|trouble| trouble.contains(name)))?;
-    Some(WriteCheck::Refused { problem: format!("etcd has a {name} alarm: {meaning}"), fix })
+    let (name, meaning, fix) = alarms
+        .into_iter()
+        .find(|(name, ..)| troubles.iter().any(|trouble| trouble.contains(name)))?;
+    Some(WriteCheck::Refused {
+        problem: format!("etcd has a {name} alarm: {meaning}"),
+        fix,
+    })
 }
 
 /// Returns whether each member sends the local leader any Raft message while an entry is replicated. The entry makes
@@ -105,30 +134,47 @@ pub(super) async fn acknowledgements(
     local: &LocalEtcdMember,
     poll: &ServerPollResult,
 ) -> Option<BTreeMap<String, bool>> {
-    let me = poll.leader.as_ref().filter(|leader| **leader == poll.identity.member)?;
+    let me = poll
+        .leader
+        .as_ref()
+        .filter(|leader| **leader == poll.identity.member)?;
     let sample = async || {
-        let text = local.session.client.get_prefix(METRICS, PROBE_TIMEOUT).await.ok()?;
+        let text = local
+            .session
+            .client
+            .get_prefix(METRICS, PROBE_TIMEOUT)
+            .await
+            .ok()?;
         received_bytes(&String::from_utf8_lossy(&text), me)
     };
     let round = async || {
         let (write, ()) = tokio::join!(commit(local, poll, ANSWER_TIME), sleep(ANSWER_TIME));
         Some((write == WriteCheck::Committed, sample().await?))
     };
-    let (start, (_, middle), (has_committed, end)) = (sample().await?, round().await?, round().await?);
-    let answers = |id: &String| match (middle.get(id) > start.get(id), end.get(id) > middle.get(id)) {
+    let (start, (_, middle), (has_committed, end)) =
+        (sample().await?, round().await?, round().await?);
+    let answers = |id: &String| match (middle.get(id) > start.get(id), end.get(id) > middle.get(id))
+    {
         (true, true) => Some(true),
         // Without a commit, the silence may be the leader's own fault.
         (false, false) if has_committed => Some(id == me),
         _ => None,
     };
-    Some(poll.members.iter().filter_map(|it| Some((it.member.clone(), answers(&it.member)?))).collect())
+    Some(
+        poll.members
+            .iter()
+            .filter_map(|it| Some((it.member.clone(), answers(&it.member)?)))
+            .collect(),
+    )
 }
 
 /// Returns the bytes of Raft messages received from each member; `None` unless the metrics are those of `leader` and
 /// it still leads. The transport's keep-alives, which continue on a hung disk, are counted under the id 0.
 fn received_bytes(metrics: &str, leader: &str) -> Option<BTreeMap<String, f64>> {
     if Metrics::parse(metrics)?.member != leader
-        || !metrics.lines().any(|line| line == "etcd_server_is_leader 1")
+        || !metrics
+            .lines()
+            .any(|line| line == "etcd_server_is_leader 1")
     {
         return None;
     }
@@ -137,8 +183,11 @@ fn received_bytes(metrics: &str, leader: &str) -> Option<BTreeMap<String, f64>> 
         let (member, bytes) = sample.split_once("\"} ")?;
         Some((member.to_owned(), bytes.parse().ok()?))
     };
-    let samples: Option<BTreeMap<_, _>> =
-        metrics.lines().filter_map(|line| line.strip_prefix(prefix)).map(parse).collect();
+    let samples: Option<BTreeMap<_, _>> = metrics
+        .lines()
+        .filter_map(|line| line.strip_prefix(prefix))
+        .map(parse)
+        .collect();
     // A renamed metric must not make every member look silent.
     samples.filter(|samples| !samples.is_empty())
 }
@@ -156,20 +205,34 @@ etcd_server_version{server_version="3.5.30"} 1"#;
 
     #[test]
     fn only_complete_metrics_of_the_leader_count() {
-        assert_eq!(received_bytes(TEXT, "a1"), Some([("b2".to_owned(), 12_345_678.0)].into()));
+        assert_eq!(
+            received_bytes(TEXT, "a1"),
+            Some([("b2".to_owned(), 12_345_678.0)].into())
+        );
         assert_eq!(received_bytes(TEXT, "b2"), None);
         for line in TEXT.lines() {
-            assert_eq!(received_bytes(&TEXT.replace(line, ""), "a1"), None, "{line}");
+            assert_eq!(
+                received_bytes(&TEXT.replace(line, ""), "a1"),
+                None,
+                "{line}"
+            );
         }
     }
 
     #[test]
     fn corruption_is_reported_before_lack_of_space() {
-        let troubles = ["it has no leader", "memberID:7 alarm:NOSPACE ", "alarm:CORRUPT "].map(str::to_owned);
+        let troubles = [
+            "it has no leader",
+            "memberID:7 alarm:NOSPACE ",
+            "alarm:CORRUPT ",
+        ]
+        .map(str::to_owned);
         assert_eq!(alarm(&troubles[..1], SpaceFix::Agents), None);
         for (count, name) in [(2, "NOSPACE"), (3, "CORRUPT")] {
             let found = alarm(&troubles[..count], SpaceFix::Agents);
-            assert!(matches!(found, Some(WriteCheck::Refused { problem, .. }) if problem.contains(name)));
+            assert!(
+                matches!(found, Some(WriteCheck::Refused { problem, .. }) if problem.contains(name))
+            );
         }
     }
 }

@@ -46,7 +46,10 @@ pub(super) fn stored_position(dirs: &ServerDataDirs) -> io::Result<StoredPositio
     let (database, tail) = stored_data(dirs)?;
     // A database from the leader need not continue the log.
     let log_end = tail.end().filter(|_| database.ends_with(DATABASE));
-    Ok(StoredPosition { index: Some(tail.committed_index()), log_end })
+    Ok(StoredPosition {
+        index: Some(tail.committed_index()),
+        log_end,
+    })
 }
 
 /// `--force-new-cluster` drops the entries after the stored commit index, which etcd does not flush by itself. They may be
@@ -79,7 +82,11 @@ pub(super) fn prepare_detached(
 }
 
 pub(super) fn command_line(command: &[OsString]) -> ServerCommandLine {
-    ServerCommandLine { argv: command.to_vec(), env: std::env::vars_os().collect(), programs: &["etcd"] }
+    ServerCommandLine {
+        argv: command.to_vec(),
+        env: std::env::vars_os().collect(),
+        programs: &["etcd"],
+    }
 }
 
 pub(super) fn prepare(job: &RestoreJob, installed: &Installation) -> io::Result<Option<Identity>> {
@@ -92,7 +99,9 @@ pub(super) fn prepare(job: &RestoreJob, installed: &Installation) -> io::Result<
         format!("--initial-cluster-token={}", job.token),
     ];
     let login = match &job.login {
-        Some(Login::Certificate { .. }) if merge_user_config::ignores_certificate_names(&launch) => {
+        Some(Login::Certificate { .. })
+            if merge_user_config::ignores_certificate_names(&launch) =>
+        {
             Some(&Login::None)
         }
         login => login.as_ref(),
@@ -100,14 +109,18 @@ pub(super) fn prepare(job: &RestoreJob, installed: &Installation) -> io::Result<
     remove_legacy_staging(&job.dirs)?;
     let staging = Staging::of(&job.dirs.dir)?;
     staging.build(|work| {
-        let owner = fs::metadata(job.dirs.dir.join(DATABASE)).or_else(|_| fs::metadata(&job.dirs.dir))?;
+        let owner =
+            fs::metadata(job.dirs.dir.join(DATABASE)).or_else(|_| fs::metadata(&job.dirs.dir))?;
         let tools = RestoreTools::new(&launch, installed, work, &owner)?;
         let source = match &job.snapshot {
             Some(snapshot) => snapshot_source(&tools, &job.dirs, &tools.share(snapshot)?, login)?,
             None => survivor_source(&tools, &job.dirs, login)?,
         };
         if job.revision_bump > 0 && tools.can_bump_revision()? {
-            flags.extend([format!("--bump-revision={}", job.revision_bump), "--mark-compacted".to_owned()]);
+            flags.extend([
+                format!("--bump-revision={}", job.revision_bump),
+                "--mark-compacted".to_owned(),
+            ]);
         }
         let restored = tools.restore(&source, "restored", &flags)?;
         if let Some(login) = login
@@ -117,7 +130,10 @@ pub(super) fn prepare(job: &RestoreJob, installed: &Installation) -> io::Result<
             return Err(error);
         }
         let alarms = database::alarms(&restored.join(DATABASE))?;
-        let disarm: Vec<_> = alarms.iter().filter_map(|alarm| log_tail::disarm_request(alarm)).collect();
+        let disarm: Vec<_> = alarms
+            .iter()
+            .filter_map(|alarm| log_tail::disarm_request(alarm))
+            .collect();
         if !disarm.is_empty() {
             log_tail::append(&restored.join(LOG), &disarm)?;
         }
@@ -138,10 +154,17 @@ fn snapshot_source(
             "the file is not a complete etcd snapshot: use another backup, or a file from `etcdctl snapshot save`",
         ));
     };
-    let requests = login.map(|login| agent_user::requests(snapshot, login)).transpose()?.unwrap_or_default();
+    let requests = login
+        .map(|login| agent_user::requests(snapshot, login))
+        .transpose()?
+        .unwrap_or_default();
     let copies = if requests.is_empty() { 1 } else { 2 };
     // A running etcd exits if it cannot allocate more of its log.
-    let logs = if database::is_in_use(&dirs.dir.join(DATABASE)) { 2 } else { 1 };
+    let logs = if database::is_in_use(&dirs.dir.join(DATABASE)) {
+        2
+    } else {
+        1
+    };
     check_space(&dirs.dir, copies * bytes + logs * WAL_BYTES)?;
     if requests.is_empty() {
         tools.try_start(snapshot).map(|()| snapshot.to_owned())
@@ -158,13 +181,17 @@ fn survivor_source(
 ) -> io::Result<PathBuf> {
     let (database, tail) = stored_data(dirs)?;
     let replay = |source: &Path, requests: Vec<_>| {
-        if requests.is_empty() { Ok(source.to_owned()) } else { tools.replay(source, requests) }
+        if requests.is_empty() {
+            Ok(source.to_owned())
+        } else {
+            tools.replay(source, requests)
+        }
     };
     // Transactions compare revisions, so they must be applied before the revision is advanced.
     let complete = replay(&database, tail.requests())?;
     // This may be the only copy, so it is restored even without the agent's user. The agent then reports its failed login.
-    let with_user =
-        login.and_then(|login| replay(&complete, agent_user::requests(&complete, login).ok()?).ok());
+    let with_user = login
+        .and_then(|login| replay(&complete, agent_user::requests(&complete, login).ok()?).ok());
     Ok(with_user.unwrap_or(complete))
 }
 
@@ -174,20 +201,31 @@ pub(super) fn check_space(dir: &Path, needed: u64) -> io::Result<()> {
         return Ok(());
     }
     let (dir, needed, free) = (dir.display(), needed.div_ceil(1_000_000), free / 1_000_000);
-    let problem =
-        format!("a copy of the data needs {needed} MB in {dir}, which has {free} MB: free some space");
+    let problem = format!(
+        "a copy of the data needs {needed} MB in {dir}, which has {free} MB: free some space"
+    );
     Err(io::Error::new(io::ErrorKind::StorageFull, problem))
 }
 
 pub(super) fn install(dirs: &ServerDataDirs) -> io::Result<()> {
     let staging = Staging::of(&dirs.dir)?;
     let legacy = Some(legacy_staging(dirs)).filter(|legacy| legacy.dir.exists());
-    let staged = legacy.unwrap_or_else(|| ServerDataDirs { dir: staging.ready(), log_dir: None });
+    let staged = legacy.unwrap_or_else(|| ServerDataDirs {
+        dir: staging.ready(),
+        log_dir: None,
+    });
     let (database, log) = (staged.dir.join(SNAP_DIR), wal_dir(dirs));
     if identity(&log)?.is_none() {
-        let missing =
-            || io::Error::other(format!("the restored data is missing from {}", staged.dir.display()));
-        let segment = wal::files(&wal_dir(&staged)).map_err(io::Error::other)?.pop().ok_or_else(missing)?;
+        let missing = || {
+            io::Error::other(format!(
+                "the restored data is missing from {}",
+                staged.dir.display()
+            ))
+        };
+        let segment = wal::files(&wal_dir(&staged))
+            .map_err(io::Error::other)?
+            .pop()
+            .ok_or_else(missing)?;
         if database.exists() {
             staging.place(&database, &dirs.dir.join(SNAP_DIR))?;
         }
@@ -196,7 +234,10 @@ pub(super) fn install(dirs: &ServerDataDirs) -> io::Result<()> {
         // The log comes last, because the member has data as soon as it has a log.
         install_log(&segment, &log, &owner)?;
     } else if database.exists() {
-        return Err(io::Error::other(format!("{} still holds the old log", log.display())));
+        return Err(io::Error::other(format!(
+            "{} still holds the old log",
+            log.display()
+        )));
     }
     remove_legacy_staging(dirs).and_then(|()| staging.remove())
 }
@@ -212,7 +253,9 @@ fn install_log(segment: &Path, dir: &Path, owner: &fs::Metadata) -> io::Result<(
             let copy = target.with_extension("tmp");
             fs::copy(segment, &copy)?;
             set_owner(&copy, owner);
-            File::open(&copy)?.sync_all().and_then(|()| rename(&copy, &target))
+            File::open(&copy)?
+                .sync_all()
+                .and_then(|()| rename(&copy, &target))
         }
         renamed => renamed,
     }
@@ -239,29 +282,64 @@ pub(super) fn stored_data(dirs: &ServerDataDirs) -> io::Result<(PathBuf, LogTail
 
 fn identity(log: &Path) -> io::Result<Option<Identity>> {
     let ids = wal::identity(log).map_err(io::Error::other)?;
-    Ok(ids.map(|ids| Identity { group: hex(ids.cluster), member: hex(ids.member) }))
+    Ok(ids.map(|ids| Identity {
+        group: hex(ids.cluster),
+        member: hex(ids.member),
+    }))
 }
 
 /// Returns the new member's peer URL, with the scheme from `--set`, the old data or etcd's listener.
 fn peer_url(job: &RestoreJob, launch: &ServerCommandLine) -> io::Result<String> {
-    let (_, peer) =
-        PEER.of(&job.endpoints).ok_or_else(|| io::Error::other("the agent announces no peer endpoint"))?;
-    let set = job.set.iter().find(|(key, _)| key == "scheme").map(|(_, scheme)| scheme.clone());
-    let stored = || Some(job.dirs.etcd_peer_urls().ok()??.1.first()?.split_once("://")?.0.to_owned());
+    let (_, peer) = PEER
+        .of(&job.endpoints)
+        .ok_or_else(|| io::Error::other("the agent announces no peer endpoint"))?;
+    let set = job
+        .set
+        .iter()
+        .find(|(key, _)| key == "scheme")
+        .map(|(_, scheme)| scheme.clone());
+    let stored = || {
+        Some(
+            job.dirs
+                .etcd_peer_urls()
+                .ok()??
+                .1
+                .first()?
+                .split_once("://")?
+                .0
+                .to_owned(),
+        )
+    };
     let listening = || merge_user_config::listener_scheme(launch, split_address(peer).1);
-    Ok(format!("{}://{peer}", set.or_else(stored).or_else(listening).as_deref().unwrap_or("http")))
+    Ok(format!(
+        "{}://{peer}",
+        set.or_else(stored)
+            .or_else(listening)
+            .as_deref()
+            .unwrap_or("http")
+    ))
 }
 
 /// Returns the directories in which an earlier `exec` may have staged the data of an unfinished `clone detach`.
 fn legacy_staging(dirs: &ServerDataDirs) -> ServerDataDirs {
     const NAME: &str = ".chronik-detached";
     let beside = |log: &PathBuf| {
-        log.with_file_name(format!("{NAME}-{}", log.file_name().unwrap_or_default().display()))
+        log.with_file_name(format!(
+            "{NAME}-{}",
+            log.file_name().unwrap_or_default().display()
+        ))
     };
-    ServerDataDirs { dir: dirs.dir.join(NAME), log_dir: dirs.log_dir.as_ref().map(beside) }
+    ServerDataDirs {
+        dir: dirs.dir.join(NAME),
+        log_dir: dirs.log_dir.as_ref().map(beside),
+    }
 }
 
 fn remove_legacy_staging(dirs: &ServerDataDirs) -> io::Result<()> {
     let staged = legacy_staging(dirs);
-    staged.log_dir.iter().chain([&staged.dir]).try_for_each(|dir| remove_tree(dir))
+    staged
+        .log_dir
+        .iter()
+        .chain([&staged.dir])
+        .try_for_each(|dir| remove_tree(dir))
 }

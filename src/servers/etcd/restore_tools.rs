@@ -61,11 +61,22 @@ impl<'a> RestoreTools<'a> {
         work: &'a Path,
         owner: &fs::Metadata,
     ) -> io::Result<Self> {
-        let (etcd, tool) = (installation::server(launch), installed.restore_tool(launch)?);
-        let user =
-            (rustix::process::geteuid().is_root() && owner.uid() != 0).then(|| (owner.uid(), owner.gid()));
-        let tools = Self { launch, work, etcd, tool, user };
-        work.ancestors().take(3).try_for_each(|dir| tools.hand_over(dir))?;
+        let (etcd, tool) = (
+            installation::server(launch),
+            installed.restore_tool(launch)?,
+        );
+        let user = (rustix::process::geteuid().is_root() && owner.uid() != 0)
+            .then(|| (owner.uid(), owner.gid()));
+        let tools = Self {
+            launch,
+            work,
+            etcd,
+            tool,
+            user,
+        };
+        work.ancestors()
+            .take(3)
+            .try_for_each(|dir| tools.hand_over(dir))?;
         Ok(tools)
     }
 
@@ -81,11 +92,19 @@ impl<'a> RestoreTools<'a> {
 
     /// Returns true if the tool can advance the revision, which depends on its patch release.
     pub(super) fn can_bump_revision(&self) -> io::Result<bool> {
-        Ok(String::from_utf8_lossy(&self.run_tool(&["--help".to_owned()], None)?).contains("--bump-revision"))
+        Ok(
+            String::from_utf8_lossy(&self.run_tool(&["--help".to_owned()], None)?)
+                .contains("--bump-revision"),
+        )
     }
 
     /// Creates the data directory `name` from the database or snapshot `source`, and returns its path.
-    pub(super) fn restore(&self, source: &Path, name: &str, flags: &[String]) -> io::Result<PathBuf> {
+    pub(super) fn restore(
+        &self,
+        source: &Path,
+        name: &str,
+        flags: &[String],
+    ) -> io::Result<PathBuf> {
         let mut flags = [flags, &[format!("--data-dir={name}")]].concat();
         flags.extend((!has_checksum(source)?).then(|| "--skip-hash-check".to_owned()));
         self.run_tool(&flags, Some(path::absolute(source)?))?;
@@ -94,25 +113,36 @@ impl<'a> RestoreTools<'a> {
 
     /// Checks that etcd starts on a copy of `snapshot`, unless a wrapper hides etcd.
     pub(super) fn try_start(&self, snapshot: &Path) -> io::Result<()> {
-        if self.etcd.is_some() { fs::remove_file(self.replay(snapshot, Vec::new())?) } else { Ok(()) }
+        if self.etcd.is_some() {
+            fs::remove_file(self.replay(snapshot, Vec::new())?)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns a copy of the database `source` to which etcd has applied `requests`. That etcd is alone in a
     /// temporary cluster, so it contacts nobody. The copy replaces that of an earlier call.
     pub(super) fn replay(&self, source: &Path, requests: Vec<Vec<u8>>) -> io::Result<PathBuf> {
         let copy = self.work.join("replayed");
-        let result = self.restore(source, "replay", &REPLAY_CLUSTER.map(str::to_owned)).and_then(|dir| {
-            self.apply(&dir, requests)?;
-            fs::rename(dir.join(DATABASE), &copy)
-        });
-        result.and(remove_tree(&self.work.join("replay"))).map(|()| copy)
+        let result = self
+            .restore(source, "replay", &REPLAY_CLUSTER.map(str::to_owned))
+            .and_then(|dir| {
+                self.apply(&dir, requests)?;
+                fs::rename(dir.join(DATABASE), &copy)
+            });
+        result
+            .and(remove_tree(&self.work.join("replay")))
+            .map(|()| copy)
     }
 
     fn apply(&self, dir: &Path, mut requests: Vec<Vec<u8>>) -> io::Result<()> {
         // Some versions save an entry's index before its effects, so empty entries mark the end. There are two, because
         // etcd may save only every other index.
         requests.extend([Vec::new(), Vec::new()]);
-        let (end, copy) = (log_tail::append(&dir.join(LOG), &requests)? - 1, dir.join(DATABASE));
+        let (end, copy) = (
+            log_tail::append(&dir.join(LOG), &requests)? - 1,
+            dir.join(DATABASE),
+        );
         let index = || database::applied_index(&copy).ok();
         let is_applied = || index() >= Some(end);
         let etcd = self.etcd.as_deref().unwrap_or(Path::new("etcd"));
@@ -134,7 +164,10 @@ impl<'a> RestoreTools<'a> {
         if is_applied() {
             return Ok(());
         }
-        let why = failure.map_or_else(|| "it stopped early".to_owned(), |failure| failure.to_string());
+        let why = failure.map_or_else(
+            || "it stopped early".to_owned(),
+            |failure| failure.to_string(),
+        );
         let version = database::get(&copy, b"cluster", b"clusterVersion")?;
         Err(io::Error::other(format!(
             "{} does not start on a copy of the data ({why}): use at least the data's etcd version ({}), or another backup",
@@ -145,7 +178,10 @@ impl<'a> RestoreTools<'a> {
 
     fn run_tool(&self, flags: &[String], source: Option<PathBuf>) -> io::Result<Vec<u8>> {
         let mut command = self.command(&self.tool);
-        command.args(["snapshot", "restore"]).args(flags).args(source);
+        command
+            .args(["snapshot", "restore"])
+            .args(flags)
+            .args(source);
         let limit = (STALL_TIMEOUT, || data_bytes(self.work));
         subprocess::block_on(subprocess::run_while(command, &[], limit, MAX_OUTPUT_BYTES))?
             .map_err(|why| io::Error::other(format!("{} failed ({why})", self.tool.display())))
@@ -161,7 +197,9 @@ impl<'a> RestoreTools<'a> {
     }
 
     fn hand_over(&self, path: &Path) -> io::Result<()> {
-        self.user.map_or(Ok(()), |(user, group)| lchown(path, Some(user), Some(group)))
+        self.user.map_or(Ok(()), |(user, group)| {
+            lchown(path, Some(user), Some(group))
+        })
     }
 }
 

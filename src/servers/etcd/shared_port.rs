@@ -13,10 +13,19 @@ use crate::servers::{
 /// Returns whether the port serves gRPC only over TLS, or `None` if that is not known yet.
 pub(super) async fn has_lost_plain_grpc(url: &Url, files: &TlsFiles) -> Option<bool> {
     let serves = async |is_secure| {
-        let client = Client::new(Url { is_secure, ..url.clone() }, files.clone());
-        match timeout(READ_TIMEOUT, Box::pin(grpc::call(&client, STATUS.grpc, HeaderMap::new(), &[])))
-            .await
-            .ok()?
+        let client = Client::new(
+            Url {
+                is_secure,
+                ..url.clone()
+            },
+            files.clone(),
+        );
+        match timeout(
+            READ_TIMEOUT,
+            Box::pin(grpc::call(&client, STATUS.grpc, HeaderMap::new(), &[])),
+        )
+        .await
+        .ok()?
         {
             Ok(_) | Err(Fault::Refused(_)) => Some(true),
             Err(Fault::Broken(_)) => Some(false),

@@ -51,15 +51,33 @@ impl EtcdSnapshots {
     }
 
     async fn status(&self) -> Result<Status, String> {
-        self.session.call(STATUS, &Empty {}, REQUEST_TIMEOUT).await.map_err(|error| error.to_string())
+        self.session
+            .call(STATUS, &Empty {}, REQUEST_TIMEOUT)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     /// Returns a text that changes with the users and roles, which the revision does not cover.
     async fn auth_version(&self) -> Option<String> {
-        let metrics = self.session.client.get_prefix(METRICS, REQUEST_TIMEOUT).await.ok()?;
-        let revision = number(&String::from_utf8_lossy(&metrics), "etcd_debugging_auth_revision")?;
+        let metrics = self
+            .session
+            .client
+            .get_prefix(METRICS, REQUEST_TIMEOUT)
+            .await
+            .ok()?;
+        let revision = number(
+            &String::from_utf8_lossy(&metrics),
+            "etcd_debugging_auth_revision",
+        )?;
         // `auth enable` does not advance that revision.
-        Some(format!("{revision}-{}", if self.session.is_logged_in() { "on" } else { "off" }))
+        Some(format!(
+            "{revision}-{}",
+            if self.session.is_logged_in() {
+                "on"
+            } else {
+                "off"
+            }
+        ))
     }
 }
 
@@ -69,13 +87,22 @@ impl Snapshots for EtcdSnapshots {
             let status = self.status().await?;
             let auth = self.auth_version().await;
             let data_version = auth.map(|auth| format!("{}-{auth}", status.header.revision));
-            Ok(DataPosition { index: Some(status.applied), data_version })
+            Ok(DataPosition {
+                index: Some(status.applied),
+                data_version,
+            })
         })
     }
 
     fn stream(&self) -> BoxFuture<'_, Result<SnapshotStream, String>> {
         Box::pin(async {
-            if self.status().await?.errors.iter().any(|error| error.contains("CORRUPT")) {
+            if self
+                .status()
+                .await?
+                .errors
+                .iter()
+                .any(|error| error.contains("CORRUPT"))
+            {
                 return Err(CORRUPT_ALARM.to_owned());
             }
             let client = self.session.client.clone();
@@ -89,7 +116,11 @@ impl Snapshots for EtcdSnapshots {
                     error.to_string()
                 }
             })?;
-            let download = Download { response, hash: Sha256::new(), is_verified: false };
+            let download = Download {
+                response,
+                hash: Sha256::new(),
+                is_verified: false,
+            };
             let parts = stream::try_unfold(download, Download::next);
             let explain = move |fault| io::Error::other(client.fault(SNAPSHOT.grpc, fault));
             Ok(parts.map_err(explain).boxed())
@@ -97,7 +128,12 @@ impl Snapshots for EtcdSnapshots {
     }
 
     fn login(&self) -> BoxFuture<'_, Result<Login, String>> {
-        Box::pin(async { self.login.read(&self.session.client).await.map_err(|error| error.to_string()) })
+        Box::pin(async {
+            self.login
+                .read(&self.session.client)
+                .await
+                .map_err(|error| error.to_string())
+        })
     }
 
     fn stored_position(&self, dirs: &ServerDataDirs) -> io::Result<StoredPosition> {
@@ -105,15 +141,20 @@ impl Snapshots for EtcdSnapshots {
     }
 
     fn check_tools(&self, command: &[OsString]) -> io::Result<()> {
-        self.installed.restore_tool(&restore::command_line(command)).map(drop)
+        self.installed
+            .restore_tool(&restore::command_line(command))
+            .map(drop)
     }
 
     fn version(&self, command: &[OsString]) -> Option<(u32, u32)> {
-        self.installed.server_version(&restore::command_line(command))
+        self.installed
+            .server_version(&restore::command_line(command))
     }
 
     fn exact_version(&self, command: &[OsString]) -> Option<MinorVersion> {
-        let (major, minor) = self.installed.unwrapped_version(&restore::command_line(command))?;
+        let (major, minor) = self
+            .installed
+            .unwrapped_version(&restore::command_line(command))?;
         Some(MinorVersion { major, minor })
     }
 
@@ -161,11 +202,13 @@ impl Download {
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, Fault> {
         let message = timeout(STALL_TIMEOUT, self.response.message()).await;
         let Some(message) = message.unwrap_or(Err(Fault::Silent(STALL_TIMEOUT)))? else {
-            let unverified = || Fault::Broken("the snapshot does not end with its checksum".to_owned());
+            let unverified =
+                || Fault::Broken("the snapshot does not end with its checksum".to_owned());
             return self.is_verified.then_some(None).ok_or_else(unverified);
         };
         let SnapshotPart { blob } = SnapshotPart::decode(message).map_err(Fault::not_understood)?;
-        self.is_verified = blob.len() == Sha256::output_size() && blob == self.hash.clone().finalize()[..];
+        self.is_verified =
+            blob.len() == Sha256::output_size() && blob == self.hash.clone().finalize()[..];
         self.hash.update(&blob);
         Ok(Some((blob, self)))
     }

@@ -19,18 +19,32 @@ const RAFT_SNAPSHOTS: [&str; 3] = [
 
 /// Reads the metrics. Unlike `Status`, they need no login, which a learner lacks, and do not wait for a defragmentation.
 pub(super) async fn read(client: &Client) -> Result<Database, ServerRequestError> {
-    parse(&String::from_utf8_lossy(&client.get_prefix(METRICS, READ_TIMEOUT).await?))
-        .ok_or_else(|| client.fault(METRICS, Fault::not_understood("etcd's database metrics are missing")))
+    parse(&String::from_utf8_lossy(
+        &client.get_prefix(METRICS, READ_TIMEOUT).await?,
+    ))
+    .ok_or_else(|| {
+        client.fault(
+            METRICS,
+            Fault::not_understood("etcd's database metrics are missing"),
+        )
+    })
 }
 
 fn parse(text: &str) -> Option<Database> {
     let sum = |prefix: &str, label: &str| -> f64 {
-        let samples = text.lines().filter(|line| line.starts_with(prefix) && line.contains(label));
-        samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+        let samples = text
+            .lines()
+            .filter(|line| line.starts_with(prefix) && line.contains(label));
+        samples
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+            .sum()
     };
     let downloads = |name| sum(name, r#"grpc_method="Snapshot""#);
-    let version: Vec<u32> =
-        Metrics::parse(text)?.version.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
+    let version: Vec<u32> = Metrics::parse(text)?
+        .version
+        .split(['.', '-'])
+        .map_while(|part| part.parse().ok())
+        .collect();
     Some(Database {
         file_bytes: number(text, "etcd_mvcc_db_total_size_in_bytes")?,
         used_bytes: number(text, "etcd_mvcc_db_total_size_in_use_in_bytes")?,
@@ -77,18 +91,35 @@ grpc_server_started_total{grpc_method="Watch"} 8"#;
             ..Database::default()
         };
         assert_eq!(parse(TEXT), Some(idle));
-        for line in TEXT.lines().filter(|line| line.contains("_snapshot_") || line.ends_with(" 3")) {
+        for line in TEXT
+            .lines()
+            .filter(|line| line.contains("_snapshot_") || line.ends_with(" 3"))
+        {
             let busy = TEXT.replace(line, &format!("{line}1"));
-            assert_eq!(parse(&busy), Some(Database { has_snapshot: true, ..idle }), "{line}");
+            assert_eq!(
+                parse(&busy),
+                Some(Database {
+                    has_snapshot: true,
+                    ..idle
+                }),
+                "{line}"
+            );
         }
         assert_eq!(
             parse(&TEXT.replace("3.5.6", "3.5.5")),
-            Some(Database { is_version_unsafe: true, ..idle })
+            Some(Database {
+                is_version_unsafe: true,
+                ..idle
+            })
         );
-        for versions in
-            [["3.4.37", "3.4.38"], ["3.5.22", "3.5.23"], ["3.6.4", "3.6.5"], ["3.6.0-rc.1", "3.7.0"]]
-        {
-            let found = versions.map(|it| parse(&TEXT.replace("3.5.6", it)).unwrap().has_snapshot_race);
+        for versions in [
+            ["3.4.37", "3.4.38"],
+            ["3.5.22", "3.5.23"],
+            ["3.6.4", "3.6.5"],
+            ["3.6.0-rc.1", "3.7.0"],
+        ] {
+            let found =
+                versions.map(|it| parse(&TEXT.replace("3.5.6", it)).unwrap().has_snapshot_race);
             assert_eq!(found, [true, false], "{versions:?}");
         }
     }

@@ -20,10 +20,14 @@ impl Metrics {
     /// Parses the Prometheus text format; `None` if a metric is missing.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let labels = |name: &str, label: &str| -> Vec<String> {
-            let samples = text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));
+            let samples = text
+                .lines()
+                .filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));
             let start = format!("{label}=\"");
             samples
-                .filter_map(|sample| Some(sample.split_once(&start)?.1.split_once('"')?.0.to_owned()))
+                .filter_map(|sample| {
+                    Some(sample.split_once(&start)?.1.split_once('"')?.0.to_owned())
+                })
                 .collect()
         };
         Some(Self {
@@ -43,7 +47,11 @@ impl Metrics {
         let cluster = |id: &ServerId| {
             let id = id.to_string();
             let (cluster, member) = id.strip_prefix("etcd:")?.split_once('/')?;
-            self.peers.iter().chain([&self.member]).any(|peer| peer == member).then(|| cluster.to_owned())
+            self.peers
+                .iter()
+                .chain([&self.member])
+                .any(|peer| peer == member)
+                .then(|| cluster.to_owned())
         };
         let mut clusters: BTreeSet<String> = known.iter().filter_map(cluster).collect();
         clusters.pop_first().filter(|_| clusters.is_empty())
@@ -52,7 +60,9 @@ impl Metrics {
 
 /// Returns the value of a metric without labels, if it is a natural number.
 pub(super) fn number(text: &str, name: &str) -> Option<u64> {
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
     // Large values have an exponent. An f64 displays without one.
     value.parse::<f64>().ok()?.to_string().parse().ok()
 }
@@ -69,8 +79,15 @@ etcd_server_version{server_version="3.5.30"} 1"#;
 
     #[test]
     fn every_server_metric_is_required() {
-        let (member, version, peers) = ("a1".to_owned(), "3.5.30".to_owned(), vec!["b2".to_owned()]);
-        let expected = Metrics { member, version, has_leader: true, applied: 12_345_678, peers };
+        let (member, version, peers) =
+            ("a1".to_owned(), "3.5.30".to_owned(), vec!["b2".to_owned()]);
+        let expected = Metrics {
+            member,
+            version,
+            has_leader: true,
+            applied: 12_345_678,
+            peers,
+        };
         assert_eq!(Metrics::parse(TEXT), Some(expected));
         for line in TEXT.lines().skip(1) {
             assert_eq!(Metrics::parse(&TEXT.replace(line, "")), None, "{line}");
@@ -80,7 +97,10 @@ etcd_server_version{server_version="3.5.30"} 1"#;
     #[test]
     fn cluster_id_is_inferred_only_from_connected_peers() {
         let cluster = |known: &[&str]| {
-            let known: Vec<ServerId> = known.iter().map(|id| (*id).to_owned().try_into().unwrap()).collect();
+            let known: Vec<ServerId> = known
+                .iter()
+                .map(|id| (*id).to_owned().try_into().unwrap())
+                .collect();
             Metrics::parse(TEXT).unwrap().cluster(&known)
         };
         assert_eq!(cluster(&["etcd:1/b2", "etcd:2/c3"]).as_deref(), Some("1"));

@@ -21,7 +21,14 @@ pub(super) fn read(dirs: &ServerDataDirs) -> Vec<(String, Endpoints)> {
         let StoredMember { id, name } = serde_json::from_slice(json).ok()?;
         let urls = dirs.etcd_peer_urls_of(id).ok()??;
         let (_, address) = urls.first()?.split_once("://")?;
-        Some((name, Endpoints::from([(PEER.names.first()?.parse().ok()?, address.to_owned())])))
+        Some((
+            name,
+            Endpoints::from([(PEER.names.first()?.parse().ok()?, address.to_owned())]),
+        ))
     };
-    database::members(&dirs.dir.join(DATABASE)).unwrap_or_default().iter().filter_map(parse).collect()
+    database::members(&dirs.dir.join(DATABASE))
+        .unwrap_or_default()
+        .iter()
+        .filter_map(parse)
+        .collect()
 }

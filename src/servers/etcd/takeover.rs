@@ -26,26 +26,40 @@ pub(super) async fn request(
     let refusal = |problem| local.error("", Fault::refused(problem));
     let list: EtcdMemberListResponse = local.session.call(LIST, &Empty {}, READ_TIMEOUT).await?;
     let find = |id: &String| list.members.iter().find(|member| hex(member.id) == *id);
-    let (Some(leader), Some(me)) = (poll.leader.as_ref().and_then(find), find(&poll.identity.member)) else {
+    let (Some(leader), Some(me)) = (
+        poll.leader.as_ref().and_then(find),
+        find(&poll.identity.member),
+    ) else {
         return Err(local.error("", Fault::Leaderless));
     };
     // The leader drops all writes while it waits for its successor to catch up.
     if commit(local, poll, COMMIT_TIMEOUT).await != WriteCheck::Committed {
-        return Err(refusal("this member cannot lead, because it does not keep up with the log"));
+        return Err(refusal(
+            "this member cannot lead, because it does not keep up with the log",
+        ));
     }
     let request = MoveLeaderRequest { target: me.id };
     let mut first_error = None;
     for url in api_urls(leader) {
-        match local.session.call_at(url, MOVE_LEADER, &request, ATTEMPT_TIMEOUT).await {
+        match local
+            .session
+            .call_at(url, MOVE_LEADER, &request, ATTEMPT_TIMEOUT)
+            .await
+        {
             Ok(Empty {}) => return Ok(()),
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
     Err(match first_error {
         // The usual fix for this fault, another --server, applies only to the local member.
-        Some(ServerRequestError { place, fault: Fault::Unreachable(cause), .. }) => {
-            local.error("", Fault::Refused(format!("cannot reach the leader at {place}: {cause}")))
-        }
+        Some(ServerRequestError {
+            place,
+            fault: Fault::Unreachable(cause),
+            ..
+        }) => local.error(
+            "",
+            Fault::Refused(format!("cannot reach the leader at {place}: {cause}")),
+        ),
         Some(error) => error,
         None => refusal("the leader advertises no HTTP or HTTPS URL"),
     })
@@ -54,7 +68,11 @@ pub(super) async fn request(
 /// Returns the URLs at which another member may serve the API: its client URLs, and then its peer URLs, which do so
 /// before etcd 3.6. A loopback or wildcard host is replaced by the host of its peer URL.
 pub(super) fn api_urls(member: &Member) -> Vec<Url> {
-    let parse = |urls: &[String]| urls.iter().filter_map(|url| url.parse().ok()).collect::<Vec<Url>>();
+    let parse = |urls: &[String]| {
+        urls.iter()
+            .filter_map(|url| url.parse().ok())
+            .collect::<Vec<Url>>()
+    };
     let (mut urls, peers) = (parse(&member.client_urls), parse(&member.peer_urls));
     for url in &mut urls {
         let is_local = match &url.host {
@@ -78,8 +96,18 @@ mod tests {
     fn loopback_client_urls_mean_the_members_own_host() {
         let member = r#"{"id":1,"peerURLs":["https://b:2380"],
             "clientURLs":["http://localhost:2379","http://[::1]:2379","unix://c:1","http://0.0.0.0:1","https://c:2"]}"#;
-        let urls: Vec<_> =
-            api_urls(&serde_json::from_str(member).unwrap()).iter().map(Url::to_string).collect();
-        assert_eq!(urls, ["http://b:2379", "http://b:1", "https://c:2", "https://b:2380"]);
+        let urls: Vec<_> = api_urls(&serde_json::from_str(member).unwrap())
+            .iter()
+            .map(Url::to_string)
+            .collect();
+        assert_eq!(
+            urls,
+            [
+                "http://b:2379",
+                "http://b:1",
+                "https://c:2",
+                "https://b:2380"
+            ]
+        );
     }
 }

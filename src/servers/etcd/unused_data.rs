@@ -16,7 +16,9 @@ const ALARM_REQUEST: u64 = 10;
 pub(crate) fn is_unused(dir: &Path) -> bool {
     let logs = files(&dir.join("member/wal")).unwrap_or_default();
     let [log] = logs.as_slice() else { return false };
-    let Ok(mut log) = File::open(log).map(BufReader::new) else { return false };
+    let Ok(mut log) = File::open(log).map(BufReader::new) else {
+        return false;
+    };
     let (mut index, mut buffer) = (0, Vec::new());
     while let Some((kind, entry)) = read_next_record(&mut log, &mut buffer) {
         if kind != ENTRY {
@@ -29,9 +31,12 @@ pub(crate) fn is_unused(dir: &Path) -> bool {
         }
     }
     // A restored snapshot has keys that are not in its log.
-    let is_empty = |bucket: &str| database::is_empty(&dir.join("member/snap/db"), bucket.as_bytes());
+    let is_empty =
+        |bucket: &str| database::is_empty(&dir.join("member/snap/db"), bucket.as_bytes());
     index > 0
-        && ["key", "lease", "authUsers", "authRoles"].into_iter().all(|it| is_empty(it).unwrap_or(false))
+        && ["key", "lease", "authUsers", "authRoles"]
+            .into_iter()
+            .all(|it| is_empty(it).unwrap_or(false))
 }
 
 fn is_housekeeping(entry: &[u8]) -> bool {
@@ -40,7 +45,10 @@ fn is_housekeeping(entry: &[u8]) -> bool {
         return false;
     }
     if field(request, REQUEST_HEADER.into()).is_some() {
-        return SKIPPED_REQUESTS.into_iter().chain([ALARM_REQUEST]).any(|tag| field(request, tag).is_some());
+        return SKIPPED_REQUESTS
+            .into_iter()
+            .chain([ALARM_REQUEST])
+            .any(|tag| field(request, tag).is_some());
     }
     // A v2 request has a method and a path. etcd keeps its own records below /0, and the clients' below /1.
     request.is_empty()

@@ -42,20 +42,32 @@ pub(super) struct Ids {
 
 /// Reads the ids from the WAL in `dir`. Returns `None` if there is no WAL, which etcd treats as having no data.
 pub(super) fn identity(dir: &Path) -> Result<Option<Ids>, DataError> {
-    let Some(first) = files(dir)?.into_iter().min() else { return Ok(None) };
+    let Some(first) = files(dir)?.into_iter().min() else {
+        return Ok(None);
+    };
     let mut bytes = Vec::new();
     let file = File::open(&first).map_err(DataError::at(&first))?;
-    file.take(HEADER_READ_BYTES).read_to_end(&mut bytes).map_err(DataError::at(&first))?;
+    file.take(HEADER_READ_BYTES)
+        .read_to_end(&mut bytes)
+        .map_err(DataError::at(&first))?;
     let problem = || "it does not start with a valid etcd WAL header".to_owned();
-    ids(&bytes).map(Some).ok_or_else(|| DataError { path: first.clone(), problem: problem() })
+    ids(&bytes).map(Some).ok_or_else(|| DataError {
+        path: first.clone(),
+        problem: problem(),
+    })
 }
 
 /// Returns the index of the last entry in the WAL in `dir`; `None` if there is no WAL.
 pub(super) fn last_entry(dir: &Path) -> Result<Option<u64>, DataError> {
-    let Some(last) = files(dir)?.into_iter().max() else { return Ok(None) };
+    let Some(last) = files(dir)?.into_iter().max() else {
+        return Ok(None);
+    };
     let file = File::open(&last).map_err(DataError::at(&last))?;
     // For a newly created file, the name is the only source of an index.
-    Ok(Some(last_index(BufReader::new(file), first_index(&last).unwrap_or_default().saturating_sub(1))))
+    Ok(Some(last_index(
+        BufReader::new(file),
+        first_index(&last).unwrap_or_default().saturating_sub(1),
+    )))
 }
 
 /// Returns the index at which a WAL file begins, according to its name.
@@ -72,21 +84,32 @@ impl ServerDataDirs {
     /// # Errors
     /// The log cannot be read.
     pub(super) fn etcd_peer_urls(&self) -> Result<Option<(u64, Vec<String>)>, DataError> {
-        let dir = self.log_dir.clone().unwrap_or_else(|| self.dir.join("member/wal"));
-        let Some(id) = identity(&dir)?.map(|ids| ids.member) else { return Ok(None) };
+        let dir = self
+            .log_dir
+            .clone()
+            .unwrap_or_else(|| self.dir.join("member/wal"));
+        let Some(id) = identity(&dir)?.map(|ids| ids.member) else {
+            return Ok(None);
+        };
         Ok(self.etcd_peer_urls_of(id)?.map(|urls| (id, urls)))
     }
 
     /// Like [`Self::etcd_peer_urls`], for any member that this cluster has had since the newest snapshot.
     pub(super) fn etcd_peer_urls_of(&self, id: u64) -> Result<Option<Vec<String>>, DataError> {
-        let dir = self.log_dir.clone().unwrap_or_else(|| self.dir.join("member/wal"));
-        let (snapshot_index, mut member) = member_from_snapshot(&self.dir.join("member/snap"), id).unzip();
+        let dir = self
+            .log_dir
+            .clone()
+            .unwrap_or_else(|| self.dir.join("member/wal"));
+        let (snapshot_index, mut member) =
+            member_from_snapshot(&self.dir.join("member/snap"), id).unzip();
         let (mut paths, mut buffer) = (files(&dir)?, Vec::new());
         paths.sort();
         for path in paths {
             let mut log = BufReader::new(File::open(&path).map_err(DataError::at(&path))?);
             while let Some((kind, entry)) = read_next_record(&mut log, &mut buffer) {
-                if kind == ENTRY && number(entry, 1) == Some(CONF_CHANGE) && number(entry, 3) > snapshot_index
+                if kind == ENTRY
+                    && number(entry, 1) == Some(CONF_CHANGE)
+                    && number(entry, 3) > snapshot_index
                 {
                     member = member_from_entry(entry, id).or(member);
                 }
@@ -106,10 +129,16 @@ fn member_from_entry(entry: &[u8], id: u64) -> Option<Member> {
 /// as JSON.
 fn member_from_snapshot(dir: &Path, id: u64) -> Option<(u64, Member)> {
     let paths = fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path());
-    let file = fs::read(paths.filter(|path| path.extension().is_some_and(|it| it == "snap")).max()?).ok()?;
+    let file = fs::read(
+        paths
+            .filter(|path| path.extension().is_some_and(|it| it == "snap"))
+            .max()?,
+    )
+    .ok()?;
     let snapshot = field(&file, 2)?;
     let store: Value = serde_json::from_slice(field(snapshot, 1)?).ok()?;
-    let key = format!("/Root/Children/0/Children/members/Children/{id:x}/Children/raftAttributes/Value");
+    let key =
+        format!("/Root/Children/0/Children/members/Children/{id:x}/Children/raftAttributes/Value");
     let member = serde_json::from_str(store.pointer(&key)?.as_str()?).ok()?;
     Some((number(field(snapshot, 2)?, 2)?, member))
 }
@@ -139,13 +168,18 @@ fn last_index(mut log: impl Read, before: u64) -> u64 {
 }
 
 /// Reads the next record into `bytes`.
-pub(super) fn read_next_record<'a>(log: &mut impl Read, bytes: &'a mut Vec<u8>) -> Option<(u64, &'a [u8])> {
+pub(super) fn read_next_record<'a>(
+    log: &mut impl Read,
+    bytes: &'a mut Vec<u8>,
+) -> Option<(u64, &'a [u8])> {
     let mut head = [0; 8];
     log.read_exact(&mut head).ok()?;
     bytes.clear();
     bytes.extend(head);
     let (length, padding) = lengths(head)?;
-    log.take(u64::try_from(length.checked_add(padding)?).ok()?).read_to_end(bytes).ok()?;
+    log.take(u64::try_from(length.checked_add(padding)?).ok()?)
+        .read_to_end(bytes)
+        .ok()?;
     record(&mut bytes.as_slice())
 }
 
@@ -190,7 +224,14 @@ fn record<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
 pub(super) fn lengths(head: [u8; 8]) -> Option<(usize, usize)> {
     let [.., last] = head;
     let length = usize::try_from(u64::from_le_bytes(head) & ((1 << 56) - 1)).ok()?;
-    Some((length, if last & 0x80 == 0 { 0 } else { usize::from(last & 7) }))
+    Some((
+        length,
+        if last & 0x80 == 0 {
+            0
+        } else {
+            usize::from(last & 7)
+        },
+    ))
 }
 
 /// Returns the value of a varint field of a protobuf message.
@@ -245,18 +286,25 @@ mod tests {
 
     /// The start of a WAL file written by etcd 3.4.23.
     const CAPTURED_WAL: [u8; 56] = [
-        0x04, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x84, 0x08, 0x04, 0x10, 0x00, 0x00, 0x00, 0x00, 0x00, 0x20,
-        0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x08, 0x01, 0x10, 0x9f, 0xb4, 0xe5, 0xfc, 0x05, 0x1a, 0x16,
-        0x08, 0xa8, 0x91, 0xaa, 0x8a, 0xa7, 0xe0, 0xd1, 0xd2, 0xda, 0x01, 0x10, 0x96, 0xfa, 0xcb, 0x90, 0xf5,
-        0xf2, 0xb4, 0xf8, 0xff, 0x01,
+        0x04, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x84, 0x08, 0x04, 0x10, 0x00, 0x00, 0x00, 0x00,
+        0x00, 0x20, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x08, 0x01, 0x10, 0x9f, 0xb4, 0xe5,
+        0xfc, 0x05, 0x1a, 0x16, 0x08, 0xa8, 0x91, 0xaa, 0x8a, 0xa7, 0xe0, 0xd1, 0xd2, 0xda, 0x01,
+        0x10, 0x96, 0xfa, 0xcb, 0x90, 0xf5, 0xf2, 0xb4, 0xf8, 0xff, 0x01,
     ];
 
     #[test]
     fn reads_ids_from_captured_wal() {
-        let expected = Ids { member: 15_755_076_947_241_765_032, cluster: 18_442_473_120_952_679_702 };
+        let expected = Ids {
+            member: 15_755_076_947_241_765_032,
+            cluster: 18_442_473_120_952_679_702,
+        };
         assert_eq!(ids(&CAPTURED_WAL), Some(expected));
         for length in 0..CAPTURED_WAL.len() {
-            assert_eq!(ids(&CAPTURED_WAL[..length]), None, "cut after {length} bytes");
+            assert_eq!(
+                ids(&CAPTURED_WAL[..length]),
+                None,
+                "cut after {length} bytes"
+            );
         }
     }
 
@@ -268,16 +316,38 @@ mod tests {
 
     #[test]
     fn last_index_comes_from_latest_complete_record() {
-        let (entry, snapshot) = (|number| build_record(2, 3, number), |number| build_record(5, 1, number));
+        let (entry, snapshot) = (
+            |number| build_record(2, 3, number),
+            |number| build_record(5, 1, number),
+        );
         let last = |records: &[Vec<u8>]| last_index(records.concat().as_slice(), 4);
-        assert_eq!(last(&[CAPTURED_WAL.to_vec()]), 4, "the file has no entries yet");
-        assert_eq!(last(&[CAPTURED_WAL.to_vec(), entry(5), entry(6), vec![0; 4_096]]), 6);
-        assert_eq!(last(&[entry(5), entry(6), entry(7), entry(6)]), 6, "a new leader overwrote two entries");
+        assert_eq!(
+            last(&[CAPTURED_WAL.to_vec()]),
+            4,
+            "the file has no entries yet"
+        );
+        assert_eq!(
+            last(&[CAPTURED_WAL.to_vec(), entry(5), entry(6), vec![0; 4_096]]),
+            6
+        );
+        assert_eq!(
+            last(&[entry(5), entry(6), entry(7), entry(6)]),
+            6,
+            "a new leader overwrote two entries"
+        );
         assert_eq!(last(&[entry(5), entry(9), snapshot(7)]), 9);
-        assert_eq!(last(&[entry(5), snapshot(90)]), 90, "a snapshot replaced the earlier entries");
+        assert_eq!(
+            last(&[entry(5), snapshot(90)]),
+            90,
+            "a snapshot replaced the earlier entries"
+        );
         let whole = [entry(5), entry(6)].concat();
         for length in entry(5).len()..whole.len() {
-            assert_eq!(last_index(&whole[..length], 4), 5, "cut after {length} bytes");
+            assert_eq!(
+                last_index(&whole[..length], 4),
+                5,
+                "cut after {length} bytes"
+            );
         }
     }
 

@@ -22,9 +22,11 @@ impl EtcdYamlDocument {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         match parse_node(&mut Parser::new_from_str(text), &mut BTreeMap::new(), 0)? {
             None | Some(Value::Null) => Ok(Self(Map::new())),
-            Some(Value::Object(map)) => {
-                Ok(Self(map.into_iter().map(|(key, value)| (key.to_lowercase(), value)).collect()))
-            }
+            Some(Value::Object(map)) => Ok(Self(
+                map.into_iter()
+                    .map(|(key, value)| (key.to_lowercase(), value))
+                    .collect(),
+            )),
             Some(_) => Err("expected `key: value` lines".to_owned()),
         }
     }
@@ -45,7 +47,10 @@ impl EtcdYamlDocument {
 
     /// Sets a key to a string, or to `true` if there is no value.
     pub(super) fn set(&mut self, key: &str, value: Option<&str>) {
-        self.0.insert(key.to_owned(), value.map_or_else(|| "true".to_owned(), quote).into());
+        self.0.insert(
+            key.to_owned(),
+            value.map_or_else(|| "true".to_owned(), quote).into(),
+        );
     }
 
     pub(super) fn remove(&mut self, key: &str) {
@@ -66,7 +71,11 @@ fn parse_node<'a>(
     if depth > MAX_DEPTH {
         return Err("values are nested too deeply".to_owned());
     }
-    let Some((event, _)) = parser.next().transpose().map_err(|error| error.to_string())? else {
+    let Some((event, _)) = parser
+        .next()
+        .transpose()
+        .map_err(|error| error.to_string())?
+    else {
         return Ok(None);
     };
     let mut children = || {
@@ -77,12 +86,31 @@ fn parse_node<'a>(
         Event::Nothing | Event::StreamStart | Event::DocumentStart(..) => {
             return parse_node(parser, anchors, depth);
         }
-        Event::StreamEnd | Event::DocumentEnd | Event::SequenceEnd | Event::MappingEnd => return Ok(None),
-        Event::Alias(anchor) => (anchor, anchors.get(&anchor).cloned().ok_or("an alias refers to itself")?),
+        Event::StreamEnd | Event::DocumentEnd | Event::SequenceEnd | Event::MappingEnd => {
+            return Ok(None);
+        }
+        Event::Alias(anchor) => (
+            anchor,
+            anchors
+                .get(&anchor)
+                .cloned()
+                .ok_or("an alias refers to itself")?,
+        ),
         Event::Scalar(text, style, anchor, tag) => {
             let is_plain = tag.map_or(style == ScalarStyle::Plain, |tag| tag.suffix != "str");
-            let source = if is_plain && !text.contains('\n') { text.into_owned() } else { quote(&text) };
-            (anchor, if NULLS.contains(&source.as_str()) { Value::Null } else { source.into() })
+            let source = if is_plain && !text.contains('\n') {
+                text.into_owned()
+            } else {
+                quote(&text)
+            };
+            (
+                anchor,
+                if NULLS.contains(&source.as_str()) {
+                    Value::Null
+                } else {
+                    source.into()
+                },
+            )
         }
         Event::SequenceStart(anchor, ..) => (anchor, Value::Array(children()?)),
         Event::MappingStart(anchor, ..) => (anchor, build_mapping(&children()?)),
@@ -96,7 +124,13 @@ fn build_mapping(children: &[Value]) -> Value {
     let mut map = Map::new();
     for [key, value] in children.as_chunks().0 {
         if key == "<<" {
-            map.extend(items(value).iter().rev().filter_map(Value::as_object).flat_map(Map::clone));
+            map.extend(
+                items(value)
+                    .iter()
+                    .rev()
+                    .filter_map(Value::as_object)
+                    .flat_map(Map::clone),
+            );
         } else {
             map.insert(scalar(key).unwrap_or_default(), value.clone());
         }
@@ -106,18 +140,32 @@ fn build_mapping(children: &[Value]) -> Value {
 
 /// Renders `value` as the YAML text that follows `key:` or `-`. `newline` includes the indentation.
 fn render_block(value: &Value, newline: &str) -> String {
-    let entry =
-        |head: &str, value| format!("{newline}{head}{}", render_block(value, &format!("{newline}  ")));
+    let entry = |head: &str, value| {
+        format!(
+            "{newline}{head}{}",
+            render_block(value, &format!("{newline}  "))
+        )
+    };
     let head = |key: &str| {
-        let is_plain = !key.is_empty() && key.chars().all(|char| char.is_ascii_alphanumeric() || char == '-');
-        if is_plain { format!("{key}:") } else { quote(key) + ":" }
+        let is_plain = !key.is_empty()
+            && key
+                .chars()
+                .all(|char| char.is_ascii_alphanumeric() || char == '-');
+        if is_plain {
+            format!("{key}:")
+        } else {
+            quote(key) + ":"
+        }
     };
     match value {
         Value::String(source) => format!(" {source}"),
-        Value::Array(items) if !items.is_empty() => items.iter().map(|item| entry("-", item)).collect(),
-        Value::Object(map) if !map.is_empty() => {
-            map.iter().map(|(key, value)| entry(&head(key), value)).collect()
+        Value::Array(items) if !items.is_empty() => {
+            items.iter().map(|item| entry("-", item)).collect()
         }
+        Value::Object(map) if !map.is_empty() => map
+            .iter()
+            .map(|(key, value)| entry(&head(key), value))
+            .collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
             format!(" {value}")
         }
@@ -125,7 +173,9 @@ fn render_block(value: &Value, newline: &str) -> String {
 }
 
 fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+    value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
 fn quote(text: &str) -> String {
@@ -133,7 +183,9 @@ fn quote(text: &str) -> String {
 }
 
 fn scalar(value: &Value) -> Option<String> {
-    value.as_str().map(|source| serde_json::from_str(source).unwrap_or_else(|_| source.to_owned()))
+    value
+        .as_str()
+        .map(|source| serde_json::from_str(source).unwrap_or_else(|_| source.to_owned()))
 }
 
 #[cfg(test)]
@@ -142,8 +194,7 @@ mod tests {
 
     #[test]
     fn values_keep_their_yaml_1_1_meaning() {
-        let text =
-            "proxy: 'off'\ncount: 010\nclient: &tls {auto-tls: yes}\npeer:\n  <<: *tls\nName: a\nName: b\n";
+        let text = "proxy: 'off'\ncount: 010\nclient: &tls {auto-tls: yes}\npeer:\n  <<: *tls\nName: a\nName: b\n";
         assert_eq!(
             EtcdYamlDocument::parse(text).unwrap().render(),
             "---\nproxy: \"off\"\ncount: 010\nclient:\n  auto-tls: yes\npeer:\n  auto-tls: yes\nname: b\n"
@@ -152,14 +203,31 @@ mod tests {
 
     #[test]
     fn empty_values_are_unset() {
-        for text in ["", "# comment", "---\n", "wal-dir:", "wal-dir: ''", "{\"wal-dir\": null}"] {
-            assert_eq!(EtcdYamlDocument::parse(text).unwrap().get("wal-dir"), None, "{text}");
+        for text in [
+            "",
+            "# comment",
+            "---\n",
+            "wal-dir:",
+            "wal-dir: ''",
+            "{\"wal-dir\": null}",
+        ] {
+            assert_eq!(
+                EtcdYamlDocument::parse(text).unwrap().get("wal-dir"),
+                None,
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn other_formats_are_rejected() {
-        for text in ["ETCD_NAME=a", "- a", "a: [", "a: &a [*a]", &"- ".repeat(10_000)] {
+        for text in [
+            "ETCD_NAME=a",
+            "- a",
+            "a: [",
+            "a: &a [*a]",
+            &"- ".repeat(10_000),
+        ] {
             assert!(EtcdYamlDocument::parse(text).is_err(), "{text}");
         }
     }

@@ -121,19 +121,31 @@ pub struct ServerStep {
 
 impl ServerStatus {
     /// Creates the status of the server `member`. Set the other fields afterwards.
-    pub fn new(member: impl Into<String>, members: impl IntoIterator<Item = ReportedMember>) -> Self {
-        Self { member: member.into(), members: members.into_iter().collect(), ..Self::default() }
+    pub fn new(
+        member: impl Into<String>,
+        members: impl IntoIterator<Item = ReportedMember>,
+    ) -> Self {
+        Self {
+            member: member.into(),
+            members: members.into_iter().collect(),
+            ..Self::default()
+        }
     }
 
     /// Rejects a list from which the planner would count the wrong number of voters.
     pub(super) fn check(&self) -> Result<(), String> {
         let mut seen = BTreeSet::new();
         if let Some(twice) = self.members.iter().find(|it| !seen.insert(&it.member)) {
-            return Err(format!("`members` lists {:?} twice: give each member its own id", twice.member));
+            return Err(format!(
+                "`members` lists {:?} twice: give each member its own id",
+                twice.member
+            ));
         }
         let is_invalid = |id: &&String| self.identity(id).server_id(Kind::Hooks).is_none();
         match seen.into_iter().chain([&self.member]).find(is_invalid) {
-            Some(id) => Err(format!("the member id {id:?} is too long or not printable: use a short one")),
+            Some(id) => Err(format!(
+                "the member id {id:?} is too long or not printable: use a short one"
+            )),
             None => Ok(()),
         }
     }
@@ -149,8 +161,15 @@ impl ServerStatus {
     /// Returns true if a step that was planned for `other` may be carried out in this state.
     pub(super) fn has_configuration_of(&self, other: &Self) -> bool {
         let configuration = |it: &Self| {
-            let members = it.members.iter().map(|it| (it.member.clone(), it.address.clone(), it.votes));
-            (it.identity(&it.member), it.leader.clone(), members.collect::<BTreeSet<_>>())
+            let members = it
+                .members
+                .iter()
+                .map(|it| (it.member.clone(), it.address.clone(), it.votes));
+            (
+                it.identity(&it.member),
+                it.leader.clone(),
+                members.collect::<BTreeSet<_>>(),
+            )
         };
         configuration(self) == configuration(other)
     }
@@ -179,7 +198,10 @@ impl ServerStatus {
     }
 
     fn identity(&self, member: &str) -> Identity {
-        Identity { group: self.group.clone(), member: member.to_owned() }
+        Identity {
+            group: self.group.clone(),
+            member: member.to_owned(),
+        }
     }
 }
 
@@ -187,27 +209,59 @@ impl ReportedMember {
     /// Creates a voter. Set the other fields afterwards.
     pub fn new(member: impl Into<String>, address: impl Into<String>) -> Self {
         let (member, address) = (member.into(), address.into());
-        Self { member, address, name: String::new(), votes: true, number: None, up: None }
+        Self {
+            member,
+            address,
+            name: String::new(),
+            votes: true,
+            number: None,
+            up: None,
+        }
     }
 }
 
 impl ServerStep {
-    pub(super) fn new(action: StepAction, member: ReportedMember, planned_for: &ServerStatus) -> Self {
-        let ReportedMember { member, address, name, votes, number, .. } = member;
+    pub(super) fn new(
+        action: StepAction,
+        member: ReportedMember,
+        planned_for: &ServerStatus,
+    ) -> Self {
+        let ReportedMember {
+            member,
+            address,
+            name,
+            votes,
+            number,
+            ..
+        } = member;
         let member = (action != StepAction::Add).then_some(member);
-        Self { action, member, name, address, votes, number, index: planned_for.index }
+        Self {
+            action,
+            member,
+            name,
+            address,
+            votes,
+            number,
+            index: planned_for.index,
+        }
     }
 
     pub(super) fn stop(status: &ServerStatus) -> Self {
         let me = status.find(&status.member).cloned();
-        Self::new(StepAction::Stop, me.unwrap_or_else(|| ReportedMember::new(&status.member, "")), status)
+        Self::new(
+            StepAction::Stop,
+            me.unwrap_or_else(|| ReportedMember::new(&status.member, "")),
+            status,
+        )
     }
 
     /// Returns true if `status` shows the result of this step.
     pub(super) fn is_done(&self, status: &ServerStatus) -> bool {
         let listed = self.member.as_ref().and_then(|member| status.find(member));
         match self.action {
-            StepAction::Add | StepAction::Move => status.members.iter().any(|it| it.address == self.address),
+            StepAction::Add | StepAction::Move => {
+                status.members.iter().any(|it| it.address == self.address)
+            }
             StepAction::Promote => listed.is_some_and(|it| it.votes),
             StepAction::Remove => listed.is_none(),
             StepAction::Handover | StepAction::Stop => !status.leads(),

@@ -14,13 +14,23 @@ use crate::{
 pub(in crate::servers) static DESCRIPTOR: Descriptor<PathBuf> = Descriptor {
     properties: Properties {
         is_status_optional: true,
-        ..Properties::new("hooks", "Any other server, using hook programs in a directory", FACTS)
+        ..Properties::new(
+            "hooks",
+            "Any other server, using hook programs in a directory",
+            FACTS,
+        )
     },
     address: AddressSyntax {
         parse: parse_directory,
         format: |dir| dir.display().to_string(),
         uses_tls: |_| false,
-        check: |dir| if dir.as_os_str().is_empty() { Ok(()) } else { check(dir) },
+        check: |dir| {
+            if dir.as_os_str().is_empty() {
+                Ok(())
+            } else {
+                check(dir)
+            }
+        },
     },
     capabilities: Capabilities {
         snapshots: |dir, endpoints, _| snapshots::of(dir, endpoints),

@@ -61,15 +61,24 @@ struct Input<'a, T> {
 
 /// Checks that `members` is executable, and also the optional programs that exist.
 pub(super) fn check(dir: &Path) -> Result<(), String> {
-    let optional = STEPS.iter().map(|(_, name)| *name).chain([INITIALIZE]).map(|name| dir.join(name));
-    check_executable([dir.join(MEMBERS)].into_iter().chain(optional.filter(|path| path.exists())))
+    let optional = STEPS
+        .iter()
+        .map(|(_, name)| *name)
+        .chain([INITIALIZE])
+        .map(|name| dir.join(name));
+    check_executable(
+        [dir.join(MEMBERS)]
+            .into_iter()
+            .chain(optional.filter(|path| path.exists())),
+    )
 }
 
 fn check_executable(paths: impl Iterator<Item = PathBuf>) -> Result<(), String> {
     for path in paths {
         let regular = fs::metadata(&path).and_then(|metadata| text::require_regular(&metadata));
         let executable = regular.and_then(|()| Ok(access(&path, Access::EXEC_OK)?));
-        executable.map_err(|error| format!("hook {} is not executable: {error}", path.display()))?;
+        executable
+            .map_err(|error| format!("hook {} is not executable: {error}", path.display()))?;
     }
     Ok(())
 }
@@ -90,12 +99,20 @@ pub(crate) fn check_snapshot_hooks(dir: &Path) -> Result<(), String> {
 }
 
 fn program(action: StepAction) -> Option<&'static str> {
-    STEPS.iter().find(|(it, _)| *it == action).map(|(_, name)| *name)
+    STEPS
+        .iter()
+        .find(|(it, _)| *it == action)
+        .map(|(_, name)| *name)
 }
 
 impl Programs {
     pub(super) fn new(dir: &Path, own: &Endpoints, timeout: Duration) -> Self {
-        Self { dir: dir.to_owned(), own: own.clone(), timeout, uninitialized_since: Default::default() }
+        Self {
+            dir: dir.to_owned(),
+            own: own.clone(),
+            timeout,
+            uninitialized_since: Default::default(),
+        }
     }
 
     /// Looks at the directory on each call, so a new hook takes effect at once.
@@ -110,49 +127,83 @@ impl Programs {
     pub(super) async fn status(&self) -> Result<ServerStatus, ServerRequestError> {
         let output = self.run(MEMBERS, ()).await?;
         let parsed = text::decode(&output).and_then(|output| Ok(serde_json::from_str(&output)?));
-        let checked =
-            parsed.map_err(|it| it.to_string()).and_then(|it: ServerStatus| it.check().map(|()| it));
+        let checked = parsed
+            .map_err(|it| it.to_string())
+            .and_then(|it: ServerStatus| it.check().map(|()| it));
         checked.map_err(|problem| self.error(MEMBERS, Fault::NotUnderstood(problem)))
     }
 
     pub(super) async fn apply(&self, step: &ServerStep) -> Result<(), ServerRequestError> {
-        self.run(program(step.action).unwrap_or_default(), step).await.map(drop)
+        self.run(program(step.action).unwrap_or_default(), step)
+            .await
+            .map(drop)
     }
 
     /// Runs the `initialize` hook, if there is one and it is this founder's turn.
-    pub(super) async fn initialize(&self, config: &InitialConfig) -> Result<(), ServerRequestError> {
+    pub(super) async fn initialize(
+        &self,
+        config: &InitialConfig,
+    ) -> Result<(), ServerRequestError> {
         let founders = || (1u32..).zip(config.founders());
-        let Some((ordinal, _)) = founders().find(|(_, it)| it.endpoints == self.own) else { return Ok(()) };
+        let Some((ordinal, _)) = founders().find(|(_, it)| it.endpoints == self.own) else {
+            return Ok(());
+        };
         let since = self.uninitialized_since.borrow().unwrap_or_else(now);
         self.uninitialized_since.send_replace(Some(since));
-        if since.elapsed() < INITIALIZE_DELAY * (ordinal - 1) || !self.dir.join(INITIALIZE).exists() {
+        if since.elapsed() < INITIALIZE_DELAY * (ordinal - 1) || !self.dir.join(INITIALIZE).exists()
+        {
             return Ok(());
         }
         let founders: Vec<_> = founders()
             .map(|(ordinal, it)| json!({"ordinal": ordinal, "name": it.name, "endpoints": it.endpoints}))
             .collect();
-        match self.run(INITIALIZE, json!({"cluster_id": config.id(), "founders": founders})).await {
+        match self
+            .run(
+                INITIALIZE,
+                json!({"cluster_id": config.id(), "founders": founders}),
+            )
+            .await
+        {
             // The server has just answered, so it is not down.
-            Err(ServerRequestError { fault: Fault::Program(why), .. }) => {
-                Err(self.error(INITIALIZE, Fault::NotUnderstood(why)))
-            }
+            Err(ServerRequestError {
+                fault: Fault::Program(why),
+                ..
+            }) => Err(self.error(INITIALIZE, Fault::NotUnderstood(why))),
             result => result.map(drop),
         }
     }
 
-    async fn run(&self, name: &str, request: impl Serialize) -> Result<Vec<u8>, ServerRequestError> {
-        let input = serde_json::to_vec(&Input { endpoints: &self.own, request })
-            .expect("strings and numbers always serialise");
-        let command = Command::new(self.dir.join(name));
-        subprocess::run(command, &input, self.timeout, MAX_OUTPUT_BYTES).await.map_err(|failure| {
-            // A slow hook says nothing about the server.
-            let SubprocessError::Late(timeout) = failure else { return self.error(name, failure.into()) };
-            let timeout = humantime::format_duration(timeout);
-            self.error(name, Fault::NotUnderstood(format!("it ran longer than --server-timeout {timeout}")))
+    async fn run(
+        &self,
+        name: &str,
+        request: impl Serialize,
+    ) -> Result<Vec<u8>, ServerRequestError> {
+        let input = serde_json::to_vec(&Input {
+            endpoints: &self.own,
+            request,
         })
+        .expect("strings and numbers always serialise");
+        let command = Command::new(self.dir.join(name));
+        subprocess::run(command, &input, self.timeout, MAX_OUTPUT_BYTES)
+            .await
+            .map_err(|failure| {
+                // A slow hook says nothing about the server.
+                let SubprocessError::Late(timeout) = failure else {
+                    return self.error(name, failure.into());
+                };
+                let timeout = humantime::format_duration(timeout);
+                self.error(
+                    name,
+                    Fault::NotUnderstood(format!("it ran longer than --server-timeout {timeout}")),
+                )
+            })
     }
 
     fn error(&self, name: &str, fault: Fault) -> ServerRequestError {
-        ServerRequestError { place: self.dir.display().to_string(), path: format!("/{name}"), fault }
+        ServerRequestError {
+            place: self.dir.display().to_string(),
+            path: format!("/{name}"),
+            fault,
+        }
     }
 }

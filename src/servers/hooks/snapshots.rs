@@ -35,9 +35,15 @@ struct HookSnapshots {
 
 /// Returns the snapshots of the hooks in `dir`, if they have any. The agent announces `own`.
 pub(super) fn of(dir: &Path, own: &Endpoints) -> Option<Arc<dyn Snapshots>> {
-    let has_hooks =
-        !dir.as_os_str().is_empty() && [SNAPSHOT, RESTORE].iter().all(|name| dir.join(name).exists());
-    has_hooks.then(|| Arc::new(HookSnapshots { programs: Programs::new(dir, own, INDEX_TIMEOUT) }) as _)
+    let has_hooks = !dir.as_os_str().is_empty()
+        && [SNAPSHOT, RESTORE]
+            .iter()
+            .all(|name| dir.join(name).exists());
+    has_hooks.then(|| {
+        Arc::new(HookSnapshots {
+            programs: Programs::new(dir, own, INDEX_TIMEOUT),
+        }) as _
+    })
 }
 
 impl HookSnapshots {
@@ -61,15 +67,27 @@ impl HookSnapshots {
 impl Snapshots for HookSnapshots {
     fn position(&self) -> BoxFuture<'_, Result<DataPosition, String>> {
         Box::pin(async {
-            let index = self.programs.status().await.map_err(|error| error.to_string())?.applied;
-            Ok(DataPosition { index, data_version: index.map(|index| index.to_string()) })
+            let index = self
+                .programs
+                .status()
+                .await
+                .map_err(|error| error.to_string())?
+                .applied;
+            Ok(DataPosition {
+                index,
+                data_version: index.map(|index| index.to_string()),
+            })
         })
     }
 
     fn stream(&self) -> BoxFuture<'_, Result<SnapshotStream, String>> {
         Box::pin(async {
-            let (hook, input) = (self.programs.dir.join(SNAPSHOT), json!({"endpoints": self.programs.own}));
-            let output = subprocess::stream(Command::new(&hook), input.to_string().into(), STALL_TIMEOUT);
+            let (hook, input) = (
+                self.programs.dir.join(SNAPSHOT),
+                json!({"endpoints": self.programs.own}),
+            );
+            let output =
+                subprocess::stream(Command::new(&hook), input.to_string().into(), STALL_TIMEOUT);
             let output = output.map_err(|why| failed(&hook, why).to_string())?;
             Ok(output.map_err(move |why| failed(&hook, why)).boxed())
         })
@@ -82,7 +100,10 @@ impl Snapshots for HookSnapshots {
         }
         let input = json!({"data_dir": path_value(&dirs.dir)?});
         serde_json::from_slice(&self.run(STORED_INDEX, &input, (INDEX_TIMEOUT, || 0))?)
-            .map(|index| StoredPosition { index, log_end: None })
+            .map(|index| StoredPosition {
+                index,
+                log_end: None,
+            })
             .map_err(|_| failed(&hook, "it printed neither a number nor null"))
     }
 
@@ -98,8 +119,15 @@ impl Snapshots for HookSnapshots {
                 "set": job.set.iter().cloned().collect::<BTreeMap<_, _>>(),
             });
             self.run(RESTORE, &input, (RESTORE_TIMEOUT, || data_bytes(work)))?;
-            let empty = || failed(&self.programs.dir.join(RESTORE), "it left staging_dir empty");
-            has_data(work, &[])?.then(|| work.to_owned()).ok_or_else(empty)
+            let empty = || {
+                failed(
+                    &self.programs.dir.join(RESTORE),
+                    "it left staging_dir empty",
+                )
+            };
+            has_data(work, &[])?
+                .then(|| work.to_owned())
+                .ok_or_else(empty)
         };
         Staging::of(&job.dirs.dir)?.build(fill).map(|()| None)
     }
@@ -110,7 +138,10 @@ impl Snapshots for HookSnapshots {
         if ready.try_exists()? {
             merge(&staging, &ready, &dirs.dir)?;
         } else if !has_data(&dirs.dir, &[])? {
-            return Err(io::Error::other(format!("the restored data is missing from {}", ready.display())));
+            return Err(io::Error::other(format!(
+                "the restored data is missing from {}",
+                ready.display()
+            )));
         }
         staging.remove()
     }
@@ -121,7 +152,11 @@ fn merge(staging: &Staging, from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
         let target = to.join(entry.file_name());
         // A hook that copies the old directory also copies the old server's id.
-        if entry.file_name().as_encoded_bytes().starts_with(b".chronik-") {
+        if entry
+            .file_name()
+            .as_encoded_bytes()
+            .starts_with(b".chronik-")
+        {
             continue;
         }
         if entry.file_type()?.is_dir() && target.is_dir() {

@@ -100,7 +100,11 @@ impl StatusLink {
             && status.find(&status.member).is_some_and(|me| !me.votes);
         let (is_removed, stop) = (is_removed && !is_rejoining, ServerStep::stop(&status));
         let (at, (reply, answer)) = (now(), oneshot::channel());
-        let mut guard = CallGuard { link: self, number: 0, afterwards: Connection::Closed };
+        let mut guard = CallGuard {
+            link: self,
+            number: 0,
+            afterwards: Connection::Closed,
+        };
         self.0.send_modify(|state| {
             state.calls += 1;
             guard.number = state.calls;
@@ -115,7 +119,13 @@ impl StatusLink {
                 None
             }
         };
-        if step.is_none() && self.0.borrow().removed_since.is_some_and(|since| at >= since + STOP_DELAY) {
+        if step.is_none()
+            && self
+                .0
+                .borrow()
+                .removed_since
+                .is_some_and(|since| at >= since + STOP_DELAY)
+        {
             self.0.send_modify(|state| state.removed_since = None);
             return Ok(Some(stop));
         }
@@ -125,7 +135,9 @@ impl StatusLink {
 
     /// Answers a report with `stop` at once.
     pub(crate) fn stop(&self, status: &ServerStatus) -> ServerStep {
-        self.0.send_modify(|state| (state.connection, state.removed_since) = (Connection::Closed, None));
+        self.0.send_modify(|state| {
+            (state.connection, state.removed_since) = (Connection::Closed, None)
+        });
         ServerStep::stop(status)
     }
 
@@ -137,16 +149,21 @@ impl StatusLink {
     /// Returns the server's present state.
     pub(super) async fn status(&self) -> Result<ServerStatus, Fault> {
         let mut states = self.0.subscribe();
-        if timeout(FIRST_CALL_GRACE, states.wait_for(|it| it.connection != Connection::Expected))
-            .await
-            .is_err()
+        if timeout(
+            FIRST_CALL_GRACE,
+            states.wait_for(|it| it.connection != Connection::Expected),
+        )
+        .await
+        .is_err()
         {
-            self.0.send_modify(|state| state.connection = Connection::Silent);
+            self.0
+                .send_modify(|state| state.connection = Connection::Silent);
         }
         self.answer_if(|call| call.at.elapsed() >= FRESH, None);
         let reported = self.next_report(SERVER_POLL_TIMEOUT).await;
         if matches!(reported, Err(Fault::Silent(_))) {
-            self.0.send_modify(|state| state.connection = Connection::Silent);
+            self.0
+                .send_modify(|state| state.connection = Connection::Silent);
         }
         reported
     }
@@ -160,14 +177,19 @@ impl StatusLink {
         within: Duration,
     ) -> Result<(), Fault> {
         self.status().await?;
-        if !self.answer_if(|call| call.status.has_configuration_of(planned_for), Some(step)) {
+        if !self.answer_if(
+            |call| call.status.has_configuration_of(planned_for),
+            Some(step),
+        ) {
             return Err(Fault::refused("its leader or members have just changed"));
         }
         let deadline = now() + within;
         let outcome = async {
             loop {
                 match self.next_report(within).await? {
-                    ServerStatus { error: Some(error), .. } => return Err(Fault::refused(&error)),
+                    ServerStatus {
+                        error: Some(error), ..
+                    } => return Err(Fault::refused(&error)),
                     status if step.is_done(&status) => return Ok(()),
                     _ => sleep(FRESH).await,
                 }
@@ -176,28 +198,46 @@ impl StatusLink {
         };
         timeout_at(deadline, outcome).await.unwrap_or_else(|_| {
             let within = humantime::format_duration(within);
-            Err(Fault::Refused(format!("its reports show no result after --server-timeout {within}")))
+            Err(Fault::Refused(format!(
+                "its reports show no result after --server-timeout {within}"
+            )))
         })
     }
 
     /// Answers the held call if it passes `test`. Returns true if it did.
     fn answer_if(&self, test: impl FnOnce(&mut Call) -> bool, step: Option<&ServerStep>) -> bool {
         self.0.send_if_modified(|state| {
-            state.held.take_if(test).is_some_and(|call| call.reply.send(step.cloned()).is_ok())
+            state
+                .held
+                .take_if(test)
+                .is_some_and(|call| call.reply.send(step.cloned()).is_ok())
         })
     }
 
     async fn next_report(&self, within: Duration) -> Result<ServerStatus, Fault> {
         let mut states = self.0.subscribe();
-        let is_settled = |state: &State| state.held.is_some() || state.connection != Connection::Open;
-        timeout(within, states.wait_for(is_settled)).await.map(drop).map_err(|_| Fault::Silent(within))?;
-        let called = timeout(RECONNECT_GRACE, states.wait_for(|state| state.held.is_some())).await;
-        let status = called.ok().and_then(|state| Some(state.ok()?.held.as_ref()?.status.clone()));
+        let is_settled =
+            |state: &State| state.held.is_some() || state.connection != Connection::Open;
+        timeout(within, states.wait_for(is_settled))
+            .await
+            .map(drop)
+            .map_err(|_| Fault::Silent(within))?;
+        let called = timeout(
+            RECONNECT_GRACE,
+            states.wait_for(|state| state.held.is_some()),
+        )
+        .await;
+        let status = called
+            .ok()
+            .and_then(|state| Some(state.ok()?.held.as_ref()?.status.clone()));
         status.ok_or_else(|| Fault::Unreachable("it sends no status reports".to_owned()))
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "drivers are outside the sans-IO core")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "drivers are outside the sans-IO core"
+)]
 pub(super) fn now() -> Instant {
     Instant::now()
 }
@@ -210,18 +250,32 @@ mod tests {
     const WITHIN: Duration = Duration::from_secs(3);
 
     fn status(leader: &str, members: &str) -> ServerStatus {
-        let members = members.chars().map(|id| ReportedMember::new(id, format!("{id}:1")));
-        ServerStatus { leader: Some(leader.to_owned()), ..ServerStatus::new("a", members) }
+        let members = members
+            .chars()
+            .map(|id| ReportedMember::new(id, format!("{id}:1")));
+        ServerStatus {
+            leader: Some(leader.to_owned()),
+            ..ServerStatus::new("a", members)
+        }
     }
 
     /// Removes `c`, planned for three members under `a`. Returns the result, and how often the server got the step.
     async fn remove(before: ServerStatus, after: ServerStatus) -> (Result<(), Fault>, usize) {
         let (link, planned_for, mut steps) = (StatusLink::default(), status("a", "abc"), 0);
-        let step = ServerStep::new(StepAction::Remove, ReportedMember::new("c", "c:1"), &planned_for);
+        let step = ServerStep::new(
+            StepAction::Remove,
+            ReportedMember::new("c", "c:1"),
+            &planned_for,
+        );
         let server = async {
             loop {
                 let status = if steps == 0 { &before } else { &after };
-                steps += link.report(status.clone(), false).await.unwrap().iter().count();
+                steps += link
+                    .report(status.clone(), false)
+                    .await
+                    .unwrap()
+                    .iter()
+                    .count();
             }
         };
         let result = tokio::select! {
@@ -233,20 +287,42 @@ mod tests {
 
     #[tokio::test]
     async fn step_is_given_only_for_its_configuration() {
-        assert_eq!(remove(status("a", "cba"), status("a", "ab")).await, (Ok(()), 1));
+        assert_eq!(
+            remove(status("a", "cba"), status("a", "ab")).await,
+            (Ok(()), 1)
+        );
         let mut demoted = status("a", "abc");
         demoted.members[1].votes = false;
-        for changed in [status("b", "abc"), status("a", "ac"), status("a", "abcd"), demoted] {
-            assert!(matches!(remove(changed.clone(), changed).await, (Err(Fault::Refused(_)), 0)));
+        for changed in [
+            status("b", "abc"),
+            status("a", "ac"),
+            status("a", "abcd"),
+            demoted,
+        ] {
+            assert!(matches!(
+                remove(changed.clone(), changed).await,
+                (Err(Fault::Refused(_)), 0)
+            ));
         }
     }
 
     #[tokio::test]
     async fn step_fails_on_an_error_or_without_a_result() {
-        let failed = ServerStatus { error: Some("disk full".to_owned()), ..status("a", "abc") };
-        assert_eq!(remove(status("a", "abc"), failed).await, (Err(Fault::refused("disk full")), 1));
+        let failed = ServerStatus {
+            error: Some("disk full".to_owned()),
+            ..status("a", "abc")
+        };
+        assert_eq!(
+            remove(status("a", "abc"), failed).await,
+            (Err(Fault::refused("disk full")), 1)
+        );
         let (result, steps) = remove(status("a", "abc"), status("a", "abc")).await;
-        assert!(result.unwrap_err().to_string().contains("--server-timeout 3s"));
+        assert!(
+            result
+                .unwrap_err()
+                .to_string()
+                .contains("--server-timeout 3s")
+        );
         assert_eq!(steps, 1);
     }
 
@@ -263,17 +339,22 @@ mod tests {
         let link = StatusLink::default();
         assert_eq!(link.report(status("a", "a"), false).await, Ok(None));
         assert!(matches!(link.status().await, Err(Fault::Silent(_))) && !link.is_closed());
-        timeout(FRESH, link.report(status("a", "a"), false)).await.unwrap_err();
+        timeout(FRESH, link.report(status("a", "a"), false))
+            .await
+            .unwrap_err();
         assert!(matches!(link.status().await, Err(Fault::Unreachable(_))) && link.is_closed());
     }
 
     #[tokio::test]
     async fn server_is_stopped_only_after_a_lasting_removal() {
         let link = StatusLink::default();
-        for (seconds, is_removed, action) in
-            [(0, true, None), (10, false, None), (10, true, Some(StepAction::Stop))]
-        {
-            link.0.send_modify(|it| it.removed_since = Some(now() - Duration::from_secs(seconds)));
+        for (seconds, is_removed, action) in [
+            (0, true, None),
+            (10, false, None),
+            (10, true, Some(StepAction::Stop)),
+        ] {
+            link.0
+                .send_modify(|it| it.removed_since = Some(now() - Duration::from_secs(seconds)));
             let poll = async { link.answer_if(|_| true, None) };
             let (step, _) = tokio::join!(link.report(status("b", "ab"), is_removed), poll);
             assert_eq!(step.unwrap().map(|it| it.action), action);

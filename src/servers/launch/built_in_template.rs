@@ -36,8 +36,11 @@ pub(crate) struct BuiltInTemplate {
     /// The template of the instructions for adding the server to its cluster manually.
     pub(crate) join_instructions: Option<&'static str>,
     /// Sets defaults for template variables from the server's own configuration, before the template is rendered.
-    pub(crate) set_defaults:
-        fn(&ServerCommandLine, &[RenderedConfigFile], &mut TemplateRenderer) -> Result<(), ExecError>,
+    pub(crate) set_defaults: fn(
+        &ServerCommandLine,
+        &[RenderedConfigFile],
+        &mut TemplateRenderer,
+    ) -> Result<(), ExecError>,
     /// Merges the rendered template with the server's own configuration, and fails if they conflict.
     pub(crate) configure: fn(&mut ConfigMergeContext<'_>) -> Result<(), ExecError>,
     /// The function that reads the server's directories from its own configuration before the bootstrap decision is
@@ -57,7 +60,8 @@ pub(crate) struct ClusterSettings {
 }
 
 /// Reads the server's directories from its command and configuration, given the files that are not written yet.
-type ReadDirectories = fn(&ServerCommandLine, &[RenderedConfigFile]) -> Result<Directories, ExecError>;
+type ReadDirectories =
+    fn(&ServerCommandLine, &[RenderedConfigFile]) -> Result<Directories, ExecError>;
 
 /// Chooses the data directory if there is no `--set data_dir`. Takes the directory named on the command line, this
 /// template's output file and all output files. Returns the directory and, optionally, a message for standard error.
@@ -80,7 +84,10 @@ impl BuiltInTemplate {
             text,
             output: None,
             programs: &[],
-            cluster_settings: ClusterSettings { names: &[], default_files: &[] },
+            cluster_settings: ClusterSettings {
+                names: &[],
+                default_files: &[],
+            },
             is_always_rewritten: false,
             is_rewritten_on_recovery: true,
             holds_secret: false,

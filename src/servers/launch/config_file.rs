@@ -29,7 +29,11 @@ pub(crate) struct RenderedConfigFile {
 
 impl RenderedConfigFile {
     pub(crate) fn private(path: PathBuf, text: String) -> Self {
-        Self { path, text, is_private: true }
+        Self {
+            path,
+            text,
+            is_private: true,
+        }
     }
 
     /// Writes the file in place, because the path may be a mount point or a symlink. Syncs it to disk, because it may
@@ -40,8 +44,12 @@ impl RenderedConfigFile {
             data_dir::create_dir_inheriting_owner(dir)?;
             let is_new = !self.path.exists();
             let mode = if self.is_private { 0o600 } else { 0o666 };
-            let mut file =
-                fs::File::options().write(true).create(true).truncate(true).mode(mode).open(&self.path)?;
+            let mut file = fs::File::options()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(mode)
+                .open(&self.path)?;
             let found = file.metadata()?;
             if self.is_private && found.is_file() {
                 // Both steps are best effort: a failure must not leave the file truncated.
@@ -54,11 +62,16 @@ impl RenderedConfigFile {
                 } else if found.uid() != 0 {
                     // An existing file owned by root keeps its mode, because the server may rely on it being
                     // world-readable.
-                    file.set_permissions(fs::Permissions::from_mode(found.mode() & !0o007)).ok();
+                    file.set_permissions(fs::Permissions::from_mode(found.mode() & !0o007))
+                        .ok();
                 }
             }
             file.write_all(self.text.as_bytes())?;
-            if found.is_file() { file.sync_all() } else { Ok(()) }
+            if found.is_file() {
+                file.sync_all()
+            } else {
+                Ok(())
+            }
         };
         write().map_err(map_file_error("cannot write", &self.path))
     }
@@ -67,29 +80,52 @@ impl RenderedConfigFile {
 /// Reads a server configuration file. If `path` is one of the `pending` files, which are rendered but not written yet,
 /// returns that text instead. Invalid UTF-8 is tolerated in comment lines only.
 pub(crate) fn read(path: &Path, pending: &[RenderedConfigFile]) -> Result<String, ExecError> {
-    if let Some(file) = pending.iter().find(|file| resolve(&file.path) == resolve(path)) {
+    if let Some(file) = pending
+        .iter()
+        .find(|file| resolve(&file.path) == resolve(path))
+    {
         return Ok(file.text.clone());
     }
     // Not transcoded, because the server reads the same bytes.
-    let bytes = text::read_bytes(path, MAX_CONFIG_FILE_BYTES).map_err(map_file_error("cannot read", path))?;
-    let is_invalid = |line: &[u8]| str::from_utf8(line).is_err() && !line.trim_ascii().starts_with(b"#");
+    let bytes = text::read_bytes(path, MAX_CONFIG_FILE_BYTES)
+        .map_err(map_file_error("cannot read", path))?;
+    let is_invalid =
+        |line: &[u8]| str::from_utf8(line).is_err() && !line.trim_ascii().starts_with(b"#");
     if bytes.contains(&0) || bytes.split(|byte| *byte == b'\n').any(is_invalid) {
-        return Err(config_error(format!("{} is not UTF-8 text", path.display()), "save it as UTF-8"));
+        return Err(config_error(
+            format!("{} is not UTF-8 text", path.display()),
+            "save it as UTF-8",
+        ));
     }
-    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
+    Ok(String::from_utf8_lossy(&bytes)
+        .trim_start_matches('\u{feff}')
+        .to_owned())
 }
 
 /// Reads an `--output` file that `exec` wrote on an earlier start. Returns an empty string if the file is unreadable or
 /// too large. That is not an error, because the server may have changed the file since.
 pub(crate) fn read_previous(path: &Path) -> String {
-    String::from_utf8_lossy(&text::read_bytes(path, MAX_CONFIG_FILE_BYTES).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy(&text::read_bytes(path, MAX_CONFIG_FILE_BYTES).unwrap_or_default())
+        .into_owned()
 }
 
 /// Returns the files that match a glob pattern, in alphabetical order.
 pub(crate) fn glob_files(pattern: &str) -> Vec<PathBuf> {
-    glob::glob(pattern).into_iter().flatten().flatten().filter(|path| path.is_file()).collect()
+    glob::glob(pattern)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|path| path.is_file())
+        .collect()
 }
 
-pub(crate) fn map_file_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ExecError {
-    move |error| ExecError::File { what, path: path.to_owned(), error }
+pub(crate) fn map_file_error(
+    what: &'static str,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> ExecError {
+    move |error| ExecError::File {
+        what,
+        path: path.to_owned(),
+        error,
+    }
 }

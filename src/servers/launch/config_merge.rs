@@ -24,12 +24,18 @@ impl ReportedDataDir {
     /// The agent would then watch the wrong directory and not notice data loss.
     pub(crate) fn check(&self, setting: &Setting) -> Result<(), ExecError> {
         let (used, attested) = (resolve(&setting.value), resolve(&self.dir));
-        if !setting.is_literal() || used == attested || !self.is_exact && used.starts_with(attested) {
+        if !setting.is_literal() || used == attested || !self.is_exact && used.starts_with(attested)
+        {
             return Ok(());
         }
-        let cause =
-            format!("{setting}, but `exec` looks for the server's data in {} (--attest)", self.dir.display());
-        Err(config_error(cause, "make --attest and that setting name the same directory"))
+        let cause = format!(
+            "{setting}, but `exec` looks for the server's data in {} (--attest)",
+            self.dir.display()
+        );
+        Err(config_error(
+            cause,
+            "make --attest and that setting name the same directory",
+        ))
     }
 }
 
@@ -57,7 +63,10 @@ pub(crate) struct ConfigMergeContext<'a> {
 impl ConfigMergeContext<'_> {
     /// Evaluates a template expression.
     pub(crate) fn evaluate(&self, expression: &str) -> Result<String, ExecError> {
-        Ok(self.renderer.render("the server's configuration", &format!("{{{{ {expression} }}}}"))?)
+        Ok(self.renderer.render(
+            "the server's configuration",
+            &format!("{{{{ {expression} }}}}"),
+        )?)
     }
 
     pub(crate) fn check_data_dir(&self, setting: &Setting) -> Result<(), ExecError> {
@@ -72,14 +81,24 @@ impl ConfigMergeContext<'_> {
     /// Returns the contents that the file at `path` will have when the server starts. For a file that `exec` is about
     /// to write, this is the generated text.
     pub(crate) fn read(&self, path: &Path) -> Result<String, ExecError> {
-        if self.is_generated(path) { Ok(self.text.clone()) } else { config_file::read(path, self.files) }
+        if self.is_generated(path) {
+            Ok(self.text.clone())
+        } else {
+            config_file::read(path, self.files)
+        }
     }
 
     /// Appends `flag`, if given, and the path of the generated configuration file to the server's command line. Does
     /// nothing if the command line already names that file.
     pub(crate) fn pass_file(&mut self, flag: Option<&str>) -> Result<(), ExecError> {
-        if !self.launch.arguments().iter().any(|word| self.is_generated(word)) {
-            self.launch.require_forwarding(&self.path.file_name().unwrap_or_default().to_string_lossy())?;
+        if !self
+            .launch
+            .arguments()
+            .iter()
+            .any(|word| self.is_generated(word))
+        {
+            self.launch
+                .require_forwarding(&self.path.file_name().unwrap_or_default().to_string_lossy())?;
             flag.into_iter().for_each(|flag| self.launch.append(flag));
             self.launch.append(self.path);
         }

@@ -55,14 +55,19 @@ impl DataEntries {
     /// Makes the generated configuration files move with the data, and takes them out of the `needed` paths.
     pub(crate) fn include_configuration(&mut self, needed: &mut Vec<PathBuf>) {
         needed.retain(|path| !fs::canonicalize(path).is_ok_and(|path| self.copied.contains(&path)));
-        self.moved.extend(self.copied.drain(..).map(|file| (self.dir.clone(), file)));
+        self.moved
+            .extend(self.copied.drain(..).map(|file| (self.dir.clone(), file)));
     }
 
     /// Moves the data aside, and returns the directories that now hold it. `needed` lists paths that must stay usable.
     ///
     /// # Errors
     /// Fails with the reason why the data cannot be moved now. A move that has begun is left to [`finish_move`].
-    pub(crate) fn move_aside(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
+    pub(crate) fn move_aside(
+        &self,
+        needed: &[PathBuf],
+        now: SystemTime,
+    ) -> io::Result<BTreeSet<PathBuf>> {
         let _lock = lock(&self.dir)?;
         let copies = self.begin(needed, now)?;
         replay_journal(&self.dir)?;
@@ -74,7 +79,11 @@ impl DataEntries {
     ///
     /// # Errors
     /// As for [`Self::move_aside`].
-    pub(crate) fn replace(&self, needed: &[PathBuf], now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
+    pub(crate) fn replace(
+        &self,
+        needed: &[PathBuf],
+        now: SystemTime,
+    ) -> io::Result<BTreeSet<PathBuf>> {
         let _lock = lock(&self.dir)?;
         self.check_replaceable(needed)?;
         let copies = self.write_journal(now)?;
@@ -84,7 +93,9 @@ impl DataEntries {
 
     /// Returns true if there are only empty directories.
     pub(crate) fn is_empty(&self) -> bool {
-        self.moved.iter().all(|(_, entry)| list_files(entry).is_ok_and(|files| files.is_empty()))
+        self.moved
+            .iter()
+            .all(|(_, entry)| list_files(entry).is_ok_and(|files| files.is_empty()))
     }
 
     /// Checks the preconditions of [`Self::replace`], and changes nothing.
@@ -113,12 +124,18 @@ impl DataEntries {
     fn write_journal(&self, now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
         let name = humantime::format_rfc3339_seconds(now).to_string();
         let copy_in = |root: &Path| root.join(ARCHIVE_DIR).join(&name);
-        let target = |root: &Path, path: &Path| copy_in(root).join(path.strip_prefix(root).unwrap_or(path));
-        let renames =
-            self.moved.iter().map(|(root, from)| Rename { from: from.clone(), to: target(root, from) });
+        let target =
+            |root: &Path, path: &Path| copy_in(root).join(path.strip_prefix(root).unwrap_or(path));
+        let renames = self.moved.iter().map(|(root, from)| Rename {
+            from: from.clone(),
+            to: target(root, from),
+        });
         let renames: Vec<Rename> = renames.collect();
         if let Some(taken) = renames.iter().find(|rename| exists(&rename.to)) {
-            return Err(io::Error::other(format!("{} already exists", taken.to.display())));
+            return Err(io::Error::other(format!(
+                "{} already exists",
+                taken.to.display()
+            )));
         }
         let journal = serde_json::to_vec(&renames)?;
         create_durable_dir(&copy_in(&self.dir))?;
@@ -144,17 +161,27 @@ impl DataEntries {
                 marker.display()
             )));
         }
-        let needed: Vec<PathBuf> = needed.iter().filter_map(|path| fs::canonicalize(path).ok()).collect();
+        let needed: Vec<PathBuf> = needed
+            .iter()
+            .filter_map(|path| fs::canonicalize(path).ok())
+            .collect();
         for (root, entry) in &self.moved {
             let device = fs::metadata(root)?.dev();
-            rustix::fs::access(root, rustix::fs::Access::WRITE_OK)
-                .map_err(|error| io::Error::other(format!("{} is not writable ({error})", root.display())))?;
-            if entry.is_symlink() && entry.is_dir() || fs::symlink_metadata(entry)?.dev() != device {
+            rustix::fs::access(root, rustix::fs::Access::WRITE_OK).map_err(|error| {
+                io::Error::other(format!("{} is not writable ({error})", root.display()))
+            })?;
+            if entry.is_symlink() && entry.is_dir() || fs::symlink_metadata(entry)?.dev() != device
+            {
                 let entry = entry.display();
-                return Err(io::Error::other(format!("{entry} is a mount point or a link to a directory")));
+                return Err(io::Error::other(format!(
+                    "{entry} is a mount point or a link to a directory"
+                )));
             }
             if let Some(path) = needed.iter().find(|path| path.starts_with(entry)) {
-                return Err(io::Error::other(format!("{} would move with it", path.display())));
+                return Err(io::Error::other(format!(
+                    "{} would move with it",
+                    path.display()
+                )));
             }
         }
         Ok(())
@@ -166,10 +193,21 @@ impl DataEntries {
         for (root, entry) in &self.moved {
             let (device, files) = (fs::metadata(root)?.dev(), list_files(entry)?);
             open_files::check_unused(&files)?;
-            sizes.push((root, device, files.iter().map(|(_, file)| file.blocks() * 512).sum::<u64>()));
+            sizes.push((
+                root,
+                device,
+                files
+                    .iter()
+                    .map(|(_, file)| file.blocks() * 512)
+                    .sum::<u64>(),
+            ));
         }
         for (root, device, _) in &sizes {
-            let size: u64 = sizes.iter().filter(|(_, other, _)| other == device).map(|(.., size)| size).sum();
+            let size: u64 = sizes
+                .iter()
+                .filter(|(_, other, _)| other == device)
+                .map(|(.., size)| size)
+                .sum();
             let wanted = size.saturating_mul(space_percent) / 100;
             if mounts::free_bytes(root)? < wanted {
                 let (root, wanted) = (root.display(), wanted.div_ceil(1 << 20));
@@ -189,12 +227,19 @@ impl DataEntries {
 pub(crate) fn finish_move(dir: &Path) -> io::Result<bool> {
     // An archive that this user cannot read may hide a journal, so only a missing one counts as none.
     match fs::symlink_metadata(journal_path(dir)) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
             Ok(false)
         }
         Err(_) if !exists(&dir.join(ARCHIVE_DIR)) => Ok(false),
         Err(error) => Err(error),
-        Ok(_) => lock(dir).and_then(|_lock| replay_journal(dir)).map(|()| true),
+        Ok(_) => lock(dir)
+            .and_then(|_lock| replay_journal(dir))
+            .map(|()| true),
     }
 }
 
@@ -209,7 +254,9 @@ fn replay_journal(dir: &Path) -> io::Result<()> {
             }
             sync_dir(parent_dir(to)).and_then(|()| sync_dir(parent_dir(from)))
         };
-        step().map_err(|error| io::Error::other(format!("cannot move {} ({error})", from.display())))?;
+        step().map_err(|error| {
+            io::Error::other(format!("cannot move {} ({error})", from.display()))
+        })?;
     }
     fs::remove_file(&journal)?;
     sync_dir(parent_dir(&journal))
@@ -220,9 +267,15 @@ fn check_backoff(archive: &Path, now: SystemTime) -> io::Result<()> {
     if !exists(archive) {
         return Ok(());
     }
-    let names = fs::read_dir(archive)?.flatten().map(|entry| entry.file_name());
-    let times: Vec<_> = names.filter_map(|name| humantime::parse_rfc3339(name.to_str()?).ok()).collect();
-    let Some(newest) = times.iter().max() else { return Ok(()) };
+    let names = fs::read_dir(archive)?
+        .flatten()
+        .map(|entry| entry.file_name());
+    let times: Vec<_> = names
+        .filter_map(|name| humantime::parse_rfc3339(name.to_str()?).ok())
+        .collect();
+    let Some(newest) = times.iter().max() else {
+        return Ok(());
+    };
     let due = *newest + FIRST_BACKOFF * (1 << (times.len() - 1).min(20));
     if now >= due {
         return Ok(());
@@ -239,22 +292,37 @@ fn check_backoff(archive: &Path, now: SystemTime) -> io::Result<()> {
 
 /// Returns the path and the size in bytes of each copy that was moved aside in `dir`.
 pub(crate) fn copies(dir: &Path) -> impl Iterator<Item = (String, u64)> + use<> {
-    let entries =
-        std::path::absolute(dir.join(ARCHIVE_DIR)).and_then(fs::read_dir).into_iter().flatten().flatten();
+    let entries = std::path::absolute(dir.join(ARCHIVE_DIR))
+        .and_then(fs::read_dir)
+        .into_iter()
+        .flatten()
+        .flatten();
     entries.filter_map(|entry| {
         humantime::parse_rfc3339(entry.file_name().to_str()?).ok()?;
-        Some((entry.path().display().to_string(), tree_bytes(&entry.path())?))
+        Some((
+            entry.path().display().to_string(),
+            tree_bytes(&entry.path())?,
+        ))
     })
 }
 
 /// Returns the size of the data in `dir`, without the archive.
 pub(crate) fn data_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter(|it| it.file_name() != ARCHIVE_DIR).filter_map(|it| tree_bytes(&it.path())).sum()
+    entries
+        .filter(|it| it.file_name() != ARCHIVE_DIR)
+        .filter_map(|it| tree_bytes(&it.path()))
+        .sum()
 }
 
 fn tree_bytes(path: &Path) -> Option<u64> {
-    Some(list_files(path).ok()?.iter().map(|(_, file)| file.len()).sum())
+    Some(
+        list_files(path)
+            .ok()?
+            .iter()
+            .map(|(_, file)| file.len())
+            .sum(),
+    )
 }
 
 /// Lists everything at or below `path` other than directories, without following links.
@@ -276,7 +344,8 @@ fn list_files(path: &Path) -> io::Result<Vec<(PathBuf, fs::Metadata)>> {
 /// Locks `dir` against another `exec` until the returned file is closed.
 fn lock(dir: &Path) -> io::Result<File> {
     let file = File::open(dir)?;
-    file.try_lock().map_err(|error| io::Error::other(format!("cannot lock {} ({error})", dir.display())))?;
+    file.try_lock()
+        .map_err(|error| io::Error::other(format!("cannot lock {} ({error})", dir.display())))?;
     Ok(file)
 }
 

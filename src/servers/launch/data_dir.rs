@@ -109,10 +109,18 @@ pub(crate) enum DataDir {
 impl DataDir {
     /// Creates a data directory that `driver` inspects. `agent` is the local node id, which becomes part of the
     /// placeholder server id.
-    pub(crate) fn driver_inspected(driver: Box<dyn Driver>, place: ServerDataDirs, agent: NodeId) -> Self {
+    pub(crate) fn driver_inspected(
+        driver: Box<dyn Driver>,
+        place: ServerDataDirs,
+        agent: NodeId,
+    ) -> Self {
         let written = empty_dir_stamp(&driver.first_filled(&place)).unwrap_or_else(|_| new_id());
         let placeholder_id = format!("{}:blank/{agent}-{written}", driver.kind().word());
-        Self::DriverInspected { driver, dirs: place, placeholder_id }
+        Self::DriverInspected {
+            driver,
+            dirs: place,
+            placeholder_id,
+        }
     }
 
     /// Creates a data directory for a server whose data no driver can read. `generated` lists the files that `exec`
@@ -137,20 +145,34 @@ impl DataDir {
     /// Inspects the directory and returns the server's id and data state.
     pub(crate) fn inspect(&self) -> Result<DataDirInspection, ExecError> {
         match self {
-            Self::Generic { dir, generated, name, unwritten, driver } => {
-                let found = inspect_dir(dir, generated, name).map_err(|error| cannot_use(dir, error))?;
+            Self::Generic {
+                dir,
+                generated,
+                name,
+                unwritten,
+                driver,
+            } => {
+                let found =
+                    inspect_dir(dir, generated, name).map_err(|error| cannot_use(dir, error))?;
                 let driver = driver.as_ref().filter(|_| found.has_state);
-                let configured_cluster = driver.and_then(|driver| driver.configured_cluster(generated));
+                let configured_cluster =
+                    driver.and_then(|driver| driver.configured_cluster(generated));
                 Ok(DataDirInspection {
                     unwritten: *unwritten && !found.has_state,
                     configured_cluster,
                     ..found
                 })
             }
-            Self::DriverInspected { driver, dirs: place, placeholder_id } => {
+            Self::DriverInspected {
+                driver,
+                dirs: place,
+                placeholder_id,
+            } => {
                 let identity = driver.look(place)?;
                 let has_state = identity.is_some();
-                let id = identity.as_ref().and_then(|identity| identity.server_id(driver.kind()));
+                let id = identity
+                    .as_ref()
+                    .and_then(|identity| identity.server_id(driver.kind()));
                 Ok(DataDirInspection {
                     server_id: id.map_or_else(|| placeholder_id.clone(), |id| id.to_string()),
                     has_state,
@@ -166,12 +188,24 @@ impl DataDir {
 
     /// Returns the cluster and the member that the data names, if a driver can read them.
     pub(crate) fn identity(&self) -> Option<Identity> {
-        if let Self::DriverInspected { driver, dirs, .. } = self { driver.look(dirs).ok()? } else { None }
+        if let Self::DriverInspected { driver, dirs, .. } = self {
+            driver.look(dirs).ok()?
+        } else {
+            None
+        }
     }
 
     /// Returns true if the server's id is its name, and it has data although `exec` has never started it.
     pub(crate) fn is_named_by_operator(&self) -> bool {
-        let Self::Generic { dir, generated, driver: Some(driver), .. } = self else { return false };
+        let Self::Generic {
+            dir,
+            generated,
+            driver: Some(driver),
+            ..
+        } = self
+        else {
+            return false;
+        };
         driver.kind().facts().is_named_by_exec
             && !dir.join(START_COUNTER_FILE).exists()
             && has_data(dir, generated).unwrap_or(false)
@@ -179,7 +213,9 @@ impl DataDir {
 
     /// Stores the id of a server whose data does not identify it.
     pub(crate) fn set_server_id(&self, id: &str) -> Result<(), ExecError> {
-        let Self::Generic { dir, .. } = self else { return Ok(()) };
+        let Self::Generic { dir, .. } = self else {
+            return Ok(());
+        };
         let file = dir.join(ID_FILE);
         if fs::read_to_string(&file).is_ok_and(|kept| kept == id) {
             return Ok(());
@@ -197,14 +233,28 @@ impl DataDir {
     /// it may start. `others` are the endpoints of the servers that should already be running.
     pub(crate) async fn unmet_precondition(&self, others: &[Endpoints]) -> Option<String> {
         match self {
-            Self::Generic { driver: Some(driver), .. } => driver.lacks(others, unix_ms()).await,
+            Self::Generic {
+                driver: Some(driver),
+                ..
+            } => driver.lacks(others, unix_ms()).await,
             Self::Generic { driver: None, .. } | Self::DriverInspected { .. } => None,
         }
     }
 
     /// Asks the driver for a reason why `command` must not yet start a server that may have run before.
-    pub(crate) async fn restart_blocker(&self, command: &[OsString], voters: &[Endpoints]) -> Option<String> {
-        let Self::Generic { driver: Some(driver), dir, .. } = self else { return None };
+    pub(crate) async fn restart_blocker(
+        &self,
+        command: &[OsString],
+        voters: &[Endpoints],
+    ) -> Option<String> {
+        let Self::Generic {
+            driver: Some(driver),
+            dir,
+            ..
+        } = self
+        else {
+            return None;
+        };
         driver.restart_blocker(dir, command, voters).await
     }
 
@@ -236,12 +286,19 @@ impl DataDir {
         // Write the counter before reporting it, so that a crash in between cannot make the data look like an old
         // backup.
         let starts = advance_start_counter(dir).map_err(|error| cannot_use(dir, error))?;
-        Ok(DataDirInspection { starts: Some(starts), ..self.inspect()? })
+        Ok(DataDirInspection {
+            starts: Some(starts),
+            ..self.inspect()?
+        })
     }
 }
 
 fn cannot_use(dir: &Path, error: io::Error) -> ExecError {
-    ExecError::File { what: "cannot use", path: dir.to_owned(), error }
+    ExecError::File {
+        what: "cannot use",
+        path: dir.to_owned(),
+        error,
+    }
 }
 
 /// Returns the directory given for the setting `what`, such as `data_dir`. Looks in the `--set` values, then for
@@ -252,13 +309,23 @@ pub(crate) fn find_dir_setting(
     what: &str,
 ) -> Option<PathBuf> {
     let is_name = |name: &str| name.trim_start_matches('-').replace('-', "_") == what;
-    let set = set.iter().find(|(key, _)| is_name(key)).map(|(_, value)| value.clone());
+    let set = set
+        .iter()
+        .find(|(key, _)| is_name(key))
+        .map(|(_, value)| value.clone());
     let words: Vec<&str> = command.iter().filter_map(|word| word.to_str()).collect();
-    let follows =
-        words.windows(2).find(|pair| pair[0].starts_with('-') && is_name(pair[0])).map(|pair| pair[1]);
-    let holds = words.iter().filter_map(|word| word.split_once('=')).find(|(name, _)| is_name(name));
+    let follows = words
+        .windows(2)
+        .find(|pair| pair[0].starts_with('-') && is_name(pair[0]))
+        .map(|pair| pair[1]);
+    let holds = words
+        .iter()
+        .filter_map(|word| word.split_once('='))
+        .find(|(name, _)| is_name(name));
     let found = set.or(follows.or(holds.map(|(_, dir)| dir)).map(str::to_owned));
-    found.filter(|dir| !dir.is_empty() && !dir.contains("{{")).map(PathBuf::from)
+    found
+        .filter(|dir| !dir.is_empty() && !dir.contains("{{"))
+        .map(PathBuf::from)
 }
 
 /// Creates `dir` and any missing parents with the owner of the nearest existing ancestor, so that a server that drops
@@ -281,7 +348,9 @@ pub(crate) fn create_dir_inheriting_owner(dir: &Path) -> io::Result<()> {
 
 /// Returns the parent directory of `path`, or `.` if it has none.
 pub(crate) fn parent_dir(path: &Path) -> &Path {
-    path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent()
+        .filter(|above| !above.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }
 
 /// Inspects `dir`, creating it and the server id file if they are missing. The files in `generated` do not count as
@@ -319,7 +388,13 @@ fn inspect_dir(dir: &Path, generated: &[PathBuf], name: &str) -> io::Result<Data
 
 /// Returns true if `dir` contains anything that `exec` did not write. `generated` lists the output files of `exec`.
 pub(crate) fn has_data(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
-    let place = |path: &PathBuf| Some(fs::canonicalize(parent_dir(path)).ok()?.join(path.file_name()?));
+    let place = |path: &PathBuf| {
+        Some(
+            fs::canonicalize(parent_dir(path))
+                .ok()?
+                .join(path.file_name()?),
+        )
+    };
     let generated: Vec<PathBuf> = generated.iter().filter_map(place).collect();
     has_data_recursive(&fs::canonicalize(dir)?, &generated)
 }
@@ -332,10 +407,15 @@ fn has_data_recursive(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
         let (path, name) = (entry.path(), entry.file_name());
         // Match by prefix, because servers rewrite a configuration file through a temporary file named after it.
         let begins_as = |generated: &PathBuf| {
-            path.as_os_str().as_encoded_bytes().starts_with(generated.as_os_str().as_encoded_bytes())
+            path.as_os_str()
+                .as_encoded_bytes()
+                .starts_with(generated.as_os_str().as_encoded_bytes())
         };
-        let is_ours = IGNORED_ENTRIES.iter().any(|known| name == *known) || generated.iter().any(begins_as);
-        let leads_to_ours = generated.iter().any(|generated| generated.starts_with(&path));
+        let is_ours =
+            IGNORED_ENTRIES.iter().any(|known| name == *known) || generated.iter().any(begins_as);
+        let leads_to_ours = generated
+            .iter()
+            .any(|generated| generated.starts_with(&path));
         if !is_ours && (!leads_to_ours || has_data_recursive(&path, generated)?) {
             return Ok(true);
         }
@@ -353,7 +433,10 @@ fn advance_start_counter(dir: &Path) -> io::Result<u64> {
     let file = dir.join(START_COUNTER_FILE);
     atomic_file::replace(&file, format!("{number}\n").as_bytes(), ID_MODE)?;
     // Append in place, which does not change the directory's modification time.
-    fs::OpenOptions::new().append(true).open(file)?.write_all(modification_stamp(dir)?.as_bytes())?;
+    fs::OpenOptions::new()
+        .append(true)
+        .open(file)?
+        .write_all(modification_stamp(dir)?.as_bytes())?;
     Ok(number)
 }
 
@@ -365,19 +448,29 @@ fn read_start_counter(dir: &Path) -> io::Result<(Option<u64>, Option<String>)> {
         Err(error) => return Err(error),
     };
     let mut lines = kept.lines();
-    Ok((lines.next().and_then(|number| number.parse().ok()), lines.next().map(str::to_owned)))
+    Ok((
+        lines.next().and_then(|number| number.parse().ok()),
+        lines.next().map(str::to_owned),
+    ))
 }
 
 /// Returns true if the last start was recent and `dir` has not been modified since.
 fn is_unwritten(dir: &Path) -> io::Result<bool> {
-    let (Some(started), Some(left)) = read_start_counter(dir)? else { return Ok(false) };
+    let (Some(started), Some(left)) = read_start_counter(dir)? else {
+        return Ok(false);
+    };
     let is_recent = Duration::from_millis(unix_ms().saturating_sub(started)) < FAILED_START_WINDOW;
     Ok(is_recent && left == modification_stamp(dir)?)
 }
 
-#[expect(clippy::disallowed_methods, reason = "`exec` is outside the deterministic core")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "`exec` is outside the deterministic core"
+)]
 pub(crate) fn unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -400,15 +493,27 @@ fn empty_dir_stamp(dir: &Path) -> io::Result<String> {
 fn modification_stamp(dir: &Path) -> io::Result<String> {
     let found = fs::metadata(dir)?;
     // Not every file system records the creation time.
-    let created =
-        found.created().ok().and_then(|created| created.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    let created = found
+        .created()
+        .ok()
+        .and_then(|created| created.duration_since(UNIX_EPOCH).ok())
+        .unwrap_or_default();
     let [seconds, nanoseconds] = [found.mtime(), found.mtime_nsec()];
-    Ok(format!("{:x}-{:x}-{seconds:x}.{nanoseconds:x}", found.ino(), created.as_nanos()))
+    Ok(format!(
+        "{:x}-{:x}-{seconds:x}.{nanoseconds:x}",
+        found.ino(),
+        created.as_nanos()
+    ))
 }
 
-#[expect(clippy::disallowed_methods, reason = "`exec` is outside the deterministic core")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "`exec` is outside the deterministic core"
+)]
 fn new_id() -> String {
-    uuid::Builder::from_random_bytes(rand::rng().random()).into_uuid().to_string()
+    uuid::Builder::from_random_bytes(rand::rng().random())
+        .into_uuid()
+        .to_string()
 }
 
 #[cfg(test)]
@@ -421,17 +526,26 @@ mod tests {
     fn finds_data_dir_in_arguments_and_set_values() {
         let found = |words: &[&str], set: &[(&str, &str)]| {
             let words: Vec<OsString> = words.iter().map(OsString::from).collect();
-            let set: Vec<_> =
-                set.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+            let set: Vec<_> = set
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+                .collect();
             find_dir_setting(&words, &set, "data_dir").map(|dir| dir.display().to_string())
         };
         let dir = Some("/data".to_owned());
         assert_eq!(found(&["etcd", "--data-dir", "/data"], &[]), dir);
-        assert_eq!(found(&["etcd", "--data-dir=/data", "--name", "x"], &[]), dir);
+        assert_eq!(
+            found(&["etcd", "--data-dir=/data", "--name", "x"], &[]),
+            dir
+        );
         assert_eq!(found(&["server", "data_dir=/data"], &[]), dir);
         assert_eq!(found(&["server"], &[("data_dir", "/data")]), dir);
         assert_eq!(found(&["etcd", "--name", "data-dir"], &[]), None);
-        assert_eq!(found(&["etcd", "--data-dir={{ node.name }}"], &[]), None, "it is filled in later");
+        assert_eq!(
+            found(&["etcd", "--data-dir={{ node.name }}"], &[]),
+            None,
+            "it is filled in later"
+        );
     }
 
     #[test]
@@ -440,11 +554,17 @@ mod tests {
         let dir = temp.path().join("written");
         let data = dir.join("data");
         create_dir_inheriting_owner(&data).unwrap();
-        fs::File::open(&data).unwrap().set_modified(UNIX_EPOCH).unwrap();
+        fs::File::open(&data)
+            .unwrap()
+            .set_modified(UNIX_EPOCH)
+            .unwrap();
         let first = empty_dir_stamp(&data).unwrap();
         assert_eq!(empty_dir_stamp(&data).unwrap(), first);
         fs::create_dir(data.join("member")).unwrap();
-        assert!(empty_dir_stamp(&data).is_err(), "what is written into `member` does not change `data`");
+        assert!(
+            empty_dir_stamp(&data).is_err(),
+            "what is written into `member` does not change `data`"
+        );
         fs::remove_dir(data.join("member")).unwrap();
         assert_ne!(empty_dir_stamp(&data).unwrap(), first);
     }
@@ -469,7 +589,10 @@ mod tests {
     fn parent_of_bare_file_name_is_current_directory() {
         assert_eq!(parent_dir(Path::new("sentinel.conf")), Path::new("."));
         assert!(create_dir_inheriting_owner(parent_dir(Path::new("sentinel.conf"))).is_ok());
-        assert_eq!(parent_dir(Path::new("/data/sentinel.conf")), Path::new("/data"));
+        assert_eq!(
+            parent_dir(Path::new("/data/sentinel.conf")),
+            Path::new("/data")
+        );
     }
 
     #[test]
@@ -478,12 +601,30 @@ mod tests {
         let dir = temp.path().join("data");
         let found = inspect_dir(&dir.join("server"), &[], "box").unwrap();
         assert!(!found.has_state);
-        assert_eq!(fs::metadata(dir.join("server")).unwrap().permissions().mode() & 0o777, 0o700);
-        assert_eq!(inspect_dir(&dir.join("server"), &[], "box").unwrap(), found, "the same server");
+        assert_eq!(
+            fs::metadata(dir.join("server"))
+                .unwrap()
+                .permissions()
+                .mode()
+                & 0o777,
+            0o700
+        );
+        assert_eq!(
+            inspect_dir(&dir.join("server"), &[], "box").unwrap(),
+            found,
+            "the same server"
+        );
         let first = advance_start_counter(&dir.join("server")).unwrap();
         let second = advance_start_counter(&dir.join("server")).unwrap();
         assert!(first < second);
-        let counted = DataDirInspection { starts: Some(second), ..found };
-        assert_eq!(inspect_dir(&dir.join("server"), &[], "box").unwrap(), counted, "no data yet");
+        let counted = DataDirInspection {
+            starts: Some(second),
+            ..found
+        };
+        assert_eq!(
+            inspect_dir(&dir.join("server"), &[], "box").unwrap(),
+            counted,
+            "no data yet"
+        );
     }
 }

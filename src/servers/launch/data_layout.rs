@@ -20,7 +20,9 @@ impl DataDir {
             Self::Generic { dir, .. } => dir,
             Self::DriverInspected { dirs, .. } => &dirs.dir,
         })?;
-        let generated = generated.iter().filter_map(|file| resolve_parent(file).ok());
+        let generated = generated
+            .iter()
+            .filter_map(|file| resolve_parent(file).ok());
         let generated: Vec<PathBuf> = generated.filter(|file| file.starts_with(&dir)).collect();
         let all = list_except(&dir, &generated)?;
         let mut moved: Vec<_> = all.into_iter().map(|entry| (dir.clone(), entry)).collect();
@@ -28,12 +30,21 @@ impl DataDir {
             // A server names the files that it derives from a configuration file after it.
             let is_derived = |entry: &Path| {
                 let name = entry.as_os_str().as_encoded_bytes();
-                generated.iter().any(|file| name.starts_with(file.as_os_str().as_encoded_bytes()))
+                generated
+                    .iter()
+                    .any(|file| name.starts_with(file.as_os_str().as_encoded_bytes()))
             };
             moved.retain(|(_, entry)| is_derived(entry));
             moved.extend(known_entries(&**driver, &dir, dirs.log_dir.as_deref())?);
         }
-        Ok(DataEntries { dir, moved, copied: generated.into_iter().filter(|file| file.is_file()).collect() })
+        Ok(DataEntries {
+            dir,
+            moved,
+            copied: generated
+                .into_iter()
+                .filter(|file| file.is_file())
+                .collect(),
+        })
     }
 }
 
@@ -44,25 +55,43 @@ fn known_entries(
     log_dir: Option<&Path>,
 ) -> io::Result<Vec<(PathBuf, PathBuf)>> {
     let first_filled = |log_dir: Option<&Path>| {
-        driver.first_filled(&ServerDataDirs { dir: dir.to_owned(), log_dir: log_dir.map(Path::to_owned) })
+        driver.first_filled(&ServerDataDirs {
+            dir: dir.to_owned(),
+            log_dir: log_dir.map(Path::to_owned),
+        })
     };
     let default = first_filled(None);
-    let subdir = default.strip_prefix(dir).ok().and_then(|below| below.iter().next());
-    let subdir = subdir.ok_or_else(|| io::Error::other("the layout of this server's data is unknown"))?;
-    let initial_files =
-        driver.kind().properties().templates.iter().flat_map(|template| template.initial_files);
+    let subdir = default
+        .strip_prefix(dir)
+        .ok()
+        .and_then(|below| below.iter().next());
+    let subdir =
+        subdir.ok_or_else(|| io::Error::other("the layout of this server's data is unknown"))?;
+    let initial_files = driver
+        .kind()
+        .properties()
+        .templates
+        .iter()
+        .flat_map(|template| template.initial_files);
     let mut entries: Vec<PathBuf> = initial_files.map(|(name, _)| dir.join(name)).collect();
     entries.push(dir.join(subdir));
     if let Some(log_dir) = log_dir {
         // etcd deletes and replaces its log directory, so no copy may be kept inside it.
         let is_replaced = first_filled(Some(log_dir)) == log_dir;
-        let log = resolve_parent(&if is_replaced { log_dir.to_owned() } else { log_dir.join(subdir) })?;
+        let log = resolve_parent(&if is_replaced {
+            log_dir.to_owned()
+        } else {
+            log_dir.join(subdir)
+        })?;
         if !entries.iter().any(|entry| log.starts_with(entry)) {
             entries.push(log);
         }
     }
     entries.retain(|entry| fs::symlink_metadata(entry).is_ok());
-    Ok(entries.into_iter().map(|entry| (parent_dir(&entry).to_owned(), entry)).collect())
+    Ok(entries
+        .into_iter()
+        .map(|entry| (parent_dir(&entry).to_owned(), entry))
+        .collect())
 }
 
 /// Lists the entries of `dir` other than `kept`, descending into the directories that lead to one of those.

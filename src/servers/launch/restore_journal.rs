@@ -26,7 +26,11 @@ pub(crate) struct RestoreJournal {
 
 impl RestoreJournal {
     pub(crate) fn new(staged: Staged) -> Self {
-        Self { version: VERSION, staged, is_moved: false }
+        Self {
+            version: VERSION,
+            staged,
+            is_moved: false,
+        }
     }
 
     pub(crate) fn read(dir: &Path) -> io::Result<Option<Self>> {
@@ -37,23 +41,35 @@ impl RestoreJournal {
         let journal: Self = serde_json::from_slice(&fs::read(path)?)?;
         match journal.version {
             VERSION => Ok(Some(journal)),
-            other => Err(io::Error::other(format!("{FILE} has the unknown version {other}"))),
+            other => Err(io::Error::other(format!(
+                "{FILE} has the unknown version {other}"
+            ))),
         }
     }
 
     pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
-        atomic_file::replace(&dir.join(ARCHIVE_DIR).join(FILE), &serde_json::to_vec(self)?, MODE)
+        atomic_file::replace(
+            &dir.join(ARCHIVE_DIR).join(FILE),
+            &serde_json::to_vec(self)?,
+            MODE,
+        )
     }
 
     /// Removes the journal, and then any downloaded, staged or exported copy.
     pub(crate) fn clear(dir: &Path) -> io::Result<()> {
         let archive = dir.join(ARCHIVE_DIR);
-        for path in [FILE, DOWNLOAD].map(|name| archive.join(name)).iter().filter(|path| path.exists()) {
+        for path in [FILE, DOWNLOAD]
+            .map(|name| archive.join(name))
+            .iter()
+            .filter(|path| path.exists())
+        {
             fs::remove_file(path)?;
             atomic_file::sync_dir(&archive)?;
         }
         if archive.exists() {
-            Staging::of(dir)?.remove().and(Staging::for_export(dir)?.remove())
+            Staging::of(dir)?
+                .remove()
+                .and(Staging::for_export(dir)?.remove())
         } else {
             Ok(())
         }

@@ -18,12 +18,17 @@ pub(crate) struct Setting {
 
 impl Setting {
     pub(crate) fn in_file(file: &Path, key: &str, value: impl Into<String>) -> Self {
-        Self { origin: format!("`{key}` in {}", file.display()), value: value.into() }
+        Self {
+            origin: format!("`{key}` in {}", file.display()),
+            value: value.into(),
+        }
     }
 
     /// Returns false if a shell or a template has yet to expand the value, in which case it cannot be checked.
     pub(crate) fn is_literal(&self) -> bool {
-        !["$", "`", "{{", "{%"].iter().any(|mark| self.value.contains(mark))
+        !["$", "`", "{{", "{%"]
+            .iter()
+            .any(|mark| self.value.contains(mark))
     }
 
     /// Returns the value as a path, unless a shell or a template has yet to expand it.
@@ -36,7 +41,10 @@ impl Setting {
         if !self.is_literal() || self.value == expected {
             return Ok(());
         }
-        Err(config_error(format!("{self}, but the agent expects {expected:?}"), "remove the setting"))
+        Err(config_error(
+            format!("{self}, but the agent expects {expected:?}"),
+            "remove the setting",
+        ))
     }
 
     /// Fails if the setting's port differs from `port`, which the agent advertises for `endpoint`.
@@ -46,9 +54,13 @@ impl Setting {
         if !self.is_literal() || found == port {
             return Ok(());
         }
-        let fix = format!("remove the setting, or start the agent with --endpoint {endpoint}=:PORT");
+        let fix =
+            format!("remove the setting, or start the agent with --endpoint {endpoint}=:PORT");
         Err(config_error(
-            format!("{} has port {found}, but the agent announces port {port}", self.origin),
+            format!(
+                "{} has port {found}, but the agent announces port {port}",
+                self.origin
+            ),
             &fix,
         ))
     }
@@ -59,19 +71,33 @@ impl Setting {
             return Ok(());
         }
         if self.value.trim() == expected {
-            let cause =
-                format!("{} has whitespace around the credential, which the agent ignores", self.origin);
-            return Err(config_error(cause, "remove the whitespace, such as a final line break"));
+            let cause = format!(
+                "{} has whitespace around the credential, which the agent ignores",
+                self.origin
+            );
+            return Err(config_error(
+                cause,
+                "remove the whitespace, such as a final line break",
+            ));
         }
-        let cause = format!("{} differs from the agent's --server-secret-file", self.origin);
-        Err(config_error(cause, "remove the setting, or put the same value in that file"))
+        let cause = format!(
+            "{} differs from the agent's --server-secret-file",
+            self.origin
+        );
+        Err(config_error(
+            cause,
+            "remove the setting, or put the same value in that file",
+        ))
     }
 
     /// Builds the error for a user's setting that would override the cluster membership that the agents decided. The
     /// message names the setting but not its value, which may contain credentials.
     pub(crate) fn overrides_membership(&self) -> ExecError {
         config_error(
-            format!("{} would override the membership that the agents decided", self.origin),
+            format!(
+                "{} would override the membership that the agents decided",
+                self.origin
+            ),
             "remove it",
         )
     }
@@ -109,5 +135,9 @@ pub(crate) fn split_address(address: &str) -> (&str, &str) {
 }
 
 pub(crate) fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    host == "localhost"
+        || host
+            .trim_matches(['[', ']'])
+            .parse()
+            .is_ok_and(|ip: IpAddr| ip.is_loopback())
 }

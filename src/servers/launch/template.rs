@@ -63,25 +63,37 @@ impl TemplateRenderer {
     /// Creates a renderer whose variables are the `/v1/bootstrap` response, the `/v1/self` response as `node`, and the
     /// `--set` values.
     pub(crate) fn new(bootstrap: Json, node: Json, set: &[(String, String)]) -> Self {
-        let decision = bootstrap["decision"].as_str().unwrap_or_default().to_owned();
+        let decision = bootstrap["decision"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
         let is_member = bootstrap["me"]["voter"] == true || bootstrap["members"].is_array();
         let is_recovering = bootstrap["recover"] == true;
         let founders = bootstrap["founders"].as_array().into_iter().flatten();
-        let founders: Vec<&str> = founders.filter_map(|founder| founder["id"].as_str()).collect();
+        let founders: Vec<&str> = founders
+            .filter_map(|founder| founder["id"].as_str())
+            .collect();
         let founders = founders.join(",");
         let (mut bootstrap, node) = (without_nulls(bootstrap), without_nulls(node));
         substitute_own_founder_id(&mut bootstrap, &node);
         let mut unsafe_texts = BTreeSet::new();
-        [&bootstrap, &node].into_iter().for_each(|response| collect_unsafe(response, &mut unsafe_texts));
+        [&bootstrap, &node]
+            .into_iter()
+            .for_each(|response| collect_unsafe(response, &mut unsafe_texts));
         let mut values = match bootstrap {
             Json::Object(values) => values,
-            Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) | Json::Array(_) => Map::new(),
+            Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) | Json::Array(_) => {
+                Map::new()
+            }
         };
         values.insert("node".to_owned(), node);
         for (key, value) in set {
             // Store numbers as numbers, so that templates can sort ids and do arithmetic. A password such as `007`
             // stays text.
-            let number = value.parse::<u64>().ok().filter(|number| number.to_string() == *value);
+            let number = value
+                .parse::<u64>()
+                .ok()
+                .filter(|number| number.to_string() == *value);
             let value = number.map_or_else(|| Json::from(value.as_str()), Json::from);
             values.insert(key.clone(), value);
         }
@@ -151,10 +163,19 @@ impl TemplateRenderer {
                 .unwrap_or("something")
                 .to_owned();
             let (decision, known) = (self.decision.clone(), self.variable_names.clone());
-            return TemplateError::Undefined { place, line, name, decision, known };
+            return TemplateError::Undefined {
+                place,
+                line,
+                name,
+                decision,
+                known,
+            };
         }
-        let mut problem = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
-        let lacks_endpoint = std::error::Error::source(error).is_some_and(|it| it.is::<MissingEndpoint>());
+        let mut problem = error
+            .detail()
+            .map_or_else(|| error.kind().to_string(), str::to_owned);
+        let lacks_endpoint =
+            std::error::Error::source(error).is_some_and(|it| it.is::<MissingEndpoint>());
         if lacks_endpoint && self.decision == "bootstrap" {
             // The founders' endpoints are fixed when the bootstrap is agreed, so adding one needs an override.
             problem.push_str(&format!(
@@ -162,7 +183,11 @@ impl TemplateRenderer {
                 self.founders
             ));
         }
-        TemplateError::Wrong { place, line, problem }
+        TemplateError::Wrong {
+            place,
+            line,
+            problem,
+        }
     }
 }
 
@@ -170,8 +195,14 @@ impl TemplateRenderer {
 /// as `.field` or `[0]`, the variable name before it is included.
 fn full_expression(text: &str, range: Range<usize>) -> Option<&str> {
     let before = text.get(..range.start)?;
-    let name = before.rfind(|char: char| !char.is_ascii_alphanumeric() && char != '_').map_or(0, |at| at + 1);
-    let begins = if text.get(range.clone())?.starts_with(['[', '.']) { name } else { range.start };
+    let name = before
+        .rfind(|char: char| !char.is_ascii_alphanumeric() && char != '_')
+        .map_or(0, |at| at + 1);
+    let begins = if text.get(range.clone())?.starts_with(['[', '.']) {
+        name
+    } else {
+        range.start
+    };
     text.get(begins..range.end).map(str::trim)
 }
 
@@ -181,7 +212,10 @@ fn full_expression(text: &str, range: Range<usize>) -> Option<&str> {
 fn substitute_own_founder_id(bootstrap: &mut Json, node: &Json) {
     let me = bootstrap["me"].clone();
     let founders = bootstrap.get_mut("founders").and_then(Json::as_array_mut);
-    let mine = founders.into_iter().flatten().find(|founder| founder["ordinal"] == me["ordinal"]);
+    let mine = founders
+        .into_iter()
+        .flatten()
+        .find(|founder| founder["ordinal"] == me["ordinal"]);
     if let Some(mine) = mine.filter(|_| me["founder"] == true) {
         mine["id"] = node["id"].clone();
     }
@@ -192,7 +226,10 @@ fn without_nulls(value: Json) -> Json {
     match value {
         Json::Object(fields) => {
             let there = fields.into_iter().filter(|(_, value)| !value.is_null());
-            there.map(|(key, value)| (key, without_nulls(value))).collect::<Map<_, _>>().into()
+            there
+                .map(|(key, value)| (key, without_nulls(value)))
+                .collect::<Map<_, _>>()
+                .into()
         }
         Json::Array(items) => items.into_iter().map(without_nulls).collect(),
         value @ (Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_)) => value,
@@ -207,7 +244,9 @@ fn collect_unsafe(response: &Json, found: &mut BTreeSet<String>) {
             found.insert(text.clone());
         }
         Json::Array(items) => items.iter().for_each(|item| collect_unsafe(item, found)),
-        Json::Object(fields) => fields.values().for_each(|field| collect_unsafe(field, found)),
+        Json::Object(fields) => fields
+            .values()
+            .for_each(|field| collect_unsafe(field, found)),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) => {}
     }
 }
@@ -232,15 +271,23 @@ fn build_environment(unsafe_texts: BTreeSet<String>) -> Environment<'static> {
     });
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_debug(true);
-    environment.add_function("fail", |message: String| Err::<Value, Error>(invalid_operation(message)));
+    environment.add_function("fail", |message: String| {
+        Err::<Value, Error>(invalid_operation(message))
+    });
     environment.add_function("endpoint", endpoint);
-    environment
-        .add_function("host", |address: String| split_host_port(&address).map(|(host, _)| host.to_owned()));
-    environment
-        .add_function("port", |address: String| split_host_port(&address).map(|(_, port)| port.to_owned()));
+    environment.add_function("host", |address: String| {
+        split_host_port(&address).map(|(host, _)| host.to_owned())
+    });
+    environment.add_function("port", |address: String| {
+        split_host_port(&address).map(|(_, port)| port.to_owned())
+    });
     environment.add_function("wildcard", wildcard);
     environment.add_function("bracketed", |host: String| {
-        if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host }
+        if host.parse::<Ipv6Addr>().is_ok() {
+            format!("[{host}]")
+        } else {
+            host
+        }
     });
     environment.add_function("hex", |number: u64| format!("{number:x}"));
     environment.add_function("unique_names", unique_names);
@@ -253,13 +300,18 @@ fn invalid_operation(message: impl Into<String>) -> Error {
 }
 
 fn split_host_port(address: &str) -> Result<(&str, &str), Error> {
-    address.rsplit_once(':').ok_or_else(|| invalid_operation(format!("{address:?} is not a valid HOST:PORT")))
+    address
+        .rsplit_once(':')
+        .ok_or_else(|| invalid_operation(format!("{address:?} is not a valid HOST:PORT")))
 }
 
 /// Returns the host on which `node` listens to be reachable at `address`. A name has the family of the node's own address.
 fn wildcard(node: Value, address: String) -> Result<&'static str, Error> {
     let (host, _) = split_host_port(&address)?;
-    let is_node_ipv6 = node.get_attr("addr")?.as_str().is_some_and(|addr| addr.starts_with('['));
+    let is_node_ipv6 = node
+        .get_attr("addr")?
+        .as_str()
+        .is_some_and(|addr| addr.starts_with('['));
     let is_ipv6 = host.starts_with('[') || is_node_ipv6 && host.parse::<Ipv4Addr>().is_err();
     Ok(if is_ipv6 { "[::]" } else { "0.0.0.0" })
 }
@@ -289,21 +341,36 @@ struct MissingEndpoint;
 /// Returns a server's name, or its id if it has no name.
 fn label(server: &Value) -> Result<String, Error> {
     let name = server.get_attr("name")?;
-    let named = if name.is_undefined() { server.get_attr("id")? } else { name };
-    Ok(named.as_str().unwrap_or("a server without a name").to_owned())
+    let named = if name.is_undefined() {
+        server.get_attr("id")?
+    } else {
+        name
+    };
+    Ok(named
+        .as_str()
+        .unwrap_or("a server without a name")
+        .to_owned())
 }
 
 /// Sanitises a name for use in a `NAME=URL,…` list by replacing special characters with `-`.
 pub(crate) fn sanitize_name(name: &str) -> String {
-    let keep = |char: char| if char.is_ascii_alphanumeric() || "-_.".contains(char) { char } else { '-' };
+    let keep = |char: char| {
+        if char.is_ascii_alphanumeric() || "-_.".contains(char) {
+            char
+        } else {
+            '-'
+        }
+    };
     name.chars().map(keep).collect()
 }
 
 /// Returns the servers with sanitised, unique names. If any names collide, every name gets its server's position as a
 /// suffix. All nodes have the same list, so they get the same result.
 fn unique_names(servers: Vec<Value>) -> Result<Vec<Value>, Error> {
-    let names: Vec<String> =
-        servers.iter().map(|server| Ok(sanitize_name(&label(server)?))).collect::<Result<_, Error>>()?;
+    let names: Vec<String> = servers
+        .iter()
+        .map(|server| Ok(sanitize_name(&label(server)?)))
+        .collect::<Result<_, Error>>()?;
     let unique = names.iter().collect::<BTreeSet<_>>().len() == names.len();
     let named = (1..).zip(names).zip(servers).map(|((number, name), server): ((usize, String), Value)| {
         let name = if unique { name } else { format!("{name}-{number}") };
@@ -315,8 +382,10 @@ fn unique_names(servers: Vec<Value>) -> Result<Vec<Value>, Error> {
 /// Returns a name for a joining server that differs from the names of `peers`.
 fn own_name(peers: Vec<Value>, node: Value) -> Result<String, Error> {
     let name = sanitize_name(&label(&node)?);
-    let taken =
-        peers.iter().any(|peer| peer.get_attr("name").is_ok_and(|other| other.as_str() == Some(&name)));
+    let taken = peers.iter().any(|peer| {
+        peer.get_attr("name")
+            .is_ok_and(|other| other.as_str() == Some(&name))
+    });
     if !taken {
         return Ok(name);
     }
@@ -343,7 +412,10 @@ mod tests {
         let ordinal = (me < 4).then_some(me);
         let bootstrap = json!({"decision": decision, "cluster_id": "c1", "established": false,
             "me": {"founder": me < 4, "voter": me < 4, "ordinal": ordinal}, "founders": servers, "voters": servers});
-        let set: Vec<_> = set.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let set: Vec<_> = set
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+            .collect();
         TemplateRenderer::new(bootstrap, server(me, "box"), &set)
     }
 
@@ -359,15 +431,27 @@ mod tests {
         let mut bootstrap = json!({"decision": "resume", "cluster_id": "c1", "established": true, "recover": true,
             "me": {"founder": true, "voter": true}, "founders": [], "voters": [server(1, "box")]});
         let fill = |bootstrap: &Json| {
-            TemplateRenderer::new(bootstrap.clone(), server(1, "box"), &[]).render("etcd", text).unwrap()
+            TemplateRenderer::new(bootstrap.clone(), server(1, "box"), &[])
+                .render("etcd", text)
+                .unwrap()
         };
-        assert!(fill(&bootstrap).ends_with("--initial-cluster-state=existing\n--force-new-cluster"));
+        assert!(
+            fill(&bootstrap).ends_with("--initial-cluster-state=existing\n--force-new-cluster")
+        );
         bootstrap["recover"] = false.into();
         assert!(fill(&bootstrap).ends_with("--initial-cluster-state=existing"));
-        let joined = filler("join", 4, &[("scheme", "https")]).render("etcd", text).unwrap();
+        let joined = filler("join", 4, &[("scheme", "https")])
+            .render("etcd", text)
+            .unwrap();
         assert!(joined.starts_with("--name=box\n"), "{joined}");
-        assert!(joined.contains("b-c-d-3=https://10.0.0.3:2380,box=https://10.0.0.4:2380\n"), "{joined}");
-        assert!(joined.ends_with("--initial-cluster-state=existing"), "{joined}");
+        assert!(
+            joined.contains("b-c-d-3=https://10.0.0.3:2380,box=https://10.0.0.4:2380\n"),
+            "{joined}"
+        );
+        assert!(
+            joined.ends_with("--initial-cluster-state=existing"),
+            "{joined}"
+        );
     }
 
     /// Without the id substitution, the server's own entry would appear twice or not at all.
@@ -382,17 +466,23 @@ mod tests {
         let fill = |node: &Json, text| {
             TemplateRenderer::new(bootstrap.clone(), node.clone(), &set).render("a template", text)
         };
-        for text in
-            [include_str!("../etcd/templates/etcd.args"), include_str!("../chronik/templates/chronik.toml")]
-        {
-            assert_eq!(fill(&new_agent, text).unwrap(), fill(&server(2, "b"), text).unwrap());
+        for text in [
+            include_str!("../etcd/templates/etcd.args"),
+            include_str!("../chronik/templates/chronik.toml"),
+        ] {
+            assert_eq!(
+                fill(&new_agent, text).unwrap(),
+                fill(&server(2, "b"), text).unwrap()
+            );
         }
     }
 
     #[test]
     fn chronik_template_renders_expected_config() {
         let text = include_str!("../chronik/templates/chronik.toml");
-        let file = filler("bootstrap", 2, &[("data_dir", "/data")]).render("chronik", text).unwrap();
+        let file = filler("bootstrap", 2, &[("data_dir", "/data")])
+            .render("chronik", text)
+            .unwrap();
         let file: toml::Table = file.parse().unwrap();
         let peer = |number: u16| {
             format!(
@@ -421,8 +511,7 @@ mod tests {
         };
         let fill = |decision: &str, me: u16, servers: &[u16]| {
             let servers: Vec<Json> = servers.iter().copied().map(server).collect();
-            let bootstrap =
-                json!({"decision": decision, "cluster_id": "c1", "founders": servers, "voters": servers});
+            let bootstrap = json!({"decision": decision, "cluster_id": "c1", "founders": servers, "voters": servers});
             let set = [("data_dir".to_owned(), "/data".to_owned())];
             TemplateRenderer::new(bootstrap, server(me), &set).render("nats", text)
         };
@@ -436,23 +525,48 @@ mod tests {
             "  name: \"c1\"",
             "    \"nats://10.0.0.1:6222\"\n    \"nats://10.0.0.2:6222\"\n  ]",
         ] {
-            assert!(file.contains(&format!("\n{line}\n")), "{line} is not in {file}");
+            assert!(
+                file.contains(&format!("\n{line}\n")),
+                "{line} is not in {file}"
+            );
         }
         let alone = fill("join", 4, &[]).unwrap_err().to_string();
-        assert!(alone.contains("cannot join the cluster because no voter is known"), "{alone}");
+        assert!(
+            alone.contains("cannot join the cluster because no voter is known"),
+            "{alone}"
+        );
     }
 
     #[test]
     fn joining_chronik_server_requires_node_id() {
         let text = include_str!("../chronik/templates/chronik.toml");
-        let error = filler("join", 4, &[]).render("chronik", text).unwrap_err().to_string();
-        assert!(error.contains("they add it and assign one, or pass --set node_id=N"), "{error}");
-        let file = filler("join", 4, &[("node_id", "4")]).render("chronik", text).unwrap();
-        assert!(file.contains("node_id = 4\n") && file.contains("[[peers]]\nid = 4\n"), "{file}");
+        let error = filler("join", 4, &[])
+            .render("chronik", text)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("they add it and assign one, or pass --set node_id=N"),
+            "{error}"
+        );
+        let file = filler("join", 4, &[("node_id", "4")])
+            .render("chronik", text)
+            .unwrap();
+        assert!(
+            file.contains("node_id = 4\n") && file.contains("[[peers]]\nid = 4\n"),
+            "{file}"
+        );
         let remark = include_str!("../chronik/templates/chronik.join");
-        let remark = filler("join", 4, &[("node_id", "4")]).render("chronik", remark).unwrap();
-        assert!(remark.contains("10.0.0.1:10001, 10.0.0.2:10002, 10.0.0.3:10003"), "{remark}");
-        assert!(remark.contains(r#"-d '{"node_id":4,"kafka_addr":"10.0.0.4:9092","#), "{remark}");
+        let remark = filler("join", 4, &[("node_id", "4")])
+            .render("chronik", remark)
+            .unwrap();
+        assert!(
+            remark.contains("10.0.0.1:10001, 10.0.0.2:10002, 10.0.0.3:10003"),
+            "{remark}"
+        );
+        assert!(
+            remark.contains(r#"-d '{"node_id":4,"kafka_addr":"10.0.0.4:9092","#),
+            "{remark}"
+        );
     }
 
     /// With only itself in the member list, a joining server would form a separate cluster.
@@ -460,13 +574,23 @@ mod tests {
     fn joining_server_requires_known_voter() {
         let bootstrap = json!({"decision": "join", "cluster_id": "c1", "established": true,
             "me": {"founder": false, "voter": false, "ordinal": null}, "founders": [], "voters": []});
-        let filler =
-            TemplateRenderer::new(bootstrap, server(4, "box"), &[("node_id".to_owned(), "4".to_owned())]);
-        for template in
-            [include_str!("../etcd/templates/etcd.args"), include_str!("../chronik/templates/chronik.toml")]
-        {
-            let error = filler.render("a template", template).unwrap_err().to_string();
-            assert!(error.contains("no voter is known: report the voters with"), "{error}");
+        let filler = TemplateRenderer::new(
+            bootstrap,
+            server(4, "box"),
+            &[("node_id".to_owned(), "4".to_owned())],
+        );
+        for template in [
+            include_str!("../etcd/templates/etcd.args"),
+            include_str!("../chronik/templates/chronik.toml"),
+        ] {
+            let error = filler
+                .render("a template", template)
+                .unwrap_err()
+                .to_string();
+            assert!(
+                error.contains("no voter is known: report the voters with"),
+                "{error}"
+            );
         }
     }
 
@@ -478,8 +602,14 @@ mod tests {
                 "{{ founder }}",
                 "argument 1, line 1: `founder` is not defined: the decision is `join`, which defines ",
             ),
-            ("a\n{{ me.ordinal }}", "argument 1, line 2: `me.ordinal` is not defined"),
-            ("{{ founders[7].name }}", "argument 1, line 1: `founders[7].name` is not defined"),
+            (
+                "a\n{{ me.ordinal }}",
+                "argument 1, line 2: `me.ordinal` is not defined",
+            ),
+            (
+                "{{ founders[7].name }}",
+                "argument 1, line 1: `founders[7].name` is not defined",
+            ),
             (
                 "{{ endpoint(founders[0], \"sql\") }}",
                 "argument 1, line 1: box has no endpoint `sql`: start its agent with --endpoint sql=[HOST]:PORT",

@@ -16,7 +16,15 @@ use super::{
 
 const SHELLS: &[&str] = &["sh", "ash", "bash", "dash", "ksh", "zsh"];
 /// Wrappers that run the server in another file system root, where paths differ from those that `exec` sees.
-const CONTAINERS: &[&str] = &["docker", "podman", "nerdctl", "ctr", "chroot", "bwrap", "systemd-nspawn"];
+const CONTAINERS: &[&str] = &[
+    "docker",
+    "podman",
+    "nerdctl",
+    "ctr",
+    "chroot",
+    "bwrap",
+    "systemd-nspawn",
+];
 /// Other programs that run a command which follows their own arguments.
 const WRAPPERS: &str = "env sudo doas su runuser setpriv gosu su-exec chpst nice ionice chrt taskset numactl prlimit \
                         nohup setsid stdbuf timeout flock tini dumb-init catatonit nsenter unshare ip systemd-run java";
@@ -52,7 +60,9 @@ impl ServerCommandLine {
             return self.script_file().and(self.script()).is_some();
         };
         let first = file_name(&words[0]);
-        let mut wrappers = WRAPPERS.split(' ').chain(SHELLS.iter().chain(CONTAINERS).copied());
+        let mut wrappers = WRAPPERS
+            .split(' ')
+            .chain(SHELLS.iter().chain(CONTAINERS).copied());
         at == 0
             || words[at].contains("bin/")
             || first.contains("entrypoint")
@@ -91,26 +101,44 @@ impl ServerCommandLine {
         let words = self.arguments();
         words.iter().enumerate().rev().find_map(|(at, word)| {
             let next = words.get(at + 1).filter(|next| !next.starts_with('-'));
-            let (name, value) = word.split_once('=').unwrap_or((word, next.map_or("true", String::as_str)));
+            let (name, value) = word
+                .split_once('=')
+                .unwrap_or((word, next.map_or("true", String::as_str)));
             let is_match = name.starts_with('-') && names.contains(&name.trim_start_matches('-'));
-            is_match.then(|| Setting { origin: name.to_owned(), value: value.to_owned() })
+            is_match.then(|| Setting {
+                origin: name.to_owned(),
+                value: value.to_owned(),
+            })
         })
     }
 
     /// Returns a non-empty environment variable, whether inherited or set as in `env NAME=VALUE server`.
     pub(crate) fn variable(&self, name: &str) -> Option<Setting> {
         let prefix = format!("{name}=");
-        let assigned =
-            self.wrapper().iter().rev().find_map(|word| word.strip_prefix(&prefix).map(str::to_owned));
-        let value =
-            assigned.or_else(|| Some(self.env.get(OsStr::new(name))?.to_string_lossy().into_owned()))?;
-        (!value.is_empty()).then(|| Setting { origin: name.to_owned(), value })
+        let assigned = self
+            .wrapper()
+            .iter()
+            .rev()
+            .find_map(|word| word.strip_prefix(&prefix).map(str::to_owned));
+        let value = assigned.or_else(|| {
+            Some(
+                self.env
+                    .get(OsStr::new(name))?
+                    .to_string_lossy()
+                    .into_owned(),
+            )
+        })?;
+        (!value.is_empty()).then(|| Setting {
+            origin: name.to_owned(),
+            value,
+        })
     }
 
     pub(crate) fn unset(&mut self, name: &str) {
         self.env.remove(OsStr::new(name));
         if self.is_direct() {
-            self.argv.retain(|word| !word.to_string_lossy().starts_with(&format!("{name}=")));
+            self.argv
+                .retain(|word| !word.to_string_lossy().starts_with(&format!("{name}=")));
         }
     }
 
@@ -130,7 +158,9 @@ impl ServerCommandLine {
 
     pub(crate) fn append(&mut self, word: impl Into<OsString>) {
         // The first word after `sh -c SCRIPT` becomes `$0`, which "$@" leaves out.
-        let last = self.inline_script().filter(|(at, _)| at + 1 == self.argv.len());
+        let last = self
+            .inline_script()
+            .filter(|(at, _)| at + 1 == self.argv.len());
         if last.is_some_and(|(_, script)| !script.contains("$0") && !script.contains("${0")) {
             self.argv.push("sh".into());
         }
@@ -159,10 +189,20 @@ impl ServerCommandLine {
 
     /// Returns the text of the shell script that runs the server, without comment lines.
     pub(crate) fn script(&self) -> Option<String> {
-        let text = self.inline_script().map(|(_, text)| text).or_else(|| self.script_file())?;
-        let lines: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
-        let mut words = lines.iter().flat_map(|line| line.split([' ', '\t', ';', '"', '\'']));
-        words.any(|word| self.is_program(word)).then(|| lines.join("\n"))
+        let text = self
+            .inline_script()
+            .map(|(_, text)| text)
+            .or_else(|| self.script_file())?;
+        let lines: Vec<&str> = text
+            .lines()
+            .filter(|line| !line.trim_start().starts_with('#'))
+            .collect();
+        let mut words = lines
+            .iter()
+            .flat_map(|line| line.split([' ', '\t', ';', '"', '\'']));
+        words
+            .any(|word| self.is_program(word))
+            .then(|| lines.join("\n"))
     }
 
     /// Fails if the server is started by a shell script that does not pass on its arguments, because the cluster
@@ -170,7 +210,10 @@ impl ServerCommandLine {
     /// supplies those settings itself.
     pub(crate) fn require_forwarding(&self, substitute: &str) -> Result<(), ExecError> {
         let marks = ["$@", "${@", "$*", "${*", "$1", "${1", "$2", substitute];
-        if self.script().is_none_or(|script| marks.iter().any(|mark| script.contains(mark))) {
+        if self
+            .script()
+            .is_none_or(|script| marks.iter().any(|mark| script.contains(mark)))
+        {
             return Ok(());
         }
         Err(config_error(
@@ -191,11 +234,15 @@ impl ServerCommandLine {
             return Some(program.into());
         }
         let dirs = std::env::split_paths(self.env.get(OsStr::new("PATH"))?);
-        dirs.map(|dir| dir.join(program)).find(|path| path.is_file())
+        dirs.map(|dir| dir.join(program))
+            .find(|path| path.is_file())
     }
 
     fn argv_strings(&self) -> Vec<String> {
-        self.argv.iter().map(|word| word.to_string_lossy().into_owned()).collect()
+        self.argv
+            .iter()
+            .map(|word| word.to_string_lossy().into_owned())
+            .collect()
     }
 
     fn is_program(&self, word: &str) -> bool {
@@ -214,7 +261,9 @@ impl ServerCommandLine {
             let previous = at.checked_sub(1).map_or("", |before| &words[before]);
             let is_value = ["-u", "-g", "-p"].contains(&previous)
                 || previous.starts_with('-')
-                    && ["dir", "user", "name", "id"].iter().any(|end| previous.ends_with(end));
+                    && ["dir", "user", "name", "id"]
+                        .iter()
+                        .any(|end| previous.ends_with(end));
             let is_dir = words[at].contains('/') && Path::new(&words[at]).is_dir();
             self.is_program(&words[at]) && !is_value && !is_dir
         })
@@ -223,8 +272,11 @@ impl ServerCommandLine {
     /// Returns the argument index and the text of the script in `sh -c SCRIPT`.
     fn inline_script(&self) -> Option<(usize, String)> {
         let words = self.argv_strings();
-        let shell = words.iter().position(|word| SHELLS.contains(&file_name(word)) || word == "su")?;
-        let is_option = |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
+        let shell = words
+            .iter()
+            .position(|word| SHELLS.contains(&file_name(word)) || word == "su")?;
+        let is_option =
+            |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
         // After `sh FILE`, a `-c` belongs to that file.
         let has_options = words[shell] == "su" || words.get(shell + 1)?.starts_with('-');
         let at = (shell..words.len()).find(|&at| has_options && is_option(&words[at]))? + 1;
@@ -234,26 +286,49 @@ impl ServerCommandLine {
     fn script_file(&self) -> Option<String> {
         let words = self.argv_strings();
         let by_shell = SHELLS.contains(&file_name(words.first()?));
-        let name = words.get(usize::from(by_shell)).filter(|_| !self.names_server())?;
-        let path = if by_shell { name.into() } else { self.locate(name)? };
+        let name = words
+            .get(usize::from(by_shell))
+            .filter(|_| !self.names_server())?;
+        let path = if by_shell {
+            name.into()
+        } else {
+            self.locate(name)?
+        };
         let mut text = String::new();
-        File::open(path).ok()?.take(MAX_SCRIPT_BYTES).read_to_string(&mut text).ok()?;
+        File::open(path)
+            .ok()?
+            .take(MAX_SCRIPT_BYTES)
+            .read_to_string(&mut text)
+            .ok()?;
         let interpreter = text.lines().next()?.strip_prefix("#!").unwrap_or_default();
-        let is_shell = interpreter.split_whitespace().any(|word| SHELLS.contains(&file_name(word)));
+        let is_shell = interpreter
+            .split_whitespace()
+            .any(|word| SHELLS.contains(&file_name(word)));
         (by_shell || is_shell).then_some(text)
     }
 
     /// Returns the command line, with any `sh -c` script replaced by the command in it that runs the server.
     fn expanded_argv(&self) -> Vec<String> {
         let words = self.argv_strings();
-        let Some((at, script)) = self.inline_script() else { return words };
+        let Some((at, script)) = self.inline_script() else {
+            return words;
+        };
         let passed = words.get(at + 2..).unwrap_or_default();
         let script = script.replace("\\\n", " ");
         let commands = script.split(['\n', ';', '&', '|']).filter_map(shlex::split);
-        let command = commands.rev().find(|command| self.program_index(command).is_some());
-        let command = command.unwrap_or_else(|| vec!["$@".to_owned()]).into_iter().flat_map(|word| {
-            if ["$@", "${@}", "$*"].contains(&word.as_str()) { passed.to_vec() } else { vec![word] }
-        });
+        let command = commands
+            .rev()
+            .find(|command| self.program_index(command).is_some());
+        let command = command
+            .unwrap_or_else(|| vec!["$@".to_owned()])
+            .into_iter()
+            .flat_map(|word| {
+                if ["$@", "${@}", "$*"].contains(&word.as_str()) {
+                    passed.to_vec()
+                } else {
+                    vec![word]
+                }
+            });
         words[..at - 1].iter().cloned().chain(command).collect()
     }
 }

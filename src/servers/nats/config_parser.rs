@@ -21,9 +21,14 @@ pub(super) struct NatsConfigOutline {
 
 impl NatsConfigOutline {
     /// Parses the files in order into one set of settings.
-    pub(super) fn parse(context: &ConfigMergeContext<'_>, files: &[&Path]) -> Result<Self, ExecError> {
+    pub(super) fn parse(
+        context: &ConfigMergeContext<'_>,
+        files: &[&Path],
+    ) -> Result<Self, ExecError> {
         let mut outline = Self::default();
-        files.iter().try_for_each(|file| outline.include(context, file, "", 0))?;
+        files
+            .iter()
+            .try_for_each(|file| outline.include(context, file, "", 0))?;
         Ok(outline)
     }
 
@@ -79,12 +84,16 @@ impl NatsConfigOutline {
             let inner = format!("{key}.");
             let variable = value.strip_prefix('$').and_then(|name| {
                 let lower = name.to_lowercase();
-                self.get(&[&format!("{prefix}{lower}"), &lower]).or_else(|| context.launch.variable(name))
+                self.get(&[&format!("{prefix}{lower}"), &lower])
+                    .or_else(|| context.launch.variable(name))
             });
             let text = unquote(variable.as_ref().map_or(value, |variable| &variable.value));
             // `/` follows `.` in ASCII, so the range holds exactly the keys that begin with `inner`.
-            self.settings.extract_if(inner.clone()..format!("{key}/"), |_, _| true).for_each(drop);
-            self.settings.insert(key.clone(), Setting::in_file(file, &key, text));
+            self.settings
+                .extract_if(inner.clone()..format!("{key}/"), |_, _| true)
+                .for_each(drop);
+            self.settings
+                .insert(key.clone(), Setting::in_file(file, &key, text));
             if value == "{" {
                 self.parse_block(context, file, tokens, &inner, depth + 1)?;
             }
@@ -102,12 +111,18 @@ fn tokens(mut text: &str) -> Vec<&str> {
     let (mut tokens, mut open, mut is_value) = (Vec::new(), Vec::new(), false);
     loop {
         text = text.trim_start_matches(|char: char| char.is_whitespace() || ",;:=".contains(char));
-        let Some(first) = text.chars().next() else { return tokens };
+        let Some(first) = text.chars().next() else {
+            return tokens;
+        };
         if first == '#' || text.starts_with("//") {
             text = text.split_once('\n').map_or("", |(_, rest)| rest);
             continue;
         }
-        let ends = if is_value || open.last() == Some(&'[') { ",;]}" } else { ":={[" };
+        let ends = if is_value || open.last() == Some(&'[') {
+            ",;]}"
+        } else {
+            ":={["
+        };
         let mut is_escaped = false;
         let closes = |char: char| {
             let closes = char == first && !is_escaped;

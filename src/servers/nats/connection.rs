@@ -65,8 +65,15 @@ impl Connection {
             options["sig"] = user.sign(nonce).into();
         }
         let inbox = format!("_INBOX.chronik-agent.{}-{}", info.server_id, info.client_id);
-        let mut this = Self { lines, inbox, sequence: 0, info };
-        this.lines.send(&format!("CONNECT {options}\r\nPING\r\n")).await?;
+        let mut this = Self {
+            lines,
+            inbox,
+            sequence: 0,
+            info,
+        };
+        this.lines
+            .send(&format!("CONNECT {options}\r\nPING\r\n"))
+            .await?;
         while this.line().await? != "PONG" {}
         Ok(this)
     }
@@ -79,7 +86,9 @@ impl Connection {
         within: Duration,
     ) -> Result<T, Fault> {
         let reply_to = self.publish(subject, body).await?;
-        timeout(within, self.reply(&reply_to)).await.unwrap_or(Err(Fault::Silent(within)))
+        timeout(within, self.reply(&reply_to))
+            .await
+            .unwrap_or(Err(Fault::Silent(within)))
     }
 
     /// Broadcasts a NATS request, and collects the replies of the named `servers` for up to `within`. Returns them
@@ -112,7 +121,9 @@ impl Connection {
     pub(super) async fn subscribe(&mut self, subjects: &[&str]) -> Result<(), Fault> {
         for subject in subjects {
             self.sequence += 1;
-            self.lines.send(&format!("SUB {subject} {}\r\n", self.sequence)).await?;
+            self.lines
+                .send(&format!("SUB {subject} {}\r\n", self.sequence))
+                .await?;
         }
         Ok(())
     }
@@ -131,13 +142,18 @@ impl Connection {
     /// Publishes a request and returns its reply subject.
     async fn publish(&mut self, subject: &str, body: &Value) -> Result<String, Fault> {
         if subject.contains(|char: char| char.is_ascii_whitespace()) {
-            return Err(Fault::not_understood(format!("{subject:?} is not a valid subject")));
+            return Err(Fault::not_understood(format!(
+                "{subject:?} is not a valid subject"
+            )));
         }
         self.sequence += 1;
         let (id, body) = (self.sequence, body.to_string());
         let reply_to = format!("{}.{id}", self.inbox);
         self.lines.reset_limit(MAX_REPLY_BYTES);
-        let request = format!("SUB {reply_to} {id}\r\nPUB {subject} {reply_to} {}\r\n{body}\r\n", body.len());
+        let request = format!(
+            "SUB {reply_to} {id}\r\nPUB {subject} {reply_to} {}\r\n{body}\r\n",
+            body.len()
+        );
         self.lines.send(&request).await?;
         Ok(reply_to)
     }
@@ -166,8 +182,14 @@ impl Connection {
                 _ => continue,
             };
             let invalid = || Fault::not_understood("a message has an invalid length");
-            let message = self.lines.body(length.parse().map_err(|_| invalid())?).await?;
-            let parts = header_length.parse().ok().and_then(|at| message.split_at_checked(at));
+            let message = self
+                .lines
+                .body(length.parse().map_err(|_| invalid())?)
+                .await?;
+            let parts = header_length
+                .parse()
+                .ok()
+                .and_then(|at| message.split_at_checked(at));
             let (headers, body) = parts.ok_or_else(invalid)?;
             return Ok(Some(Message {
                 subject: subject.to_owned(),
@@ -180,12 +202,18 @@ impl Connection {
     /// Reads a protocol line, turning `-ERR` into a fault.
     async fn line(&mut self) -> Result<String, Fault> {
         let line = self.lines.line().await?;
-        match line.strip_prefix("-ERR ").map(|error| error.trim_matches('\'')) {
+        match line
+            .strip_prefix("-ERR ")
+            .map(|error| error.trim_matches('\''))
+        {
             Some(error) if error.starts_with("Authorization") => {
                 Err(Fault::refused(&format!("{error}; {MISSING_USER_HINT}")))
             }
             Some(error) => Err(Fault::refused(error)),
-            None if ["MSG", "HMSG", "PING", "PONG", "INFO", "+OK"].iter().any(|op| line.starts_with(op)) => {
+            None if ["MSG", "HMSG", "PING", "PONG", "INFO", "+OK"]
+                .iter()
+                .any(|op| line.starts_with(op)) =>
+            {
                 Ok(line)
             }
             None => Err(Fault::not_understood(format!(
@@ -204,10 +232,17 @@ fn decode<T: DeserializeOwned>(headers: &[u8], body: &[u8]) -> Result<T, Fault> 
     }
     // System subjects have no subscribers in other accounts.
     if headers.starts_with(b"NATS/1.0 503") {
-        return Err(Fault::Refused(format!("no responders; {MISSING_USER_HINT}")));
+        return Err(Fault::Refused(format!(
+            "no responders; {MISSING_USER_HINT}"
+        )));
     }
-    match serde_json::from_slice::<Envelope>(body).map_err(Fault::not_understood)?.error {
-        Some(error) => Err(Fault::refused(error["description"].as_str().unwrap_or(&error.to_string()))),
+    match serde_json::from_slice::<Envelope>(body)
+        .map_err(Fault::not_understood)?
+        .error
+    {
+        Some(error) => Err(Fault::refused(
+            error["description"].as_str().unwrap_or(&error.to_string()),
+        )),
         None => serde_json::from_slice(body).map_err(Fault::not_understood),
     }
 }

@@ -21,8 +21,14 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 /// NATS's static properties. Members are identified by their client port; the second port carries cluster routes.
 const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[
-        DefaultEndpoint { names: &["nats"], port: 4222 },
-        DefaultEndpoint { names: &["nats-route"], port: 6222 },
+        DefaultEndpoint {
+            names: &["nats"],
+            port: 4222,
+        },
+        DefaultEndpoint {
+            names: &["nats-route"],
+            port: 6222,
+        },
     ],
     default_url: Some("nats://127.0.0.1:4222"),
     data: None,
@@ -32,12 +38,19 @@ const FACTS: ServerKindProperties = ServerKindProperties {
     recovery: None,
 };
 
-const SCHEMES: Schemes = Schemes { plain: "nats", secure: "tls", port: 4222 };
+const SCHEMES: Schemes = Schemes {
+    plain: "nats",
+    secure: "tls",
+    port: 4222,
+};
 
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     output: Some("nats.conf"),
     programs: &["nats-server"],
-    cluster_settings: ClusterSettings { names: &["routes", "cluster", "cluster-listen"], default_files: &[] },
+    cluster_settings: ClusterSettings {
+        names: &["routes", "cluster", "cluster-listen"],
+        default_files: &[],
+    },
     configure: merge_user_config::configure,
     is_always_rewritten: true,
     ..BuiltInTemplate::new("nats", include_str!("templates/nats.conf"))

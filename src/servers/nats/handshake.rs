@@ -53,10 +53,17 @@ pub(super) struct Dialer {
 
 impl Dialer {
     pub(super) fn new(url: Url, files: TlsFiles) -> Self {
-        Self { url, files, is_tls_first: AtomicBool::new(false) }
+        Self {
+            url,
+            files,
+            is_tls_first: AtomicBool::new(false),
+        }
     }
 
-    pub(super) async fn dial(&self, within: Duration) -> Result<(LineConnection, ServerInfo), Fault> {
+    pub(super) async fn dial(
+        &self,
+        within: Duration,
+    ) -> Result<(LineConnection, ServerInfo), Fault> {
         let mut on_timeout = Fault::Silent(within);
         let attempts = async {
             if self.is_tls_first.load(Ordering::Relaxed)
@@ -87,7 +94,9 @@ impl Dialer {
             };
             self.upgrade(lines, info?).await
         };
-        timeout(within, Box::pin(attempts)).await.unwrap_or(Err(on_timeout))
+        timeout(within, Box::pin(attempts))
+            .await
+            .unwrap_or(Err(on_timeout))
     }
 
     async fn try_tls_first(&self) -> Result<(LineConnection, ServerInfo), Fault> {
@@ -96,7 +105,8 @@ impl Dialer {
             // A server that expects a handshake hangs up on plain text, whereas a stalled one does not react.
             lines.send("PING\r\n").await?;
             lines.line().await.ok();
-            let problem = "the server sends no INFO; if it sets handshake_first, use tls:// in --server";
+            let problem =
+                "the server sends no INFO; if it sets handshake_first, use tls:// in --server";
             return Err(Fault::Tls(problem.to_owned()));
         }
         lines = lines.upgrade_to_tls(&self.url, &self.files).await?;
@@ -112,10 +122,12 @@ impl Dialer {
     ) -> Result<(LineConnection, ServerInfo), Fault> {
         match (self.url.is_secure, info.tls_required) {
             (false, false) => Ok((lines, info)),
-            (false, true) => Err(Fault::Tls("the server requires TLS; use tls:// in --server".to_owned())),
-            (true, false) if !info.tls_available => {
-                Err(Fault::Tls("the server does not offer TLS; use nats:// in --server".to_owned()))
-            }
+            (false, true) => Err(Fault::Tls(
+                "the server requires TLS; use tls:// in --server".to_owned(),
+            )),
+            (true, false) if !info.tls_available => Err(Fault::Tls(
+                "the server does not offer TLS; use nats:// in --server".to_owned(),
+            )),
             (true, _) => Ok((lines.upgrade_to_tls(&self.url, &self.files).await?, info)),
         }
     }
@@ -123,7 +135,14 @@ impl Dialer {
 
 async fn read_info(lines: &mut LineConnection) -> Result<ServerInfo, Fault> {
     let line = lines.line().await?;
-    let unexpected = || format!("expected INFO, got {:?}", line.chars().take(80).collect::<String>());
-    let json = line.strip_prefix("INFO ").ok_or_else(|| Fault::NotUnderstood(unexpected()))?;
+    let unexpected = || {
+        format!(
+            "expected INFO, got {:?}",
+            line.chars().take(80).collect::<String>()
+        )
+    };
+    let json = line
+        .strip_prefix("INFO ")
+        .ok_or_else(|| Fault::NotUnderstood(unexpected()))?;
     serde_json::from_str(json).map_err(Fault::not_understood)
 }

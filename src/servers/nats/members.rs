@@ -10,17 +10,24 @@ use crate::servers::driver::ServerMember;
 /// Prefix for a member that the leader knows only by its peer id.
 pub(super) const PEER_ID_PREFIX: &str = "peer:";
 /// The alphabet of peer ids.
-const PEER_ID_ALPHABET: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+const PEER_ID_ALPHABET: &[u8; 62] =
+    b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// A follower is down after this long without contact. Heartbeats are sent every second.
 const MAX_CONTACT_AGE: Duration = Duration::from_secs(4);
 
 /// Returns the peer id of a member, which is a hash of its name (`getHash` in `server/events.go`).
 pub(super) fn member_id(name: &str) -> String {
     let letter = |byte: &u8| {
-        char::from(PEER_ID_ALPHABET.get(usize::from(*byte) % PEER_ID_ALPHABET.len()).copied().unwrap_or(b'0'))
+        char::from(
+            PEER_ID_ALPHABET
+                .get(usize::from(*byte) % PEER_ID_ALPHABET.len())
+                .copied()
+                .unwrap_or(b'0'),
+        )
     };
     let hash = || Sha256::digest(name).iter().take(8).map(letter).collect();
-    name.strip_prefix(PEER_ID_PREFIX).map_or_else(hash, str::to_owned)
+    name.strip_prefix(PEER_ID_PREFIX)
+        .map_or_else(hash, str::to_owned)
 }
 
 /// A server's `JSZ` reply.
@@ -79,14 +86,27 @@ impl Group {
     pub(super) fn members(self) -> Vec<ServerMember> {
         let followers = self.replicas.into_iter().map(|peer| {
             let (is_named, is_up) = (member_id(&peer.name) == peer.id, peer.is_active());
-            voter(if is_named { peer.name } else { format!("{PEER_ID_PREFIX}{}", peer.id) }, is_up)
+            voter(
+                if is_named {
+                    peer.name
+                } else {
+                    format!("{PEER_ID_PREFIX}{}", peer.id)
+                },
+                is_up,
+            )
         });
-        std::iter::once(voter(self.leader, true)).chain(followers).collect()
+        std::iter::once(voter(self.leader, true))
+            .chain(followers)
+            .collect()
     }
 }
 
 pub(super) fn members_not_down(members: &[ServerMember]) -> BTreeSet<&str> {
-    members.iter().filter(|member| member.is_up != Some(false)).map(|member| member.member.as_str()).collect()
+    members
+        .iter()
+        .filter(|member| member.is_up != Some(false))
+        .map(|member| member.member.as_str())
+        .collect()
 }
 
 /// Builds a voting member whose address is not known yet.
@@ -109,7 +129,10 @@ mod tests {
     #[test]
     fn computed_peer_ids_match_real_nats() {
         // Seen with nats-server 2.9.10.
-        assert_eq!([member_id("s1"), member_id("s2"), member_id("s3")], ["k2My6qdB", "noC8kOtg", "3ahZoO2Q"]);
+        assert_eq!(
+            [member_id("s1"), member_id("s2"), member_id("s3")],
+            ["k2My6qdB", "noC8kOtg", "3ahZoO2Q"]
+        );
     }
 
     #[test]
@@ -123,15 +146,30 @@ mod tests {
                 {"name":"s4","current":false,"active":0,"peer":"T81Pjkir"}]}"#,
         )
         .unwrap();
-        let members: Vec<_> =
-            meta.members().into_iter().map(|member| (member.member, member.is_up)).collect();
-        let expected = [("s5", true), ("s1", true), ("s2", false), ("peer:3ahZoO2Q", false), ("s4", false)];
-        assert_eq!(members, expected.map(|(name, is_up)| (name.to_owned(), Some(is_up))));
+        let members: Vec<_> = meta
+            .members()
+            .into_iter()
+            .map(|member| (member.member, member.is_up))
+            .collect();
+        let expected = [
+            ("s5", true),
+            ("s1", true),
+            ("s2", false),
+            ("peer:3ahZoO2Q", false),
+            ("s4", false),
+        ];
+        assert_eq!(
+            members,
+            expected.map(|(name, is_up)| (name.to_owned(), Some(is_up)))
+        );
     }
 
     #[test]
     fn missing_fields_are_errors() {
-        assert!(serde_json::from_str::<Peer>(r#"{"name":"s1","current":true,"peer":"k2My6qdB"}"#).is_err());
+        assert!(
+            serde_json::from_str::<Peer>(r#"{"name":"s1","current":true,"peer":"k2My6qdB"}"#)
+                .is_err()
+        );
         assert!(serde_json::from_str::<JetStream>("{}").is_err());
     }
 }

@@ -21,8 +21,11 @@ const NAMES: &str = "$JS.API.STREAM.NAMES";
 /// Prefix of the subject under which the system account may import an account's [`NAMES`].
 const IMPORTED_NAMES: &str = "chronik-agent.streams";
 /// The requests of all accounts pass through the system account.
-pub(super) const WATCHED: [&str; 3] =
-    ["$JS.API.STREAM.CREATE.*", "$JS.API.STREAM.RESTORE.*", "$JS.API.STREAM.DELETE.*"];
+pub(super) const WATCHED: [&str; 3] = [
+    "$JS.API.STREAM.CREATE.*",
+    "$JS.API.STREAM.RESTORE.*",
+    "$JS.API.STREAM.DELETE.*",
+];
 /// The number of inventories after which a requested stream that no server reports counts as not created.
 const CREATION_CHECKS: u8 = 5;
 /// The number of failed inventories in a row after which a request may have been missed. It covers an election.
@@ -47,8 +50,15 @@ pub(super) async fn list(
     let mut names = BTreeSet::new();
     loop {
         let offset = names.len();
-        let page: Page = server.request(&subject, &json!({"offset": offset}), REQUEST_TIMEOUT).await?;
-        names.extend(page.streams.iter().flatten().map(|stream| AssetName::of_stream(account, stream)));
+        let page: Page = server
+            .request(&subject, &json!({"offset": offset}), REQUEST_TIMEOUT)
+            .await?;
+        names.extend(
+            page.streams
+                .iter()
+                .flatten()
+                .map(|stream| AssetName::of_stream(account, stream)),
+        );
         if names.len() == page.total {
             return Ok(names);
         }
@@ -90,7 +100,9 @@ impl KnownStreams {
 
     /// Records a request on one of the [`WATCHED`] subjects.
     pub(super) fn record_request(&mut self, request: &Message) {
-        let Some(name) = requested_stream(request) else { return self.invalidate() };
+        let Some(name) = requested_stream(request) else {
+            return self.invalidate();
+        };
         if request.subject.starts_with("$JS.API.STREAM.DELETE.") {
             self.requested.remove(&name);
             self.names.as_mut().map(|names| names.remove(&name));
@@ -110,7 +122,12 @@ impl KnownStreams {
         if reporters.len() == members {
             self.names = Some(visible.clone());
         } else if let Some(names) = &mut self.names {
-            names.extend(visible.iter().chain(self.requested.keys().filter(|_| has_lost_server)).cloned());
+            names.extend(
+                visible
+                    .iter()
+                    .chain(self.requested.keys().filter(|_| has_lost_server))
+                    .cloned(),
+            );
         }
         self.requested.retain(|name, checks| {
             *checks += 1;
@@ -128,9 +145,16 @@ fn requested_stream(request: &Message) -> Option<AssetName> {
         svc: Option<String>,
     }
     let headers = String::from_utf8_lossy(&request.headers);
-    let client: Client =
-        serde_json::from_str(headers.lines().find_map(|it| it.strip_prefix("Nats-Request-Info:"))?).ok()?;
-    Some(AssetName::of_stream(&client.svc.unwrap_or(client.acc), request.subject.rsplit('.').next()?))
+    let client: Client = serde_json::from_str(
+        headers
+            .lines()
+            .find_map(|it| it.strip_prefix("Nats-Request-Info:"))?,
+    )
+    .ok()?;
+    Some(AssetName::of_stream(
+        &client.svc.unwrap_or(client.acc),
+        request.subject.rsplit('.').next()?,
+    ))
 }
 
 #[cfg(test)]

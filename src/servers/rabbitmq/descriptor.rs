@@ -21,8 +21,14 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
 /// RabbitMQ's static properties. The endpoints are the inter-node port and the client port.
 const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[
-        DefaultEndpoint { names: &["rabbitmq"], port: 25672 },
-        DefaultEndpoint { names: &["amqp"], port: 5672 },
+        DefaultEndpoint {
+            names: &["rabbitmq"],
+            port: 25672,
+        },
+        DefaultEndpoint {
+            names: &["amqp"],
+            port: 5672,
+        },
     ],
     default_url: Some("127.0.0.1:25672"),
     data: None,
@@ -33,13 +39,22 @@ const FACTS: ServerKindProperties = ServerKindProperties {
 };
 
 /// The schemes of the inter-node port. An address without a scheme means plain text.
-const SCHEMES: Schemes = Schemes { plain: "tcp", secure: "tls", port: 25672 };
+const SCHEMES: Schemes = Schemes {
+    plain: "tcp",
+    secure: "tls",
+    port: 25672,
+};
 
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     output: Some("rabbitmq.conf"),
     programs: &["rabbitmq-server"],
     cluster_settings: ClusterSettings {
-        names: &["peer-discovery-backend", "classic-config.nodes.", "cluster-nodes", "join-cluster"],
+        names: &[
+            "peer-discovery-backend",
+            "classic-config.nodes.",
+            "cluster-nodes",
+            "join-cluster",
+        ],
         default_files: &["/etc/rabbitmq", "/etc/rabbitmq/conf.d", "../etc/rabbitmq"],
     },
     configure: merge_user_config::configure,
@@ -49,7 +64,10 @@ const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
             "RABBITMQ_NODENAME",
             "{{ running.node_prefix | default('rabbit') }}@{{ host(endpoint(node, 'rabbitmq')) }}",
         ),
-        ("RABBITMQ_USE_LONGNAME", "{{ '.' in host(endpoint(node, 'rabbitmq')) }}"),
+        (
+            "RABBITMQ_USE_LONGNAME",
+            "{{ '.' in host(endpoint(node, 'rabbitmq')) }}",
+        ),
         (
             "RABBITMQ_DIST_PORT",
             "{{ port(endpoint(node, 'rabbitmq')) if running.dist_port is defined else '' }}",
@@ -61,5 +79,9 @@ const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
 };
 
 fn parse_address(text: &str) -> Result<Url, String> {
-    if text.contains("://") { Url::read(text, SCHEMES) } else { Url::of_port(text) }
+    if text.contains("://") {
+        Url::read(text, SCHEMES)
+    } else {
+        Url::of_port(text)
+    }
 }

@@ -37,7 +37,12 @@ pub(super) struct Node {
 impl Node {
     pub(super) async fn connect(url: &Url, files: &TlsFiles, cookie: &str) -> Result<Self, Fault> {
         let (stream, name, agent) = erlang_handshake::connect(url, files, cookie).await?;
-        Ok(Self { name, stream, agent, calls: 0 })
+        Ok(Self {
+            name,
+            stream,
+            agent,
+            calls: 0,
+        })
     }
 
     /// Evaluates `script` with the variable `Input` bound to `input`, and returns the value of its last expression.
@@ -58,21 +63,42 @@ impl Node {
             tuple([atom("Bindings"), inner]),
             tuple([atom("Source"), Binary::from(source.into_bytes()).into()]),
         ]);
-        let result = self.call("erl_eval", "expr", vec![interpreter(), outer]).await?;
+        let result = self
+            .call("erl_eval", "expr", vec![interpreter(), outer])
+            .await?;
         match fields(&result) {
-            [_, Term::Binary(json), _] => serde_json::from_slice(&json.bytes).map_err(Fault::not_understood),
+            [_, Term::Binary(json), _] => {
+                serde_json::from_slice(&json.bytes).map_err(Fault::not_understood)
+            }
             _ => Err(unexpected(&result)),
         }
     }
 
     /// Calls a function as `erpc:call/4` does: in a monitored process whose exit reason holds the result.
-    async fn call(&mut self, module: &str, function: &str, arguments: Vec<Term>) -> Result<Term, Fault> {
+    async fn call(
+        &mut self,
+        module: &str,
+        function: &str,
+        arguments: Vec<Term>,
+    ) -> Result<Term, Fault> {
         self.calls += 1;
         let agent = self.agent.clone();
-        let call =
-            Reference { node: agent.node.clone(), id: vec![self.calls, 0, 0], creation: agent.creation };
-        let run = Mfa { module: "erpc".into(), function: "execute_call".into(), arity: FixInteger::from(4) };
-        let arguments = List::from(vec![call.clone().into(), atom(module), atom(function), list(arguments)]);
+        let call = Reference {
+            node: agent.node.clone(),
+            id: vec![self.calls, 0, 0],
+            creation: agent.creation,
+        };
+        let run = Mfa {
+            module: "erpc".into(),
+            function: "execute_call".into(),
+            arity: FixInteger::from(4),
+        };
+        let arguments = List::from(vec![
+            call.clone().into(),
+            atom(module),
+            atom(function),
+            list(arguments),
+        ]);
         let options = List::from(vec![atom("monitor")]);
         let mut request = vec![PASS_THROUGH];
         Message::spawn_request(call.clone(), agent.clone(), agent, run, options, arguments)
@@ -94,24 +120,35 @@ impl Node {
 
     async fn send(&mut self, message: &[u8]) -> io::Result<()> {
         let length = u32::try_from(message.len()).map_err(io::Error::other)?;
-        self.stream.write_all(&[&length.to_be_bytes(), message].concat()).await?;
+        self.stream
+            .write_all(&[&length.to_be_bytes(), message].concat())
+            .await?;
         self.stream.flush().await
     }
 
     /// Reads the next distribution message; `None` for a keepalive.
     async fn receive(&mut self) -> Result<Option<Message>, Fault> {
-        let length = self.stream.read_u32().await.map_err(|error| broken(&error))? as usize;
+        let length = self
+            .stream
+            .read_u32()
+            .await
+            .map_err(|error| broken(&error))? as usize;
         if length > MAX_MESSAGE {
             return Err(Fault::TooLong(MAX_MESSAGE));
         }
         let mut message = vec![0; length];
-        self.stream.read_exact(&mut message).await.map_err(|error| broken(&error))?;
+        self.stream
+            .read_exact(&mut message)
+            .await
+            .map_err(|error| broken(&error))?;
         match message.split_first() {
             None => Ok(None),
-            Some((&PASS_THROUGH, mut body)) => {
-                Message::read_from(&mut body).map(Some).map_err(Fault::not_understood)
-            }
-            Some((tag, _)) => Err(Fault::not_understood(format!("distribution message type {tag}"))),
+            Some((&PASS_THROUGH, mut body)) => Message::read_from(&mut body)
+                .map(Some)
+                .map_err(Fault::not_understood),
+            Some((tag, _)) => Err(Fault::not_understood(format!(
+                "distribution message type {tag}"
+            ))),
         }
     }
 }
@@ -121,15 +158,33 @@ fn interpreter() -> Term {
     let number = |value: i32| Term::from(FixInteger::from(value));
     let leaf = |kind, value| tuple([atom(kind), number(0), value]);
     let call = |module, function, arguments: Vec<Term>| {
-        let name =
-            tuple([atom("remote"), number(0), leaf("atom", atom(module)), leaf("atom", atom(function))]);
+        let name = tuple([
+            atom("remote"),
+            number(0),
+            leaf("atom", atom(module)),
+            leaf("atom", atom(function)),
+        ]);
         tuple([atom("call"), number(0), name, list(arguments)])
     };
-    let value_of = |result| call("erlang", "element", vec![leaf("integer", number(2)), result]);
-    let text = call("erlang", "binary_to_list", vec![leaf("var", atom("Source"))]);
+    let value_of = |result| {
+        call(
+            "erlang",
+            "element",
+            vec![leaf("integer", number(2)), result],
+        )
+    };
+    let text = call(
+        "erlang",
+        "binary_to_list",
+        vec![leaf("var", atom("Source"))],
+    );
     let tokens = value_of(call("erl_scan", "string", vec![text]));
     let expressions = value_of(call("erl_parse", "parse_exprs", vec![tokens]));
-    value_of(call("erl_eval", "exprs", vec![expressions, leaf("var", atom("Bindings"))]))
+    value_of(call(
+        "erl_eval",
+        "exprs",
+        vec![expressions, leaf("var", atom("Bindings"))],
+    ))
 }
 
 fn atom(name: &str) -> Term {
@@ -145,11 +200,21 @@ fn tuple(elements: impl Into<Vec<Term>>) -> Term {
 }
 
 fn fields(term: &Term) -> &[Term] {
-    if let Term::Tuple(tuple) = term { &tuple.elements } else { &[] }
+    if let Term::Tuple(tuple) = term {
+        &tuple.elements
+    } else {
+        &[]
+    }
 }
 
 fn unexpected(term: &Term) -> Fault {
-    Fault::NotUnderstood(term.to_string().chars().filter(|char| !char.is_control()).take(MAX_ERROR).collect())
+    Fault::NotUnderstood(
+        term.to_string()
+            .chars()
+            .filter(|char| !char.is_control())
+            .take(MAX_ERROR)
+            .collect(),
+    )
 }
 
 fn broken(error: &io::Error) -> Fault {

@@ -59,21 +59,38 @@ pub(super) async fn connect(
     let (near, far) = tokio::io::duplex(MAX_MESSAGE.into());
     let mut handshake = ClientSideHandshake::new(Compat(near), local_node()?, cookie);
     let authenticate = async {
-        let status = handshake.execute_send_name(VERSION).await.map_err(Fault::not_understood)?;
+        let status = handshake
+            .execute_send_name(VERSION)
+            .await
+            .map_err(Fault::not_understood)?;
         let HandshakeStatus::Named { name, creation } = status else {
             return Err(Fault::not_understood(format!("{status:?}")));
         };
-        let (_, peer) = handshake.execute_rest(true).await.map_err(Fault::not_understood)?;
-        Ok((peer.name.to_string(), Pid::new(format!("{name}@localhost"), 0, 0, creation.get())))
+        let (_, peer) = handshake
+            .execute_rest(true)
+            .await
+            .map_err(Fault::not_understood)?;
+        Ok((
+            peer.name.to_string(),
+            Pid::new(format!("{name}@localhost"), 0, 0, creation.get()),
+        ))
     };
-    let mut relay = Relay { local: far, remote: &mut *stream, is_secure: url.is_secure };
+    let mut relay = Relay {
+        local: far,
+        remote: &mut *stream,
+        is_secure: url.is_secure,
+    };
     let ((name, pid), ()) = tokio::try_join!(authenticate, relay.run())?;
     Ok((stream, name, pid))
 }
 
 async fn dial(url: &Url) -> Result<TcpStream, Fault> {
-    let socket = TcpStream::connect(url.authority()).await.map_err(|error| unreachable(&error))?;
-    socket.set_nodelay(true).map_err(|error| unreachable(&error))?;
+    let socket = TcpStream::connect(url.authority())
+        .await
+        .map_err(|error| unreachable(&error))?;
+    socket
+        .set_nodelay(true)
+        .map_err(|error| unreachable(&error))?;
     Ok(socket)
 }
 
@@ -94,10 +111,12 @@ fn local_node() -> Result<LocalNode, Fault> {
 /// rest. The check sends only the first handshake message, which does not involve the Erlang cookie.
 async fn detect_plain_text(url: &Url) -> Option<Fault> {
     tokio::time::sleep(STALLED_AFTER).await;
-    let mut handshake = ClientSideHandshake::new(Compat(dial(url).await.ok()?), local_node().ok()?, "");
+    let mut handshake =
+        ClientSideHandshake::new(Compat(dial(url).await.ok()?), local_node().ok()?, "");
     handshake.execute_send_name(VERSION).await.ok()?;
     Some(Fault::Tls(
-        "the node does not use inter-node TLS; enable it, or remove tls:// from --server".to_owned(),
+        "the node does not use inter-node TLS; enable it, or remove tls:// from --server"
+            .to_owned(),
     ))
 }
 
@@ -123,7 +142,9 @@ impl Relay<'_> {
             }
         })?;
         // Our proof of the cookie, answered by the node's. It closes the connection without a reply if ours is wrong.
-        self.exchange(1).await.map_err(|_| Fault::Secret("the node rejected the Erlang cookie".to_owned()))
+        self.exchange(1)
+            .await
+            .map_err(|_| Fault::Secret("the node rejected the Erlang cookie".to_owned()))
     }
 
     async fn exchange(&mut self, replies: usize) -> io::Result<()> {
@@ -131,7 +152,9 @@ impl Relay<'_> {
         let mut message = vec![0; length.into()];
         self.local.read_exact(&mut message).await?;
         let padding: &[u8] = if self.is_secure { &[0, 0] } else { &[] };
-        self.remote.write_all(&[padding, &length.to_be_bytes(), &message].concat()).await?;
+        self.remote
+            .write_all(&[padding, &length.to_be_bytes(), &message].concat())
+            .await?;
         self.remote.flush().await?;
         for _ in 0..replies {
             let length = if self.is_secure {
@@ -140,11 +163,15 @@ impl Relay<'_> {
                 self.remote.read_u16().await?.into()
             };
             if length == TLS_ALERT {
-                let problem = "the node requires inter-node TLS; use --server rabbitmq=tls://HOST:PORT";
+                let problem =
+                    "the node requires inter-node TLS; use --server rabbitmq=tls://HOST:PORT";
                 return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
             }
-            let length = u16::try_from(length).ok().filter(|length| *length <= MAX_MESSAGE);
-            let length = length.ok_or_else(|| io::Error::other("this is not a distribution port"))?;
+            let length = u16::try_from(length)
+                .ok()
+                .filter(|length| *length <= MAX_MESSAGE);
+            let length =
+                length.ok_or_else(|| io::Error::other("this is not a distribution port"))?;
             message.resize(length.into(), 0);
             self.remote.read_exact(&mut message).await?;
             self.local.write_u16(length).await?;
@@ -164,7 +191,9 @@ impl<S: Stream> futures_util::AsyncRead for Compat<S> {
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         let mut buffer = ReadBuf::new(buffer);
-        Pin::new(&mut self.0).poll_read(context, &mut buffer).map_ok(|()| buffer.filled().len())
+        Pin::new(&mut self.0)
+            .poll_read(context, &mut buffer)
+            .map_ok(|()| buffer.filled().len())
     }
 }
 

@@ -54,7 +54,10 @@ impl Inventory {
         running: &BTreeSet<String>,
     ) -> Result<Self, Fault> {
         let input = json!({"running": running});
-        Ok(Self { members, ..node.evaluate(include_str!("inventory.erl"), &input).await? })
+        Ok(Self {
+            members,
+            ..node.evaluate(include_str!("inventory.erl"), &input).await?
+        })
     }
 
     /// Returns the number of replicas that the queue or stream `group` should have. The number is computed only from
@@ -79,7 +82,10 @@ impl Inventory {
     /// Returns the replica groups. Replicas on unavailable members do not count as pending, so that one stopped node
     /// does not make the others unhealthy.
     pub(super) fn placement(&self) -> Placement {
-        let replicated = self.groups.iter().filter(|group| group.kind != GroupKind::ClassicQueue);
+        let replicated = self
+            .groups
+            .iter()
+            .filter(|group| group.kind != GroupKind::ClassicQueue);
         let mut problems = replicated.filter_map(|group| self.problem(group));
         let pending = problems.next().map(|first| match problems.count() {
             0 => first,
@@ -95,8 +101,17 @@ impl Inventory {
                     Redundancy::Replicated(group.replicas.len() / 2 + 1)
                 }
             };
-            let holders = if group.has_unknown_replicas() { &self.members } else { &group.replicas };
-            ReplicaGroup::new(group.to_string(), redundancy, holders.clone(), group.in_sync.clone())
+            let holders = if group.has_unknown_replicas() {
+                &self.members
+            } else {
+                &group.replicas
+            };
+            ReplicaGroup::new(
+                group.to_string(),
+                redundancy,
+                holders.clone(),
+                group.in_sync.clone(),
+            )
         };
         Placement::new(self.groups.iter().map(group).collect(), pending)
     }
@@ -105,12 +120,20 @@ impl Inventory {
         if let Some(error) = &group.error {
             Some(format!("{group} has no responding leader ({error})"))
         } else if let Some(node) = group.replicas.difference(&self.members).next() {
-            Some(format!("{group} still has a replica on the removed node {node}"))
+            Some(format!(
+                "{group} still has a replica on the removed node {node}"
+            ))
         } else if self.needs_replica(group) {
-            Some(format!("{group} has {} of {} replicas", group.replicas.len(), self.target(group)))
+            Some(format!(
+                "{group} has {} of {} replicas",
+                group.replicas.len(),
+                self.target(group)
+            ))
         } else {
-            let node =
-                group.replicas.difference(&group.in_sync).find(|node| self.available.contains(*node))?;
+            let node = group
+                .replicas
+                .difference(&group.in_sync)
+                .find(|node| self.available.contains(*node))?;
             Some(format!("{group} has not caught up on {node}"))
         }
     }

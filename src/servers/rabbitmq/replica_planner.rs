@@ -39,7 +39,9 @@ pub(super) fn restore(inventory: &Inventory) -> Plan<'_> {
     let mut placement = Placement::new(inventory);
     let steps = inventory.groups.iter().filter_map(|group| {
         if let Some(removed) = group.replicas.difference(&inventory.members).next() {
-            group.tolerates_loss_of(removed).then(|| Step::new(Action::Delete, removed, Some(group)))
+            group
+                .tolerates_loss_of(removed)
+                .then(|| Step::new(Action::Delete, removed, Some(group)))
         } else if inventory.needs_replica(group) {
             placement.add(group)
         } else {
@@ -61,14 +63,20 @@ pub(super) fn remove<'a>(
     let is_stranded = |group: &Group| {
         group.kind == GroupKind::ClassicQueue || !is_running && !group.tolerates_loss_of(node)
     };
-    let held =
-        inventory.groups.iter().filter(|group| group.replicas.contains(node) || group.has_unknown_replicas());
-    let (stranded, affected): (Vec<&Group>, Vec<&Group>) = held.partition(|group| is_stranded(group));
+    let held = inventory
+        .groups
+        .iter()
+        .filter(|group| group.replicas.contains(node) || group.has_unknown_replicas());
+    let (stranded, affected): (Vec<&Group>, Vec<&Group>) =
+        held.partition(|group| is_stranded(group));
     if let Some(group) = stranded.first().filter(|_| !may_lose_data) {
         return Err(format!("{node} may hold the only current copy of {group}"));
     }
-    let at_risk: Vec<&Group> =
-        affected.iter().copied().filter(|group| !group.tolerates_loss_of(node)).collect();
+    let at_risk: Vec<&Group> = affected
+        .iter()
+        .copied()
+        .filter(|group| !group.tolerates_loss_of(node))
+        .collect();
     if let Some(group) = at_risk.first() {
         let plan = evacuate(inventory, &at_risk, node);
         if plan.iter().all(Vec::is_empty) {
@@ -80,20 +88,36 @@ pub(super) fn remove<'a>(
     }
     let on_node = |action| vec![Step::new(action, node, None)];
     // Streams and their coordinator change in separate phases, because a stream's change needs a stable coordinator.
-    let (coordinator, queues): (Vec<&Group>, _) =
-        affected.iter().partition(|group| group.kind == GroupKind::Coordinator);
-    let transfers =
-        |groups: Vec<&'a Group>| groups.into_iter().filter_map(|group| transfer(group, node)).collect();
+    let (coordinator, queues): (Vec<&Group>, _) = affected
+        .iter()
+        .partition(|group| group.kind == GroupKind::Coordinator);
+    let transfers = |groups: Vec<&'a Group>| {
+        groups
+            .into_iter()
+            .filter_map(|group| transfer(group, node))
+            .collect()
+    };
     let deletions = |groups: Vec<&'a Group>| {
-        groups.into_iter().map(|group| Step::new(Action::Delete, node, Some(group))).collect()
+        groups
+            .into_iter()
+            .map(|group| Step::new(Action::Delete, node, Some(group)))
+            .collect()
     };
     Ok(if is_running {
-        vec![transfers(queues), transfers(coordinator), on_node(Action::DrainAndStop)]
+        vec![
+            transfers(queues),
+            transfers(coordinator),
+            on_node(Action::DrainAndStop),
+        ]
     } else if affected.is_empty() {
         // The node is forgotten last, as in RabbitMQ 4.3, so an interrupted removal remains visible.
         vec![on_node(Action::ConfirmStopped), on_node(Action::Forget)]
     } else {
-        vec![on_node(Action::ConfirmStopped), deletions(queues), deletions(coordinator)]
+        vec![
+            on_node(Action::ConfirmStopped),
+            deletions(queues),
+            deletions(coordinator),
+        ]
     })
 }
 
@@ -102,7 +126,10 @@ pub(super) fn remove<'a>(
 fn evacuate<'a>(inventory: &'a Inventory, groups: &[&'a Group], node: &'a str) -> Plan<'a> {
     let mut placement = Placement::new(inventory);
     let (mut first, mut second) = (Vec::new(), Vec::new());
-    for group in groups.iter().filter(|group| group.in_sync == group.replicas) {
+    for group in groups
+        .iter()
+        .filter(|group| group.in_sync == group.replicas)
+    {
         if group.replicas.len() > inventory.target(group) {
             first.extend(transfer(group, node));
             second.push(Step::new(Action::Delete, node, Some(group)));
@@ -114,7 +141,10 @@ fn evacuate<'a>(inventory: &'a Inventory, groups: &[&'a Group], node: &'a str) -
 }
 
 fn transfer<'a>(group: &'a Group, from: &'a str) -> Option<Step<'a>> {
-    let successor = group.survivors(from).next().filter(|_| group.leader.as_deref() == Some(from))?;
+    let successor = group
+        .survivors(from)
+        .next()
+        .filter(|_| group.leader.as_deref() == Some(from))?;
     Some(Step::new(Action::Transfer, successor, Some(group)))
 }
 
@@ -123,8 +153,20 @@ struct Placement<'a>(BTreeMap<&'a str, usize>);
 
 impl<'a> Placement<'a> {
     fn new(inventory: &'a Inventory) -> Self {
-        let load = |node| inventory.groups.iter().filter(|group| group.replicas.contains(node)).count();
-        Self(inventory.available.iter().map(|node| (node.as_str(), load(node))).collect())
+        let load = |node| {
+            inventory
+                .groups
+                .iter()
+                .filter(|group| group.replicas.contains(node))
+                .count()
+        };
+        Self(
+            inventory
+                .available
+                .iter()
+                .map(|node| (node.as_str(), load(node)))
+                .collect(),
+        )
     }
 
     /// Plans a new replica of the queue or stream `group`, on the available node that has the fewest replicas. Returns
@@ -133,7 +175,10 @@ impl<'a> Placement<'a> {
         if group.in_sync.len() * 2 <= group.replicas.len() {
             return None;
         }
-        let candidates = self.0.iter_mut().filter(|(node, _)| !group.replicas.contains(**node));
+        let candidates = self
+            .0
+            .iter_mut()
+            .filter(|(node, _)| !group.replicas.contains(**node));
         let (node, load) = candidates.min_by_key(|(_, load)| **load)?;
         *load += 1;
         Some(Step::new(Action::Add, node, Some(group)))
@@ -151,7 +196,12 @@ impl<'a> Step<'a> {
             Action::ConfirmStopped => format!("confirm that {node} has stopped"),
             Action::Forget => format!("forget {node}"),
         };
-        Self { action, node, group, description }
+        Self {
+            action,
+            node,
+            group,
+            description,
+        }
     }
 }
 
@@ -179,7 +229,11 @@ mod tests {
         ] {
             let inventory = inventory(members, vec![group(kind, size, replicas, replicas)]);
             assert_eq!(summary(&restore(&inventory)), expected, "{inventory:?}");
-            assert_eq!(inventory.placement().pending.is_none(), expected.is_empty(), "{inventory:?}");
+            assert_eq!(
+                inventory.placement().pending.is_none(),
+                expected.is_empty(),
+                "{inventory:?}"
+            );
         }
     }
 
@@ -196,17 +250,37 @@ mod tests {
     fn removal_proceeds_in_stages() {
         for (group, is_running, expected) in [
             (group(Stream, Some(1), "a", "a"), true, Some("Add b")),
-            (group(Stream, Some(1), "ab", "ab"), true, Some("Transfer b, Delete a")),
+            (
+                group(Stream, Some(1), "ab", "ab"),
+                true,
+                Some("Transfer b, Delete a"),
+            ),
             (group(QuorumQueue, Some(2), "ab", "ab"), true, Some("Add c")),
-            (group(Stream, None, "abc", "abc"), true, Some("Transfer b, DrainAndStop a")),
-            (group(Stream, None, "abc", "bc"), false, Some("ConfirmStopped a, Delete a")),
-            (group(Stream, None, "bc", "bc"), false, Some("ConfirmStopped a, Forget a")),
+            (
+                group(Stream, None, "abc", "abc"),
+                true,
+                Some("Transfer b, DrainAndStop a"),
+            ),
+            (
+                group(Stream, None, "abc", "bc"),
+                false,
+                Some("ConfirmStopped a, Delete a"),
+            ),
+            (
+                group(Stream, None, "bc", "bc"),
+                false,
+                Some("ConfirmStopped a, Forget a"),
+            ),
             (group(ClassicQueue, None, "a", ""), true, None),
             (group(Coordinator, None, "bc", ""), false, None),
         ] {
             let inventory = inventory("abc", vec![group]);
             let plan = remove(&inventory, "a", is_running, false).ok();
-            assert_eq!(plan.as_ref().map(summary).as_deref(), expected, "{inventory:?}");
+            assert_eq!(
+                plan.as_ref().map(summary).as_deref(),
+                expected,
+                "{inventory:?}"
+            );
         }
     }
 
@@ -219,7 +293,9 @@ mod tests {
     /// Checks every assignment of absent, lagging and in-sync replicas to five nodes. The mutant treats every replica
     /// as in sync.
     fn unsafe_step(is_mutant: bool) -> Option<String> {
-        for (state, size) in (0..3_u32.pow(5)).flat_map(|state| (1..=5).map(move |size| (state, size))) {
+        for (state, size) in
+            (0..3_u32.pow(5)).flat_map(|state| (1..=5).map(move |size| (state, size)))
+        {
             let at_least = |level| -> String {
                 (0..)
                     .zip("abcde".chars())
@@ -230,21 +306,32 @@ mod tests {
             let (replicas, in_sync) = (at_least(1), at_least(2));
             let survivors = in_sync.replace('a', "").len();
             let reported = if is_mutant { &replicas } else { &in_sync };
-            let [before, after] = ["abcde", "bcde"]
-                .map(|members| inventory(members, vec![group(Stream, Some(size), &replicas, reported)]));
-            let plans =
-                [remove(&before, "a", true, false), remove(&before, "a", false, false), Ok(restore(&after))];
+            let [before, after] = ["abcde", "bcde"].map(|members| {
+                inventory(
+                    members,
+                    vec![group(Stream, Some(size), &replicas, reported)],
+                )
+            });
+            let plans = [
+                remove(&before, "a", true, false),
+                remove(&before, "a", false, false),
+                Ok(restore(&after)),
+            ];
             for step in plans.iter().flatten().flatten().flatten() {
                 let is_safe = match step.action {
                     Action::Delete => survivors * 2 > replicas.len() - 1,
-                    Action::DrainAndStop => !replicas.contains('a') || survivors * 2 > replicas.len(),
+                    Action::DrainAndStop => {
+                        !replicas.contains('a') || survivors * 2 > replicas.len()
+                    }
                     Action::Forget => !replicas.contains('a'),
                     Action::Transfer => in_sync.contains(step.node),
                     Action::Add => !replicas.contains(step.node),
                     Action::ConfirmStopped => true,
                 };
                 if !is_safe {
-                    return Some(format!("{step:?} with replicas {replicas}, in sync {in_sync}"));
+                    return Some(format!(
+                        "{step:?} with replicas {replicas}, in sync {in_sync}"
+                    ));
                 }
             }
         }
@@ -258,16 +345,33 @@ mod tests {
     fn group(kind: GroupKind, size: Option<usize>, replicas: &str, in_sync: &str) -> Group {
         let (replicas, in_sync) = (nodes(replicas), nodes(in_sync));
         let leader = in_sync.first().cloned();
-        Group { kind, vhost: "/".into(), name: "q".into(), size, leader, replicas, in_sync, error: None }
+        Group {
+            kind,
+            vhost: "/".into(),
+            name: "q".into(),
+            size,
+            leader,
+            replicas,
+            in_sync,
+            error: None,
+        }
     }
 
     fn inventory(members: &str, groups: Vec<Group>) -> Inventory {
-        Inventory { members: nodes(members), available: nodes(members), default_quorum_size: 3, groups }
+        Inventory {
+            members: nodes(members),
+            available: nodes(members),
+            default_quorum_size: 3,
+            groups,
+        }
     }
 
     fn summary(plan: &Plan<'_>) -> String {
-        let steps: Vec<_> =
-            plan.iter().flatten().map(|step| format!("{:?} {}", step.action, step.node)).collect();
+        let steps: Vec<_> = plan
+            .iter()
+            .flatten()
+            .map(|step| format!("{:?} {}", step.action, step.node))
+            .collect();
         steps.join(", ")
     }
 }

@@ -19,7 +19,10 @@ pub(super) async fn read(mut node: Node, port: u16) -> Result<RunningSettings, F
     let (prefix, host) = node.name.split_once('@').unwrap_or_default();
     Ok(RunningSettings::default()
         .shared("node_prefix", prefix)
-        .shared("node_names", if host.contains('.') { "long" } else { "short" })
+        .shared(
+            "node_names",
+            if host.contains('.') { "long" } else { "short" },
+        )
         .shared("dist_port", port)
         .shared("scheme", if plain.is_empty() { "amqps" } else { "amqp" }))
 }
@@ -29,7 +32,12 @@ pub(super) async fn check(node: Result<Node, Fault>, own: &Endpoints) -> Result<
     let ports = async { client_ports(&mut node?).await };
     let (plain, secure) = ports.await.map_err(|fault| format!("RabbitMQ {fault}"))?;
     let check = |port| check_port(&Kind::RabbitMq.facts().endpoints[1], own, port);
-    secure.into_iter().chain(plain).map(check).reduce(Result::or).unwrap_or(Ok(()))
+    secure
+        .into_iter()
+        .chain(plain)
+        .map(check)
+        .reduce(Result::or)
+        .unwrap_or(Ok(()))
 }
 
 async fn client_ports(node: &mut Node) -> Result<(Vec<u16>, Vec<u16>), Fault> {

@@ -3,11 +3,18 @@
 use futures_util::future::try_join_all;
 
 use super::{client::RedisClient, replies::SentinelView};
-use crate::servers::{client::tls::TlsFiles, driver::ServerRequestError, running_settings::RunningSettings};
+use crate::servers::{
+    client::tls::TlsFiles, driver::ServerRequestError, running_settings::RunningSettings,
+};
 
 /// The server settings that decide which data a member can hold and keeps.
-pub(super) const SERVER_SETTINGS: [&str; 5] =
-    ["appendonly", "databases", "maxmemory", "maxmemory-policy", "min-replicas-to-write"];
+pub(super) const SERVER_SETTINGS: [&str; 5] = [
+    "appendonly",
+    "databases",
+    "maxmemory",
+    "maxmemory-policy",
+    "min-replicas-to-write",
+];
 
 pub(super) async fn settings(
     server: &RedisClient,
@@ -16,8 +23,13 @@ pub(super) async fn settings(
 ) -> Result<RunningSettings, ServerRequestError> {
     let values = try_join_all(SERVER_SETTINGS.map(|name| server.setting(name))).await?;
     // Sentinels without a password could not ask one that has a password for its vote.
-    let anonymous =
-        RedisClient { tls: TlsFiles { secret: None, ..sentinel.tls.clone() }, ..sentinel.clone() };
+    let anonymous = RedisClient {
+        tls: TlsFiles {
+            secret: None,
+            ..sentinel.tls.clone()
+        },
+        ..sentinel.clone()
+    };
     let has_password = match anonymous.run_command(&["SENTINEL", "MASTERS"]).await {
         Ok(_) => "no",
         Err(error) if error.fault.is_inconclusive() => "yes",
@@ -26,6 +38,9 @@ pub(super) async fn settings(
     let named = RunningSettings::default()
         .shared("master-name", view.master.name)
         .shared("sentinel-auth", has_password);
-    let all = SERVER_SETTINGS.into_iter().zip(values).chain(view.settings.tuning);
+    let all = SERVER_SETTINGS
+        .into_iter()
+        .zip(values)
+        .chain(view.settings.tuning);
     Ok(all.fold(named, |settings, (key, value)| settings.shared(key, value)))
 }

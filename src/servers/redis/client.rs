@@ -39,11 +39,18 @@ pub(super) struct Login {
 impl Login {
     /// Reads either a password, or a user name and a password on two lines.
     pub(super) fn read(path: &Path) -> Result<Self, Fault> {
-        match admin_credential::read_lines(path)?.lines().collect::<Vec<_>>()[..] {
-            [password] => Ok(Self { user: None, password: password.to_owned() }),
-            [user, password] => {
-                Ok(Self { user: Some(user.trim().to_owned()), password: password.to_owned() })
-            }
+        match admin_credential::read_lines(path)?
+            .lines()
+            .collect::<Vec<_>>()[..]
+        {
+            [password] => Ok(Self {
+                user: None,
+                password: password.to_owned(),
+            }),
+            [user, password] => Ok(Self {
+                user: Some(user.trim().to_owned()),
+                password: password.to_owned(),
+            }),
             _ => Err(Fault::Secret(format!(
                 "{} has more than two lines; write a password, or a user name and then a password",
                 path.display()
@@ -54,24 +61,45 @@ impl Login {
     /// Returns the options with which Sentinel logs in to the servers. The password is encoded as in the templates.
     pub(super) fn for_sentinel(&self) -> Vec<(&'static str, String)> {
         let encode = |it: char| {
-            if " \"'\t\n\r".contains(it) { format!("%{:02X}", u32::from(it)) } else { it.to_string() }
+            if " \"'\t\n\r".contains(it) {
+                format!("%{:02X}", u32::from(it))
+            } else {
+                it.to_string()
+            }
         };
         let user = self.user.clone().map(|user| ("auth-user", user));
-        user.into_iter().chain([("auth-pass", self.password.chars().map(encode).collect())]).collect()
+        user.into_iter()
+            .chain([("auth-pass", self.password.chars().map(encode).collect())])
+            .collect()
     }
 }
 
 impl RedisClient {
     /// Returns a client for another address, with the same scheme and credentials.
     pub(super) fn for_address(&self, address: &str) -> Result<Self, ServerRequestError> {
-        let invalid = || self.fault(Fault::not_understood(format!("invalid HOST:PORT {address:?}")));
+        let invalid = || {
+            self.fault(Fault::not_understood(format!(
+                "invalid HOST:PORT {address:?}"
+            )))
+        };
         let Address { host, port } = address.parse().map_err(|_| invalid())?;
         let port = port.ok_or_else(invalid)?.get();
-        Ok(Self { url: Url { host, port, ..self.url.clone() }, tls: self.tls.clone() })
+        Ok(Self {
+            url: Url {
+                host,
+                port,
+                ..self.url.clone()
+            },
+            tls: self.tls.clone(),
+        })
     }
 
     pub(super) fn fault(&self, fault: Fault) -> ServerRequestError {
-        ServerRequestError { place: self.url.to_string(), path: String::new(), fault }
+        ServerRequestError {
+            place: self.url.to_string(),
+            path: String::new(),
+            fault,
+        }
     }
 
     /// Reads `--server-secret-file`, if it is set.
@@ -86,30 +114,41 @@ impl RedisClient {
 
     /// Returns the value of a server's setting.
     pub(super) async fn setting(&self, name: &str) -> Result<String, ServerRequestError> {
-        Ok(self.run_command(&["CONFIG", "GET", name]).await?.pop().unwrap_or_default())
+        Ok(self
+            .run_command(&["CONFIG", "GET", name])
+            .await?
+            .pop()
+            .unwrap_or_default())
     }
 
     /// Makes a server a replica of `master`, also after a restart.
     pub(super) async fn follow(&self, master: &str) -> Result<(), ServerRequestError> {
         let (host, port) = split(master);
-        self.run_pipeline(&[], &[&["REPLICAOF", host, port], &["CONFIG", "REWRITE"]]).await
+        self.run_pipeline(&[], &[&["REPLICAOF", host, port], &["CONFIG", "REWRITE"]])
+            .await
     }
 
     pub(super) async fn sentinel_state(&self) -> Result<SentinelState, ServerRequestError> {
         self.with_connection(|mut lines| async move {
             let reply = call(&mut lines, &["SENTINEL", "MASTERS"]).await?;
             let Ok([master]) = <[_; 1]>::try_from(replies::instances(&reply)?) else {
-                return Ok(if reply.is_empty() { SentinelState::Idle } else { SentinelState::Shared });
+                return Ok(if reply.is_empty() {
+                    SentinelState::Idle
+                } else {
+                    SentinelState::Shared
+                });
             };
             let settings = MonitorSettings::parse(&reply)?;
             let announced_host = call(&mut lines, &["SENTINEL", "CONFIG", "GET", "announce-ip"])
                 .await?
                 .pop()
                 .unwrap_or_default();
-            let replicas =
-                replies::instances(&call(&mut lines, &["SENTINEL", "REPLICAS", &master.name]).await?)?;
-            let peers =
-                replies::instances(&call(&mut lines, &["SENTINEL", "SENTINELS", &master.name]).await?)?;
+            let replicas = replies::instances(
+                &call(&mut lines, &["SENTINEL", "REPLICAS", &master.name]).await?,
+            )?;
+            let peers = replies::instances(
+                &call(&mut lines, &["SENTINEL", "SENTINELS", &master.name]).await?,
+            )?;
             Ok(SentinelState::Monitoring(Box::new(SentinelView {
                 master,
                 replicas,
@@ -122,18 +161,24 @@ impl RedisClient {
     }
 
     /// Runs a command, which must be safe to repeat, and returns the reply with nested arrays flattened.
-    pub(super) async fn run_command(&self, command: &[&str]) -> Result<Vec<String>, ServerRequestError> {
-        self.with_connection(|mut lines| async move { call(&mut lines, command).await }).await
+    pub(super) async fn run_command(
+        &self,
+        command: &[&str],
+    ) -> Result<Vec<String>, ServerRequestError> {
+        self.with_connection(|mut lines| async move { call(&mut lines, command).await })
+            .await
     }
 
     /// Runs subcommands of `SENTINEL`. They take effect even if the Sentinel has lost its disk and cannot save them.
-    pub(super) async fn configure_sentinel(&self, commands: &[&[&str]]) -> Result<(), ServerRequestError> {
+    pub(super) async fn configure_sentinel(
+        &self,
+        commands: &[&[&str]],
+    ) -> Result<(), ServerRequestError> {
         match self.run_pipeline(&["SENTINEL"], commands).await {
-            Err(ServerRequestError { fault: Fault::Refused(text), .. })
-                if text.contains("Failed to save config") =>
-            {
-                Ok(())
-            }
+            Err(ServerRequestError {
+                fault: Fault::Refused(text),
+                ..
+            }) if text.contains("Failed to save config") => Ok(()),
             result => result,
         }
     }
@@ -144,7 +189,11 @@ impl RedisClient {
         prefix: &[&str],
         commands: &[&[&str]],
     ) -> Result<(), ServerRequestError> {
-        let request = &String::from_iter(commands.iter().map(|command| encode(&[prefix, command].concat())));
+        let request = &String::from_iter(
+            commands
+                .iter()
+                .map(|command| encode(&[prefix, command].concat())),
+        );
         self.with_connection(|mut lines| async move {
             lines.send(request).await?;
             let mut result = Ok(());
@@ -192,7 +241,9 @@ impl RedisClient {
         let mut fault = tls::diagnose(&self.url, &self.tls, fault).await;
         if let Fault::Broken(cause) = &fault {
             // Something accepted two connections, so this is no evidence of a failure.
-            fault = Fault::not_understood(format!("the port closes connections without a reply: {cause}"));
+            fault = Fault::not_understood(format!(
+                "the port closes connections without a reply: {cause}"
+            ));
         }
         Err(self.fault(fault))
     }
@@ -203,8 +254,11 @@ impl RedisClient {
             lines = lines.upgrade_to_tls(&self.url, &self.tls).await?;
         }
         if let Some(Login { user, password }) = self.login()? {
-            let command: Vec<&str> =
-                ["AUTH"].into_iter().chain(user.as_deref()).chain([&*password]).collect();
+            let command: Vec<&str> = ["AUTH"]
+                .into_iter()
+                .chain(user.as_deref())
+                .chain([&*password])
+                .collect();
             match call(&mut lines, &command).await {
                 // The server does not require a password.
                 Err(Fault::Refused(text)) if text.contains("without any password") => {}
@@ -222,8 +276,10 @@ async fn call(lines: &mut LineConnection, command: &[&str]) -> Result<Vec<String
 
 /// Encodes a command as an array of bulk strings, so that arguments need no quoting.
 fn encode(command: &[&str]) -> String {
-    let arguments: Vec<String> =
-        command.iter().map(|text| format!("${}\r\n{text}\r\n", text.len())).collect();
+    let arguments: Vec<String> = command
+        .iter()
+        .map(|text| format!("${}\r\n{text}\r\n", text.len()))
+        .collect();
     format!("*{}\r\n{}", command.len(), arguments.concat())
 }
 
@@ -232,7 +288,8 @@ async fn read_reply(lines: &mut LineConnection) -> Result<Vec<String>, Fault> {
     while left > 0 {
         left -= 1;
         let line = lines.line().await?;
-        let invalid = || Fault::not_understood(format!("{:?}", line.chars().take(80).collect::<String>()));
+        let invalid =
+            || Fault::not_understood(format!("{:?}", line.chars().take(80).collect::<String>()));
         let (kind, text) = line.split_at_checked(1).ok_or_else(invalid)?;
         match (kind, text) {
             ("*", "-1") => {}
@@ -247,7 +304,9 @@ async fn read_reply(lines: &mut LineConnection) -> Result<Vec<String>, Fault> {
             _ => return Err(invalid()),
         }
         if left > MAX_VALUES {
-            return Err(Fault::not_understood(format!("the reply has more than {MAX_VALUES} values")));
+            return Err(Fault::not_understood(format!(
+                "the reply has more than {MAX_VALUES} values"
+            )));
         }
     }
     Ok(values)
@@ -256,7 +315,9 @@ async fn read_reply(lines: &mut LineConnection) -> Result<Vec<String>, Fault> {
 fn error_reply(text: &str) -> Fault {
     match text.split(' ').next() {
         Some("NOAUTH" | "WRONGPASS") => Fault::Secret(text.to_owned()),
-        Some("NOPERM") => Fault::Secret(format!("{text}; grant the command to the agent's ACL user")),
+        Some("NOPERM") => {
+            Fault::Secret(format!("{text}; grant the command to the agent's ACL user"))
+        }
         Some("LOADING") => Fault::Leaderless,
         _ if text.starts_with("ERR unknown command") => {
             // The rest repeats the arguments, which may include the password.

@@ -35,7 +35,11 @@ const FACTS: ServerKindProperties = ServerKindProperties {
     recovery: Some(Recovery::Running),
 };
 
-const SCHEMES: Schemes = Schemes { plain: "redis", secure: "rediss", port: 6379 };
+const SCHEMES: Schemes = Schemes {
+    plain: "redis",
+    secure: "rediss",
+    port: 6379,
+};
 
 const SERVER_FILE: &str = "redis.conf";
 const SENTINEL_FILE: &str = "sentinel/sentinel.conf";

@@ -17,7 +17,11 @@ pub(super) async fn update(server: &RedisClient, info: &Info) -> Result<(), Serv
     let has_data = info.has_keys || info.has_synchronised;
     if has_data && is_held(info) {
         release(server).await
-    } else if !has_data && !info.is_loading && !info.is_hidden && info.priority == Some(DEFAULT_PRIORITY) {
+    } else if !has_data
+        && !info.is_loading
+        && !info.is_hidden
+        && info.priority == Some(DEFAULT_PRIORITY)
+    {
         set(server, 0, "no").await
     } else {
         Ok(())
@@ -30,12 +34,19 @@ pub(super) async fn release(server: &RedisClient) -> Result<(), ServerRequestErr
     server.run_command(&["CONFIG", "REWRITE"]).await.map(drop)
 }
 
-async fn set(server: &RedisClient, priority: u32, announced: &str) -> Result<(), ServerRequestError> {
+async fn set(
+    server: &RedisClient,
+    priority: u32,
+    announced: &str,
+) -> Result<(), ServerRequestError> {
     let priority = priority.to_string();
     server
         .run_pipeline(
             &["CONFIG", "SET"],
-            &[&["replica-priority", &priority], &["replica-announced", announced]],
+            &[
+                &["replica-priority", &priority],
+                &["replica-announced", announced],
+            ],
         )
         .await
 }

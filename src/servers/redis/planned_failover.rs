@@ -47,10 +47,13 @@ impl PlannedRedisFailover {
         }
         loop {
             // Unlike `SENTINEL MASTERS`, this names the new master as soon as it is promoted.
-            let reply =
-                sentinel.run_command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &monitor.master.name]).await?;
+            let reply = sentinel
+                .run_command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &monitor.master.name])
+                .await?;
             let [host, port] = &reply[..] else {
-                return Err(sentinel.fault(Fault::not_understood("the master's address is missing")));
+                return Err(
+                    sentinel.fault(Fault::not_understood("the master's address is missing"))
+                );
             };
             if (host.as_str(), port.as_str()) != split(&monitor.master.address) {
                 return self.finish(server, (host, port)).await;
@@ -89,9 +92,13 @@ async fn start(
     sentinel: &RedisClient,
     monitor: &SentinelView,
 ) -> Result<(), ServerRequestError> {
-    server.run_command(&["CLIENT", "PAUSE", PAUSE_MILLISECONDS, "WRITE"]).await?;
+    server
+        .run_command(&["CLIENT", "PAUSE", PAUSE_MILLISECONDS, "WRITE"])
+        .await?;
     if let Some(problem) = lagging_replica(server, monitor, &server.info().await?).await? {
-        return Err(server.fault(Fault::Refused(format!("cannot transfer the master role: {problem}"))));
+        return Err(server.fault(Fault::Refused(format!(
+            "cannot transfer the master role: {problem}"
+        ))));
     }
     match request_failover(sentinel, &monitor.master.name).await {
         Err(error) if matches!(error.fault, Fault::Refused(_) | Fault::Secret(_)) => Err(error),
@@ -101,9 +108,15 @@ async fn start(
 }
 
 /// Starts a failover without the agreement of the other Sentinels, unless one is in progress.
-pub(super) async fn request_failover(sentinel: &RedisClient, name: &str) -> Result<(), ServerRequestError> {
+pub(super) async fn request_failover(
+    sentinel: &RedisClient,
+    name: &str,
+) -> Result<(), ServerRequestError> {
     match sentinel.run_command(&["SENTINEL", "FAILOVER", name]).await {
-        Err(ServerRequestError { fault: Fault::Refused(text), .. }) if text.starts_with("INPROG") => Ok(()),
+        Err(ServerRequestError {
+            fault: Fault::Refused(text),
+            ..
+        }) if text.starts_with("INPROG") => Ok(()),
         result => result.map(drop),
     }
 }

@@ -28,7 +28,9 @@ pub(super) async fn remove(
         let sentinel = master.for_address(address)?;
         if unless_down(sentinel.sentinel_state().await)?.is_some_and(|it| it.view().is_some()) {
             // Keeps it from voting if it is restarted.
-            sentinel.configure_sentinel(&[&["REMOVE", &monitor.master.name]]).await?;
+            sentinel
+                .configure_sentinel(&[&["REMOVE", &monitor.master.name]])
+                .await?;
             if is_running {
                 shut_down(&sentinel).await?;
             }
@@ -43,16 +45,23 @@ async fn disconnect(master: &RedisClient, member: &str) -> Result<(), ServerRequ
     if !master.info().await?.has_replica(member) {
         return Ok(());
     }
-    let clients = master.run_command(&["CLIENT", "LIST", "TYPE", "replica"]).await?.concat();
+    let clients = master
+        .run_command(&["CLIENT", "LIST", "TYPE", "replica"])
+        .await?
+        .concat();
     for field in clients.split_whitespace() {
-        if let Some(address) =
-            field.strip_prefix("addr=").filter(|address| split(address).0 == split(member).0)
+        if let Some(address) = field
+            .strip_prefix("addr=")
+            .filter(|address| split(address).0 == split(member).0)
         {
-            master.run_command(&["CLIENT", "KILL", "ADDR", address]).await?;
+            master
+                .run_command(&["CLIENT", "KILL", "ADDR", address])
+                .await?;
         }
     }
     if master.info().await?.has_replica(member) {
-        let problem = format!("{member} is still connected to the master; stop it, or wait for repl-timeout");
+        let problem =
+            format!("{member} is still connected to the master; stop it, or wait for repl-timeout");
         return Err(master.fault(Fault::Refused(problem)));
     }
     Ok(())
@@ -62,7 +71,11 @@ async fn disconnect(master: &RedisClient, member: &str) -> Result<(), ServerRequ
 /// replying, so the client's retry cannot connect.
 async fn shut_down(port: &RedisClient) -> Result<(), ServerRequestError> {
     match port.run_command(&["SHUTDOWN"]).await {
-        Ok(_) | Err(ServerRequestError { fault: Fault::Unreachable(_), .. }) => Ok(()),
+        Ok(_)
+        | Err(ServerRequestError {
+            fault: Fault::Unreachable(_),
+            ..
+        }) => Ok(()),
         Err(error) => Err(error),
     }
 }

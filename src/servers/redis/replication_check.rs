@@ -31,7 +31,12 @@ pub(super) async fn lagging_replica(
             Ok(it) if it.is_linked_to(master) => "is behind the master",
             Ok(_) => "has not finished synchronising with the master",
             // Sentinel does not promote a replica that it considers down.
-            Err(_) if monitor.replicas.iter().any(|it| it.address == *address && it.is_down) => {
+            Err(_)
+                if monitor
+                    .replicas
+                    .iter()
+                    .any(|it| it.address == *address && it.is_down) =>
+            {
                 return Ok(None);
             }
             Err(error) if error.fault.is_inconclusive() => return Err(error),

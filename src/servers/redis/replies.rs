@@ -10,7 +10,11 @@ const MAX_LAG_SECONDS: u64 = 2;
 /// Time without a hello message after which a Sentinel counts as silent. It sends one every two seconds.
 const MAX_HELLO_AGE_MS: i64 = 5_000;
 /// The settings that all Sentinels of a master should share.
-const TUNING: [&str; 3] = ["down-after-milliseconds", "failover-timeout", "parallel-syncs"];
+const TUNING: [&str; 3] = [
+    "down-after-milliseconds",
+    "failover-timeout",
+    "parallel-syncs",
+];
 
 /// The reply to `INFO`.
 #[derive(Debug, Clone)]
@@ -101,27 +105,40 @@ pub(super) struct Instance {
 
 impl Info {
     pub(super) fn parse(text: &str) -> Result<Self, Fault> {
-        let fields = Fields(text.lines().filter_map(|line| line.split_once(':')).collect());
+        let fields = Fields(
+            text.lines()
+                .filter_map(|line| line.split_once(':'))
+                .collect(),
+        );
         let role = match fields.get::<String>("role")?.as_str() {
             "master" => {
                 // The field is present only with `min-replicas-to-write`.
                 let lacks_replicas = fields.0.get("min_slaves_good_slaves") == Some(&"0");
-                Role::Master { accepts_writes: !lacks_replicas && fields.get::<u8>("loading")? == 0 }
+                Role::Master {
+                    accepts_writes: !lacks_replicas && fields.get::<u8>("loading")? == 0,
+                }
             }
             "slave" => Role::Replica {
                 master: fields.address("master_host", "master_port")?,
                 is_linked: match fields.get::<String>("master_link_status")?.as_str() {
                     "up" => true,
                     "down" => false,
-                    other => return Err(Fault::not_understood(format!("unknown link status {other:?}"))),
+                    other => {
+                        return Err(Fault::not_understood(format!(
+                            "unknown link status {other:?}"
+                        )));
+                    }
                 },
             },
             other => return Err(Fault::not_understood(format!("unknown role {other:?}"))),
         };
-        let lines = (0..).map_while(|index: u32| fields.0.get(format!("slave{index}").as_str()).copied());
+        let lines =
+            (0..).map_while(|index: u32| fields.0.get(format!("slave{index}").as_str()).copied());
         Ok(Self {
             // Valkey reports a fixed `redis_version` for old clients.
-            version: fields.get("valkey_version").or_else(|_| fields.get("redis_version"))?,
+            version: fields
+                .get("valkey_version")
+                .or_else(|_| fields.get("redis_version"))?,
             priority: fields.optional("slave_priority")?,
             is_hidden: fields.optional("replica_announced")? == Some(0),
             has_synchronised: matches!(role, Role::Replica { .. })
@@ -148,13 +165,20 @@ impl Info {
     }
 
     pub(super) fn has_replica(&self, address: &str) -> bool {
-        self.replicas.iter().any(|replica| replica.address == address)
+        self.replicas
+            .iter()
+            .any(|replica| replica.address == address)
     }
 
     /// Returns true if this server has finished its initial synchronisation with `master` and is connected.
     pub(super) fn is_linked_to(&self, master: &Self) -> bool {
-        matches!(self.role, Role::Replica { is_linked: true, .. })
-            && self.replication_id == master.replication_id
+        matches!(
+            self.role,
+            Role::Replica {
+                is_linked: true,
+                ..
+            }
+        ) && self.replication_id == master.replication_id
     }
 
     /// Returns true if this server has every write that `master` had when it replied.
@@ -164,13 +188,20 @@ impl Info {
 
     /// Returns the addresses of the replicas that are receiving this server's writes.
     pub(super) fn streaming(&self) -> impl Iterator<Item = &String> {
-        self.replicas.iter().filter(|replica| replica.is_streaming).map(|replica| &replica.address)
+        self.replicas
+            .iter()
+            .filter(|replica| replica.is_streaming)
+            .map(|replica| &replica.address)
     }
 }
 
 impl Replica {
     fn parse(line: &str) -> Result<Self, Fault> {
-        let fields = Fields(line.split(',').filter_map(|field| field.split_once('=')).collect());
+        let fields = Fields(
+            line.split(',')
+                .filter_map(|field| field.split_once('='))
+                .collect(),
+        );
         // The lag is negative after the server's clock was set back.
         let is_recent = fields.get::<i64>("lag")?.unsigned_abs() <= MAX_LAG_SECONDS;
         let is_online = fields.get::<String>("state")? == "online";
@@ -193,7 +224,10 @@ impl SentinelState {
 
 impl SentinelView {
     pub(super) fn knows(&self, server: &str) -> bool {
-        self.replicas.iter().chain([&self.master]).any(|known| known.address == server)
+        self.replicas
+            .iter()
+            .chain([&self.master])
+            .any(|known| known.address == server)
     }
 }
 
@@ -201,7 +235,9 @@ impl MonitorSettings {
     /// Parses a reply to `SENTINEL MASTERS` that has one master.
     pub(super) fn parse(reply: &[String]) -> Result<Self, Fault> {
         let fields = Fields(pairs(reply).collect());
-        let tuning = TUNING.into_iter().map(|key| Ok((key, fields.get::<u64>(key)?.to_string())));
+        let tuning = TUNING
+            .into_iter()
+            .map(|key| Ok((key, fields.get::<u64>(key)?.to_string())));
         Ok(Self {
             epoch: fields.get("config-epoch")?,
             quorum: fields.get("quorum")?,
@@ -226,7 +262,10 @@ pub(super) fn instances(reply: &[String]) -> Result<Vec<Instance>, Fault> {
             is_failing_over: has("failover_in_progress"),
         })
     };
-    pairs.chunk_by(|_, (field, _)| *field != "name").map(parse).collect()
+    pairs
+        .chunk_by(|_, (field, _)| *field != "name")
+        .map(parse)
+        .collect()
 }
 
 /// Splits `HOST:PORT` into command arguments, without the brackets of an IPv6 address.
@@ -236,7 +275,9 @@ pub(super) fn split(address: &str) -> (&str, &str) {
 }
 
 fn pairs(reply: &[String]) -> impl Iterator<Item = (&str, &str)> {
-    reply.chunks(2).map(|pair| (pair[0].as_str(), pair.get(1).map_or("", String::as_str)))
+    reply
+        .chunks(2)
+        .map(|pair| (pair[0].as_str(), pair.get(1).map_or("", String::as_str)))
 }
 
 struct Fields<'a>(BTreeMap<&'a str, &'a str>);
@@ -249,11 +290,17 @@ impl Fields<'_> {
 
     /// Reads a field that only some roles or states have.
     fn optional<T: FromStr>(&self, name: &str) -> Result<Option<T>, Fault> {
-        self.0.contains_key(name).then(|| self.get(name)).transpose()
+        self.0
+            .contains_key(name)
+            .then(|| self.get(name))
+            .transpose()
     }
 
     fn address(&self, host: &str, port: &str) -> Result<String, Fault> {
-        Ok(url::address(&self.get::<String>(host)?, self.get::<u16>(port)?))
+        Ok(url::address(
+            &self.get::<String>(host)?,
+            self.get::<u16>(port)?,
+        ))
     }
 }
 
@@ -271,12 +318,19 @@ mod tests {
     #[test]
     fn master_accepts_writes_once_loaded_and_replicated() {
         let master = Info::parse(MASTER).unwrap();
-        assert_eq!(master.role, Role::Master { accepts_writes: true });
+        assert_eq!(
+            master.role,
+            Role::Master {
+                accepts_writes: true
+            }
+        );
         assert_eq!(master.streaming().collect::<Vec<_>>(), ["[fd00::2]:6379"]);
         for (from, to) in [("slaves:1", "slaves:0"), ("loading:0", "loading:1")] {
             assert_eq!(
                 Info::parse(&MASTER.replace(from, to)).unwrap().role,
-                Role::Master { accepts_writes: false }
+                Role::Master {
+                    accepts_writes: false
+                }
             );
         }
     }
@@ -284,7 +338,12 @@ mod tests {
     #[test]
     fn valkey_reports_its_own_version() {
         assert_eq!(Info::parse(MASTER).unwrap().version, "7.2.4");
-        assert_eq!(Info::parse(&format!("{MASTER}valkey_version:9.1.0\r\n")).unwrap().version, "9.1.0");
+        assert_eq!(
+            Info::parse(&format!("{MASTER}valkey_version:9.1.0\r\n"))
+                .unwrap()
+                .version,
+            "9.1.0"
+        );
     }
 
     #[test]
@@ -292,7 +351,12 @@ mod tests {
         let master = Info::parse(MASTER).unwrap();
         assert!(Info::parse(REPLICA).unwrap().has_caught_up_with(&master));
         for (from, to) in [(":up", ":down"), (":aa", ":bb"), (":90", ":89")] {
-            assert!(!Info::parse(&REPLICA.replace(from, to)).unwrap().has_caught_up_with(&master), "{to}");
+            assert!(
+                !Info::parse(&REPLICA.replace(from, to))
+                    .unwrap()
+                    .has_caught_up_with(&master),
+                "{to}"
+            );
         }
     }
 
@@ -308,15 +372,22 @@ mod tests {
             assert!(Info::parse(&text).unwrap_err().is_inconclusive(), "{text}");
         }
         for reply in ["OK", "name a ip a flags slave", "name a ip a port 1"] {
-            assert!(parse_instances(reply).unwrap_err().is_inconclusive(), "{reply}");
+            assert!(
+                parse_instances(reply).unwrap_err().is_inconclusive(),
+                "{reply}"
+            );
         }
     }
 
     #[test]
     fn each_sentinel_instance_starts_with_its_name() {
         let found =
-            parse_instances("name x ip a port 1 flags slave name y ip b port 2 flags s_down,slave").unwrap();
-        let found: Vec<_> = found.iter().map(|it| (it.address.as_str(), it.is_down)).collect();
+            parse_instances("name x ip a port 1 flags slave name y ip b port 2 flags s_down,slave")
+                .unwrap();
+        let found: Vec<_> = found
+            .iter()
+            .map(|it| (it.address.as_str(), it.is_down))
+            .collect();
         assert_eq!(found, [("a:1", false), ("b:2", true)]);
     }
 

@@ -33,9 +33,19 @@ pub(super) async fn blocker(
     voters: &[Endpoints],
 ) -> Option<String> {
     let gap = missing_log(dir, command).filter(|_| voters.len() >= 2)?;
-    let addresses: Vec<&str> = voters.iter().filter_map(|it| Some(SERVER.of(it)?.1)).collect();
-    let states = join_all(addresses.iter().map(|it| async { client.for_address(it)?.info().await })).await;
-    let states = states.into_iter().map(|state| state.map_err(|error| error.fault));
+    let addresses: Vec<&str> = voters
+        .iter()
+        .filter_map(|it| Some(SERVER.of(it)?.1))
+        .collect();
+    let states = join_all(
+        addresses
+            .iter()
+            .map(|it| async { client.for_address(it)?.info().await }),
+    )
+    .await;
+    let states = states
+        .into_iter()
+        .map(|state| state.map_err(|error| error.fault));
     let replica = endangered(gap, &Vec::from_iter(addresses.into_iter().zip(states)))?;
     Some(format!(
         "this master has no append-only file, and would erase any newer data on {replica}; it starts once Sentinel has \
@@ -45,13 +55,23 @@ pub(super) async fn blocker(
 
 /// Returns a member that may have newer data and would follow this master. `members` includes the stopped master.
 fn endangered<'a>(gap: MissingLog, members: &[(&'a str, Result<Info, Fault>)]) -> Option<&'a str> {
-    let masters = || members.iter().filter(|(_, state)| state.as_ref().is_ok_and(Info::is_master));
+    let masters = || {
+        members
+            .iter()
+            .filter(|(_, state)| state.as_ref().is_ok_and(Info::is_master))
+    };
     let is_stopped = |state: &Result<Info, Fault>| matches!(state, Err(Fault::Unreachable(cause)) if cause.contains("refused"));
-    let has_stopped_replica = members.iter().filter(|(_, state)| is_stopped(state)).count() > 1;
+    let has_stopped_replica = members
+        .iter()
+        .filter(|(_, state)| is_stopped(state))
+        .count()
+        > 1;
     let found = members.iter().rfind(|(_, state)| match state {
         Ok(it) => {
             let is_newer = it.has_synchronised || gap == MissingLog::Lost && !it.is_master();
-            is_newer && (it.has_keys || it.is_loading) && !masters().any(|(master, _)| it.follows(master))
+            is_newer
+                && (it.has_keys || it.is_loading)
+                && !masters().any(|(master, _)| it.follows(master))
         }
         Err(_) => {
             masters().next().is_none()
@@ -64,20 +84,34 @@ fn endangered<'a>(gap: MissingLog, members: &[(&'a str, Result<Info, Fault>)]) -
 /// Returns `None` for a replica, and for a master that has its append-only file.
 fn missing_log(dir: &Path, command: &[OsString]) -> Option<MissingLog> {
     let line = Vec::from_iter(command.iter().map(|word| word.to_string_lossy())).join(" ");
-    let named = line.split(' ').map(PathBuf::from).filter(|it| it.extension().is_some_and(|it| it == "conf"));
+    let named = line
+        .split(' ')
+        .map(PathBuf::from)
+        .filter(|it| it.extension().is_some_and(|it| it == "conf"));
     let generated = read_previous(&dir.join("redis.conf"));
     let is_merged = generated.contains(MERGED_MARKER);
-    let files = named.filter(|_| !is_merged).map(|file| read_previous(&file)).chain([generated]);
+    let files = named
+        .filter(|_| !is_merged)
+        .map(|file| read_previous(&file))
+        .chain([generated]);
     let files = Vec::from_iter(files);
     // A founder that starts late has no file yet.
     let is_configured = files.iter().any(|it| !it.is_empty());
-    let text = Vec::from_iter(files.into_iter().chain([line.replace(" --", "\n")])).join("\n").to_lowercase();
+    let text = Vec::from_iter(files.into_iter().chain([line.replace(" --", "\n")]))
+        .join("\n")
+        .to_lowercase();
     let last = |key: &str| {
-        let mut directives = text.lines().filter_map(|line| line.trim().split_once(char::is_whitespace));
-        directives.rfind(|(name, _)| *name == key).map(|(_, value)| value.trim().trim_matches(['"', '\'']))
+        let mut directives = text
+            .lines()
+            .filter_map(|line| line.trim().split_once(char::is_whitespace));
+        directives
+            .rfind(|(name, _)| *name == key)
+            .map(|(_, value)| value.trim().trim_matches(['"', '\'']))
     };
-    let (dir, name) =
-        (glob::Pattern::escape(&dir.to_string_lossy()), last("appendfilename").unwrap_or("appendonly.aof"));
+    let (dir, name) = (
+        glob::Pattern::escape(&dir.to_string_lossy()),
+        last("appendfilename").unwrap_or("appendonly.aof"),
+    );
     // Redis 6.2 has one file. Later versions have a directory with a manifest.
     let has_log = [name, "[!.]*/*.manifest", "[!.]*/*/*.manifest"]
         .iter()
@@ -124,15 +158,25 @@ mod model_check {
     /// Returns true if, for any two replicas and no new master, the master starts exactly if neither has newer data.
     fn is_exact(gap: MissingLog, seen_as: fn(Replica) -> Replica) -> bool {
         let all = [Running, Restarted, Stopped, Unreachable, Empty];
-        let is_newer = |it| matches!(it, Running | Unreachable) || gap == MissingLog::Lost && it != Empty;
-        all.into_iter().flat_map(|one| all.map(|other| (one, other))).all(|(one, other)| {
-            starts(gap, seen_as(one), seen_as(other)) != (is_newer(one) || is_newer(other))
-        })
+        let is_newer =
+            |it| matches!(it, Running | Unreachable) || gap == MissingLog::Lost && it != Empty;
+        all.into_iter()
+            .flat_map(|one| all.map(|other| (one, other)))
+            .all(|(one, other)| {
+                starts(gap, seen_as(one), seen_as(other)) != (is_newer(one) || is_newer(other))
+            })
     }
 
     fn starts(gap: MissingLog, one: Replica, other: Replica) -> bool {
-        endangered(gap, &[("a:1", observe(Stopped)), ("b:1", observe(one)), ("c:1", observe(other))])
-            .is_none()
+        endangered(
+            gap,
+            &[
+                ("a:1", observe(Stopped)),
+                ("b:1", observe(one)),
+                ("c:1", observe(other)),
+            ],
+        )
+        .is_none()
     }
 
     #[test]
@@ -140,7 +184,15 @@ mod model_check {
         for gap in [MissingLog::Disabled, MissingLog::Lost] {
             assert!(is_exact(gap, |it| it) && starts(gap, Promoted, Unreachable));
         }
-        assert!(!is_exact(MissingLog::Disabled, |it| if it == Unreachable { Stopped } else { it }));
-        assert!(!is_exact(MissingLog::Lost, |it| if it == Restarted { Empty } else { it }));
+        assert!(!is_exact(MissingLog::Disabled, |it| if it == Unreachable {
+            Stopped
+        } else {
+            it
+        }));
+        assert!(!is_exact(MissingLog::Lost, |it| if it == Restarted {
+            Empty
+        } else {
+            it
+        }));
     }
 }

@@ -14,8 +14,14 @@ use chronik_core::{
 use super::replies::{Info, Instance, SentinelView, split};
 use crate::servers::kind::DefaultEndpoint;
 
-pub(super) const SERVER: DefaultEndpoint = DefaultEndpoint { names: &["redis"], port: 6379 };
-pub(super) const SENTINEL: DefaultEndpoint = DefaultEndpoint { names: &["redis-sentinel"], port: 26379 };
+pub(super) const SERVER: DefaultEndpoint = DefaultEndpoint {
+    names: &["redis"],
+    port: 6379,
+};
+pub(super) const SENTINEL: DefaultEndpoint = DefaultEndpoint {
+    names: &["redis-sentinel"],
+    port: 26379,
+};
 
 /// What the agents know about the servers, each of which is identified by its address.
 #[derive(Debug, Clone, Default)]
@@ -41,21 +47,51 @@ impl Roster {
     pub(super) fn update(&mut self, cluster: Option<&Cluster>, agents: &Membership) {
         let host = |endpoints: &Endpoints, is_empty, is_running| {
             let sentinel = SENTINEL.of(endpoints)?.1.to_owned();
-            Some((SERVER.of(endpoints)?.1.to_owned(), Host { sentinel, is_empty, is_running }))
+            Some((
+                SERVER.of(endpoints)?.1.to_owned(),
+                Host {
+                    sentinel,
+                    is_empty,
+                    is_running,
+                },
+            ))
         };
-        let voters = cluster.iter().filter(|it| it.established).flat_map(|it| &it.voters).map(|voter| {
-            let announced = voter.id.and_then(|id| agents.members.get(&id)).map(|agent| &agent.endpoints);
-            announced.filter(|it| SERVER.of(it).is_some()).unwrap_or(&voter.endpoints)
-        });
-        let mut servers: Vec<_> = agents.members.values().filter(|it| it.role == Role::Server).collect();
+        let voters = cluster
+            .iter()
+            .filter(|it| it.established)
+            .flat_map(|it| &it.voters)
+            .map(|voter| {
+                let announced = voter
+                    .id
+                    .and_then(|id| agents.members.get(&id))
+                    .map(|agent| &agent.endpoints);
+                announced
+                    .filter(|it| SERVER.of(it).is_some())
+                    .unwrap_or(&voter.endpoints)
+            });
+        let mut servers: Vec<_> = agents
+            .members
+            .values()
+            .filter(|it| it.role == Role::Server)
+            .collect();
         // A live agent overrides an earlier one at its address.
         servers.sort_by_key(|it| it.status.is_active());
         let announced = servers.into_iter().filter_map(|it| {
             let is_empty = it.status.is_active() && it.founding.attestation == Attestation::Blank;
-            host(&it.endpoints, is_empty, it.status.is_active() && it.founding.server_up == Some(true))
+            host(
+                &it.endpoints,
+                is_empty,
+                it.status.is_active() && it.founding.server_up == Some(true),
+            )
         });
-        self.hosts = voters.clone().filter_map(|it| host(it, false, false)).chain(announced).collect();
-        self.voters = voters.filter_map(|it| Some(SERVER.of(it)?.1.to_owned())).collect();
+        self.hosts = voters
+            .clone()
+            .filter_map(|it| host(it, false, false))
+            .chain(announced)
+            .collect();
+        self.voters = voters
+            .filter_map(|it| Some(SERVER.of(it)?.1.to_owned()))
+            .collect();
         self.removed.retain(|it| self.voters.contains(it));
         self.voters.retain(|it| !self.removed.contains(it));
     }
@@ -73,15 +109,25 @@ impl Roster {
     /// Sentinel, such as one for backups, is not a member.
     pub(super) fn members(&self, view: &SentinelView, master: Option<&Info>) -> BTreeSet<String> {
         let connected = || master.iter().flat_map(|info| &info.replicas);
-        let known = || view.replicas.iter().chain([&view.master]).map(|it| &it.address);
+        let known = || {
+            view.replicas
+                .iter()
+                .chain([&view.master])
+                .map(|it| &it.address)
+        };
         // The master lists the replica of a dead host until `repl-timeout`.
         let joined = connected().filter(|it| {
             (it.is_streaming || it.is_synchronising) && self.hosts.contains_key(&it.address)
-                || it.is_streaming && self.unmanaged_sentinel(&it.address, view).is_some_and(|it| !it.is_down)
+                || it.is_streaming
+                    && self
+                        .unmanaged_sentinel(&it.address, view)
+                        .is_some_and(|it| !it.is_down)
         });
         let unknown_voters = self.voters.iter().filter(|voter| {
             self.hosts.get(*voter).is_some_and(|host| host.is_running)
-                && known().chain(connected().map(|it| &it.address)).all(|it| it != *voter)
+                && known()
+                    .chain(connected().map(|it| &it.address))
+                    .all(|it| it != *voter)
         });
         // A master that is unaware of most running voters leads another cluster, which its list must reveal.
         let is_separate = master.is_some() && unknown_voters.count() > self.voters.len() / 2;
@@ -97,7 +143,11 @@ impl Roster {
     }
 
     /// Returns the address of the Sentinel that runs beside `server`.
-    pub(super) fn sentinel_of<'a>(&'a self, server: &str, view: &'a SentinelView) -> Option<&'a String> {
+    pub(super) fn sentinel_of<'a>(
+        &'a self,
+        server: &str,
+        view: &'a SentinelView,
+    ) -> Option<&'a String> {
         let announced = self.hosts.get(server).map(|host| &host.sentinel);
         announced.or_else(|| Some(&self.unmanaged_sentinel(server, view)?.address))
     }
@@ -106,13 +156,22 @@ impl Roster {
     /// two ports must also be as far apart as those of a server with an agent.
     fn unmanaged_sentinel<'a>(&self, server: &str, view: &'a SentinelView) -> Option<&'a Instance> {
         let is_on_host = |it: &&Instance| split(&it.address).0 == split(server).0;
-        let is_shared =
-            view.replicas.iter().chain([&view.master]).filter(is_on_host).any(|it| it.address != server);
+        let is_shared = view
+            .replicas
+            .iter()
+            .chain([&view.master])
+            .filter(is_on_host)
+            .any(|it| it.address != server);
         let port = |address: &str| split(address).1.parse::<i32>().ok();
         let distance = |server: &str, sentinel: &str| Some(port(sentinel)? - port(server)?);
         view.peers.iter().filter(is_on_host).find(|peer| {
-            let mut usual = self.hosts.iter().map(|(server, host)| distance(server, &host.sentinel));
-            self.hosts.values().all(|host| host.sentinel != peer.address)
+            let mut usual = self
+                .hosts
+                .iter()
+                .map(|(server, host)| distance(server, &host.sentinel));
+            self.hosts
+                .values()
+                .all(|host| host.sentinel != peer.address)
                 && (!is_shared || usual.any(|it| it == distance(server, &peer.address)))
         })
     }
@@ -124,16 +183,28 @@ mod tests {
 
     #[test]
     fn server_without_an_agent_is_paired_only_with_its_own_sentinel() {
-        let instance = |address: &str| Instance { address: address.to_owned(), ..Instance::default() };
+        let instance = |address: &str| Instance {
+            address: address.to_owned(),
+            ..Instance::default()
+        };
         let servers = ["a:6380", "a:6381", "a:7000", "b:6379", "c:6379"];
         let view = SentinelView {
             master: instance("a:6379"),
             replicas: servers.map(instance).into(),
-            peers: ["a:26379", "a:26380", "a:26381", "b:5000"].map(instance).into(),
+            peers: ["a:26379", "a:26380", "a:26381", "b:5000"]
+                .map(instance)
+                .into(),
             ..SentinelView::default()
         };
-        let host = Host { sentinel: "a:26379".to_owned(), is_empty: false, is_running: true };
-        let roster = Roster { hosts: [("a:6379".to_owned(), host)].into(), ..Roster::default() };
+        let host = Host {
+            sentinel: "a:26379".to_owned(),
+            is_empty: false,
+            is_running: true,
+        };
+        let roster = Roster {
+            hosts: [("a:6379".to_owned(), host)].into(),
+            ..Roster::default()
+        };
         assert_eq!(
             servers.map(|it| roster.sentinel_of(it, &view).map(String::as_str)),
             [Some("a:26380"), Some("a:26381"), None, Some("b:5000"), None]

@@ -26,20 +26,33 @@ const FAST_INFO_PERIOD: &str = "1000";
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Repairs what `survey` found. One host's error does not stop the repair of the others.
-pub(super) async fn run(client: &RedisClient, mut survey: Survey) -> Result<(), ServerRequestError> {
+pub(super) async fn run(
+    client: &RedisClient,
+    mut survey: Survey,
+) -> Result<(), ServerRequestError> {
     if !is_master_undisputed(&survey) {
         return Ok(());
     }
     let mut results = Vec::new();
-    let surplus: Vec<String> = survey.surplus().map(|it| it.sentinel_address.clone()).collect();
+    let surplus: Vec<String> = survey
+        .surplus()
+        .map(|it| it.sentinel_address.clone())
+        .collect();
     for host in &mut survey.outsiders {
         if surplus.contains(&host.sentinel_address) {
             let sentinel = client.for_address(&host.sentinel_address)?;
-            results.push(sentinel.configure_sentinel(&[&["REMOVE", &survey.view.master.name]]).await);
+            results.push(
+                sentinel
+                    .configure_sentinel(&[&["REMOVE", &survey.view.master.name]])
+                    .await,
+            );
             host.sentinel = sentinel.sentinel_state().await;
         }
     }
-    let repair = Repair { client, survey: &survey };
+    let repair = Repair {
+        client,
+        survey: &survey,
+    };
     results.extend(join_all(survey.members.iter().map(|host| repair.server(host))).await);
     results.extend(join_all(survey.members.iter().map(|host| repair.sentinel(host))).await);
     results.push(repair.forget_ghosts().await);
@@ -48,13 +61,20 @@ pub(super) async fn run(client: &RedisClient, mut survey: Survey) -> Result<(), 
 
 /// Returns true if a majority of the members follows the master, and no Sentinel knows of a later failover.
 fn is_master_undisputed(survey: &Survey) -> bool {
-    let followers = survey.members.iter().filter(|it| survey.master.streaming().any(|up| *up == it.address));
+    let followers = survey
+        .members
+        .iter()
+        .filter(|it| survey.master.streaming().any(|up| *up == it.address));
     followers.count() + 1 >= survey.majority()
-        && survey.members.iter().filter_map(SurveyedHost::view).all(|it| {
-            !it.master.is_failing_over
-                && (it.master.address == survey.view.master.address
-                    || it.settings.epoch <= survey.view.settings.epoch)
-        })
+        && survey
+            .members
+            .iter()
+            .filter_map(SurveyedHost::view)
+            .all(|it| {
+                !it.master.is_failing_over
+                    && (it.master.address == survey.view.master.address
+                        || it.settings.epoch <= survey.view.settings.epoch)
+            })
 }
 
 struct Repair<'a> {
@@ -65,8 +85,13 @@ struct Repair<'a> {
 impl Repair<'_> {
     /// Points a member to the master if the Sentinels would, but do not know it: it has moved, or was down at a reset.
     async fn server(&self, host: &SurveyedHost) -> Result<(), ServerRequestError> {
-        let Ok(info) = &host.server else { return Ok(()) };
-        let (server, master) = (self.client.for_address(&host.address)?, &self.survey.view.master.address);
+        let Ok(info) = &host.server else {
+            return Ok(());
+        };
+        let (server, master) = (
+            self.client.for_address(&host.address)?,
+            &self.survey.view.master.address,
+        );
         if info.follows(master) {
             // Its own agent may be down.
             return empty_replica::update(&server, info).await;
@@ -77,42 +102,67 @@ impl Repair<'_> {
             && host.view().is_some();
         if is_stray {
             server.follow(master).await?;
-            tracing::info!(member = host.address, "pointed a member that no Sentinel knew to the master");
+            tracing::info!(
+                member = host.address,
+                "pointed a member that no Sentinel knew to the master"
+            );
         }
         Ok(())
     }
 
     async fn sentinel(&self, host: &SurveyedHost) -> Result<(), ServerRequestError> {
-        let Some(defect) = self.survey.defect(host) else { return Ok(()) };
+        let Some(defect) = self.survey.defect(host) else {
+            return Ok(());
+        };
         let sentinel = self.client.for_address(&host.sentinel_address);
         match defect {
             Defect::Unassigned => self.assign(&sentinel?, host).await,
             Defect::OldAddress => {
                 let (address, _) = split(&host.sentinel_address);
-                sentinel?.configure_sentinel(&[&["CONFIG", "SET", "announce-ip", address]]).await
+                sentinel?
+                    .configure_sentinel(&[&["CONFIG", "SET", "announce-ip", address]])
+                    .await
             }
-            Defect::MissingReplica | Defect::WrongQuorum => self.discover(&sentinel?).await.map(drop),
-            Defect::Down | Defect::Shared | Defect::OtherMaster | Defect::CutOff | Defect::MissingPeer => {
-                Ok(())
+            Defect::MissingReplica | Defect::WrongQuorum => {
+                self.discover(&sentinel?).await.map(drop)
             }
+            Defect::Down
+            | Defect::Shared
+            | Defect::OtherMaster
+            | Defect::CutOff
+            | Defect::MissingPeer => Ok(()),
         }
     }
 
     /// Makes a running Sentinel monitor the master, with the name and the timeouts that the master's Sentinel uses.
-    async fn assign(&self, sentinel: &RedisClient, host: &SurveyedHost) -> Result<(), ServerRequestError> {
+    async fn assign(
+        &self,
+        sentinel: &RedisClient,
+        host: &SurveyedHost,
+    ) -> Result<(), ServerRequestError> {
         let view = &self.survey.view;
         let (name, (master, port)) = (&*view.master.name, split(&view.master.address));
         let login = sentinel.login().map_err(|fault| sentinel.fault(fault))?;
-        let (login, quorum) = (login.map(|it| it.for_sentinel()), self.survey.majority().to_string());
+        let (login, quorum) = (
+            login.map(|it| it.for_sentinel()),
+            self.survey.majority().to_string(),
+        );
         let mut set = vec!["SET", name];
         for (key, value) in login.iter().flatten().chain(&view.settings.tuning) {
             set.extend([*key, value]);
         }
         if let Some(old) = host.view() {
-            sentinel.configure_sentinel(&[&["REMOVE", &old.master.name]]).await?;
+            sentinel
+                .configure_sentinel(&[&["REMOVE", &old.master.name]])
+                .await?;
         }
-        sentinel.configure_sentinel(&[&["MONITOR", name, master, port, &quorum], &set]).await?;
-        tracing::info!(sentinel = host.sentinel_address, "made a member's Sentinel monitor the master");
+        sentinel
+            .configure_sentinel(&[&["MONITOR", name, master, port, &quorum], &set])
+            .await?;
+        tracing::info!(
+            sentinel = host.sentinel_address,
+            "made a member's Sentinel monitor the master"
+        );
         Ok(())
     }
 
@@ -130,8 +180,17 @@ impl Repair<'_> {
             return Ok(());
         }
         for host in &survey.members {
-            let works = matches!(survey.defect(host), None | Some(Defect::WrongQuorum | Defect::MissingPeer));
-            let Some(ghost) = host.view().filter(|_| works).and_then(|it| survey.ghost(it)) else { continue };
+            let works = matches!(
+                survey.defect(host),
+                None | Some(Defect::WrongQuorum | Defect::MissingPeer)
+            );
+            let Some(ghost) = host
+                .view()
+                .filter(|_| works)
+                .and_then(|it| survey.ghost(it))
+            else {
+                continue;
+            };
             // The master may have failed since the survey.
             if !self.client.info().await?.is_master() {
                 break;
@@ -157,8 +216,15 @@ impl Repair<'_> {
     /// With a majority of the members as its quorum, a minority cannot elect it, however few Sentinels it knows.
     async fn discover(&self, sentinel: &RedisClient) -> Result<bool, ServerRequestError> {
         // Redis 6.2 has no such command, and takes up to the default interval.
-        sentinel.configure_sentinel(&[&["DEBUG", "info-period", FAST_INFO_PERIOD]]).await.ok();
-        let is_ready = |state: SentinelState| state.view().is_some_and(|it| self.survey.knows_replicas(it));
+        sentinel
+            .configure_sentinel(&[&["DEBUG", "info-period", FAST_INFO_PERIOD]])
+            .await
+            .ok();
+        let is_ready = |state: SentinelState| {
+            state
+                .view()
+                .is_some_and(|it| self.survey.knows_replicas(it))
+        };
         let wait = async {
             while !sentinel.sentinel_state().await.is_ok_and(is_ready) {
                 sleep(POLL_INTERVAL).await;
@@ -171,7 +237,10 @@ impl Repair<'_> {
                 .configure_sentinel(&[&["SET", &self.survey.view.master.name, "quorum", &quorum]])
                 .await?;
         }
-        sentinel.configure_sentinel(&[&["DEBUG", "info-period", DEFAULT_INFO_PERIOD]]).await.ok();
+        sentinel
+            .configure_sentinel(&[&["DEBUG", "info-period", DEFAULT_INFO_PERIOD]])
+            .await
+            .ok();
         Ok(has_discovered)
     }
 }

@@ -62,7 +62,9 @@ impl SurveyedHost {
     }
 
     fn is_down(&self) -> bool {
-        self.server.as_ref().is_err_and(|error| !error.fault.is_inconclusive())
+        self.server
+            .as_ref()
+            .is_err_and(|error| !error.fault.is_inconclusive())
     }
 }
 
@@ -83,29 +85,59 @@ impl Survey {
             poll.members.iter().all(|it| it.member != **server)
                 && view.peers.iter().any(|peer| peer.address == host.sentinel)
         });
-        let addresses = poll.members.iter().map(|it| &it.member).chain(outsiders.map(|(server, _)| server));
+        let addresses = poll
+            .members
+            .iter()
+            .map(|it| &it.member)
+            .chain(outsiders.map(|(server, _)| server));
         let queries = addresses.map(|address| query(client, roster, (&view, &master), address));
         let mut members = join_all(Vec::from_iter(queries)).await;
         let outsiders = members.split_off(poll.members.len());
-        Ok(Self { view, master, members, outsiders })
+        Ok(Self {
+            view,
+            master,
+            members,
+            outsiders,
+        })
     }
 
     /// Returns the replica groups. `min_replicas` is the master's `min-replicas-to-write`.
     pub(super) fn placement(&self, min_replicas: usize) -> Placement {
         let holders: BTreeSet<String> = self.members.iter().map(|it| it.address.clone()).collect();
-        let current = self.current_replicas().map(|(address, _)| address).chain([&self.view.master.address]);
-        let copies = 1 + min_replicas.max(self.current_replicas().any(|(_, it)| it.needs_replicas).into());
+        let current = self
+            .current_replicas()
+            .map(|(address, _)| address)
+            .chain([&self.view.master.address]);
+        let copies = 1 + min_replicas.max(
+            self.current_replicas()
+                .any(|(_, it)| it.needs_replicas)
+                .into(),
+        );
         let ready = || self.members.iter().filter(|it| self.defect(it).is_none());
         // A Sentinel needs the votes of a majority of all that it knows, even of those that are gone.
-        let known = ready().filter_map(SurveyedHost::view).map(|it| it.peers.len() + 1).max().unwrap_or(0);
+        let known = ready()
+            .filter_map(SurveyedHost::view)
+            .map(|it| it.peers.len() + 1)
+            .max()
+            .unwrap_or(0);
         // No number of Sentinels helps once the master and all that could succeed it have failed.
-        let successors = self.current_replicas().filter(|(_, it)| it.priority != Some(0)).count();
-        let votes = self.majority().max(known / 2 + 1).max(ready().count().saturating_sub(successors));
+        let successors = self
+            .current_replicas()
+            .filter(|(_, it)| it.priority != Some(0))
+            .count();
+        let votes = self
+            .majority()
+            .max(known / 2 + 1)
+            .max(ready().count().saturating_sub(successors));
         let group = |name: &str, redundancy, current| {
             ReplicaGroup::new(name.to_owned(), redundancy, holders.clone(), current)
         };
         let groups = vec![
-            group("the Redis data set", Redundancy::Replicated(copies), current.cloned().collect()),
+            group(
+                "the Redis data set",
+                Redundancy::Replicated(copies),
+                current.cloned().collect(),
+            ),
             group(
                 "Sentinel failover",
                 Redundancy::Failover(votes),
@@ -114,8 +146,12 @@ impl Survey {
         ];
         let replica = self.members.iter().find_map(|it| self.replica_problem(it));
         let sentinel = || self.members.iter().find_map(|it| self.sentinel_problem(it));
-        let surplus =
-            || Some(format!("the Sentinel of {} votes, but is not a member", self.surplus().next()?.address));
+        let surplus = || {
+            Some(format!(
+                "the Sentinel of {} votes, but is not a member",
+                self.surplus().next()?.address
+            ))
+        };
         Placement::new(groups, replica.or_else(sentinel).or_else(surplus))
     }
 
@@ -136,29 +172,49 @@ impl Survey {
         let is_stranded = view.master.is_down && view.peers.iter().all(|it| it.is_silent);
         let running = self.members.iter().filter_map(SurveyedHost::view).count();
         let checks = [
-            (if has_master { !has_name } else { is_stranded }, Defect::Unassigned),
+            (
+                if has_master { !has_name } else { is_stranded },
+                Defect::Unassigned,
+            ),
             (!has_master, Defect::OtherMaster),
-            (!["", split(&host.sentinel_address).0].contains(&&*view.announced_host), Defect::OldAddress),
+            (
+                !["", split(&host.sentinel_address).0].contains(&&*view.announced_host),
+                Defect::OldAddress,
+            ),
             (view.master.is_down, Defect::CutOff),
             (!self.knows_replicas(view), Defect::MissingReplica),
             (view.settings.quorum != self.majority(), Defect::WrongQuorum),
-            (view.peers.iter().filter(|it| !it.is_down).count() + 1 < running, Defect::MissingPeer),
+            (
+                view.peers.iter().filter(|it| !it.is_down).count() + 1 < running,
+                Defect::MissingPeer,
+            ),
         ];
-        checks.into_iter().find_map(|(holds, defect)| holds.then_some(defect))
+        checks
+            .into_iter()
+            .find_map(|(holds, defect)| holds.then_some(defect))
     }
 
     pub(super) fn knows_replicas(&self, view: &SentinelView) -> bool {
         self.current_replicas().all(|(address, info)| {
             info.is_hidden && !empty_replica::is_held(info)
-                || view.replicas.iter().any(|it| it.address == *address && !it.is_down)
+                || view
+                    .replicas
+                    .iter()
+                    .any(|it| it.address == *address && !it.is_down)
         })
     }
 
     /// Returns a Sentinel or replica in `view` that is not a member, and that a reset would not discover again.
     pub(super) fn ghost<'a>(&self, view: &'a SentinelView) -> Option<&'a Instance> {
-        let idle = || self.outsiders.iter().filter(|it| matches!(it.sentinel, Ok(SentinelState::Idle)));
+        let idle = || {
+            self.outsiders
+                .iter()
+                .filter(|it| matches!(it.sentinel, Ok(SentinelState::Idle)))
+        };
         let sentinel = view.peers.iter().find(|peer| {
-            self.members.iter().all(|it| it.sentinel_address != peer.address)
+            self.members
+                .iter()
+                .all(|it| it.sentinel_address != peer.address)
                 && (peer.is_silent || idle().any(|it| it.sentinel_address == peer.address))
         });
         sentinel.or(view.replicas.iter().find(|replica| {
@@ -174,15 +230,21 @@ impl Survey {
         let has_room = self.members.len().is_multiple_of(2) && self.outsiders.len() == 1;
         self.outsiders.iter().filter(move |it| {
             it.is_down()
-                && it.view().is_some_and(|view| view.master.name == self.view.master.name)
+                && it
+                    .view()
+                    .is_some_and(|view| view.master.name == self.view.master.name)
                 && !(has_room && it.is_empty)
         })
     }
 
     fn current_replicas(&self) -> impl Iterator<Item = (&String, &Info)> {
-        let running = self.members.iter().filter_map(|it| Some((&it.address, it.server.as_ref().ok()?)));
-        running
-            .filter(|(address, it)| it.has_caught_up_with(&self.master) && self.master.has_replica(address))
+        let running = self
+            .members
+            .iter()
+            .filter_map(|it| Some((&it.address, it.server.as_ref().ok()?)));
+        running.filter(|(address, it)| {
+            it.has_caught_up_with(&self.master) && self.master.has_replica(address)
+        })
     }
 
     /// Members that are down are ignored here; the quorum checks for membership changes account for them.
@@ -211,7 +273,10 @@ impl Survey {
             }
             (Err(_), _) if host.is_down() => return None,
             (_, Some(defect)) => defect.to_string(),
-            (_, None) => format!("still lists {}, which is not a member", self.ghost(host.view()?)?.address),
+            (_, None) => format!(
+                "still lists {}, which is not a member",
+                self.ghost(host.view()?)?.address
+            ),
         };
         Some(format!("the Sentinel of {} {problem}", host.address))
     }
@@ -224,9 +289,16 @@ async fn query(
     address: &str,
 ) -> SurveyedHost {
     let sentinel_address = roster.sentinel_of(address, view);
-    let unknown = || client.fault(Fault::Unreachable("no Sentinel is known on this host".to_owned()));
+    let unknown = || {
+        client.fault(Fault::Unreachable(
+            "no Sentinel is known on this host".to_owned(),
+        ))
+    };
     let (server, sentinel) = tokio::join!(catch_up(client, address, master), async {
-        client.for_address(sentinel_address.ok_or_else(unknown)?)?.sentinel_state().await
+        client
+            .for_address(sentinel_address.ok_or_else(unknown)?)?
+            .sentinel_state()
+            .await
     });
     SurveyedHost {
         address: address.to_owned(),

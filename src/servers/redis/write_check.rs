@@ -8,13 +8,21 @@ use crate::servers::{
 
 /// The error codes with which a master rejects writes, each with its meaning and its fix.
 const REFUSALS: [(&str, &str, &str); 3] = [
-    ("MISCONF", "cannot write to its disk", "free space in its data directory, and check its log"),
+    (
+        "MISCONF",
+        "cannot write to its disk",
+        "free space in its data directory, and check its log",
+    ),
     (
         "NOREPLICAS",
         "has fewer replicas than min-replicas-to-write",
         "start the replicas, or lower that setting",
     ),
-    ("OOM", "has reached maxmemory", "delete keys, or raise maxmemory on every server"),
+    (
+        "OOM",
+        "has reached maxmemory",
+        "delete keys, or raise maxmemory on every server",
+    ),
 ];
 
 pub(super) async fn check(server: &RedisClient, poll: &ServerPollResult) -> WriteCheck {
@@ -30,10 +38,14 @@ pub(super) async fn check(server: &RedisClient, poll: &ServerPollResult) -> Writ
     match server.queue_write().await.map_err(|error| error.fault) {
         Ok(()) if poll.leader.is_some() => WriteCheck::Committed,
         Err(Fault::Refused(error)) => {
-            let refusal = REFUSALS.into_iter().find(|(code, ..)| error.starts_with(code));
-            refusal.map_or(WriteCheck::Unknown, |(code, meaning, fix)| WriteCheck::Refused {
-                problem: format!("the master at {me} {meaning} ({code})"),
-                fix: fix.to_owned(),
+            let refusal = REFUSALS
+                .into_iter()
+                .find(|(code, ..)| error.starts_with(code));
+            refusal.map_or(WriteCheck::Unknown, |(code, meaning, fix)| {
+                WriteCheck::Refused {
+                    problem: format!("the master at {me} {meaning} ({code})"),
+                    fix: fix.to_owned(),
+                }
             })
         }
         Ok(()) | Err(_) => WriteCheck::Unknown,

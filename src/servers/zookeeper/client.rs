@@ -12,7 +12,11 @@ use crate::servers::{
 };
 
 /// `tls://HOST:PORT` selects TLS. A plain port is written without a scheme.
-pub(super) const SCHEMES: Schemes = Schemes { plain: "tcp", secure: "tls", port: 2181 };
+pub(super) const SCHEMES: Schemes = Schemes {
+    plain: "tcp",
+    secure: "tls",
+    port: 2181,
+};
 /// Read limit per connection: ten times the configuration of a hundred members.
 const MAX_BYTES: u64 = 64 << 10;
 /// The reply to any command while the server is starting or has no quorum.
@@ -37,7 +41,10 @@ impl ZooKeeperClient {
             Err(_) if self.url.is_secure => Err(Fault::Silent(within)),
             // A TLS port keeps waiting, because four letters are shorter than a record header.
             Err(_) => {
-                let url = Url { schemes: SCHEMES, ..self.url.clone() };
+                let url = Url {
+                    schemes: SCHEMES,
+                    ..self.url.clone()
+                };
                 Err(tls::diagnose(&url, &self.files, Fault::Silent(within)).await)
             }
         };
@@ -86,12 +93,20 @@ impl ZooKeeperClient {
     /// Wraps `fault`, the reason why a request failed, in an error that also names the server's address and the
     /// request.
     pub(super) fn fault(&self, request: &str, fault: Fault) -> ServerRequestError {
-        ServerRequestError { place: self.to_string(), path: format!(" ({request})"), fault }
+        ServerRequestError {
+            place: self.to_string(),
+            path: format!(" ({request})"),
+            fault,
+        }
     }
 }
 
 impl fmt::Display for ZooKeeperClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.url.is_secure { self.url.fmt(f) } else { f.write_str(&self.url.authority()) }
+        if self.url.is_secure {
+            self.url.fmt(f)
+        } else {
+            f.write_str(&self.url.authority())
+        }
     }
 }

@@ -43,11 +43,14 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Identity>, DataError> {
     }
     let file = dir.join("myid");
     let id = text::read(&file, FILE_LIMIT).map_err(DataError::at(&file))?;
-    let id: u16 = id
-        .trim()
-        .parse()
-        .map_err(|_| DataError { path: file, problem: "it does not contain a valid server id".to_owned() })?;
-    Ok(Some(Identity { group: String::new(), member: id.to_string() }))
+    let id: u16 = id.trim().parse().map_err(|_| DataError {
+        path: file,
+        problem: "it does not contain a valid server id".to_owned(),
+    })?;
+    Ok(Some(Identity {
+        group: String::new(),
+        member: id.to_string(),
+    }))
 }
 
 /// Updates the member addresses for the ZooKeeper configuration file `configuration`, without writing anything.
@@ -70,14 +73,22 @@ pub(super) fn updated_member_file(
         None => (configuration.to_owned(), text),
     };
     let here = |line: &str| {
-        let Ok(server) = line.parse::<Server>() else { return Ok(line.to_owned()) };
-        match addresses.get(&server.id).filter(|address| !server.has_address(address)) {
+        let Ok(server) = line.parse::<Server>() else {
+            return Ok(line.to_owned());
+        };
+        match addresses
+            .get(&server.id)
+            .filter(|address| !server.has_address(address))
+        {
             Some(address) => Ok(server.with_address(address)?.to_string()),
             None => Ok(line.to_owned()),
         }
     };
     let lines: Result<Vec<_>, _> = text.lines().map(here).collect();
-    let lines = lines.map_err(|problem| DataError { path: file.clone(), problem })?;
+    let lines = lines.map_err(|problem| DataError {
+        path: file.clone(),
+        problem,
+    })?;
     let is_moved = !lines.iter().map(String::as_str).eq(text.lines());
     Ok(is_moved.then(|| (file, lines.join("\n") + "\n")))
 }
@@ -91,13 +102,25 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path();
         let (configuration, members) = (dir.join("zoo.cfg"), dir.join("zoo.cfg.dynamic.1"));
-        let moved = |address| updated_member_file(&configuration, &BTreeMap::from([(2, address)])).unwrap();
-        assert_eq!(moved("10.0.0.9:2888"), None, "there is no configuration yet");
-        fs::write(&configuration, format!("tickTime=2000\n{MEMBERS}{}\n", members.display())).unwrap();
+        let moved =
+            |address| updated_member_file(&configuration, &BTreeMap::from([(2, address)])).unwrap();
+        assert_eq!(
+            moved("10.0.0.9:2888"),
+            None,
+            "there is no configuration yet"
+        );
+        fs::write(
+            &configuration,
+            format!("tickTime=2000\n{MEMBERS}{}\n", members.display()),
+        )
+        .unwrap();
         let first = "server.1=10.0.0.1:2888:3888:participant;0.0.0.0:2181\n";
         let line = |host| format!("{first}server.2={host}:2888:3888:participant;{host}:2181\n");
         fs::write(&members, line("10.0.0.2")).unwrap();
         assert_eq!(moved("10.0.0.2:2888"), None);
-        assert_eq!(moved("10.0.0.9:2888"), Some((members.clone(), line("10.0.0.9"))));
+        assert_eq!(
+            moved("10.0.0.9:2888"),
+            Some((members.clone(), line("10.0.0.9")))
+        );
     }
 }

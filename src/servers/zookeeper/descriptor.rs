@@ -29,7 +29,10 @@ const FACTS: ServerKindProperties = ServerKindProperties {
     endpoints: &[PEER, ELECTION, CLIENT],
     default_url: Some("127.0.0.1:2181"),
     // The first snapshot is written to the data directory, even if the log is elsewhere.
-    data: Some(LogDirSettings { log_dir: "data_log_dir", log_dir_variable: "ZOO_DATA_LOG_DIR" }),
+    data: Some(LogDirSettings {
+        log_dir: "data_log_dir",
+        log_dir_variable: "ZOO_DATA_LOG_DIR",
+    }),
     is_named_by_exec: false,
     takes_place_itself: false,
     is_missed: false,
@@ -38,7 +41,10 @@ const FACTS: ServerKindProperties = ServerKindProperties {
 
 const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
     output: Some("zoo.cfg"),
-    programs: &["org.apache.zookeeper.server.quorum.QuorumPeerMain", "zkServer.sh"],
+    programs: &[
+        "org.apache.zookeeper.server.quorum.QuorumPeerMain",
+        "zkServer.sh",
+    ],
     cluster_settings: ClusterSettings {
         names: &["server.", "dynamicconfigfile", "zoo-servers"],
         default_files: &["/etc/zookeeper/conf", "../conf"],
@@ -52,7 +58,11 @@ const TEMPLATE: BuiltInTemplate = BuiltInTemplate {
 /// Parses the address in `--server zookeeper=ADDRESS`.
 fn parse_address(text: &str) -> Result<Url, String> {
     match text.strip_prefix("tls://") {
-        Some(address) => Ok(Url { schemes: SCHEMES, is_secure: true, ..Url::of_port(address)? }),
+        Some(address) => Ok(Url {
+            schemes: SCHEMES,
+            is_secure: true,
+            ..Url::of_port(address)?
+        }),
         None => Url::of_port(text),
     }
 }

@@ -7,16 +7,25 @@ use chronik_core::node::Endpoints;
 use chronik_providers::{Address, Host};
 
 use crate::servers::{
-    client::url::authority, driver::ServerMember, kind::DefaultEndpoint, running_settings::check_port,
+    client::url::authority, driver::ServerMember, kind::DefaultEndpoint,
+    running_settings::check_port,
 };
 
 /// The quorum port, whose address identifies a member.
-pub(super) const PEER: DefaultEndpoint = DefaultEndpoint { names: &["peer", "zk-peer"], port: 2888 };
+pub(super) const PEER: DefaultEndpoint = DefaultEndpoint {
+    names: &["peer", "zk-peer"],
+    port: 2888,
+};
 /// The port on which the members elect their leader.
-pub(super) const ELECTION: DefaultEndpoint =
-    DefaultEndpoint { names: &["election", "zk-election"], port: 3888 };
+pub(super) const ELECTION: DefaultEndpoint = DefaultEndpoint {
+    names: &["election", "zk-election"],
+    port: 3888,
+};
 /// The port for clients.
-pub(super) const CLIENT: DefaultEndpoint = DefaultEndpoint { names: &["client", "zk-client"], port: 2181 };
+pub(super) const CLIENT: DefaultEndpoint = DefaultEndpoint {
+    names: &["client", "zk-client"],
+    port: 2181,
+};
 const OBSERVER: &str = "observer";
 const PARTICIPANT: &str = "participant";
 /// The quorum group of a [staged promotion](ZooKeeperMembership::staged_promotion). Its unusual id distinguishes it from
@@ -69,7 +78,11 @@ impl ZooKeeperMembership {
     /// Returns the address at which other hosts reach a member's plain or TLS client port.
     pub(super) fn client_address(&self, server: &Server, is_secure: bool) -> Option<(Host, u16)> {
         let peer = server.addresses.first()?.host.clone();
-        let (host, port) = match server.client_endpoint.as_deref().map(|it| it.rsplit_once(':').ok_or(it)) {
+        let (host, port) = match server
+            .client_endpoint
+            .as_deref()
+            .map(|it| it.rsplit_once(':').ok_or(it))
+        {
             None => (peer, self.client_port),
             Some(Err(port)) => (peer, port.parse().ok()),
             Some(Ok((host, port))) => {
@@ -81,7 +94,10 @@ impl ZooKeeperMembership {
             }
         };
         // With port unification, the plain port also accepts TLS.
-        Some((host, self.secure_client_port.filter(|_| is_secure).or(port)?))
+        Some((
+            host,
+            self.secure_client_port.filter(|_| is_secure).or(port)?,
+        ))
     }
 
     /// Checks that members can be changed, and that a joining server would find this one at the endpoints `own`.
@@ -92,9 +108,14 @@ impl ZooKeeperMembership {
                     .to_owned(),
             );
         }
-        let Some(me) = self.server(self.local_id) else { return Ok(()) };
-        me.addresses.first().map_or(Ok(()), |peer| check_port(&ELECTION, own, peer.election_port))?;
-        self.client_address(me, is_secure).map_or(Ok(()), |(_, port)| check_port(&CLIENT, own, port))
+        let Some(me) = self.server(self.local_id) else {
+            return Ok(());
+        };
+        me.addresses.first().map_or(Ok(()), |peer| {
+            check_port(&ELECTION, own, peer.election_port)
+        })?;
+        self.client_address(me, is_secure)
+            .map_or(Ok(()), |(_, port)| check_port(&CLIENT, own, port))
     }
 
     /// Returns the complete new member list for a non-incremental `reconfig`, with `joining` added and `leaving`
@@ -103,8 +124,13 @@ impl ZooKeeperMembership {
     ///
     /// Returns `None` if an incremental `reconfig` will do. Also returns `None` if the ensemble uses a hierarchical
     /// quorum, because replacing the member list would drop its groups.
-    pub(super) fn full_replacement(&self, joining: Option<&Server>, leaving: Option<u16>) -> Option<String> {
-        let is_needed = self.staged.is_some() || joining.is_some_and(|it| it.client_endpoint.is_none());
+    pub(super) fn full_replacement(
+        &self,
+        joining: Option<&Server>,
+        leaving: Option<u16>,
+    ) -> Option<String> {
+        let is_needed =
+            self.staged.is_some() || joining.is_some_and(|it| it.client_endpoint.is_none());
         (is_needed && !self.has_groups).then(|| self.lines_with(joining, leaving))
     }
 
@@ -116,7 +142,10 @@ impl ZooKeeperMembership {
     /// unchanged, the learner stays a member, and any agent can continue from there.
     pub(super) fn staged_promotion(&self, learner: &Server) -> Option<String> {
         let mut voters = self.servers.iter().filter(|server| server.votes);
-        let (voter, id) = (voters.next().filter(|_| voters.next().is_none())?.id, learner.id);
+        let (voter, id) = (
+            voters.next().filter(|_| voters.next().is_none())?.id,
+            learner.id,
+        );
         (voter != id && self.staged != Some(id) && !self.has_groups).then(|| {
             let lines = self.lines_with(Some(learner), None);
             format!("{lines},{STAGING_GROUP}={voter}:{id},weight.{voter}=1,weight.{id}=0")
@@ -125,8 +154,14 @@ impl ZooKeeperMembership {
 
     fn lines_with(&self, joining: Option<&Server>, leaving: Option<u16>) -> String {
         let changed = [joining.map(|server| server.id), leaving];
-        let kept = self.servers.iter().filter(|server| !changed.contains(&Some(server.id)));
-        kept.chain(joining).map(ToString::to_string).collect::<Vec<_>>().join(",")
+        let kept = self
+            .servers
+            .iter()
+            .filter(|server| !changed.contains(&Some(server.id)));
+        kept.chain(joining)
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     /// Builds the configuration line for a joining server from the endpoints that its agent advertises. The client port
@@ -142,7 +177,10 @@ impl ZooKeeperMembership {
         votes: bool,
     ) -> Result<Server, String> {
         let announced = |endpoint: &DefaultEndpoint| {
-            let (name, at) = (endpoint.names.first().copied().unwrap_or_default(), endpoint.of(endpoints));
+            let (name, at) = (
+                endpoint.names.first().copied().unwrap_or_default(),
+                endpoint.of(endpoints),
+            );
             at.map(|(_, address)| address).ok_or_else(|| {
                 format!(
                     "the joining agent advertises no `{name}` endpoint: run it with --endpoint {name}=:{}",
@@ -151,13 +189,27 @@ impl ZooKeeperMembership {
             })
         };
         let (elections, clients) = (announced(&ELECTION)?, announced(&CLIENT)?);
-        let port =
-            |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned()).unwrap_or_default();
-        let own = self.server(self.local_id).and_then(|server| server.client_endpoint.as_deref());
-        let is_for_one_host = own.and_then(|own| own.rsplit_once(':')).is_some_and(|(host, _)| {
-            !host.parse::<Host>().is_ok_and(|host| matches!(host, Host::Ip(ip) if ip.is_unspecified()))
-        });
-        let clients = if is_for_one_host { clients.to_owned() } else { port(clients) };
+        let port = |address: &str| {
+            address
+                .rsplit_once(':')
+                .map(|(_, port)| port.to_owned())
+                .unwrap_or_default()
+        };
+        let own = self
+            .server(self.local_id)
+            .and_then(|server| server.client_endpoint.as_deref());
+        let is_for_one_host = own
+            .and_then(|own| own.rsplit_once(':'))
+            .is_some_and(|(host, _)| {
+                !host
+                    .parse::<Host>()
+                    .is_ok_and(|host| matches!(host, Host::Ip(ip) if ip.is_unspecified()))
+            });
+        let clients = if is_for_one_host {
+            clients.to_owned()
+        } else {
+            port(clients)
+        };
         let place = parse_peer_address(&format!("{address}:{}", port(elections)));
         let place = place.ok_or_else(|| {
             format!("the joining agent advertises an invalid address: {address} or {elections}")
@@ -182,7 +234,9 @@ fn is_loopback(host: &Host) -> bool {
 impl Server {
     /// Returns true if `address` (`HOST:PORT`) is one of this member's peer addresses.
     pub(super) fn has_address(&self, address: &str) -> bool {
-        self.addresses.iter().any(|place| authority(&place.host, place.quorum_port) == address)
+        self.addresses
+            .iter()
+            .any(|place| authority(&place.host, place.quorum_port) == address)
     }
 
     /// Returns this member with a new peer address (`HOST:PORT`), keeping its election and client ports.
@@ -192,10 +246,18 @@ impl Server {
         let place = parse_peer_address(&format!("{address}:{elections}"))
             .ok_or_else(|| format!("{address} is not a valid HOST:PORT"))?;
         let clients = self.client_endpoint.map(|clients| {
-            let at = clients.parse::<Address>().ok().filter(|at| before.is_some_and(|it| it.host == at.host));
-            at.and_then(|at| at.port).map_or(clients, |port| authority(&place.host, port.get()))
+            let at = clients
+                .parse::<Address>()
+                .ok()
+                .filter(|at| before.is_some_and(|it| it.host == at.host));
+            at.and_then(|at| at.port)
+                .map_or(clients, |port| authority(&place.host, port.get()))
         });
-        Ok(Self { addresses: vec![place], client_endpoint: clients, ..self })
+        Ok(Self {
+            addresses: vec![place],
+            client_endpoint: clients,
+            ..self
+        })
     }
 }
 
@@ -205,13 +267,20 @@ impl FromStr for ZooKeeperMembership {
     fn from_str(reply: &str) -> Result<Self, String> {
         let value = |key: &str| {
             let mut values = reply.lines().filter_map(|line| line.split_once('='));
-            values.find(|(name, _)| *name == key).map(|(_, value)| value)
+            values
+                .find(|(name, _)| *name == key)
+                .map(|(_, value)| value)
         };
         let none = |key: &str| format!("the configuration has no valid {key}");
-        let me = value("serverId").and_then(|id| id.parse().ok()).ok_or_else(|| none("serverId"))?;
+        let me = value("serverId")
+            .and_then(|id| id.parse().ok())
+            .ok_or_else(|| none("serverId"))?;
         // The version is missing if the configuration has never been changed or adopted from other members.
         let version = value("version").map_or(Ok(0), |version| u64::from_str_radix(version, 16));
-        let servers = reply.lines().filter(|line| line.starts_with("server.")).map(str::parse);
+        let servers = reply
+            .lines()
+            .filter(|line| line.starts_with("server."))
+            .map(str::parse);
         let mut servers: Vec<Server> = servers.collect::<Result<_, _>>()?;
         let is_staged = |server: &&mut Server| {
             value(STAGING_GROUP).and(value(&format!("weight.{}", server.id))) == Some("0")
@@ -230,7 +299,11 @@ impl FromStr for ZooKeeperMembership {
             client_port: value("clientPort").and_then(|port| port.parse().ok()),
             secure_client_port: value("secureClientPort").and_then(|port| port.parse().ok()),
         };
-        if list.servers.is_empty() { Err("it is not a member of an ensemble".to_owned()) } else { Ok(list) }
+        if list.servers.is_empty() {
+            Err("it is not a member of an ensemble".to_owned())
+        } else {
+            Ok(list)
+        }
     }
 }
 
@@ -240,10 +313,20 @@ impl FromStr for Server {
     fn from_str(line: &str) -> Result<Self, String> {
         let read = || {
             let (id, text) = line.strip_prefix("server.")?.split_once('=')?;
-            let (text, clients) = text.split_once(';').map_or((text, None), |(text, it)| (text, Some(it)));
-            let observes = text.strip_suffix(OBSERVER).and_then(|text| text.strip_suffix(':'));
-            let participates = text.strip_suffix(PARTICIPANT).and_then(|text| text.strip_suffix(':'));
-            let places = observes.or(participates).unwrap_or(text).split('|').map(parse_peer_address);
+            let (text, clients) = text
+                .split_once(';')
+                .map_or((text, None), |(text, it)| (text, Some(it)));
+            let observes = text
+                .strip_suffix(OBSERVER)
+                .and_then(|text| text.strip_suffix(':'));
+            let participates = text
+                .strip_suffix(PARTICIPANT)
+                .and_then(|text| text.strip_suffix(':'));
+            let places = observes
+                .or(participates)
+                .unwrap_or(text)
+                .split('|')
+                .map(parse_peer_address);
             Some(Self {
                 id: id.parse().ok()?,
                 addresses: places.collect::<Option<_>>()?,
@@ -259,7 +342,11 @@ impl FromStr for Server {
 fn parse_peer_address(text: &str) -> Option<ZooKeeperPeerAddress> {
     let (rest, elections) = text.rsplit_once(':')?;
     let Address { host, port } = rest.parse().ok()?;
-    Some(ZooKeeperPeerAddress { host, quorum_port: port?.get(), election_port: elections.parse().ok()? })
+    Some(ZooKeeperPeerAddress {
+        host,
+        quorum_port: port?.get(),
+        election_port: elections.parse().ok()?,
+    })
 }
 
 impl fmt::Display for Server {
@@ -267,10 +354,17 @@ impl fmt::Display for Server {
         write!(f, "server.{}=", self.id)?;
         for (at, place) in self.addresses.iter().enumerate() {
             let between = if at == 0 { "" } else { "|" };
-            write!(f, "{between}{}:{}", authority(&place.host, place.quorum_port), place.election_port)?;
+            write!(
+                f,
+                "{between}{}:{}",
+                authority(&place.host, place.quorum_port),
+                place.election_port
+            )?;
         }
         write!(f, ":{}", if self.votes { PARTICIPANT } else { OBSERVER })?;
-        self.client_endpoint.iter().try_for_each(|clients| write!(f, ";{clients}"))
+        self.client_endpoint
+            .iter()
+            .try_for_each(|clients| write!(f, ";{clients}"))
     }
 }
 
@@ -279,7 +373,11 @@ impl From<&Server> for ServerMember {
         Self {
             member: server.id.to_string(),
             name: String::new(),
-            addresses: server.addresses.iter().map(|it| authority(&it.host, it.quorum_port)).collect(),
+            addresses: server
+                .addresses
+                .iter()
+                .map(|it| authority(&it.host, it.quorum_port))
+                .collect(),
             votes: server.votes,
             number: Some(server.id),
             has_run: None,
@@ -302,59 +400,105 @@ mod tests {
         let list: ZooKeeperMembership = CONF_REPLY.parse().unwrap();
         assert_eq!((list.local_id, list.version), (2, 0x1_0000_0012));
         let lines: Vec<String> = list.servers.iter().map(ToString::to_string).collect();
-        assert_eq!(lines, CONF_REPLY.lines().filter(|line| line.starts_with("server.")).collect::<Vec<_>>());
-        assert_eq!(client_addresses(CONF_REPLY, false), ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]);
+        assert_eq!(
+            lines,
+            CONF_REPLY
+                .lines()
+                .filter(|line| line.starts_with("server."))
+                .collect::<Vec<_>>()
+        );
+        assert_eq!(
+            client_addresses(CONF_REPLY, false),
+            ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]
+        );
         let members: Vec<ServerMember> = list.servers.iter().map(ServerMember::from).collect();
-        assert_eq!((members[1].votes, &members[1].addresses), (false, &vec!["zk-2:2888".to_owned()]));
+        assert_eq!(
+            (members[1].votes, &members[1].addresses),
+            (false, &vec!["zk-2:2888".to_owned()])
+        );
         assert_eq!(members[2].addresses, ["[::1]:2888", "10.0.0.3:2888"]);
     }
 
     #[test]
     fn peer_client_address_uses_tls_port_and_avoids_loopback() {
-        let reply = CONF_REPLY.replace("Port=-1", "Port=2281").replace("0.0.0.0", "127.0.0.1");
-        assert_eq!(client_addresses(&reply, true), ["10.0.0.1:2281", "zk-2:2281", "[::1]:2281"]);
-        assert_eq!(client_addresses(&reply, false), ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]);
+        let reply = CONF_REPLY
+            .replace("Port=-1", "Port=2281")
+            .replace("0.0.0.0", "127.0.0.1");
+        assert_eq!(
+            client_addresses(&reply, true),
+            ["10.0.0.1:2281", "zk-2:2281", "[::1]:2281"]
+        );
+        assert_eq!(
+            client_addresses(&reply, false),
+            ["10.0.0.1:2181", "zk-2:2181", "[::1]:2182"]
+        );
     }
 
     #[test]
     fn member_without_client_port_needs_full_reconfig() {
         let list: ZooKeeperMembership = CONF_REPLY.parse().unwrap();
-        let promoted = Server { votes: true, ..list.servers[1].clone() };
-        let expected =
-            "server.1=10.0.0.1:2888:3888:participant;0.0.0.0:2181,server.2=zk-2:2888:3888:participant";
-        assert_eq!(list.full_replacement(Some(&promoted), Some(3)).unwrap(), expected);
+        let promoted = Server {
+            votes: true,
+            ..list.servers[1].clone()
+        };
+        let expected = "server.1=10.0.0.1:2888:3888:participant;0.0.0.0:2181,server.2=zk-2:2888:3888:participant";
+        assert_eq!(
+            list.full_replacement(Some(&promoted), Some(3)).unwrap(),
+            expected
+        );
         assert_eq!(list.full_replacement(Some(&list.servers[0]), None), None);
-        let hierarchical: ZooKeeperMembership = format!("{CONF_REPLY}\ngroup.1=1:3").parse().unwrap();
+        let hierarchical: ZooKeeperMembership =
+            format!("{CONF_REPLY}\ngroup.1=1:3").parse().unwrap();
         assert_eq!(hierarchical.full_replacement(Some(&promoted), None), None);
     }
 
     #[test]
     fn single_voter_promotes_in_two_steps() {
-        let parse =
-            |lines: &str| format!("serverId=1\n{}", lines.replace(',', "\n")).parse::<ZooKeeperMembership>();
+        let parse = |lines: &str| {
+            format!("serverId=1\n{}", lines.replace(',', "\n")).parse::<ZooKeeperMembership>()
+        };
         let line = |id, role| format!("server.{id}=10.0.0.{id}:2888:3888:{role};2181");
         let (first, second) = (line(1, PARTICIPANT), line(2, PARTICIPANT));
         let promoted: Server = second.parse().unwrap();
         let before = parse(&format!("{first},{}", line(2, OBSERVER))).unwrap();
         let step = before.staged_promotion(&promoted).unwrap();
-        assert_eq!(step, format!("{first},{second},group.7946=1:2,weight.1=1,weight.2=0"));
+        assert_eq!(
+            step,
+            format!("{first},{second},group.7946=1:2,weight.1=1,weight.2=0")
+        );
 
         let staged = parse(&step).unwrap();
         assert_eq!((staged.staged, &staged.servers), (Some(2), &before.servers));
         assert_eq!(staged.staged_promotion(&promoted), None);
-        assert_eq!(staged.full_replacement(Some(&promoted), None).unwrap(), format!("{first},{second}"));
+        assert_eq!(
+            staged.full_replacement(Some(&promoted), None).unwrap(),
+            format!("{first},{second}")
+        );
         assert_eq!(staged.full_replacement(None, Some(2)).unwrap(), first);
 
         let operators = parse(&step.replace(STAGING_GROUP, "group.1")).unwrap();
-        assert_eq!((operators.staged, operators.full_replacement(None, Some(2))), (None, None));
+        assert_eq!(
+            (operators.staged, operators.full_replacement(None, Some(2))),
+            (None, None)
+        );
         let third = line(3, PARTICIPANT).parse().unwrap();
-        assert_eq!(parse(&format!("{first},{second}")).unwrap().staged_promotion(&third), None);
+        assert_eq!(
+            parse(&format!("{first},{second}"))
+                .unwrap()
+                .staged_promotion(&third),
+            None
+        );
     }
 
     fn client_addresses(reply: &str, is_secure: bool) -> Vec<String> {
         let list: ZooKeeperMembership = reply.parse().unwrap();
-        let addresses = list.servers.iter().map(|server| list.client_address(server, is_secure).unwrap());
-        addresses.map(|(host, port)| authority(&host, port)).collect()
+        let addresses = list
+            .servers
+            .iter()
+            .map(|server| list.client_address(server, is_secure).unwrap());
+        addresses
+            .map(|(host, port)| authority(&host, port))
+            .collect()
     }
 
     #[test]
@@ -362,9 +506,18 @@ mod tests {
         for (reply, error) in [
             ("", "the configuration has no valid serverId"),
             ("serverId=1\nversion=0", "it is not a member of an ensemble"),
-            ("serverId=1\nversion=x", "the configuration has no valid version"),
-            ("serverId=1\nserver.1=a:1", "invalid server line \"server.1=a:1\""),
-            ("serverId=1\nserver.1=a:1:2;3\nserver.=", "invalid server line \"server.=\""),
+            (
+                "serverId=1\nversion=x",
+                "the configuration has no valid version",
+            ),
+            (
+                "serverId=1\nserver.1=a:1",
+                "invalid server line \"server.1=a:1\"",
+            ),
+            (
+                "serverId=1\nserver.1=a:1:2;3\nserver.=",
+                "invalid server line \"server.=\"",
+            ),
         ] {
             assert_eq!(reply.parse::<ZooKeeperMembership>().unwrap_err(), error);
         }

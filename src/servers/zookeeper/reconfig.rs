@@ -33,9 +33,18 @@ pub(super) struct Reconfiguration {
 
 impl Reconfiguration {
     fn frame(&self) -> Frame {
-        let Self { joining, leaving, members, version } = self;
+        let Self {
+            joining,
+            leaving,
+            members,
+            version,
+        } = self;
         let frame = Frame::default().int(1).int(OP_RECONFIGURE);
-        frame.text(joining.as_deref()).text(leaving.as_deref()).text(members.as_deref()).long(*version)
+        frame
+            .text(joining.as_deref())
+            .text(leaving.as_deref())
+            .text(members.as_deref())
+            .long(*version)
     }
 }
 
@@ -45,7 +54,9 @@ pub(super) async fn reconfigure(
     password: Option<&str>,
     change: &Reconfiguration,
 ) -> Result<(), ServerRequestError> {
-    send(client, password, change.frame()).await.map_err(|fault| client.fault(RECONFIGURE, fault))
+    send(client, password, change.frame())
+        .await
+        .map_err(|fault| client.fault(RECONFIGURE, fault))
 }
 
 /// Checks that reconfiguration is enabled and permitted, with requests that must fail on their impossible version.
@@ -56,9 +67,16 @@ pub(super) async fn check_allowed(
     client: &ZooKeeperClient,
     password: Option<&str>,
 ) -> Result<(), ServerRequestError> {
-    let change = Reconfiguration { version: i64::MIN.cast_unsigned(), ..Reconfiguration::default() };
-    let write =
-        Frame::default().int(1).int(OP_SET_DATA).text(Some("/zookeeper/config")).text(None).int(i32::MIN);
+    let change = Reconfiguration {
+        version: i64::MIN.cast_unsigned(),
+        ..Reconfiguration::default()
+    };
+    let write = Frame::default()
+        .int(1)
+        .int(OP_SET_DATA)
+        .text(Some("/zookeeper/config"))
+        .text(None)
+        .int(i32::MIN);
     for request in [change.frame(), write] {
         match send(client, password, request).await {
             Err(fault) if fault != Fault::refused(BAD_VERSION) => {
@@ -70,21 +88,37 @@ pub(super) async fn check_allowed(
     Ok(())
 }
 
-async fn send(client: &ZooKeeperClient, password: Option<&str>, request: Frame) -> Result<(), Fault> {
+async fn send(
+    client: &ZooKeeperClient,
+    password: Option<&str>,
+    request: Frame,
+) -> Result<(), Fault> {
     let mut stream = client.connect().await?;
     // The fields are: protocol version, last transaction seen, timeout, session id, session password, read-only flag.
-    let greeting = Frame::default().int(0).long(0).int(SESSION_MS).long(0).bytes(&[0; 16]).flag(false);
+    let greeting = Frame::default()
+        .int(0)
+        .long(0)
+        .int(SESSION_MS)
+        .long(0)
+        .bytes(&[0; 16])
+        .flag(false);
     exchange(&mut stream, greeting).await?;
     if let Some(password) = password {
         let login = format!("super:{password}");
         let frame = Frame::default().int(XID_AUTHENTICATE).int(OP_AUTHENTICATE);
         check_reply_code(
-            &exchange(&mut stream, frame.int(0).text(Some("digest")).bytes(login.as_bytes())).await?,
+            &exchange(
+                &mut stream,
+                frame.int(0).text(Some("digest")).bytes(login.as_bytes()),
+            )
+            .await?,
         )?;
     }
     let reply = exchange(&mut stream, request).await?;
     // Ignore errors: the server expires the session anyway.
-    exchange(&mut stream, Frame::default().int(2).int(OP_CLOSE)).await.ok();
+    exchange(&mut stream, Frame::default().int(2).int(OP_CLOSE))
+        .await
+        .ok();
     check_reply_code(&reply)
 }
 
@@ -125,8 +159,14 @@ impl Frame {
 
 /// Sends a frame and reads the reply.
 async fn exchange(stream: &mut LineConnection, frame: Frame) -> Result<Vec<u8>, Fault> {
-    stream.send_bytes(&Frame::default().bytes(&frame.0).0).await?;
-    let length = stream.bytes(4).await?.into_iter().fold(0, |length, byte| length << 8 | u64::from(byte));
+    stream
+        .send_bytes(&Frame::default().bytes(&frame.0).0)
+        .await?;
+    let length = stream
+        .bytes(4)
+        .await?
+        .into_iter()
+        .fold(0, |length, byte| length << 8 | u64::from(byte));
     stream.bytes(length).await
 }
 
@@ -143,13 +183,17 @@ fn check_reply_code(reply: &[u8]) -> Result<(), Fault> {
     match i32::from_be_bytes(*code) {
         0 => Ok(()),
         -8 => refused("BadArguments: the new configuration is invalid"),
-        -13 => refused("NewConfigNoQuorum: no majority of the new configuration follows the leader"),
+        -13 => {
+            refused("NewConfigNoQuorum: no majority of the new configuration follows the leader")
+        }
         -14 => refused("ReconfigInProgress: another change is in progress"),
         -102 => denied("NoAuth"),
         -103 => refused(BAD_VERSION),
         -115 => denied("AuthFailed"),
         -123 => refused("ReconfigDisabled: set `reconfigEnabled=true` in zoo.cfg"),
-        -124 => refused("SessionClosedRequireAuth: add x509 or digest to `enforce.auth.schemes` in zoo.cfg"),
+        -124 => refused(
+            "SessionClosedRequireAuth: add x509 or digest to `enforce.auth.schemes` in zoo.cfg",
+        ),
         code => refused(&format!("error {code}")),
     }
 }

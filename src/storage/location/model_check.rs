@@ -31,13 +31,23 @@ struct Deployment {
     is_other_workload: bool,
 }
 
-fn observe(deployment: Deployment, host: OldHost, peers_run: bool, provider_works: bool) -> Evidence {
+fn observe(
+    deployment: Deployment,
+    host: OldHost,
+    peers_run: bool,
+    provider_works: bool,
+) -> Evidence {
     let peers_answer = peers_run && deployment.has_same_key;
-    let listed = [(OldHost::JustStopped, Duration::ZERO), (OldHost::Firewalled, DETECTION_LIMIT)];
+    let listed = [
+        (OldHost::JustStopped, Duration::ZERO),
+        (OldHost::Firewalled, DETECTION_LIMIT),
+    ];
     Evidence {
         occupant: match host {
             OldHost::Running if deployment.has_same_key => Occupant::Original,
-            OldHost::Running | OldHost::OnlyServerRuns | OldHost::SuccessorStarting => Occupant::Unidentified,
+            OldHost::Running | OldHost::OnlyServerRuns | OldHost::SuccessorStarting => {
+                Occupant::Unidentified
+            }
             OldHost::Successor => Occupant::Other,
             OldHost::Firewalled | OldHost::Relocated | OldHost::JustStopped | OldHost::Down => {
                 Occupant::Nobody
@@ -50,13 +60,18 @@ fn observe(deployment: Deployment, host: OldHost, peers_run: bool, provider_work
             _ => ClusterSighting::OutsideSeeds,
         },
         has_run_since: peers_answer && host == OldHost::Relocated,
-        listed_alive_for: listed.iter().find(|(it, _)| peers_answer && *it == host).map(|(_, time)| *time),
+        listed_alive_for: listed
+            .iter()
+            .find(|(it, _)| peers_answer && *it == host)
+            .map(|(_, time)| *time),
         is_other_workload: deployment.is_other_workload,
     }
 }
 
 fn situations(hosts: &[OldHost]) -> impl Iterator<Item = (OldHost, bool, bool)> {
-    hosts.iter().flat_map(|host| (0..4).map(|bits| (*host, bits & 1 != 0, bits & 2 != 0)))
+    hosts
+        .iter()
+        .flat_map(|host| (0..4).map(|bits| (*host, bits & 1 != 0, bits & 2 != 0)))
 }
 
 /// Returns a case in which a copy starts although its original is, or has been, within sight.
@@ -64,20 +79,37 @@ fn copy_that_starts(rule: Rule) -> Option<String> {
     use OldHost::{Down, Firewalled, JustStopped, OnlyServerRuns, Relocated, Running};
     for bits in 0..8 {
         let [has_same_key, has_own_seeds, is_other_workload] = [1, 2, 4].map(|bit| bits & bit != 0);
-        let deployment = Deployment { has_same_key, has_own_seeds, is_other_workload };
-        let (mut visited, mut pending) = (BTreeSet::new(), vec![(Findings::default(), is_other_workload)]);
+        let deployment = Deployment {
+            has_same_key,
+            has_own_seeds,
+            is_other_workload,
+        };
+        let (mut visited, mut pending) = (
+            BTreeSet::new(),
+            vec![(Findings::default(), is_other_workload)],
+        );
         while let Some((earlier, was_seen)) = pending.pop() {
-            for (host, peers_run, provider_works) in
-                situations(&[Running, OnlyServerRuns, Firewalled, Relocated, JustStopped, Down])
-            {
+            for (host, peers_run, provider_works) in situations(&[
+                Running,
+                OnlyServerRuns,
+                Firewalled,
+                Relocated,
+                JustStopped,
+                Down,
+            ]) {
                 let is_staging = !has_same_key || has_own_seeds && provider_works;
                 let is_seen = was_seen
                     || matches!(host, Running | OnlyServerRuns)
                     || peers_run && (is_staging || matches!(host, Firewalled | Relocated));
                 let must_wait = is_seen || peers_run && (has_own_seeds || host == JustStopped);
-                let (findings, verdict) = rule(earlier, observe(deployment, host, peers_run, provider_works));
+                let (findings, verdict) = rule(
+                    earlier,
+                    observe(deployment, host, peers_run, provider_works),
+                );
                 if verdict == Verdict::Moved && must_wait {
-                    return Some(format!("{deployment:?}, {earlier:?}, {host:?}, peers run: {peers_run}"));
+                    return Some(format!(
+                        "{deployment:?}, {earlier:?}, {host:?}, peers run: {peers_run}"
+                    ));
                 }
                 if verdict != Verdict::Moved && visited.insert((findings, is_seen)) {
                     pending.push((findings, is_seen));
@@ -91,14 +123,26 @@ fn copy_that_starts(rule: Rule) -> Option<String> {
 /// Returns a case in which a moved volume still waits after its old host has reached its last state.
 fn move_that_waits(rule: Rule) -> Option<String> {
     use OldHost::{Down, JustStopped, Successor, SuccessorStarting};
-    let deployment = Deployment { has_same_key: true, has_own_seeds: false, is_other_workload: false };
-    for hosts in [&[JustStopped, Down][..], &[JustStopped, Down, SuccessorStarting, Successor]] {
+    let deployment = Deployment {
+        has_same_key: true,
+        has_own_seeds: false,
+        is_other_workload: false,
+    };
+    for hosts in [
+        &[JustStopped, Down][..],
+        &[JustStopped, Down, SuccessorStarting, Successor],
+    ] {
         let (mut visited, mut pending) = (BTreeSet::new(), vec![Findings::default()]);
         while let Some(earlier) = pending.pop() {
             for (host, peers_run, provider_works) in situations(hosts) {
-                let (findings, verdict) = rule(earlier, observe(deployment, host, peers_run, provider_works));
+                let (findings, verdict) = rule(
+                    earlier,
+                    observe(deployment, host, peers_run, provider_works),
+                );
                 if verdict != Verdict::Moved && provider_works && hosts.last() == Some(&host) {
-                    return Some(format!("{earlier:?}, {host:?}, peers run: {peers_run}: {verdict:?}"));
+                    return Some(format!(
+                        "{earlier:?}, {host:?}, peers run: {peers_run}: {verdict:?}"
+                    ));
                 }
                 pending.extend(visited.insert(findings).then_some(findings));
             }
@@ -116,19 +160,90 @@ fn copy_waits_and_move_resumes() {
 #[test]
 fn every_mutant_is_caught() {
     let careless: [Rule; 8] = [
-        |earlier, now| judge(Findings { saw_original: false, ..earlier }, now),
-        |earlier, now| judge(Findings { address_in_use: false, ..earlier }, now),
-        |earlier, now| judge(Findings { cluster_elsewhere: false, ..earlier }, now),
-        |earlier, now| judge(earlier, Evidence { occupant: Occupant::Nobody, ..now }),
-        |earlier, now| judge(earlier, Evidence { cluster: ClusterSighting::Nowhere, ..now }),
-        |earlier, now| judge(earlier, Evidence { has_run_since: false, ..now }),
-        |earlier, now| judge(earlier, Evidence { listed_alive_for: None, ..now }),
-        |earlier, now| judge(earlier, Evidence { is_other_workload: false, ..now }),
+        |earlier, now| {
+            judge(
+                Findings {
+                    saw_original: false,
+                    ..earlier
+                },
+                now,
+            )
+        },
+        |earlier, now| {
+            judge(
+                Findings {
+                    address_in_use: false,
+                    ..earlier
+                },
+                now,
+            )
+        },
+        |earlier, now| {
+            judge(
+                Findings {
+                    cluster_elsewhere: false,
+                    ..earlier
+                },
+                now,
+            )
+        },
+        |earlier, now| {
+            judge(
+                earlier,
+                Evidence {
+                    occupant: Occupant::Nobody,
+                    ..now
+                },
+            )
+        },
+        |earlier, now| {
+            judge(
+                earlier,
+                Evidence {
+                    cluster: ClusterSighting::Nowhere,
+                    ..now
+                },
+            )
+        },
+        |earlier, now| {
+            judge(
+                earlier,
+                Evidence {
+                    has_run_since: false,
+                    ..now
+                },
+            )
+        },
+        |earlier, now| {
+            judge(
+                earlier,
+                Evidence {
+                    listed_alive_for: None,
+                    ..now
+                },
+            )
+        },
+        |earlier, now| {
+            judge(
+                earlier,
+                Evidence {
+                    is_other_workload: false,
+                    ..now
+                },
+            )
+        },
     ];
     for (number, mutant) in careless.into_iter().enumerate() {
         assert!(copy_that_starts(mutant).is_some(), "mutant {number}");
     }
-    let stubborn: Rule =
-        |earlier, now| judge(Findings { saw_original: earlier.address_in_use, ..earlier }, now);
+    let stubborn: Rule = |earlier, now| {
+        judge(
+            Findings {
+                saw_original: earlier.address_in_use,
+                ..earlier
+            },
+            now,
+        )
+    };
     assert!(move_that_waits(stubborn).is_some());
 }

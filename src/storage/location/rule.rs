@@ -66,7 +66,13 @@ pub(crate) enum Verdict {
 
 /// Adds `evidence` to the earlier findings. A finding is withdrawn only by evidence against it, never by silence.
 pub(crate) fn judge(earlier: Findings, evidence: Evidence) -> (Findings, Verdict) {
-    let Evidence { occupant, cluster, has_run_since, listed_alive_for, is_other_workload } = evidence;
+    let Evidence {
+        occupant,
+        cluster,
+        has_run_since,
+        listed_alive_for,
+        is_other_workload,
+    } = evidence;
     let findings = Findings {
         saw_original: earlier.saw_original
             || occupant == Occupant::Original
@@ -84,7 +90,16 @@ pub(crate) fn judge(earlier: Findings, evidence: Evidence) -> (Findings, Verdict
         (findings.address_in_use, Verdict::AddressInUse),
         (findings.cluster_elsewhere, Verdict::ClusterElsewhere),
         (listed_alive_for.is_some(), Verdict::ListedAlive),
-        (cluster == ClusterSighting::SeedsUnknown, Verdict::SeedsUnknown),
+        (
+            cluster == ClusterSighting::SeedsUnknown,
+            Verdict::SeedsUnknown,
+        ),
     ];
-    (findings, obstacles.into_iter().find(|(applies, _)| *applies).map_or(Verdict::Moved, |(_, it)| it))
+    (
+        findings,
+        obstacles
+            .into_iter()
+            .find(|(applies, _)| *applies)
+            .map_or(Verdict::Moved, |(_, it)| it),
+    )
 }

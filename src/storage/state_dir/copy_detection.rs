@@ -18,14 +18,21 @@ pub(super) struct DirFingerprint {
 impl DirFingerprint {
     /// Returns the location fingerprint of a local directory.
     pub(super) fn of(dir: &Path) -> io::Result<Self> {
-        Ok(Self { machine: machine_digest(), directory: fs::metadata(dir)?.ino() })
+        Ok(Self {
+            machine: machine_digest(),
+            directory: fs::metadata(dir)?.ino(),
+        })
     }
 }
 
 /// Returns a hash of this machine's id, if it has one.
 pub(crate) fn machine_digest() -> Option<String> {
-    let id = fs::read("/etc/machine-id").ok().filter(|id| !id.trim_ascii().is_empty())?;
-    Some(checksum(&[b"chronik-agent home 1 ", id.trim_ascii()].concat()))
+    let id = fs::read("/etc/machine-id")
+        .ok()
+        .filter(|id| !id.trim_ascii().is_empty())?;
+    Some(checksum(
+        &[b"chronik-agent home 1 ", id.trim_ascii()].concat(),
+    ))
 }
 
 /// The current and the recorded location of a state directory.

@@ -76,7 +76,9 @@ impl StateError {
         match self {
             Self::Former { .. } => Reason::OldRecord,
             Self::Io { .. } | Self::Locked { .. } | Self::Open { .. } | Self::Damaged { .. } => {
-                Reason::Fault { why: self.to_string() }
+                Reason::Fault {
+                    why: self.to_string(),
+                }
             }
         }
     }
@@ -84,8 +86,15 @@ impl StateError {
 
 /// Returns a suggested fix for an I/O error.
 fn remedy(error: &io::Error) -> &'static str {
-    let is = |errnos: &[Errno]| errnos.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()));
-    if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+    let is = |errnos: &[Errno]| {
+        errnos
+            .iter()
+            .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+    };
+    if matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    ) {
         "free some disk space"
     } else if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
         "find out why the file system is mounted read-only, and mount it for writing"
@@ -99,7 +108,12 @@ fn remedy(error: &io::Error) -> &'static str {
     } else if is(&[Errno::INVAL]) {
         "that file system does not support durable writes, like some shared folders, CIFS and 9p: put the directory \
          on a local disk"
-    } else if is(&[Errno::STALE, Errno::TIMEDOUT, Errno::NOTCONN, Errno::HOSTDOWN]) {
+    } else if is(&[
+        Errno::STALE,
+        Errno::TIMEDOUT,
+        Errno::NOTCONN,
+        Errno::HOSTDOWN,
+    ]) {
         "check the network file server that holds the directory"
     } else if is(&[Errno::NOTDIR, Errno::LOOP, Errno::NAMETOOLONG]) {
         "part of the path is not a valid directory: specify another path"

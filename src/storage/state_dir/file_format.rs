@@ -11,7 +11,10 @@ pub(super) const RECORD_1: &str = "chronik-agent record 1 sha256 ";
 const LEGACY_FORMATS: [&str; 2] = [RECORD_1, "chronik-agent record 2 sha256 "];
 
 pub(super) fn checksum(json: &[u8]) -> String {
-    Sha256::digest(json).iter().map(|byte| format!("{byte:02x}")).collect()
+    Sha256::digest(json)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 pub(super) fn encode_record<T: Serialize>(record: &T) -> Vec<u8> {
@@ -31,11 +34,18 @@ pub(super) enum DecodedRecordFile<T> {
     Legacy(Vec<u8>),
 }
 
-pub(super) fn decode_record<T: DeserializeOwned>(file: &[u8]) -> Result<DecodedRecordFile<T>, String> {
-    let former = LEGACY_FORMATS.iter().find_map(|format| file.strip_prefix(format.as_bytes()));
+pub(super) fn decode_record<T: DeserializeOwned>(
+    file: &[u8],
+) -> Result<DecodedRecordFile<T>, String> {
+    let former = LEGACY_FORMATS
+        .iter()
+        .find_map(|format| file.strip_prefix(format.as_bytes()));
     let text = former.or_else(|| file.strip_prefix(FORMAT.as_bytes()));
     let text = text.ok_or("it is not a chronik-agent state file")?;
-    let end = text.iter().position(|byte| *byte == b'\n').ok_or("it is truncated")?;
+    let end = text
+        .iter()
+        .position(|byte| *byte == b'\n')
+        .ok_or("it is truncated")?;
     let (sum, json) = (&text[..end], &text[end + 1..]);
     let json = json.strip_suffix(b"\n").ok_or("it is truncated")?;
     if sum != checksum(json).as_bytes() {
@@ -44,5 +54,7 @@ pub(super) fn decode_record<T: DeserializeOwned>(file: &[u8]) -> Result<DecodedR
     if former.is_some() {
         return Ok(DecodedRecordFile::Legacy(json.to_owned()));
     }
-    serde_json::from_slice(json).map(DecodedRecordFile::Current).map_err(|error| error.to_string())
+    serde_json::from_slice(json)
+        .map(DecodedRecordFile::Current)
+        .map_err(|error| error.to_string())
 }

@@ -20,6 +20,9 @@ pub(crate) fn record(data: &[u8]) {
 
 fn read<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(file: &[u8]) {
     if let Ok(DecodedRecordFile::Current(record)) = decode_record::<T>(file) {
-        assert_eq!(decode_record(&encode_record(&record)), Ok(DecodedRecordFile::Current(record)));
+        assert_eq!(
+            decode_record(&encode_record(&record)),
+            Ok(DecodedRecordFile::Current(record))
+        );
     }
 }

@@ -5,10 +5,16 @@ use serde_json::Value;
 /// Returns true if a state file in a legacy format holds no bootstrap vote and no cluster, so that the node can safely
 /// start with a new identity.
 pub(super) fn is_empty_record(json: &[u8]) -> bool {
-    let Ok(record) = serde_json::from_slice::<Value>(json) else { return false };
-    let Some(Value::Object(founding)) = record.get("founding") else { return false };
+    let Ok(record) = serde_json::from_slice::<Value>(json) else {
+        return false;
+    };
+    let Some(Value::Object(founding)) = record.get("founding") else {
+        return false;
+    };
     let is_named = |name: &str| ["node_id", "cluster_name"].contains(&name);
-    founding.iter().all(|(name, value)| is_named(name) || is_empty_value(value))
+    founding
+        .iter()
+        .all(|(name, value)| is_named(name) || is_empty_value(value))
 }
 
 fn is_empty_value(value: &Value) -> bool {
@@ -27,7 +33,9 @@ mod tests {
     const ID: &str = "0191b3a0-0000-7000-8000-000000000001";
 
     fn is_empty_with(founding: &str) -> bool {
-        is_empty_record(format!(r#"{{"epoch":7,"founding":{{"node_id":"{ID}",{founding}}}}}"#).as_bytes())
+        is_empty_record(
+            format!(r#"{{"epoch":7,"founding":{{"node_id":"{ID}",{founding}}}}}"#).as_bytes(),
+        )
     }
 
     #[test]
@@ -38,7 +46,10 @@ mod tests {
         assert!(is_empty_with(first) && is_empty_with(second));
         let voted = format!(r#""promised":{{"round":3,"node":"{ID}"}}"#);
         let reported = second.replace(r#""reports":{}"#, r#""reports":{"a":{"number":1}}"#);
-        let shelved = second.replace(r#""shelved":{}"#, r#""shelved":{"other":{"promised":{"round":1}}}"#);
+        let shelved = second.replace(
+            r#""shelved":{}"#,
+            r#""shelved":{"other":{"promised":{"round":1}}}"#,
+        );
         for founding in [&voted, &reported, &shelved] {
             assert!(!is_empty_with(founding), "{founding}");
         }

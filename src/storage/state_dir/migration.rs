@@ -25,8 +25,13 @@ impl StateDir {
     ///
     /// # Errors
     /// Fails if the backup or the new file cannot be written.
-    pub(crate) fn migrate(&self, convert: impl FnOnce(LegacyRecord) -> NodeRecord) -> Result<(), StateError> {
-        let Some((record, bytes)) = self.legacy_record() else { return Ok(()) };
+    pub(crate) fn migrate(
+        &self,
+        convert: impl FnOnce(LegacyRecord) -> NodeRecord,
+    ) -> Result<(), StateError> {
+        let Some((record, bytes)) = self.legacy_record() else {
+            return Ok(());
+        };
         let backup = self.path.join(BACKUP);
         if let Err(error) = atomic_file::replace(&backup, &bytes, MODE) {
             return Err(StateError::Io {
@@ -48,9 +53,12 @@ impl StateDir {
     /// Reads the node's state file for migration, and returns its parsed content and its raw bytes. Returns `None`
     /// unless the file is valid and in the old `record 1` format; errors are left for [`Self::node`] to report.
     pub(super) fn legacy_record(&self) -> Option<(LegacyRecord, Vec<u8>)> {
-        let bytes =
-            fs::read(NODE.path(&self.path)).ok().filter(|bytes| bytes.starts_with(RECORD_1.as_bytes()))?;
-        let Ok(DecodedRecordFile::Legacy(json)) = decode_record::<NodeRecord>(&bytes) else { return None };
+        let bytes = fs::read(NODE.path(&self.path))
+            .ok()
+            .filter(|bytes| bytes.starts_with(RECORD_1.as_bytes()))?;
+        let Ok(DecodedRecordFile::Legacy(json)) = decode_record::<NodeRecord>(&bytes) else {
+            return None;
+        };
         Some((serde_json::from_slice(&json).ok()?, bytes))
     }
 }

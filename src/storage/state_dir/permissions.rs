@@ -20,7 +20,11 @@ const SETGID: u32 = 0o2000;
 /// A directory that is open to others and contains unrelated files is rejected instead, because it may be a system
 /// directory. A directory owned by another user is used unchanged, because that is common for container volumes.
 pub(super) fn restrict_permissions(dir: &Path) -> Result<(), StateError> {
-    let failed = |error| StateError::Io { path: dir.to_owned(), action: "read its permissions", error };
+    let failed = |error| StateError::Io {
+        path: dir.to_owned(),
+        action: "read its permissions",
+        error,
+    };
     let found = fs::metadata(dir).map_err(failed)?;
     let mode = found.permissions().mode() & 0o777;
     if found.uid() != rustix::process::geteuid().as_raw() {
@@ -40,7 +44,11 @@ pub(super) fn restrict_permissions(dir: &Path) -> Result<(), StateError> {
         if !is_expected_entry(&entry.file_name()) {
             if open {
                 let other = entry.file_name().to_string_lossy().into_owned();
-                return Err(StateError::Open { path: dir.to_owned(), mode, other });
+                return Err(StateError::Open {
+                    path: dir.to_owned(),
+                    mode,
+                    other,
+                });
             }
             continue;
         }
@@ -60,16 +68,20 @@ pub(super) fn restrict_permissions(dir: &Path) -> Result<(), StateError> {
 }
 
 fn set_mode(path: &Path, mode: u32) -> Result<(), StateError> {
-    fs::set_permissions(path, Permissions::from_mode(mode)).map_err(|error: io::Error| StateError::Io {
-        path: path.to_owned(),
-        action: "restrict its permissions",
-        error,
+    fs::set_permissions(path, Permissions::from_mode(mode)).map_err(|error: io::Error| {
+        StateError::Io {
+            path: path.to_owned(),
+            action: "restrict its permissions",
+            error,
+        }
     })
 }
 
 /// Returns true for names expected in a state directory: the lock, state files, temporary files and `lost+found`.
 fn is_expected_entry(name: &OsStr) -> bool {
-    let record =
-        matches!(Path::new(name).extension().and_then(OsStr::to_str), Some("json" | "new" | "chronik-agent"));
+    let record = matches!(
+        Path::new(name).extension().and_then(OsStr::to_str),
+        Some("json" | "new" | "chronik-agent")
+    );
     record || name == "lock" || name == "lost+found"
 }

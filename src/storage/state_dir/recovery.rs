@@ -21,8 +21,13 @@ struct StoredRecovery {
 
 /// Returns the stored request, and whether it has expired at `now`. A clock that went back counts as time passed.
 pub(crate) fn load(dir: &StateDir, now: SystemTime) -> Option<(RecoveryRequest, bool)> {
-    let StoredRecovery { request, requested_at } = read(dir)?;
-    let age = now.duration_since(requested_at).unwrap_or_else(|earlier| earlier.duration());
+    let StoredRecovery {
+        request,
+        requested_at,
+    } = read(dir)?;
+    let age = now
+        .duration_since(requested_at)
+        .unwrap_or_else(|earlier| earlier.duration());
     Some((request, age > LIFETIME))
 }
 
@@ -37,10 +42,18 @@ pub(crate) fn store(
     let path = RECOVERY.path(&dir.path);
     match request {
         Some(request) if read(dir).is_some_and(|stored| stored.request == request) => Ok(()),
-        Some(request) => dir.store(RECOVERY, &StoredRecovery { request, requested_at: now }),
-        None => {
-            RECOVERY.remove(&dir.path).map_err(|error| StateError::Io { path, action: "write it", error })
-        }
+        Some(request) => dir.store(
+            RECOVERY,
+            &StoredRecovery {
+                request,
+                requested_at: now,
+            },
+        ),
+        None => RECOVERY.remove(&dir.path).map_err(|error| StateError::Io {
+            path,
+            action: "write it",
+            error,
+        }),
     }
 }
 
@@ -95,7 +108,10 @@ mod tests {
         let request: RecoveryRequest = serde_json::from_value(request).unwrap();
         let requested_at = SystemTime::UNIX_EPOCH + Duration::new(1_798_252_374, 847_771_307);
         assert_eq!(load(&dir, requested_at), Some((request, false)));
-        assert_eq!(load(&dir, requested_at + 2 * LIFETIME), Some((request, true)));
+        assert_eq!(
+            load(&dir, requested_at + 2 * LIFETIME),
+            Some((request, true))
+        );
         store(&dir, None, requested_at).unwrap();
         store(&dir, Some(request), requested_at).unwrap();
         assert_eq!(fs::read(path.join("recovery.json")).unwrap(), released);

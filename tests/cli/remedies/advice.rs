@@ -36,10 +36,16 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
     use AdviceCoverage::{Command, Flags, Request};
     vec![
         // Status reports.
-        ("is not a duration from 1s to 5m", Flags("--server-timeout 0s", &["--server-timeout 30s"])),
+        (
+            "is not a duration from 1s to 5m",
+            Flags("--server-timeout 0s", &["--server-timeout 30s"]),
+        ),
         (
             "takes no address, because the server calls",
-            Flags("--server api=x --endpoint raft=:5000", &["--server api --endpoint raft=:5000"]),
+            Flags(
+                "--server api=x --endpoint raft=:5000",
+                &["--server api --endpoint raft=:5000"],
+            ),
         ),
         // Maintenance mode.
         (
@@ -47,16 +53,40 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
             Command("maintenance on --for 25h", &["maintenance on --for 30m"]),
         ),
         // Individual flags.
-        ("; name each founder once", Flags("--founders ID,ID", &["--founders ID"])),
-        ("; give each tag one value", Flags("--tag zone=a --tag zone=b", &["--tag zone=b"])),
-        ("; give each endpoint one address", Flags("--endpoint a=:1 --endpoint a=:2", &["--endpoint a=:2"])),
-        ("is not a datacenter name: use", Flags("--datacenter eu/1", &["--datacenter eu-central-1"])),
+        (
+            "; name each founder once",
+            Flags("--founders ID,ID", &["--founders ID"]),
+        ),
+        (
+            "; give each tag one value",
+            Flags("--tag zone=a --tag zone=b", &["--tag zone=b"]),
+        ),
+        (
+            "; give each endpoint one address",
+            Flags("--endpoint a=:1 --endpoint a=:2", &["--endpoint a=:2"]),
+        ),
+        (
+            "is not a datacenter name: use",
+            Flags("--datacenter eu/1", &["--datacenter eu-central-1"]),
+        ),
         (
             "write 10m, or never",
-            Flags("--replace-failed soon", &["--replace-failed 10m", "--replace-failed never"]),
+            Flags(
+                "--replace-failed soon",
+                &["--replace-failed 10m", "--replace-failed never"],
+            ),
         ),
-        ("write 24h or 7days", Flags("--reap-left soon", &["--reap-left 24h", "--reap-failed 7days"])),
-        ("is not a network; write it as", Flags("--advertise 10.0.0.0/x", &["--advertise 127.0.0.0/8"])),
+        (
+            "write 24h or 7days",
+            Flags(
+                "--reap-left soon",
+                &["--reap-left 24h", "--reap-failed 7days"],
+            ),
+        ),
+        (
+            "is not a network; write it as",
+            Flags("--advertise 10.0.0.0/x", &["--advertise 127.0.0.0/8"]),
+        ),
         (
             "write the port that peers connect to",
             Flags("--advertise 10.0.0.1:0", &["--advertise 10.0.0.1:7946"]),
@@ -65,79 +95,149 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
             "leave the flag out to detect one automatically",
             Flags(
                 "--advertise 0.0.0.0",
-                &["", "--advertise 10.0.0.1", "--advertise lo", "--advertise 127.0.0.0/8"],
+                &[
+                    "",
+                    "--advertise 10.0.0.1",
+                    "--advertise lo",
+                    "--advertise 127.0.0.0/8",
+                ],
             ),
         ),
-        ("has an empty path; write unix:", Flags("--http unix:", &["--http unix:/run/chronik-agent.sock"])),
+        (
+            "has an empty path; write unix:",
+            Flags("--http unix:", &["--http unix:/run/chronik-agent.sock"]),
+        ),
         (
             "is neither ADDR:PORT nor unix:PATH; write",
             Flags(
                 "--http db1",
-                &["--http 127.0.0.1:7947", "--http [::1]:7947", "--http unix:/run/chronik-agent.sock"],
+                &[
+                    "--http 127.0.0.1:7947",
+                    "--http [::1]:7947",
+                    "--http unix:/run/chronik-agent.sock",
+                ],
             ),
         ),
-        ("is not a valid number of voters: write", Flags("--voters x", &["--voters 3", "--voters 5", ""])),
-        ("would leave no voters: give an odd number", Flags("--voters 0", &["--voters 1", ""])),
-        ("is even and tolerates no more failures", Flags("--voters 4", &["--voters 3", "--voters 5"])),
+        (
+            "is not a valid number of voters: write",
+            Flags("--voters x", &["--voters 3", "--voters 5", ""]),
+        ),
+        (
+            "would leave no voters: give an odd number",
+            Flags("--voters 0", &["--voters 1", ""]),
+        ),
+        (
+            "is even and tolerates no more failures",
+            Flags("--voters 4", &["--voters 3", "--voters 5"]),
+        ),
         (
             "has an IPv6 address without brackets",
-            Flags("--endpoint raft=fd00::1:5001", &["--endpoint raft=[fd00::1]:5001"]),
+            Flags(
+                "--endpoint raft=fd00::1:5001",
+                &["--endpoint raft=[fd00::1]:5001"],
+            ),
         ),
         (
             "is not a valid host name; write it without scheme",
-            Flags("--http-allow-host http://node-1.example.com:1", &["--http-allow-host node-1.example.com"]),
+            Flags(
+                "--http-allow-host http://node-1.example.com:1",
+                &["--http-allow-host node-1.example.com"],
+            ),
         ),
         (
             "has an invalid level `{word}`; write one of",
-            Flags("--log-level loud", &["--log-level debug", "--log-level info,chronik_agent=debug"]),
+            Flags(
+                "--log-level loud",
+                &["--log-level debug", "--log-level info,chronik_agent=debug"],
+            ),
         ),
         (
             "write a filter like info,chronik_agent=debug",
-            Flags("--log-level chronik_agent=loud", &["--log-level info,chronik_agent=debug"]),
+            Flags(
+                "--log-level chronik_agent=loud",
+                &["--log-level info,chronik_agent=debug"],
+            ),
         ),
-        ("is not a valid {}: write {}", Flags("--cluster a/b", &["--cluster a-b_c.D9"])),
+        (
+            "is not a valid {}: write {}",
+            Flags("--cluster a/b", &["--cluster a-b_c.D9"]),
+        ),
         (
             "is not a valid number of servers: write 1 to",
-            Flags("--bootstrap-expect 0", &["--bootstrap-expect 3", "--bootstrap-expect 5", ""]),
+            Flags(
+                "--bootstrap-expect 0",
+                &["--bootstrap-expect 3", "--bootstrap-expect 5", ""],
+            ),
         ),
         (
             "; for a name use --retry-join",
-            Flags("--join db1", &["--join 10.0.0.1", "--join 10.0.0.1:7946", "--retry-join db1"]),
+            Flags(
+                "--join db1",
+                &[
+                    "--join 10.0.0.1",
+                    "--join 10.0.0.1:7946",
+                    "--retry-join db1",
+                ],
+            ),
         ),
         (
             "write ADDR or ADDR:PORT, such as",
-            Flags("--bind eth0", &["--bind 0.0.0.0:7946", "--bind [::]:7946", "--advertise lo"]),
+            Flags(
+                "--bind eth0",
+                &["--bind 0.0.0.0:7946", "--bind [::]:7946", "--advertise lo"],
+            ),
         ),
         (
             "is not a known kind of server: write KIND",
-            Flags("--server mysql", &["--server etcd", "--server nats=nats://127.0.0.1:4222"]),
+            Flags(
+                "--server mysql",
+                &["--server etcd", "--server nats=nats://127.0.0.1:4222"],
+            ),
         ),
-        ("needs a directory: write", Flags("--server hooks=x", &["--server hooks=DIR"])),
+        (
+            "needs a directory: write",
+            Flags("--server hooks=x", &["--server hooks=DIR"]),
+        ),
         (
             "has an invalid URL `{text}`: write {plain}",
             Flags("--server nats=x", &["--server nats=nats://127.0.0.1:4222"]),
         ),
         (
             "has an invalid address `{text}`: write HOST:PORT",
-            Flags("--server zookeeper=x", &["--server zookeeper=127.0.0.1:2181"]),
+            Flags(
+                "--server zookeeper=x",
+                &["--server zookeeper=127.0.0.1:2181"],
+            ),
         ),
         // Conflicting flags.
         (
             ": leave out the seeds, or set --bootstrap-expect",
             Flags(
                 "--bootstrap-expect 1 --join 10.0.0.1",
-                &["--bootstrap-expect 1", "--bootstrap-expect 3 --join 10.0.0.1"],
+                &[
+                    "--bootstrap-expect 1",
+                    "--bootstrap-expect 3 --join 10.0.0.1",
+                ],
             ),
         ),
         (
             "and never bootstraps: leave out one",
-            Flags("--founders ID --cluster-id ID", &["--founders ID", "--cluster-id ID"]),
+            Flags(
+                "--founders ID --cluster-id ID",
+                &["--founders ID", "--cluster-id ID"],
+            ),
         ),
         (
             "disables bootstrapping: leave out --join-only",
-            Flags("--founders ID --join-only", &["--founders ID", "--join-only"]),
+            Flags(
+                "--founders ID --join-only",
+                &["--founders ID", "--join-only"],
+            ),
         ),
-        (": leave out --bootstrap-expect", Flags("--founders ID --bootstrap-expect 3", &["--founders ID"])),
+        (
+            ": leave out --bootstrap-expect",
+            Flags("--founders ID --bootstrap-expect 3", &["--founders ID"]),
+        ),
         (
             "use the same port: change the port of one",
             Flags(
@@ -158,19 +258,34 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ),
         (
             "but an observer has none: leave it out",
-            Flags("--server etcd --role observer", &["--server etcd", "--role observer"]),
+            Flags(
+                "--server etcd --role observer",
+                &["--server etcd", "--role observer"],
+            ),
         ),
         (
             "but this agent is an observer: leave it out",
-            Flags("--bootstrap-expect 3 --role observer", &["--bootstrap-expect 3", "--role observer"]),
+            Flags(
+                "--bootstrap-expect 3 --role observer",
+                &["--bootstrap-expect 3", "--role observer"],
+            ),
         ),
         (
             "cannot be read: {error}; specify a file that contains the token",
-            Flags("--http-token-file DIR/none", &["--http-token-file DIR/token"]),
+            Flags(
+                "--http-token-file DIR/none",
+                &["--http-token-file DIR/token"],
+            ),
         ),
         // Host failures, and hosts that do not match the configuration.
-        ("no interface of that name has a usable", Flags("--advertise nope0", &["--advertise lo"])),
-        ("no address of this host is in that", Flags("--advertise 203.0.113.0/24", &["--advertise lo"])),
+        (
+            "no interface of that name has a usable",
+            Flags("--advertise nope0", &["--advertise lo"]),
+        ),
+        (
+            "no address of this host is in that",
+            Flags("--advertise 203.0.113.0/24", &["--advertise lo"]),
+        ),
         // Queries and bodies.
         (
             "is not KEY=VALUE: write tag=zone=a",
@@ -178,11 +293,17 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ),
         (
             "is not a valid duration: write it as 30s",
-            Request("GET /v1/members?index=0&wait=30", "GET /v1/members?index=0&wait=30s"),
+            Request(
+                "GET /v1/members?index=0&wait=30",
+                "GET /v1/members?index=0&wait=30s",
+            ),
         ),
         (
             "is too long: wait at most 10m",
-            Request("GET /v1/members?index=0&wait=11m", "GET /v1/members?index=0&wait=10m"),
+            Request(
+                "GET /v1/members?index=0&wait=11m",
+                "GET /v1/members?index=0&wait=10m",
+            ),
         ),
         (
             "`{key}` is given twice: give it once",
@@ -226,10 +347,16 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
         ),
         (
             "has two numbers: write {number}=ID",
-            Command("bootstrap complete --voter 1=1", &["bootstrap complete --voter 1=ME"]),
+            Command(
+                "bootstrap complete --voter 1=1",
+                &["bootstrap complete --voter 1=ME"],
+            ),
         ),
         // Voters.
-        ("start it with --server, or remove the server", Command("leave --for-good", &["leave"])),
+        (
+            "start it with --server, or remove the server",
+            Command("leave --for-good", &["leave"]),
+        ),
         // Commands.
         (
             "invalid number of members `{count}`; write members=3",
@@ -261,13 +388,21 @@ fn suggested_flags_are_accepted() {
     let agent = start_alone(&[]);
     let state = agent.dir.0.join("state").display().to_string();
     let check = |flags: &str| {
-        let flags = flags.replace("ID", NODE).replace("DIR", dir.0.to_str().unwrap());
+        let flags = flags
+            .replace("ID", NODE)
+            .replace("DIR", dir.0.to_str().unwrap());
         let own = ["--check", "--state-dir", &state, "--bind", "127.0.0.1"];
-        let own = if flags.contains("--bind") { &own[..3] } else { &own };
+        let own = if flags.contains("--bind") {
+            &own[..3]
+        } else {
+            &own
+        };
         run(own.iter().copied().chain(flags.split_whitespace()))
     };
     for (piece, row) in rows() {
-        let AdviceCoverage::Flags(wrong, right) = row else { continue };
+        let AdviceCoverage::Flags(wrong, right) = row else {
+            continue;
+        };
         let refused = check(wrong);
         assert!(
             refused.code == 64 && refused.stderr.contains(longest_literal_part(piece)),
@@ -284,10 +419,15 @@ fn suggested_flags_are_accepted() {
 /// a test input.
 fn start_single_founder() -> (AgentProcess, impl Fn(&str) -> String) {
     let agent = start_alone(&[]);
-    let answer = wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap");
+    let answer = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        answer["decision"] == "bootstrap"
+    });
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let me = text(&agent.get("/v1/self").json()["id"]);
-    let (cluster, dir) = (text(&answer["cluster_id"]), agent.dir.0.display().to_string());
+    let (cluster, dir) = (
+        text(&answer["cluster_id"]),
+        agent.dir.0.display().to_string(),
+    );
     let fill = move |text: &str| {
         text.replace("CLUSTER", &cluster)
             .replace("DIR", &dir)
@@ -303,14 +443,30 @@ fn suggested_requests_are_accepted() {
     let ask = |request: &str| {
         let request = fill(request);
         let mut words = request.splitn(3, ' ');
-        let (method, path, body) = (words.next().unwrap(), words.next().unwrap(), words.next().unwrap_or(""));
-        let kind = if body.is_empty() { "" } else { "Content-Type: application/json\r\n" };
-        agent.send(&format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{kind}"), body)
+        let (method, path, body) = (
+            words.next().unwrap(),
+            words.next().unwrap(),
+            words.next().unwrap_or(""),
+        );
+        let kind = if body.is_empty() {
+            ""
+        } else {
+            "Content-Type: application/json\r\n"
+        };
+        agent.send(
+            &format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{kind}"),
+            body,
+        )
     };
     for (piece, row) in rows() {
-        let AdviceCoverage::Request(wrong, right) = row else { continue };
+        let AdviceCoverage::Request(wrong, right) = row else {
+            continue;
+        };
         let (_, detail) = ask(wrong).problem();
-        assert!(detail.contains(longest_literal_part(piece)), "{wrong}: {detail}");
+        assert!(
+            detail.contains(longest_literal_part(piece)),
+            "{wrong}: {detail}"
+        );
         let taken = ask(right);
         assert_eq!(taken.status(), 200, "{right}: {}", taken.body);
     }
@@ -319,7 +475,9 @@ fn suggested_requests_are_accepted() {
 #[test]
 fn suggested_commands_succeed() {
     for (piece, row) in rows() {
-        let AdviceCoverage::Command(wrong, right) = row else { continue };
+        let AdviceCoverage::Command(wrong, right) = row else {
+            continue;
+        };
         let (agent, fill) = start_single_founder();
         let at = agent.http_flag();
         let say = |command: &str| run(fill(command).split(' ').chain([at.as_str()]));
@@ -343,7 +501,10 @@ fn tag_and_endpoint_counts_are_limited() {
             run(CHECK_FLAGS.map(str::to_owned).into_iter().chain(given))
         };
         let refused = check(65);
-        let (_, max) = refused.stderr.split_once("the maximum is ").unwrap_or_else(|| panic!("{refused:?}"));
+        let (_, max) = refused
+            .stderr
+            .split_once("the maximum is ")
+            .unwrap_or_else(|| panic!("{refused:?}"));
         let max = max.split(':').next().unwrap().parse().unwrap();
         assert_eq!((check(max).code, check(max + 1).code), (0, 64));
     }
@@ -353,7 +514,11 @@ fn tag_and_endpoint_counts_are_limited() {
 fn datacenter_does_not_count_as_a_tag() {
     let check = |count: usize| {
         let tags = (0..count).map(|number| format!("--tag=k{number}=v"));
-        run(CHECK_FLAGS.map(str::to_owned).into_iter().chain(tags).chain(["--datacenter=east".to_owned()]))
+        run(CHECK_FLAGS
+            .map(str::to_owned)
+            .into_iter()
+            .chain(tags)
+            .chain(["--datacenter=east".to_owned()]))
     };
     assert_eq!((check(64).code, check(65).code), (0, 64));
 }
@@ -362,11 +527,20 @@ fn datacenter_does_not_count_as_a_tag() {
 fn rejects_misspelt_environment_variable() {
     let check = |name: &str| {
         CliOutput::from(
-            agent_command().args(CHECK_FLAGS).arg("--bootstrap-expect=3").env(name, "x").output().unwrap(),
+            agent_command()
+                .args(CHECK_FLAGS)
+                .arg("--bootstrap-expect=3")
+                .env(name, "x")
+                .output()
+                .unwrap(),
         )
     };
     let refused = check("CHRONIK_AGENT_CLUSTR");
-    let correct = refused.stderr.split('`').nth(1).unwrap_or_else(|| panic!("{refused:?}"));
+    let correct = refused
+        .stderr
+        .split('`')
+        .nth(1)
+        .unwrap_or_else(|| panic!("{refused:?}"));
     assert_eq!((refused.code, correct), (64, "CHRONIK_AGENT_CLUSTER"));
     assert!(check(correct).stdout.starts_with("cluster     x\n"));
     assert_eq!(check("SOMETHING_ELSE").code, 0);
@@ -385,20 +559,34 @@ fn key_file_is_accepted_after_suggested_fixes() {
     };
     let keys: Vec<String> = (0..9).map(|_| keygen()).collect();
     let twice = check(&[keys[0].clone(), keys[0].clone()]);
-    assert!(twice.code == 64 && twice.stderr.contains("is listed twice: name it once"), "{twice:?}");
+    assert!(
+        twice.code == 64 && twice.stderr.contains("is listed twice: name it once"),
+        "{twice:?}"
+    );
     let one = check(&keys[..1]);
     assert_eq!(one.code, 0, "{one:?}");
     let many = check(&keys);
-    assert!(many.code == 64 && many.stderr.contains("more than 8 keys: remove those"), "{many:?}");
+    assert!(
+        many.code == 64 && many.stderr.contains("more than 8 keys: remove those"),
+        "{many:?}"
+    );
     assert_eq!(check(&keys[..8]).code, 0);
 
     let agent = AgentProcess::start(&["--encrypt-key-file", &dir.private_file("own", &keys[0])]);
     let install = |keys: &[String]| {
-        run(["keys", "install", &agent.http_flag(), &dir.private_file("new", &keys.concat())])
+        run([
+            "keys",
+            "install",
+            &agent.http_flag(),
+            &dir.private_file("new", &keys.concat()),
+        ])
     };
     let several = install(&keys[1..3]);
     assert!(
-        several.code == 1 && several.stderr.contains("give a file with only the key to install"),
+        several.code == 1
+            && several
+                .stderr
+                .contains("give a file with only the key to install"),
         "{several:?}"
     );
     assert_eq!(install(&keys[1..2]).code, 0);
@@ -418,21 +606,36 @@ fn agent_joins_once_given_gossip_key() {
         });
     };
     assert_eq!(run(["join", &open.http_flag(), &addrs[0]]).code, 1);
-    heard(&keyed, "it is not encrypted: give the agent there the cluster's --encrypt-key-file");
+    heard(
+        &keyed,
+        "it is not encrypted: give the agent there the cluster's --encrypt-key-file",
+    );
     assert_eq!(run(["join", &keyed.http_flag(), &addrs[1]]).code, 1);
-    heard(&open, "it is encrypted, and this agent has no key: give it the cluster's --encrypt-key-file");
+    heard(
+        &open,
+        "it is encrypted, and this agent has no key: give it the cluster's --encrypt-key-file",
+    );
     drop(open);
     let open = start("open", &addrs[1], &["--encrypt-key-file", &key]);
     let joined = run(["join", &open.http_flag(), &addrs[0]]);
     assert_eq!(joined.code, 0, "{joined:?}");
-    poll_until(TIMEOUT, || all_list_members([&keyed, &open], &[("keyed", "alive"), ("open", "alive")]));
+    poll_until(TIMEOUT, || {
+        all_list_members([&keyed, &open], &[("keyed", "alive"), ("open", "alive")])
+    });
 }
 
 #[test]
 fn voters_with_same_endpoint_are_distinguished_by_id() {
     let places = agent_slots(2);
     let seeds = seeds(&places);
-    let flags = ["--join", &seeds, "--bootstrap-expect", "2", "--endpoint", "raft=10.0.0.9:5001"];
+    let flags = [
+        "--join",
+        &seeds,
+        "--bootstrap-expect",
+        "2",
+        "--endpoint",
+        "raft=10.0.0.9:5001",
+    ];
     let agents = [places[0].start(&flags), places[1].start(&flags)];
     let met = |answer: &Value| answer["decision"] == "bootstrap";
     let cluster = wait_until(&agents[0], PEEK_DECISION_PATH, met)["cluster_id"].clone();
@@ -441,8 +644,13 @@ fn voters_with_same_endpoint_are_distinguished_by_id() {
         agents[0].put("/v1/bootstrap/established", &report.to_string())
     };
     let (status, detail) = report(json!([{"endpoint": {"raft": "10.0.0.9:5001"}}])).problem();
-    assert!(status == 409 && detail.contains("all advertise that endpoint: name it by id"), "{detail}");
-    let ids = agents.each_ref().map(|agent| json!({"id": agent.get("/v1/self").json()["id"]}));
+    assert!(
+        status == 409 && detail.contains("all advertise that endpoint: name it by id"),
+        "{detail}"
+    );
+    let ids = agents
+        .each_ref()
+        .map(|agent| json!({"id": agent.get("/v1/self").json()["id"]}));
     assert_eq!(report(json!(ids)).status(), 200);
 }
 
@@ -452,32 +660,60 @@ fn live_node_can_be_declared_gone_only_after_it_stops() {
     let seeds = seeds(&places);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
     let (first, mut second) = (places[0].start(&flags), places[1].start(&flags));
-    poll_until(TIMEOUT, || all_list_members([&first], &[("node-1", "alive"), ("node-2", "alive")]));
-    let id = second.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
-    let vouch = || run(["bootstrap", "vouch", "--gone", &id, "--yes", &first.http_flag()]);
+    poll_until(TIMEOUT, || {
+        all_list_members([&first], &[("node-1", "alive"), ("node-2", "alive")])
+    });
+    let id = second.get("/v1/self").json()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let vouch = || {
+        run([
+            "bootstrap",
+            "vouch",
+            "--gone",
+            &id,
+            "--yes",
+            &first.http_flag(),
+        ])
+    };
     let refused = vouch();
-    assert!(refused.code == 1 && refused.stderr.contains("stop it first, and then retry"), "{refused:?}");
+    assert!(
+        refused.code == 1 && refused.stderr.contains("stop it first, and then retry"),
+        "{refused:?}"
+    );
     second.kill();
-    poll_until(TIMEOUT, || all_list_members([&first], &[("node-1", "alive"), ("node-2", "failed")]));
+    poll_until(TIMEOUT, || {
+        all_list_members([&first], &[("node-1", "alive"), ("node-2", "failed")])
+    });
     assert_eq!(vouch().code, 0);
 }
 
 #[test]
 fn nodes_with_same_name_are_distinguished_by_id() {
     let (addrs, seeds) = addrs(3);
-    let [first, twin, other] =
-        std::array::from_fn(|n| start(["first", "twin", "twin"][n], &addrs[n], &["--join", &seeds]));
+    let [first, twin, other] = std::array::from_fn(|n| {
+        start(["first", "twin", "twin"][n], &addrs[n], &["--join", &seeds])
+    });
     let both = |members: &Value| members["members"].as_array().unwrap().len() == 3;
     wait_until(&first, "/v1/members", both);
     let refused = run(["forget", "twin", "--yes", &first.http_flag()]);
     assert_eq!(refused.code, 1);
-    let (_, named) =
-        refused.stderr.split_once("specify one of them by id: ").unwrap_or_else(|| panic!("{refused:?}"));
+    let (_, named) = refused
+        .stderr
+        .split_once("specify one of them by id: ")
+        .unwrap_or_else(|| panic!("{refused:?}"));
     for agent in [&twin, &other] {
-        let id = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+        let id = agent.get("/v1/self").json()["id"]
+            .as_str()
+            .unwrap()
+            .to_owned();
         assert!(named.contains(&id), "{named}");
         // The command now fails because the member is alive, which shows that the id identified it.
         let meant = run(["forget", &id, "--yes", &first.http_flag()]);
-        assert!(meant.stderr.contains("is alive: stop its agent first"), "{meant:?}");
+        assert!(
+            meant.stderr.contains("is alive: stop its agent first"),
+            "{meant:?}"
+        );
     }
 }

@@ -39,29 +39,56 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
     vec![
         ("a cluster without a server keeps its", succeeded()),
         ("a majority of the voters must agree", Informational),
-        ("is not a voter: `chronik-agent status` lists", Informational),
+        (
+            "is not a voter: `chronik-agent status` lists",
+            Informational,
+        ),
         ("is not a live agent with the role `server`", Informational),
-        ("is alive: run `chronik-agent leave` on it first", succeeded()),
-        ("an earlier replacement is unfinished", Test("test_interrupted_replacement_is_finished_by_hand")),
+        (
+            "is alive: run `chronik-agent leave` on it first",
+            succeeded(),
+        ),
+        (
+            "an earlier replacement is unfinished",
+            Test("test_interrupted_replacement_is_finished_by_hand"),
+        ),
         (
             "if this persists, run `chronik-agent voters add {}`",
             Test("test_interrupted_replacement_is_finished_by_hand"),
         ),
         ("the voters have not changed, because", succeeded()),
-        ("if it is permanently gone and this cluster has no server", succeeded()),
+        (
+            "if it is permanently gone and this cluster has no server",
+            succeeded(),
+        ),
         (
             "declined an agent of release 0.4.0",
             Test("older_agent_rejoins_seeds_that_were_reinstalled_at_their_addresses"),
         ),
-        ("run `chronik-agent config reload` to reload", Test("invalid_config_file_changes_nothing")),
-        ("which cannot become the only voter", Test("test_cluster_is_restored_from_a_spare")),
-        ("run `chronik-agent clone detach`", Test("test_copies_wait_and_become_an_independent_cluster")),
-        ("no server with data is waiting here", Test("test_copies_wait_and_become_an_independent_cluster")),
+        (
+            "run `chronik-agent config reload` to reload",
+            Test("invalid_config_file_changes_nothing"),
+        ),
+        (
+            "which cannot become the only voter",
+            Test("test_cluster_is_restored_from_a_spare"),
+        ),
+        (
+            "run `chronik-agent clone detach`",
+            Test("test_copies_wait_and_become_an_independent_cluster"),
+        ),
+        (
+            "no server with data is waiting here",
+            Test("test_copies_wait_and_become_an_independent_cluster"),
+        ),
         (
             "run `chronik-agent clone rejoin`",
             Test("test_copy_with_the_seeds_of_its_original_stays_a_copy_until_it_rejoins"),
         ),
-        ("run `chronik-agent clone resume`", Test("test_unclear_copy_waits_until_it_is_declared_moved")),
+        (
+            "run `chronik-agent clone resume`",
+            Test("test_unclear_copy_waits_until_it_is_declared_moved"),
+        ),
         (
             "run `chronik-agent backup restore`",
             Test("test_one_command_recovers_from_a_spare_and_the_old_majority_stays_down"),
@@ -70,27 +97,57 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "run `chronik-agent backup restore{flag}`",
             Test("test_orderly_shutdown_under_writes_loses_nothing"),
         ),
-        ("run `chronik-agent backup now`", Test("test_full_store_is_reported_and_keeps_its_backups")),
-        ("to undo this restore", Test("test_garbage_stops_nothing_and_a_plain_snapshot_can_be_undone")),
+        (
+            "run `chronik-agent backup now`",
+            Test("test_full_store_is_reported_and_keeps_its_backups"),
+        ),
+        (
+            "to undo this restore",
+            Test("test_garbage_stops_nothing_and_a_plain_snapshot_can_be_undone"),
+        ),
         (
             "`chronik-agent backup reinstate`",
             Test("test_stopped_cluster_is_replaced_only_by_name_and_can_be_reinstated"),
         ),
         ("the agent cannot query the local server: `", Informational),
         ("shows the cluster's progress", Informational),
-        ("use the file from `chronik-agent secrets create`", Test("test_secrets_are_private_and_checked")),
+        (
+            "use the file from `chronik-agent secrets create`",
+            Test("test_secrets_are_private_and_checked"),
+        ),
         (
             "`chronik-agent secrets export FILE`",
             Test("test_backup_key_added_by_hand_is_reported_and_exported"),
         ),
-        ("`chronik-agent secrets continue FILE", Test("test_leaked_secrets_are_replaced_with_a_host_down")),
+        (
+            "`chronik-agent secrets continue FILE",
+            Test("test_leaked_secrets_are_replaced_with_a_host_down"),
+        ),
         ("shows any obstacle", Informational),
-        ("is a standalone server", Test("test_debians_etcd_data_blocks_a_bootstrap_but_not_a_join")),
-        ("or accept the loss with", Test("test_nats_server_that_was_removed_unawares_keeps_its_files")),
-        ("when the work is done, run", Test("test_fleet_lock_is_held_until_its_owner_releases_it")),
-        ("if that client is gone, run", Test("test_fleet_lock_is_held_until_its_owner_releases_it")),
-        ("continue without it", Test("test_host_that_does_not_come_back_stops_the_rollout")),
-        ("to end it sooner, run", Test("maintenance_mode_outlives_the_agent_that_started_it")),
+        (
+            "is a standalone server",
+            Test("test_debians_etcd_data_blocks_a_bootstrap_but_not_a_join"),
+        ),
+        (
+            "or accept the loss with",
+            Test("test_nats_server_that_was_removed_unawares_keeps_its_files"),
+        ),
+        (
+            "when the work is done, run",
+            Test("test_fleet_lock_is_held_until_its_owner_releases_it"),
+        ),
+        (
+            "if that client is gone, run",
+            Test("test_fleet_lock_is_held_until_its_owner_releases_it"),
+        ),
+        (
+            "continue without it",
+            Test("test_host_that_does_not_come_back_stops_the_rollout"),
+        ),
+        (
+            "to end it sooner, run",
+            Test("maintenance_mode_outlives_the_agent_that_started_it"),
+        ),
         ("--require-encryption needs --encrypt-key-file", keys()),
         ("{error}; `chronik-agent members` lists the ids", members()),
         ("a UUID as `chronik-agent members` prints it", members()),
@@ -104,31 +161,70 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("invalid key id: write eight", keys()),
         ("line {0} is not a valid key: write", keys()),
         ("there is no key in it", keys()),
-        ("no node runs at {}", Test("test_interrupted_bootstrap_completes")),
-        ("with `chronik-agent bootstrap complete`", Test("operator_can_override_and_reset")),
+        (
+            "no node runs at {}",
+            Test("test_interrupted_bootstrap_completes"),
+        ),
+        (
+            "with `chronik-agent bootstrap complete`",
+            Test("operator_can_override_and_reset"),
+        ),
         ("no cluster is known here: bootstrap one first", words()),
         ("a UUID as `chronik-agent bootstrap` prints it", words()),
-        ("unknown command `{0}`", Test("unknown_command_error_points_to_command_list")),
-        ("so it cannot set the voter list", Test("operator_voter_list_supersedes_all_earlier_reports")),
+        (
+            "unknown command `{0}`",
+            Test("unknown_command_error_points_to_command_list"),
+        ),
+        (
+            "so it cannot set the voter list",
+            Test("operator_voter_list_supersedes_all_earlier_reports"),
+        ),
         (
             "if that peer is gone or unrelated",
             Test("seed_with_newer_protocol_blocks_bootstrap_until_declared_gone"),
         ),
         ("is not an active cluster on this agent", words()),
         ("{0} is not a server or seed address that", words()),
-        ("still counts towards the bootstrap quorum", Test("suggested_commands_forget_member")),
-        ("{0} is alive: stop its agent first", Test("suggested_commands_forget_member")),
-        ("{0} is this agent, which is running", Test("suggested_commands_forget_member")),
+        (
+            "still counts towards the bootstrap quorum",
+            Test("suggested_commands_forget_member"),
+        ),
+        (
+            "{0} is alive: stop its agent first",
+            Test("suggested_commands_forget_member"),
+        ),
+        (
+            "{0} is this agent, which is running",
+            Test("suggested_commands_forget_member"),
+        ),
         (
             "override with `chronik-agent bootstrap reset --cluster {id}`",
             Test("refused_override_has_no_effect_and_can_be_cancelled"),
         ),
-        (", and then repeat the bootstrap with", Test("command_suggested_by_exec_adds_missing_endpoint")),
-        ("an older copy would undo bootstrap votes", Test("fault_ends_by_a_reset")),
-        ("invalid JSON ({0})", Test("certificate_verifies_offline_and_detects_tampering")),
-        ("the file has no `certificate`", Test("certificate_verifies_offline_and_detects_tampering")),
-        ("in which nodes had no keys", Test("old_record_ends_by_a_reset")),
-        ("state directory was copied or rolled back", Test("key_was_copied_ends_by_a_reset")),
+        (
+            ", and then repeat the bootstrap with",
+            Test("command_suggested_by_exec_adds_missing_endpoint"),
+        ),
+        (
+            "an older copy would undo bootstrap votes",
+            Test("fault_ends_by_a_reset"),
+        ),
+        (
+            "invalid JSON ({0})",
+            Test("certificate_verifies_offline_and_detects_tampering"),
+        ),
+        (
+            "the file has no `certificate`",
+            Test("certificate_verifies_offline_and_detects_tampering"),
+        ),
+        (
+            "in which nodes had no keys",
+            Test("old_record_ends_by_a_reset"),
+        ),
+        (
+            "state directory was copied or rolled back",
+            Test("key_was_copied_ends_by_a_reset"),
+        ),
         (
             "the limit on stored overrides has been reached",
             Test("overrides_beyond_limit_are_refused_until_reset"),
@@ -139,19 +235,43 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("first restore the quorum as", Informational),
         ("follow the advice of `", Informational),
         ("unless `exec` restarts the server of", recovered()),
-        ("`chronik-agent status` shows whether the cluster has a leader", Informational),
-        ("the recovery continues; `chronik-agent status`", Informational),
+        (
+            "`chronik-agent status` shows whether the cluster has a leader",
+            Informational,
+        ),
+        (
+            "the recovery continues; `chronik-agent status`",
+            Informational,
+        ),
         ("Run `chronik-agent status` for the fix", Informational),
         ("start {voter}, or replace it with", replaced()),
-        ("`chronik-agent voters replace {me}` on another voter's host", replaced()),
-        ("`chronik-agent voters recover` on the host with the newest data", recovered()),
-        ("replace that member with `chronik-agent voters replace {member}`", replaced()),
+        (
+            "`chronik-agent voters replace {me}` on another voter's host",
+            replaced(),
+        ),
+        (
+            "`chronik-agent voters recover` on the host with the newest data",
+            recovered(),
+        ),
+        (
+            "replace that member with `chronik-agent voters replace {member}`",
+            replaced(),
+        ),
         ("several agents are called {node:?}", added()),
         ("no agent or member is called {node:?}", added()),
-        ("admit this server with `chronik-agent voters add NODE`", added()),
+        (
+            "admit this server with `chronik-agent voters add NODE`",
+            added(),
+        ),
         ("then run `chronik-agent voters add NODE`", added()),
-        ("run `chronik-agent voters add {name}`; writes pause", added()),
-        ("run `chronik-agent voters add NODE`, and start the server immediately", added()),
+        (
+            "run `chronik-agent voters add {name}`; writes pause",
+            added(),
+        ),
+        (
+            "run `chronik-agent voters add NODE`, and start the server immediately",
+            added(),
+        ),
         (
             "without a gossip key no server is admitted automatically, so run `chronik-agent voters add {name}`",
             added(),
@@ -161,7 +281,10 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "start it through `chronik-agent exec`, or send its data status with PUT /v1/server before",
             added(),
         ),
-        ("or remove it with `chronik-agent voters remove {member}`", judged()),
+        (
+            "or remove it with `chronik-agent voters remove {member}`",
+            judged(),
+        ),
         ("no agent {0} is known here", judged()),
         ("is not in the cluster's member list: see", judged()),
         ("so it cannot be replaced: remove it with", judged()),
@@ -170,18 +293,36 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "\"run `chronik-agent bootstrap` and follow its advice\"",
             Test("voters_differ_ends_with_the_next_report"),
         ),
-        ("the state file is unusable, so this agent", Test("fault_ends_by_a_reset")),
+        (
+            "the state file is unusable, so this agent",
+            Test("fault_ends_by_a_reset"),
+        ),
         ("the local server is not a voter: see", Informational),
         ("only the servers' agents manage voters: see", Informational),
         ("is neither a voter nor a learner: see", Informational),
         ("the local server is not a voter yet: see", Informational),
-        ("the local server has not reported any members yet", Informational),
+        (
+            "the local server has not reported any members yet",
+            Informational,
+        ),
         ("is in this agent's cluster: see", Informational),
-        ("number {number} of `chronik-agent discovery`", Informational),
-        ("have the same cluster name: run `chronik-agent bootstrap` for details", Informational),
-        ("compare the key ids in `chronik-agent info` on both", Informational),
+        (
+            "number {number} of `chronik-agent discovery`",
+            Informational,
+        ),
+        (
+            "have the same cluster name: run `chronik-agent bootstrap` for details",
+            Informational,
+        ),
+        (
+            "compare the key ids in `chronik-agent info` on both",
+            Informational,
+        ),
         ("and give every agent --encrypt-key-file", Informational),
-        ("no quorum: `chronik-agent bootstrap` shows what it is waiting for", Informational),
+        (
+            "no quorum: `chronik-agent bootstrap` shows what it is waiting for",
+            Informational,
+        ),
         ("the server does not respond: see", Informational),
         (
             "remove the setting; if the majority is lost",
@@ -191,15 +332,30 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "or take over an existing cluster with",
             Test("test_adopted_etcd_resumes_and_recovers_with_its_original_file"),
         ),
-        ("and fix what `chronik-agent voters` reports there", Informational),
-        ("stop it, move its data directory aside", Test("test_server_in_a_cluster_of_its_own")),
+        (
+            "and fix what `chronik-agent voters` reports there",
+            Informational,
+        ),
+        (
+            "stop it, move its data directory aside",
+            Test("test_server_in_a_cluster_of_its_own"),
+        ),
         (
             "remove that voter with the server's own",
             Test("reinstalled_host_waits_until_its_old_voter_is_removed"),
         ),
-        ("restore the current data of {hosts}", Test("held_back_voter_counts_again_with_its_current_data")),
-        ("if all servers were restored, run", Test("test_restored_snapshot_runs_after_one_adopt")),
-        ("it runs in single-node mode", Test("test_double_hang_and_unknown_replies")),
+        (
+            "restore the current data of {hosts}",
+            Test("held_back_voter_counts_again_with_its_current_data"),
+        ),
+        (
+            "if all servers were restored, run",
+            Test("test_restored_snapshot_runs_after_one_adopt"),
+        ),
+        (
+            "it runs in single-node mode",
+            Test("test_double_hang_and_unknown_replies"),
+        ),
         (
             "the system account must list the agent's user",
             Test("test_operator_repairs_and_resizes_the_cluster"),
@@ -208,31 +364,55 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "or send its data status with PUT /v1/server",
             Test("test_reverted_agent_asks_its_server_to_report"),
         ),
-        ("`chronik-agent status` names that data", Test("test_double_changes_need_consent")),
-        ("`chronik-agent bootstrap` there says why it cannot yet", Informational),
-        ("`chronik-agent bootstrap` says why it cannot yet", Informational),
+        (
+            "`chronik-agent status` names that data",
+            Test("test_double_changes_need_consent"),
+        ),
+        (
+            "`chronik-agent bootstrap` there says why it cannot yet",
+            Informational,
+        ),
+        (
+            "`chronik-agent bootstrap` says why it cannot yet",
+            Informational,
+        ),
         (
             "`chronik-agent voters replace {member} --i-will-lose-data` on a running voter",
             Test("test_double_replacement_keeps_the_node_id"),
         ),
-        ("the key change did not finish within {} s: check with", Informational),
+        (
+            "the key change did not finish within {} s: check with",
+            Informational,
+        ),
         (
             "run `chronik-agent voters replace {voter}` on {host}",
             Test("test_suggested_commands_repair_the_cluster"),
         ),
-        ("`chronik-agent voters recover --keep {name} --i-will-lose-data`", recovered()),
+        (
+            "`chronik-agent voters recover --keep {name} --i-will-lose-data`",
+            recovered(),
+        ),
         (
             "`chronik-agent bootstrap override --founders {ids} --i-will-lose-data`",
             Test("test_status_advice_restarts_a_stalled_bootstrap"),
         ),
-        ("start it through `chronik-agent exec` on {hosts}", Test("tutorial_output_matches_page")),
+        (
+            "start it through `chronik-agent exec` on {hosts}",
+            Test("tutorial_output_matches_page"),
+        ),
         (
             "`chronik-agent bootstrap resolve --keep {id}`",
             Test("status_names_both_clusters_of_a_split_brain"),
         ),
-        ("`chronik-agent forget {first}`", Test("status_without_servers_reports_failed_members")),
+        (
+            "`chronik-agent forget {first}`",
+            Test("status_without_servers_reports_failed_members"),
+        ),
         ("`chronik-agent join {seed}` shows why", Informational),
-        ("so run `chronik-agent status` and follow its advice", Informational),
+        (
+            "so run `chronik-agent status` and follow its advice",
+            Informational,
+        ),
         (
             "the output of `chronik-agent maintenance token`",
             Test("turn_password_allows_only_fleet_lock_requests"),
@@ -241,7 +421,10 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "may now depend on its server",
             Test("test_fleet_lock_drains_first_and_is_checked_again_when_repeated"),
         ),
-        ("this request is cancelled", Test("test_failed_update_cancels_the_queued_commands")),
+        (
+            "this request is cancelled",
+            Test("test_failed_update_cancels_the_queued_commands"),
+        ),
         ("{journal}, and run `chronik-agent --check", Informational),
         ("upgrade it, or use `chronik-agent quorum`", Informational),
     ]
@@ -254,7 +437,10 @@ fn sources(folder: &Path, extension: &str, found: &mut Vec<(String, String)>) {
         if path.is_dir() {
             sources(&path, extension, found);
         } else if path.extension().is_some_and(|kind| kind == extension) {
-            found.push((path.display().to_string(), fs::read_to_string(&path).unwrap()));
+            found.push((
+                path.display().to_string(),
+                fs::read_to_string(&path).unwrap(),
+            ));
         }
     }
 }
@@ -262,21 +448,34 @@ fn sources(folder: &Path, extension: &str, found: &mut Vec<(String, String)>) {
 /// Returns the names of all Rust and conformance tests.
 pub(crate) fn all_test_names() -> BTreeSet<String> {
     let (root, mut files) = (Path::new(env!("CARGO_MANIFEST_DIR")), Vec::new());
-    ["src", "tests"].iter().for_each(|folder| sources(&root.join(folder), "rs", &mut files));
+    ["src", "tests"]
+        .iter()
+        .for_each(|folder| sources(&root.join(folder), "rs", &mut files));
     let mut python = Vec::new();
     sources(&root.join("tests/conformance"), "py", &mut python);
     let python = python.iter().flat_map(|(_, text)| text.lines());
     let python = python.filter_map(|line| line.strip_prefix("def ")?.split_once('('));
     let names = files.iter().flat_map(|(_, text)| text.split("fn ").skip(1));
-    names.filter_map(|after| after.split_once("()")).chain(python).map(|(name, _)| name.to_owned()).collect()
+    names
+        .filter_map(|after| after.split_once("()"))
+        .chain(python)
+        .map(|(name, _)| name.to_owned())
+        .collect()
 }
 
 /// Returns the lines of a source file without comments and unit tests, joining each continued string literal into one
 /// line.
 fn lines(text: &str) -> Vec<String> {
     let text = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap();
-    let joined = text.split("\\\n").map(str::trim_start).collect::<Vec<_>>().concat();
-    let lines = joined.lines().map(str::trim_start).filter(|line| !line.starts_with("//"));
+    let joined = text
+        .split("\\\n")
+        .map(str::trim_start)
+        .collect::<Vec<_>>()
+        .concat();
+    let lines = joined
+        .lines()
+        .map(str::trim_start)
+        .filter(|line| !line.starts_with("//"));
     lines.map(str::to_owned).collect()
 }
 
@@ -289,10 +488,20 @@ fn names_a_command(line: &str) -> bool {
 /// messages have their own table.
 fn message_lines() -> Vec<(String, String)> {
     let mut files = Vec::new();
-    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), "rs", &mut files);
-    let is_told = |path: &String| !["/reason.rs", "/tests.rs"].iter().any(|end| path.ends_with(end));
+    sources(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("src"),
+        "rs",
+        &mut files,
+    );
+    let is_told = |path: &String| {
+        !["/reason.rs", "/tests.rs"]
+            .iter()
+            .any(|end| path.ends_with(end))
+    };
     files.retain(|(path, _)| is_told(path));
-    let each = files.iter().flat_map(|(path, text)| lines(text).into_iter().map(|line| (path.clone(), line)));
+    let each = files
+        .iter()
+        .flat_map(|(path, text)| lines(text).into_iter().map(|line| (path.clone(), line)));
     each.collect()
 }
 
@@ -301,8 +510,13 @@ fn message_lines() -> Vec<(String, String)> {
 #[track_caller]
 fn check_rows(rows: &[(&str, Option<&str>)]) {
     let (mut used, mut missing) = (vec![false; rows.len()], Vec::new());
-    for (path, line) in message_lines().iter().filter(|(_, line)| names_a_command(line)) {
-        let found: Vec<usize> = (0..rows.len()).filter(|at| line.contains(rows[*at].0)).collect();
+    for (path, line) in message_lines()
+        .iter()
+        .filter(|(_, line)| names_a_command(line))
+    {
+        let found: Vec<usize> = (0..rows.len())
+            .filter(|at| line.contains(rows[*at].0))
+            .collect();
         found.iter().for_each(|at| used[*at] = true);
         if found.is_empty() {
             missing.push(format!("{path}: {line}"));
@@ -312,7 +526,10 @@ fn check_rows(rows: &[(&str, Option<&str>)]) {
     let tests = all_test_names();
     for ((piece, test), used) in rows.iter().zip(used) {
         assert!(used, "no message contains this fragment: {piece}");
-        assert!(test.is_none_or(|name| tests.contains(name)), "{piece}: no test {test:?}");
+        assert!(
+            test.is_none_or(|name| tests.contains(name)),
+            "{piece}: no test {test:?}"
+        );
     }
 }
 
@@ -328,8 +545,9 @@ fn every_message_naming_a_command_has_table_row_and_test() {
 /// Returns the arguments of the first command that a message names, without the program name.
 #[track_caller]
 fn command(message: &str) -> Vec<String> {
-    let (_, command) =
-        message.split_once("`chronik-agent ").unwrap_or_else(|| panic!("no command in {message}"));
+    let (_, command) = message
+        .split_once("`chronik-agent ")
+        .unwrap_or_else(|| panic!("no command in {message}"));
     let words = command.split('`').next().unwrap().split(' ');
     words.map(str::to_owned).collect()
 }
@@ -339,13 +557,22 @@ fn command(message: &str) -> Vec<String> {
 fn run_suggested_command(agent: &AgentProcess, message: &str, more: &[&str]) -> CliOutput {
     let words = command(message);
     let at = agent.http_flag();
-    let ended = run(words.iter().map(String::as_str).chain([at.as_str()]).chain(more.iter().copied()));
+    let ended = run(words
+        .iter()
+        .map(String::as_str)
+        .chain([at.as_str()])
+        .chain(more.iter().copied()));
     assert_eq!(ended.code, 0, "{words:?}: {ended:?}");
     ended
 }
 
 fn delete(agent: &AgentProcess, path: &str) -> (u16, String) {
-    agent.send(&format!("DELETE {path} HTTP/1.1\r\nHost: localhost\r\n"), "").problem()
+    agent
+        .send(
+            &format!("DELETE {path} HTTP/1.1\r\nHost: localhost\r\n"),
+            "",
+        )
+        .problem()
 }
 
 #[test]
@@ -353,7 +580,12 @@ fn unknown_command_error_points_to_command_list() {
     let ended = run(["man", "forgets"]);
     assert_eq!(ended.code, 64);
     let listed = run(command(&ended.stderr)).stdout;
-    assert!(listed.lines().any(|line| line.trim().starts_with("forget ")), "{listed}");
+    assert!(
+        listed
+            .lines()
+            .any(|line| line.trim().starts_with("forget ")),
+        "{listed}"
+    );
     assert_eq!(run(["man", "forget"]).code, 0);
 }
 
@@ -362,7 +594,10 @@ const UNKNOWN_NODE_ID: &str = "00000000-0000-0000-0000-000000000009";
 #[test]
 fn suggested_command_lists_valid_ids_and_names() {
     let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
-    let me = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    let me = agent.get("/v1/self").json()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let lists = |message: &str| {
         let listed = run_suggested_command(&agent, message, &["--format", "json"]).stdout;
         assert!(listed.contains(&me), "{listed}");
@@ -379,13 +614,38 @@ fn suggested_command_lists_valid_ids_and_names() {
     let ended = run(["forget", "nobody", "--yes", &agent.http_flag()]);
     assert_eq!(ended.code, 1);
     lists(&ended.stderr);
-    let ended = run(["bootstrap", "adopt", "--voter", UNKNOWN_NODE_ID, "--yes", &agent.http_flag()]);
+    let ended = run([
+        "bootstrap",
+        "adopt",
+        "--voter",
+        UNKNOWN_NODE_ID,
+        "--yes",
+        &agent.http_flag(),
+    ]);
     assert_eq!(ended.code, 1);
     lists(&ended.stderr);
-    let ended = run(["bootstrap", "override", "--founders", UNKNOWN_NODE_ID, "--yes", &agent.http_flag()]);
+    let ended = run([
+        "bootstrap",
+        "override",
+        "--founders",
+        UNKNOWN_NODE_ID,
+        "--yes",
+        &agent.http_flag(),
+    ]);
     assert_eq!(ended.code, 1);
     lists(&ended.stderr);
-    assert_eq!(run(["bootstrap", "override", "--founders", &me, "--yes", &agent.http_flag()]).code, 0);
+    assert_eq!(
+        run([
+            "bootstrap",
+            "override",
+            "--founders",
+            &me,
+            "--yes",
+            &agent.http_flag()
+        ])
+        .code,
+        0
+    );
 }
 
 #[test]
@@ -396,25 +656,49 @@ fn suggested_commands_generate_and_list_keys() {
     assert_eq!(needs.code, 64, "{needs:?}");
     let made = run(command(&needs.stderr));
     assert_eq!(made.code, 0);
-    for (text, problem) in [("", "there is no key in it"), ("x\n", "line 1 is not a valid key")] {
+    for (text, problem) in [
+        ("", "there is no key in it"),
+        ("x\n", "line 1 is not a valid key"),
+    ] {
         let ended = check(&["--encrypt-key-file", &dir.private_file("wrong", text)]);
-        assert!(ended.code == 64 && ended.stderr.contains(problem), "{ended:?}");
+        assert!(
+            ended.code == 64 && ended.stderr.contains(problem),
+            "{ended:?}"
+        );
         let again = dir.private_file("right", &run(command(&ended.stderr)).stdout);
-        assert_eq!(check(&["--encrypt-key-file", &again, "--require-encryption"]).code, 0);
+        assert_eq!(
+            check(&["--encrypt-key-file", &again, "--require-encryption"]).code,
+            0
+        );
     }
-    let agent = AgentProcess::start(&["--encrypt-key-file", &dir.private_file("key", &made.stdout)]);
+    let agent =
+        AgentProcess::start(&["--encrypt-key-file", &dir.private_file("key", &made.stdout)]);
     let (status, detail) = agent.post("/v1/keys/install", "{}").problem();
     assert_eq!(status, 400);
     let key = run(command(&detail)).stdout;
-    assert_eq!(agent.post("/v1/keys/install", &json!({"key": key.trim()}).to_string()).status(), 200);
+    assert_eq!(
+        agent
+            .post("/v1/keys/install", &json!({"key": key.trim()}).to_string())
+            .status(),
+        200
+    );
     for body in ["{}", r#"{"id":"x"}"#] {
         let (status, detail) = agent.post("/v1/keys/use", body).problem();
         assert_eq!(status, 400);
         let listed = run_suggested_command(&agent, &detail, &[]).stdout;
-        let is_id = |word: &&str| word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_id =
+            |word: &&str| word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         let words = listed.split(|byte: char| !byte.is_ascii_alphanumeric());
-        let id = words.map(str::trim).find(is_id).unwrap_or_else(|| panic!("no id in {listed}"));
-        assert_eq!(agent.post("/v1/keys/use", &json!({"id": id}).to_string()).status(), 200);
+        let id = words
+            .map(str::trim)
+            .find(is_id)
+            .unwrap_or_else(|| panic!("no id in {listed}"));
+        assert_eq!(
+            agent
+                .post("/v1/keys/use", &json!({"id": id}).to_string())
+                .status(),
+            200
+        );
     }
 }
 
@@ -424,13 +708,25 @@ fn suggested_command_lists_known_clusters_and_agents() {
     let ended = run(["bootstrap", "complete", &agent.http_flag()]);
     assert_eq!(ended.code, 1);
     assert!(
-        run_suggested_command(&agent, &ended.stderr, &[]).stdout.contains("join_only"),
+        run_suggested_command(&agent, &ended.stderr, &[])
+            .stdout
+            .contains("join_only"),
         "the output must explain why no cluster is known"
     );
-    let ended = run(["bootstrap", "resolve", "--keep", "x", "--yes", &agent.http_flag()]);
+    let ended = run([
+        "bootstrap",
+        "resolve",
+        "--keep",
+        "x",
+        "--yes",
+        &agent.http_flag(),
+    ]);
     assert_ne!(ended.code, 0);
     run_suggested_command(&agent, &ended.stderr, &[]);
-    for words in [["resolve", "--keep", UNKNOWN_NODE_ID], ["vouch", "--gone", UNKNOWN_NODE_ID]] {
+    for words in [
+        ["resolve", "--keep", UNKNOWN_NODE_ID],
+        ["vouch", "--gone", UNKNOWN_NODE_ID],
+    ] {
         let ended = run([&["bootstrap"][..], &words, &["--yes", &agent.http_flag()]].concat());
         assert_eq!(ended.code, 1);
         run_suggested_command(&agent, &ended.stderr, &[]);
@@ -440,25 +736,50 @@ fn suggested_command_lists_known_clusters_and_agents() {
 #[test]
 fn suggested_commands_forget_member() {
     let (addrs, seeds) = addrs(2);
-    let flags = ["--join", &seeds, "--profile", "local", "--bootstrap-expect", "3"];
+    let flags = [
+        "--join",
+        &seeds,
+        "--profile",
+        "local",
+        "--bootstrap-expect",
+        "3",
+    ];
     let [a, mut b] = std::array::from_fn(|n| start(["a", "b"][n], &addrs[n], &flags));
-    poll_until(Duration::from_secs(10), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    poll_until(Duration::from_secs(10), || {
+        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+    });
     let own = run(["forget", "b", "--yes", &b.http_flag()]);
-    assert!(own.code == 1 && own.stderr.contains("is this agent"), "{own:?}");
+    assert!(
+        own.code == 1 && own.stderr.contains("is this agent"),
+        "{own:?}"
+    );
     let refused = run(["forget", "b", "--yes", &a.http_flag()]);
     assert_eq!(refused.code, 1);
     assert_eq!(command(&own.stderr), command(&refused.stderr));
     run_suggested_command(&b, &refused.stderr, &[]);
     assert_eq!(b.wait_for_exit(), 0);
-    poll_until(Duration::from_secs(10), || all_list_members([&a], &[("a", "alive"), ("b", "left")]));
+    poll_until(Duration::from_secs(10), || {
+        all_list_members([&a], &[("a", "alive"), ("b", "left")])
+    });
     assert_eq!(run(["forget", "b", "--yes", &a.http_flag()]).code, 0);
     b.restart();
-    poll_until(Duration::from_secs(10), || all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")]));
+    poll_until(Duration::from_secs(10), || {
+        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+    });
     b.kill();
-    poll_until(Duration::from_secs(30), || all_list_members([&a], &[("a", "alive"), ("b", "failed")]));
+    poll_until(Duration::from_secs(30), || {
+        all_list_members([&a], &[("a", "alive"), ("b", "failed")])
+    });
     let forgotten = run(["forget", "b", "--yes", &a.http_flag()]);
-    assert!(forgotten.code == 0 && forgotten.stderr.contains("The node may have voted"), "{forgotten:?}");
-    run_suggested_command(&a, forgotten.stderr.split("It may").last().unwrap(), &["--yes"]);
+    assert!(
+        forgotten.code == 0 && forgotten.stderr.contains("The node may have voted"),
+        "{forgotten:?}"
+    );
+    run_suggested_command(
+        &a,
+        forgotten.stderr.split("It may").last().unwrap(),
+        &["--yes"],
+    );
 }
 
 /// The server cannot be initialised without the endpoint, and the initial configuration keeps the endpoints agreed at
@@ -466,29 +787,59 @@ fn suggested_commands_forget_member() {
 #[test]
 fn command_suggested_by_exec_adds_missing_endpoint() {
     let dir = std::rc::Rc::new(TestDir::new());
-    let flags = ["--bind", "127.0.0.1:0", "--node-name", "box", "--bootstrap-expect", "1"];
+    let flags = [
+        "--bind",
+        "127.0.0.1:0",
+        "--node-name",
+        "box",
+        "--bootstrap-expect",
+        "1",
+    ];
     let agent = AgentProcess::launch(dir.clone(), &flags);
     let met = |answer: &Value| answer["decision"] == "bootstrap";
     wait_until(&agent, PEEK_DECISION_PATH, met);
     let data = dir.0.join("data").display().to_string();
     let exec = |agent: &AgentProcess| {
         let at = agent.http_flag();
-        let args = ["exec", &at, "--template", "etcd", "--timeout", "30s", "--attest", &data, "--", "echo"];
+        let args = [
+            "exec",
+            &at,
+            "--template",
+            "etcd",
+            "--timeout",
+            "30s",
+            "--attest",
+            &data,
+            "--",
+            "echo",
+        ];
         CliOutput::from(agent_command().args(args).output().unwrap())
     };
     let failed = exec(&agent);
     assert_eq!(failed.code, 1);
     drop(agent);
-    let agent = AgentProcess::launch(dir.clone(), &[&flags[..], &["--endpoint", "etcd-peer=:2380"]].concat());
-    wait_until(&agent, PEEK_DECISION_PATH, |answer| !answer["cluster_id"].is_null());
+    let agent = AgentProcess::launch(
+        dir.clone(),
+        &[&flags[..], &["--endpoint", "etcd-peer=:2380"]].concat(),
+    );
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        !answer["cluster_id"].is_null()
+    });
     run_suggested_command(
         &agent,
-        failed.stderr.rsplit("repeat the bootstrap with").next().unwrap(),
+        failed
+            .stderr
+            .rsplit("repeat the bootstrap with")
+            .next()
+            .unwrap(),
         &["--yes"],
     );
     let filled = exec(&agent);
     assert!(
-        filled.code == 0 && filled.stdout.contains("--initial-cluster=box=http://127.0.0.1:2380"),
+        filled.code == 0
+            && filled
+                .stdout
+                .contains("--initial-cluster=box=http://127.0.0.1:2380"),
         "{filled:?}"
     );
 }
@@ -497,10 +848,17 @@ fn command_suggested_by_exec_adds_missing_endpoint() {
 fn voter_without_ordinal_is_reported_until_it_has_one() {
     let places = agent_slots(2);
     let first = places[0].start(&["--bootstrap-expect", "1"]);
-    wait_until(&first, PEEK_DECISION_PATH, |answer| answer["decision"] == "bootstrap");
+    wait_until(&first, PEEK_DECISION_PATH, |answer| {
+        answer["decision"] == "bootstrap"
+    });
     let second = places[1].start(&["--join-only", "--join", &places[0].gossip]);
-    wait_until(&first, "/v1/members", |answer| answer["members"].as_array().map(Vec::len) == Some(2));
-    let id = second.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    wait_until(&first, "/v1/members", |answer| {
+        answer["members"].as_array().map(Vec::len) == Some(2)
+    });
+    let id = second.get("/v1/self").json()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let report = |index: &str, voter: &str| {
         run([
             "bootstrap",
@@ -516,12 +874,25 @@ fn voter_without_ordinal_is_reported_until_it_has_one() {
     };
     let apart = "raft=10.0.0.9:5001";
     let told = report("1", &id);
-    assert!(told.code == 0 && told.stderr.starts_with("voter node-2 has no number: "), "{told:?}");
-    assert!(told.stderr.contains("set it with --voter N=ID, and list all other voters too"), "{told:?}");
+    assert!(
+        told.code == 0 && told.stderr.starts_with("voter node-2 has no number: "),
+        "{told:?}"
+    );
+    assert!(
+        told.stderr
+            .contains("set it with --voter N=ID, and list all other voters too"),
+        "{told:?}"
+    );
     let told = report("2", &format!("2={id}"));
     assert_eq!((told.code, told.stderr.as_str()), (0, ""));
     let told = report("3", apart);
-    assert!(told.code == 0 && told.stderr.starts_with(&format!("voter {apart} has no number: ")), "{told:?}");
+    assert!(
+        told.code == 0
+            && told
+                .stderr
+                .starts_with(&format!("voter {apart} has no number: ")),
+        "{told:?}"
+    );
     let told = report("4", &format!("3={apart}"));
     assert_eq!((told.code, told.stderr.as_str()), (0, ""));
 }

@@ -23,7 +23,12 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The lines of an agent's log with this event.
 fn lines(agent: &AgentProcess, event: &str) -> Vec<String> {
     let mark = format!(" event=\"{event}\"");
-    agent.log().lines().filter(|line| line.contains(&mark)).map(str::to_owned).collect()
+    agent
+        .log()
+        .lines()
+        .filter(|line| line.contains(&mark))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Waits for a log line with this event, asserts that there is only one, and returns it.
@@ -40,11 +45,15 @@ fn line(agent: &AgentProcess, event: &str) -> String {
 /// Returns the hosts named in the log line's suggested fix.
 fn hosts(line: &str) -> Vec<&str> {
     let remedies = [
-        ("run `systemctl start chronik-agent` on ", ", and start the server there"),
+        (
+            "run `systemctl start chronik-agent` on ",
+            ", and start the server there",
+        ),
         ("restore this host's network connection to ", " event="),
     ];
-    let named =
-        remedies.iter().find_map(|(before, after)| Some(line.split_once(before)?.1.split_once(after)?.0));
+    let named = remedies
+        .iter()
+        .find_map(|(before, after)| Some(line.split_once(before)?.1.split_once(after)?.0));
     named.unwrap().split(", ").collect()
 }
 
@@ -55,20 +64,33 @@ fn quorum_loss_is_logged_once_and_suggested_fix_works() {
     let (watcher, others) = agents.split_first_mut().unwrap();
     others[0].kill();
     let missing = line(watcher, "voter-failed");
-    assert!(missing.contains(" WARN ") && missing.contains("voter unavailable: node-2; 2 of 3"), "{missing}");
+    assert!(
+        missing.contains(" WARN ") && missing.contains("voter unavailable: node-2; 2 of 3"),
+        "{missing}"
+    );
     assert_eq!(hosts(&missing), ["node-2"]);
     others[0].restart();
     poll_until(TIMEOUT, || {
         let quorum = watcher.get("/v1/quorum").json();
-        (quorum["voters_alive"] == 3).then_some(()).ok_or_else(|| quorum.to_string())
+        (quorum["voters_alive"] == 3)
+            .then_some(())
+            .ok_or_else(|| quorum.to_string())
     });
     others.iter_mut().for_each(AgentProcess::kill);
     let lost = line(watcher, "quorum-lost");
     // An agent that cannot reach any peer cannot tell whether they have failed or it is cut off.
-    let message =
-        ["quorum is lost without node-2, node-3: 1 of 3", "this agent has no contact with node-2, node-3"];
-    assert!(lost.contains("ERROR") && message.iter().any(|message| lost.contains(message)), "{lost}");
-    assert!(lost.contains(" since=\"20") && lost.contains(" voters=3 voters_alive=1"), "{lost}");
+    let message = [
+        "quorum is lost without node-2, node-3: 1 of 3",
+        "this agent has no contact with node-2, node-3",
+    ];
+    assert!(
+        lost.contains("ERROR") && message.iter().any(|message| lost.contains(message)),
+        "{lost}"
+    );
+    assert!(
+        lost.contains(" since=\"20") && lost.contains(" voters=3 voters_alive=1"),
+        "{lost}"
+    );
     assert!(
         lines(watcher, "member-failed").len() <= 1,
         "expected no separate line for each member: {}",
@@ -87,12 +109,25 @@ fn json_log_has_stable_field_names_and_numeric_values() {
     agent.signal("TERM");
     assert_eq!(agent.wait_for_exit(), 0);
     let log = agent.log();
-    let lines: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let started = lines.iter().find(|line| line["message"] == "started").unwrap();
-    assert!(started["epoch"].is_u64() && started["name"] == "box", "{started}");
+    let lines: Vec<Value> = log
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    let started = lines
+        .iter()
+        .find(|line| line["message"] == "started")
+        .unwrap();
+    assert!(
+        started["epoch"].is_u64() && started["name"] == "box",
+        "{started}"
+    );
     assert_eq!(started["version"], env!("CARGO_PKG_VERSION"));
     assert_eq!(lines.last().unwrap()["message"], "stopped");
-    assert!(lines.iter().all(|line| line["level"].is_string() && line["timestamp"].is_string()));
+    assert!(
+        lines
+            .iter()
+            .all(|line| line["level"].is_string() && line["timestamp"].is_string())
+    );
 }
 
 #[test]
@@ -120,20 +155,37 @@ fn event_hooks_receive_matching_events_and_exit_with_agent() {
         let first = text.lines().next().ok_or("no event")?;
         serde_json::from_str::<Value>(first).map_err(|error| error.to_string())
     });
-    assert_eq!((&event["event"], &event["level"]), (&"decision".into(), &"info".into()), "{event}");
+    assert_eq!(
+        (&event["event"], &event["level"]),
+        (&"decision".into(), &"info".into()),
+        "{event}"
+    );
     assert!(
-        event["text"].as_str().unwrap().starts_with("the decision for the local server is `bootstrap`"),
+        event["text"]
+            .as_str()
+            .unwrap()
+            .starts_with("the decision for the local server is `bootstrap`"),
         "{event}"
     );
     let failed = "the command of --on decision=echo … failed: exit status: 3: no such pager";
-    poll_until(TIMEOUT, || if agent.log().contains(failed) { Ok(()) } else { Err(agent.log()) });
+    poll_until(TIMEOUT, || {
+        if agent.log().contains(failed) {
+            Ok(())
+        } else {
+            Err(agent.log())
+        }
+    });
 
     // When piped, each event is one line of JSON.
     let mut monitor = agent_command();
-    monitor.args(["monitor", "--since", "1h", &agent.http_flag()]).stdout(Stdio::piped());
+    monitor
+        .args(["monitor", "--since", "1h", &agent.http_flag()])
+        .stdout(Stdio::piped());
     let mut monitor = monitor.spawn().unwrap();
     let mut line = String::new();
-    BufReader::new(monitor.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(monitor.stdout.take().unwrap())
+        .read_line(&mut line)
+        .unwrap();
     monitor.kill().unwrap();
     monitor.wait().unwrap();
     assert_eq!(serde_json::from_str::<Value>(&line).unwrap(), event);
@@ -142,5 +194,11 @@ fn event_hooks_receive_matching_events_and_exit_with_agent() {
     agent.signal("TERM");
     assert_eq!(agent.wait_for_exit(), 0);
     let place = Path::new("/proc").join(pid.trim());
-    poll_until(TIMEOUT, || if place.exists() { Err("the hook is still running".to_owned()) } else { Ok(()) });
+    poll_until(TIMEOUT, || {
+        if place.exists() {
+            Err("the hook is still running".to_owned())
+        } else {
+            Ok(())
+        }
+    });
 }

@@ -38,10 +38,16 @@ fn rows() -> Vec<(&'static str, ReasonResolution)> {
     vec![
         ("expect_not_set", Start),
         ("observer", Start),
-        ("join_only", Elsewhere("joins_only_pinned_cluster_and_wrong_pin_can_be_corrected")),
+        (
+            "join_only",
+            Elsewhere("joins_only_pinned_cluster_and_wrong_pin_can_be_corrected"),
+        ),
         ("not_named", Start),
         ("too_few_servers", Start),
-        ("expect_mismatch", Elsewhere("differing_bootstrap_expect_waits_and_names_the_node")),
+        (
+            "expect_mismatch",
+            Elsewhere("differing_bootstrap_expect_waits_and_names_the_node"),
+        ),
         ("too_many_servers", Remedy),
         ("unheard_seeds", Remedy),
         ("settling", Automatic),
@@ -51,29 +57,53 @@ fn rows() -> Vec<(&'static str, ReasonResolution)> {
         ("no_seeds", Start),
         ("fault", Remedy),
         ("old_record", Remedy),
-        ("server_state_lost", Elsewhere("failed_first_start_is_retried_once_all_servers_are_empty")),
+        (
+            "server_state_lost",
+            Elsewhere("failed_first_start_is_retried_once_all_servers_are_empty"),
+        ),
         ("founder_moved", Remedy),
         ("server_unknown", Remedy),
         ("server_holds_data", Remedy),
         ("claim_unconfirmed", Remedy),
         ("server_disagrees", Remedy),
         ("removed_voter", Remedy),
-        ("voter_to_replace", Elsewhere("test_cluster_repairs_itself_and_grows")),
-        ("voter_down", Elsewhere("test_suggested_commands_repair_the_cluster")),
+        (
+            "voter_to_replace",
+            Elsewhere("test_cluster_repairs_itself_and_grows"),
+        ),
+        (
+            "voter_down",
+            Elsewhere("test_suggested_commands_repair_the_cluster"),
+        ),
         ("enough_voters", Automatic),
-        ("not_admitted", Elsewhere("test_keyless_cluster_admits_on_request")),
-        ("another_server", Elsewhere("second_server_on_same_agent_must_wait")),
-        ("server_id_taken", Elsewhere("new_agent_with_data_of_voter_replaces_its_dead_agent")),
+        (
+            "not_admitted",
+            Elsewhere("test_keyless_cluster_admits_on_request"),
+        ),
+        (
+            "another_server",
+            Elsewhere("second_server_on_same_agent_must_wait"),
+        ),
+        (
+            "server_id_taken",
+            Elsewhere("new_agent_with_data_of_voter_replaces_its_dead_agent"),
+        ),
         ("voters_differ", Remedy),
         ("members_differ", Remedy),
-        ("operators_disagree", Elsewhere("concurrent_directives_conflict_until_later_one_supersedes_both")),
+        (
+            "operators_disagree",
+            Elsewhere("concurrent_directives_conflict_until_later_one_supersedes_both"),
+        ),
         ("cluster_given_up", Remedy),
         ("override_pending", Remedy),
         ("server_state_old", Remedy),
         ("saving", Automatic),
         ("key_was_copied", Remedy),
         ("record_rolled_back", Remedy),
-        ("duplicate_id", Elsewhere("remaining_duplicate_continues_after_other_stops")),
+        (
+            "duplicate_id",
+            Elsewhere("remaining_duplicate_continues_after_other_stops"),
+        ),
         ("two_clusters", Remedy),
     ]
 }
@@ -82,14 +112,22 @@ fn rows() -> Vec<(&'static str, ReasonResolution)> {
 fn every_reason_has_table_row_and_test() {
     let known: BTreeSet<&str> = Reason::TABLE.iter().map(|entry| entry.code).collect();
     let rows = rows();
-    assert_eq!(rows.iter().map(|(code, _)| *code).collect::<BTreeSet<_>>(), known);
+    assert_eq!(
+        rows.iter().map(|(code, _)| *code).collect::<BTreeSet<_>>(),
+        known
+    );
     let tests = all_test_names();
     for (code, end) in rows {
         match end {
-            ReasonResolution::Elsewhere(test) => assert!(tests.contains(test), "{code}: no test {test}"),
+            ReasonResolution::Elsewhere(test) => {
+                assert!(tests.contains(test), "{code}: no test {test}")
+            }
             ReasonResolution::Remedy => {
                 let name = format!("{code}_ends_");
-                assert!(tests.iter().any(|test| test.starts_with(&name)), "no test name starts with {name}");
+                assert!(
+                    tests.iter().any(|test| test.starts_with(&name)),
+                    "no test name starts with {name}"
+                );
             }
             ReasonResolution::Automatic => {
                 let mut rows = Reason::TABLE.iter().filter(|entry| entry.code == code);
@@ -108,16 +146,24 @@ fn every_reason_has_table_row_and_test() {
 fn message(agent: &AgentProcess, code: &str) -> String {
     let reason = |answer: &Value| {
         let reasons = answer["reasons"].as_array().unwrap();
-        reasons.iter().find(|reason| reason["code"] == code).cloned()
+        reasons
+            .iter()
+            .find(|reason| reason["code"] == code)
+            .cloned()
     };
     let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| reason(answer).is_some());
-    reason(&answer).unwrap()["message"].as_str().unwrap().to_owned()
+    reason(&answer).unwrap()["message"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 /// Waits until the agent reports the given decision.
 #[track_caller]
 fn await_decision(agent: &AgentProcess, decision: &str) -> Value {
-    wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"] == decision)
+    wait_until(agent, PEEK_DECISION_PATH, |answer| {
+        answer["decision"] == decision
+    })
 }
 
 /// Runs the first command quoted in a message, optionally substituting a value for a placeholder.
@@ -136,7 +182,10 @@ fn run_named_command(agent: &AgentProcess, name: &str, message: &str, given: Opt
     let command = format!("{name}{command}");
     let mut words: Vec<&str> = command.split(' ').collect();
     if let Some((place, value)) = given {
-        words.iter_mut().filter(|word| **word == place).for_each(|word| *word = value);
+        words
+            .iter_mut()
+            .filter(|word| **word == place)
+            .for_each(|word| *word = value);
     }
     let at = agent.http_flag();
     let ended = run([words.as_slice(), &[&at, "--yes"]].concat());
@@ -144,13 +193,15 @@ fn run_named_command(agent: &AgentProcess, name: &str, message: &str, given: Opt
 }
 
 fn attest(agent: &AgentProcess, id: &str, cluster: Option<&Value>) -> Value {
-    let report =
-        json!({"server_id": id, "has_state": cluster.is_some(), "cluster_id": cluster, "once": true});
+    let report = json!({"server_id": id, "has_state": cluster.is_some(), "cluster_id": cluster, "once": true});
     agent.put("/v1/server", &report.to_string()).json()
 }
 
 fn report(agent: &AgentProcess, cluster: &Value, index: u32, ordinals: &[u32]) -> (u16, Value) {
-    let voters: Vec<Value> = ordinals.iter().map(|ordinal| json!({"ordinal": ordinal})).collect();
+    let voters: Vec<Value> = ordinals
+        .iter()
+        .map(|ordinal| json!({"ordinal": ordinal}))
+        .collect();
     let body = json!({"cluster_id": cluster, "config_index": index, "voters": voters});
     let response = agent.put("/v1/bootstrap/established", &body.to_string());
     (response.status(), response.json())
@@ -161,19 +212,31 @@ fn report(agent: &AgentProcess, cluster: &Value, index: u32, ordinals: &[u32]) -
 fn too_many_servers_ends_once_the_dead_are_vouched_for() {
     let places = agent_slots(6);
     let all = seeds(&places);
-    let agents: Vec<AgentProcess> = places[..3].iter().map(|place| place.start_server(&all)).collect();
+    let agents: Vec<AgentProcess> = places[..3]
+        .iter()
+        .map(|place| place.start_server(&all))
+        .collect();
     for agent in &agents {
         let message = message(agent, "too_many_servers");
-        let dead: Vec<&str> = places[3..].iter().map(|place| place.gossip.as_str()).collect();
+        let dead: Vec<&str> = places[3..]
+            .iter()
+            .map(|place| place.gossip.as_str())
+            .collect();
         let named = |addr: &&str| {
-            let by =
-                "listed by provider static, number 1 of `chronik-agent discovery`), which never answered";
+            let by = "listed by provider static, number 1 of `chronik-agent discovery`), which never answered";
             message.contains(&format!("{addr} (silent for ")) && message.contains(by)
         };
         assert!(dead.iter().all(named), "{message}");
-        run_named_command(agent, "bootstrap vouch", &message, Some(("ADDR|ID", dead[0])));
+        run_named_command(
+            agent,
+            "bootstrap vouch",
+            &message,
+            Some(("ADDR|ID", dead[0])),
+        );
     }
-    agents.iter().for_each(|agent| _ = await_decision(agent, "bootstrap"));
+    agents
+        .iter()
+        .for_each(|agent| _ = await_decision(agent, "bootstrap"));
 }
 
 /// The seed gate is strict, and one host that the provider lists is permanently gone.
@@ -181,8 +244,18 @@ fn too_many_servers_ends_once_the_dead_are_vouched_for() {
 fn unheard_seeds_ends_once_the_dead_are_vouched_for() {
     let places = agent_slots(4);
     let all = seeds(&places);
-    let flags = ["--bootstrap-expect", "3", "--join", &all, "--seed-gate", "strict"];
-    let agents: Vec<AgentProcess> = places[..3].iter().map(|place| place.start(&flags)).collect();
+    let flags = [
+        "--bootstrap-expect",
+        "3",
+        "--join",
+        &all,
+        "--seed-gate",
+        "strict",
+    ];
+    let agents: Vec<AgentProcess> = places[..3]
+        .iter()
+        .map(|place| place.start(&flags))
+        .collect();
     let dead = places[3].gossip.as_str();
     for agent in &agents {
         let alone = format!("no answer from {dead} (");
@@ -203,9 +276,13 @@ fn unheard_seeds_ends_once_the_dead_are_vouched_for() {
             "the directive must be listed while it applies"
         );
     }
-    agents.iter().for_each(|agent| _ = await_decision(agent, "bootstrap"));
+    agents
+        .iter()
+        .for_each(|agent| _ = await_decision(agent, "bootstrap"));
     let _back = places[3].start(&["--join-only", "--join", &all]);
-    wait_until(&agents[0], PEEK_DECISION_PATH, |answer| answer["vouched"].is_null());
+    wait_until(&agents[0], PEEK_DECISION_PATH, |answer| {
+        answer["vouched"].is_null()
+    });
 }
 
 #[test]
@@ -227,12 +304,21 @@ fn old_record_ends_by_a_reset() {
     drop(place.start(&["--join-only"]));
     let id = "0191b3a0-0000-7000-8000-000000000001";
     let json =
-        json!({"epoch": 7, "founding": {"node_id": id, "promised": {"round": 3, "node": id}}}).to_string();
-    let sum: String = Sha256::digest(&json).iter().map(|byte| format!("{byte:02x}")).collect();
+        json!({"epoch": 7, "founding": {"node_id": id, "promised": {"round": 3, "node": id}}})
+            .to_string();
+    let sum: String = Sha256::digest(&json)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     let record = format!("chronik-agent record 2 sha256 {sum}\n{json}\n");
     fs::write(place.dir.0.join("state/node.json"), record).unwrap();
     let agent = place.start(&["--bootstrap-expect", "1"]);
-    run_named_command(&agent, "bootstrap reset", &message(&agent, "old_record"), None);
+    run_named_command(
+        &agent,
+        "bootstrap reset",
+        &message(&agent, "old_record"),
+        None,
+    );
     drop(agent);
     let again = place.start(&["--bootstrap-expect", "1"]);
     await_decision(&again, "bootstrap");
@@ -249,20 +335,28 @@ fn create_state_with_promise(place: &AgentSlot) {
     let node = "0191b3a0-0000-8000-8000-000000000001";
     record["founding"]["promised"] = json!({"round": 3, "node": node});
     let json = record.to_string();
-    let sum: String = Sha256::digest(&json).iter().map(|byte| format!("{byte:02x}")).collect();
+    let sum: String = Sha256::digest(&json)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     fs::write(path, format!("{format} {sum}\n{json}\n")).unwrap();
 }
 
 /// Checks that the given agents bootstrap one cluster together.
 fn assert_bootstrap_together(agents: &[&AgentProcess]) {
-    let founded: BTreeSet<String> =
-        agents.iter().map(|agent| await_decision(agent, "bootstrap")["cluster_id"].to_string()).collect();
+    let founded: BTreeSet<String> = agents
+        .iter()
+        .map(|agent| await_decision(agent, "bootstrap")["cluster_id"].to_string())
+        .collect();
     assert_eq!(founded.len(), 1);
 }
 
 /// Resets an agent as the message advises, and waits until it is back with a new node id.
 fn reset_agent(agent: &AgentProcess, message: &str) {
-    let me = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
+    let me = agent.get("/v1/self").json()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     run_named_command(agent, "bootstrap reset", message, None);
     poll_until(Duration::from_secs(10), || has_new_id(agent, &me));
 }
@@ -270,7 +364,11 @@ fn reset_agent(agent: &AgentProcess, message: &str) {
 /// Checks that the agent is running with a node id other than `former`.
 pub(crate) fn has_new_id(agent: &AgentProcess, former: &str) -> Result<(), String> {
     let ended = run(["info", &agent.http_flag()]);
-    if ended.code == 0 && !ended.stdout.contains(former) { Ok(()) } else { Err(format!("{ended:?}")) }
+    if ended.code == 0 && !ended.stdout.contains(former) {
+        Ok(())
+    } else {
+        Err(format!("{ended:?}"))
+    }
 }
 
 /// The copy may have voted differently, even if it is now gone.
@@ -281,21 +379,46 @@ fn key_was_copied_ends_by_a_reset() {
     let flags = ["--bootstrap-expect", "3", "--join", &all];
     create_state_with_promise(&places[0]);
     fs::create_dir(places[1].dir.0.join("state")).unwrap();
-    fs::copy(places[0].dir.0.join("state/node.json"), places[1].dir.0.join("state/node.json")).unwrap();
+    fs::copy(
+        places[0].dir.0.join("state/node.json"),
+        places[1].dir.0.join("state/node.json"),
+    )
+    .unwrap();
     let (agent, mut copy) = (places[0].start(&flags), places[1].start(&flags));
     message(&copy, "duplicate_id");
     message(&agent, "key_was_copied");
     copy.kill();
-    wait_until(&agent, PEEK_DECISION_PATH, |answer| answer["decision"] == "wait");
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        answer["decision"] == "wait"
+    });
     let others = [places[2].start(&flags), places[3].start(&flags)];
     // Three servers are alive, but one of them no longer votes.
     wait_until(&agent, "/v1/members", |answer| {
         let members = answer["members"].as_array().unwrap();
-        members.iter().filter(|member| member["status"] == "alive").count() == 3
+        members
+            .iter()
+            .filter(|member| member["status"] == "alive")
+            .count()
+            == 3
     });
-    let me = agent.get("/v1/self").json()["id"].as_str().unwrap().to_owned();
-    let refused = run(["bootstrap", "override", &agent.http_flag(), "--founders", &me, "--yes"]);
-    assert!(refused.stderr.contains("state directory was copied or rolled back"), "{refused:?}");
+    let me = agent.get("/v1/self").json()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let refused = run([
+        "bootstrap",
+        "override",
+        &agent.http_flag(),
+        "--founders",
+        &me,
+        "--yes",
+    ]);
+    assert!(
+        refused
+            .stderr
+            .contains("state directory was copied or rolled back"),
+        "{refused:?}"
+    );
     reset_agent(&agent, &message(&agent, "key_was_copied"));
     assert_bootstrap_together(&[&agent, &others[0], &others[1]]);
 }
@@ -311,7 +434,9 @@ fn record_rolled_back_ends_by_a_reset() {
     let backup = fs::read(&path).unwrap();
     let other = places[1].start(&flags);
     let agent = places[0].start(&flags);
-    wait_until(&other, "/v1/members", |answer| answer["members"].as_array().unwrap().len() == 2);
+    wait_until(&other, "/v1/members", |answer| {
+        answer["members"].as_array().unwrap().len() == 2
+    });
     drop(agent);
     fs::write(&path, backup).unwrap();
     let agent = places[0].start(&flags);
@@ -326,20 +451,44 @@ fn founder_moved_ends_by_an_override() {
     let places = agent_slots(3);
     let all = seeds(&places);
     let start = |place: &AgentSlot, port: &str| {
-        place.start(&["--bootstrap-expect", "3", "--join", &all, "--endpoint", &format!("raft=:{port}")])
+        place.start(&[
+            "--bootstrap-expect",
+            "3",
+            "--join",
+            &all,
+            "--endpoint",
+            &format!("raft=:{port}"),
+        ])
     };
     let agents: Vec<AgentProcess> = places.iter().map(|place| start(place, "5001")).collect();
-    let before = agents.iter().map(|agent| await_decision(agent, "bootstrap")).next_back().unwrap();
+    let before = agents
+        .iter()
+        .map(|agent| await_decision(agent, "bootstrap"))
+        .next_back()
+        .unwrap();
     drop(agents);
     let agents: Vec<AgentProcess> = places.iter().map(|place| start(place, "5002")).collect();
-    agents.iter().enumerate().for_each(|(at, agent)| _ = attest(agent, &format!("s{at}"), None));
-    let moved: Vec<String> = agents.iter().map(|agent| message(agent, "founder_moved")).collect();
+    agents
+        .iter()
+        .enumerate()
+        .for_each(|(at, agent)| _ = attest(agent, &format!("s{at}"), None));
+    let moved: Vec<String> = agents
+        .iter()
+        .map(|agent| message(agent, "founder_moved"))
+        .collect();
     wait_until(&agents[0], "/v1/members", |answer| {
         let members = answer["members"].as_array().unwrap();
-        members.iter().filter(|member| member["status"] == "alive").count() == 3
+        members
+            .iter()
+            .filter(|member| member["status"] == "alive")
+            .count()
+            == 3
     });
     // Every agent's message gives the command, and without a gossip key it must be run on each.
-    agents.iter().zip(&moved).for_each(|(agent, moved)| run_suggested_command(agent, moved, None));
+    agents
+        .iter()
+        .zip(&moved)
+        .for_each(|(agent, moved)| run_suggested_command(agent, moved, None));
     for (at, agent) in agents.iter().enumerate() {
         attest(agent, &format!("s{at}"), None);
         let after = await_decision(agent, "bootstrap");
@@ -353,13 +502,24 @@ fn founder_moved_ends_by_an_override() {
 fn override_pending_ends_by_an_override_of_those_that_live() {
     let places = agent_slots(3);
     let (mut agents, before) = bootstrap_with_key(&places);
-    let ids: Vec<String> =
-        (0..3).map(|at| before["founders"][at]["id"].as_str().unwrap().to_owned()).collect();
+    let ids: Vec<String> = (0..3)
+        .map(|at| before["founders"][at]["id"].as_str().unwrap().to_owned())
+        .collect();
     agents[2].kill();
     let all = ids.join(",");
-    let ended = run(["bootstrap", "override", &agents[0].http_flag(), "--founders", &all, "--yes"]);
+    let ended = run([
+        "bootstrap",
+        "override",
+        &agents[0].http_flag(),
+        "--founders",
+        &all,
+        "--yes",
+    ]);
     assert_eq!(ended.code, 3, "{ended:?}");
-    assert!(ended.stderr.contains("node-3 has not answered"), "{ended:?}");
+    assert!(
+        ended.stderr.contains("node-3 has not answered"),
+        "{ended:?}"
+    );
     let text = message(&agents[0], "override_pending");
     message(&agents[1], "override_pending");
     assert!(text.contains("node-3 has not answered"), "{text}");
@@ -382,11 +542,27 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
     let wal = data.join("wal").display().to_string();
     let exec = |command: &str| {
         let dir = data.display().to_string();
-        run(["exec", &agents[1].http_flag(), "--timeout", "10s", "--attest", &dir, "--", "sh", "-c", command])
+        run([
+            "exec",
+            &agents[1].http_flag(),
+            "--timeout",
+            "10s",
+            "--attest",
+            &dir,
+            "--",
+            "sh",
+            "-c",
+            command,
+        ])
     };
     assert_eq!(exec(&format!("echo 1 > {wal}")).code, 0);
-    assert_eq!(run(["bootstrap", "complete", &agents[0].http_flag()]).code, 0);
-    agents.iter().for_each(|agent| _ = await_decision(agent, "resume"));
+    assert_eq!(
+        run(["bootstrap", "complete", &agents[0].http_flag()]).code,
+        0
+    );
+    agents
+        .iter()
+        .for_each(|agent| _ = await_decision(agent, "resume"));
     let copy = |from: &std::path::Path, to: &std::path::Path| {
         fs::create_dir(to).unwrap();
         for entry in fs::read_dir(from).unwrap() {
@@ -395,11 +571,18 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
         }
     };
     copy(&data, &backup);
-    assert_eq!(exec(&format!("echo 2 >> {wal}")).code, 0, "current data must not be treated as a backup");
+    assert_eq!(
+        exec(&format!("echo 2 >> {wal}")).code,
+        0,
+        "current data must not be treated as a backup"
+    );
     fs::remove_dir_all(&data).unwrap();
     copy(&backup, &data);
     let waits = exec(&format!("echo 3 >> {wal}"));
-    assert!(waits.code == 3 && waits.stderr.contains("from a backup"), "{waits:?}");
+    assert!(
+        waits.code == 3 && waits.stderr.contains("from a backup"),
+        "{waits:?}"
+    );
     let text = message(&agents[1], "server_state_old");
     assert!(text.contains("move its data directory aside"), "{text}");
     fs::rename(&data, data.with_extension("old")).unwrap();
@@ -407,8 +590,16 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
     let at = agents[1].http_flag();
     poll_until(Duration::from_secs(30), || {
         // The agent is briefly unavailable.
-        let CliOutput { stdout: out, stderr: error, .. } = run(["bootstrap", &at, "--format", "json"]);
-        if out.contains(r#""decision":"join""#) { Ok(()) } else { Err(out + &error) }
+        let CliOutput {
+            stdout: out,
+            stderr: error,
+            ..
+        } = run(["bootstrap", &at, "--format", "json"]);
+        if out.contains(r#""decision":"join""#) {
+            Ok(())
+        } else {
+            Err(out + &error)
+        }
     });
     assert_eq!(exec("true").code, 0, "the server must join as a new member");
 }
@@ -443,10 +634,17 @@ fn server_state_old_ends_where_the_count_is_deleted() {
     fs::write(&starts, before).unwrap();
     assert_eq!(exec().code, 3);
     let text = message(&agent, "server_state_old");
-    let file = text.split(' ').find(|word| word.starts_with(".chronik-")).unwrap();
+    let file = text
+        .split(' ')
+        .find(|word| word.starts_with(".chronik-"))
+        .unwrap();
     fs::remove_file(data.join(file)).unwrap();
     assert_eq!(exec().code, 0);
-    assert_eq!(exec().code, 0, "the start counter must continue after the deletion");
+    assert_eq!(
+        exec().code,
+        0,
+        "the start counter must continue after the deletion"
+    );
 }
 
 #[test]
@@ -461,12 +659,21 @@ fn server_unknown_ends_once_it_is_attested() {
 fn server_holds_data_ends_by_adopting_its_cluster() {
     let places = agent_slots(3);
     let all = seeds(&places);
-    let agents: Vec<AgentProcess> = places.iter().map(|place| place.start_server(&all)).collect();
+    let agents: Vec<AgentProcess> = places
+        .iter()
+        .map(|place| place.start_server(&all))
+        .collect();
     let with_data = json!({"server_id": "old", "has_state": true, "once": true}).to_string();
-    agents.iter().for_each(|agent| assert_eq!(agent.put("/v1/server", &with_data).status(), 200));
-    wait_until(&agents[0], "/v1/members", |answer| answer["members"].as_array().unwrap().len() == 3);
+    agents
+        .iter()
+        .for_each(|agent| assert_eq!(agent.put("/v1/server", &with_data).status(), 200));
+    wait_until(&agents[0], "/v1/members", |answer| {
+        answer["members"].as_array().unwrap().len() == 3
+    });
     run_suggested_command(&agents[0], &message(&agents[0], "server_holds_data"), None);
-    agents.iter().for_each(|agent| _ = await_decision(agent, "resume"));
+    agents
+        .iter()
+        .for_each(|agent| _ = await_decision(agent, "resume"));
 }
 
 #[test]
@@ -474,14 +681,30 @@ fn claim_unconfirmed_ends_by_giving_the_cluster_up() {
     let places = agent_slots(4);
     let all = seeds(&places[..3]);
     let mut reporter = places[3].start(&["--join-only", "--join", &all]);
-    attest(&reporter, "s", Some(&json!("11111111-2222-3333-4444-555555555555")));
-    let agents: Vec<AgentProcess> = places[..3].iter().map(|place| place.start_server(&all)).collect();
-    agents.iter().for_each(|agent| _ = await_decision(agent, "join"));
+    attest(
+        &reporter,
+        "s",
+        Some(&json!("11111111-2222-3333-4444-555555555555")),
+    );
+    let agents: Vec<AgentProcess> = places[..3]
+        .iter()
+        .map(|place| place.start_server(&all))
+        .collect();
+    agents
+        .iter()
+        .for_each(|agent| _ = await_decision(agent, "join"));
     reporter.kill();
     for agent in &agents {
-        run_named_command(agent, "bootstrap reset", &message(agent, "claim_unconfirmed"), None);
+        run_named_command(
+            agent,
+            "bootstrap reset",
+            &message(agent, "claim_unconfirmed"),
+            None,
+        );
     }
-    agents.iter().for_each(|agent| _ = await_decision(agent, "bootstrap"));
+    agents
+        .iter()
+        .for_each(|agent| _ = await_decision(agent, "bootstrap"));
 }
 
 /// An agent that reported a cluster is permanently gone; the alternative fix is to forget that agent.
@@ -492,18 +715,27 @@ fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
     let key = places[0].dir.gossip_key_file();
     let flags = ["--encrypt-key-file", key.as_str()];
     let mut reporter = places[3].start(&[&["--join-only", "--join", &all][..], &flags].concat());
-    attest(&reporter, "s", Some(&json!("11111111-2222-3333-4444-555555555555")));
-    let start =
-        |place: &AgentSlot| place.start(&[&["--bootstrap-expect", "3", "--join", &all][..], &flags].concat());
+    attest(
+        &reporter,
+        "s",
+        Some(&json!("11111111-2222-3333-4444-555555555555")),
+    );
+    let start = |place: &AgentSlot| {
+        place.start(&[&["--bootstrap-expect", "3", "--join", &all][..], &flags].concat())
+    };
     let agents: Vec<AgentProcess> = places[..3].iter().map(start).collect();
-    agents.iter().for_each(|agent| _ = await_decision(agent, "join"));
+    agents
+        .iter()
+        .for_each(|agent| _ = await_decision(agent, "join"));
     reporter.kill();
     let text = message(&agents[0], "claim_unconfirmed");
     let named = text.split(' ').next().unwrap().to_owned();
     // The message shows its id if it failed before its metadata arrived.
     assert!(named == "node-4" || named.len() == 36, "{text}");
     run_named_command(&agents[0], "forget", &text, Some(("NODE", &named)));
-    agents.iter().for_each(|agent| _ = await_decision(agent, "bootstrap"));
+    agents
+        .iter()
+        .for_each(|agent| _ = await_decision(agent, "bootstrap"));
     reporter.restart();
     for agent in &agents {
         let is_back = |answer: &Value| answer["members"].to_string().contains("node-4");
@@ -518,9 +750,18 @@ fn server_disagrees_ends_with_the_right_report() {
     let other = json!("11111111-2222-3333-4444-555555555555");
     let (status, problem) = report(&agents[1], &other, 9, &[1]);
     assert_eq!(status, 409);
-    assert!(problem["detail"].as_str().unwrap().contains("use the cluster id "), "{problem}");
+    assert!(
+        problem["detail"]
+            .as_str()
+            .unwrap()
+            .contains("use the cluster id "),
+        "{problem}"
+    );
     assert!(message(&agents[1], "server_disagrees").contains("correct the cluster id"));
-    assert_eq!(report(&agents[1], &answer["cluster_id"], 1, &[1, 2, 3]).0, 200);
+    assert_eq!(
+        report(&agents[1], &answer["cluster_id"], 1, &[1, 2, 3]).0,
+        200
+    );
     assert_eq!(await_decision(&agents[1], "resume")["reasons"], json!([]));
     assert_eq!(
         await_decision(&agents[0], "resume")["reasons"],
@@ -549,8 +790,16 @@ fn members_differ_ends_with_the_wrong_report() {
         "{message}"
     );
     assert_eq!(run(["bootstrap", "retract", &other.http_flag()]).code, 0);
-    let answer = wait_until(&asked, PEEK_DECISION_PATH, |answer| answer["reasons"] == json!([]));
-    assert_eq!((&answer["config_index"], &answer["voters"].as_array().map(Vec::len)), (&json!(7), &Some(2)));
+    let answer = wait_until(&asked, PEEK_DECISION_PATH, |answer| {
+        answer["reasons"] == json!([])
+    });
+    assert_eq!(
+        (
+            &answer["config_index"],
+            &answer["voters"].as_array().map(Vec::len)
+        ),
+        (&json!(7), &Some(2))
+    );
 }
 
 #[test]
@@ -558,9 +807,15 @@ fn removed_voter_ends_with_an_empty_directory() {
     let places = agent_slots(3);
     let (agents, answer) = establish_cluster(&places);
     let cluster = &answer["cluster_id"];
-    let removed = agents.iter().find(|agent| await_decision(agent, "resume")["me"]["ordinal"] == 2).unwrap();
+    let removed = agents
+        .iter()
+        .find(|agent| await_decision(agent, "resume")["me"]["ordinal"] == 2)
+        .unwrap();
     attest(removed, "s2", Some(cluster));
-    let other = agents.iter().find(|agent| agent.http != removed.http).unwrap();
+    let other = agents
+        .iter()
+        .find(|agent| agent.http != removed.http)
+        .unwrap();
     assert_eq!(report(other, cluster, 5, &[1, 3]).0, 200);
     assert!(message(removed, "removed_voter").contains("move its data directory aside"));
     attest(removed, "s2-new", None);
@@ -594,17 +849,27 @@ fn two_clusters() -> (Vec<AgentSlot>, Vec<AgentProcess>, [Value; 2]) {
     };
     let expect = ["--bootstrap-expect", "3"];
     let halves = [&places[..3], &places[3..6]];
-    let mut agents: Vec<AgentProcess> =
-        halves.iter().flat_map(|half| half.iter().map(|place| start(place, &expect, &seeds(half)))).collect();
+    let mut agents: Vec<AgentProcess> = halves
+        .iter()
+        .flat_map(|half| half.iter().map(|place| start(place, &expect, &seeds(half))))
+        .collect();
     let clusters = [0, 3].map(|at| await_decision(&agents[at], "bootstrap")["cluster_id"].clone());
-    agents.iter().for_each(|agent| _ = await_decision(agent, "bootstrap"));
+    agents
+        .iter()
+        .for_each(|agent| _ = await_decision(agent, "bootstrap"));
     // Fetch the decisions as the servers would, so that each agent commits to its own cluster.
-    agents.iter().for_each(|agent| assert_eq!(agent.get("/v1/bootstrap").status(), 200));
+    agents
+        .iter()
+        .for_each(|agent| assert_eq!(agent.get("/v1/bootstrap").status(), 200));
     let both = format!("{},{}", places[0].gossip, places[3].gossip);
     agents.push(start(&places[6], &["--join-only"], &both));
     poll_until(Duration::from_secs(10), || {
         let joined = run(["join", &agents[0].http_flag(), &places[3].gossip]);
-        if joined.code == 0 { Ok(()) } else { Err(joined.stdout) }
+        if joined.code == 0 {
+            Ok(())
+        } else {
+            Err(joined.stdout)
+        }
     });
     (places, agents, clusters)
 }
@@ -614,11 +879,15 @@ fn two_clusters_ends_by_resolving_them() {
     let (_places, agents, [kept, _]) = two_clusters();
     let message = message(&agents[6], "two_clusters");
     await_decision(&agents[6], "conflict");
-    assert!(agents[6].log().contains(&format!("ERROR chronik_agent::notice: {message} event=\"conflict\"")));
+    assert!(agents[6].log().contains(&format!(
+        "ERROR chronik_agent::notice: {message} event=\"conflict\""
+    )));
     run_suggested_command(&agents[6], &message, Some(("ID", kept.as_str().unwrap())));
     assert_eq!(await_decision(&agents[6], "join")["cluster_id"], kept);
     let is_settled = |answer: &Value| !answer["reasons"].to_string().contains("two_clusters");
-    agents[..3].iter().for_each(|agent| _ = wait_until(agent, PEEK_DECISION_PATH, is_settled));
+    agents[..3]
+        .iter()
+        .for_each(|agent| _ = wait_until(agent, PEEK_DECISION_PATH, is_settled));
 }
 
 #[test]
@@ -627,7 +896,10 @@ fn cluster_given_up_ends_with_an_empty_directory() {
     let of_both = message(&agents[6], "two_clusters");
     run_suggested_command(&agents[6], &of_both, Some(("ID", kept.as_str().unwrap())));
     let given_up = message(&agents[3], "cluster_given_up");
-    assert!(given_up.contains("move its data directory aside"), "{given_up}");
+    assert!(
+        given_up.contains("move its data directory aside"),
+        "{given_up}"
+    );
     attest(&agents[3], "new", None);
     assert_eq!(await_decision(&agents[3], "join")["cluster_id"], kept);
 }

@@ -46,7 +46,14 @@ impl AttackTarget {
         let id: uuid::Uuid = myself["id"].as_str().unwrap().parse().unwrap();
         let gossip = myself["bound"].as_str().unwrap().parse().unwrap();
         let epoch = myself["epoch"].as_u64().unwrap();
-        Self { gossip, http: agent.http, id: *id.as_bytes(), epoch, stolen, until }
+        Self {
+            gossip,
+            http: agent.http,
+            id: *id.as_bytes(),
+            epoch,
+            stolen,
+            until,
+        }
     }
 
     fn is_past_deadline(&self) -> bool {
@@ -59,9 +66,15 @@ impl AttackTarget {
 
     /// Sends a request from an address, and waits a second for its answer.
     fn request(&self, from: Ipv4Addr, envelopes: &mut EnvelopeBuilder, payload: &[u8]) {
-        let Some(mut stream) = connect_from(from, self.gossip) else { return };
-        stream.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+        let Some(mut stream) = connect_from(from, self.gossip) else {
+            return;
+        };
+        stream
+            .set_write_timeout(Some(Duration::from_secs(1)))
+            .unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(1)))
+            .unwrap();
         // The agent may close the connection early.
         stream.write_all(&envelopes.request(payload)).ok();
         let mut answer = vec![0; 1 << 20];
@@ -72,7 +85,10 @@ impl AttackTarget {
 
 /// Opens a TCP connection from the given loopback address.
 fn connect_from(host: Ipv4Addr, to: SocketAddr) -> Option<TcpStream> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind((host, 0).into()).unwrap();
@@ -83,8 +99,14 @@ fn connect_from(host: Ipv4Addr, to: SocketAddr) -> Option<TcpStream> {
     })
 }
 
-fn fake_nodes(rng: &mut StdRng, count: usize, mut addr: impl FnMut(usize) -> SocketAddr) -> Vec<FakeNode> {
-    (0..count).map(|number| FakeNode::new(rng, addr(number))).collect()
+fn fake_nodes(
+    rng: &mut StdRng,
+    count: usize,
+    mut addr: impl FnMut(usize) -> SocketAddr,
+) -> Vec<FakeNode> {
+    (0..count)
+        .map(|number| FakeNode::new(rng, addr(number)))
+        .collect()
 }
 
 fn metadata(number: usize) -> Vec<u8> {
@@ -112,7 +134,14 @@ pub(crate) fn datagrams(target: AttackTarget, third: SocketAddr, sent: &AtomicU6
             kinds.push(frames::swim(&src, &dst, tag, &rest, &[], &[]));
         }
         for tag in 3..=6 {
-            kinds.push(frames::swim(&src, &dst, tag, &[&[9], &other[..]].concat(), &[], &[]));
+            kinds.push(frames::swim(
+                &src,
+                &dst,
+                tag,
+                &[&[9], &other[..]].concat(),
+                &[],
+                &[],
+            ));
         }
         let accused = frames::member(&frames::peer(&dst, target.gossip), 3, 2);
         kinds.push(frames::swim(&src, &dst, 9, &[], &[accused], &[]));
@@ -147,11 +176,25 @@ pub(crate) fn datagrams(target: AttackTarget, third: SocketAddr, sent: &AtomicU6
 }
 
 /// Joins the fake nodes to the cluster, because with a gossip key only members' messages are accepted.
-fn introduce(target: AttackTarget, host: Ipv4Addr, envelopes: &mut EnvelopeBuilder, fakes: &[FakeNode]) {
-    let members: Vec<u8> = fakes.iter().flat_map(|fake| frames::member(&fake.peer(), 0, 0)).collect();
-    let records: Vec<_> =
-        fakes.iter().enumerate().map(|(number, one)| one.record(1, &metadata(number))).collect();
-    let state = frames::variant(0, &[frames::state(&fakes[0].peer(), &members, &[], &records)]);
+fn introduce(
+    target: AttackTarget,
+    host: Ipv4Addr,
+    envelopes: &mut EnvelopeBuilder,
+    fakes: &[FakeNode],
+) {
+    let members: Vec<u8> = fakes
+        .iter()
+        .flat_map(|fake| frames::member(&fake.peer(), 0, 0))
+        .collect();
+    let records: Vec<_> = fakes
+        .iter()
+        .enumerate()
+        .map(|(number, one)| one.record(1, &metadata(number)))
+        .collect();
+    let state = frames::variant(
+        0,
+        &[frames::state(&fakes[0].peer(), &members, &[], &records)],
+    );
     // The first request is answered with a challenge.
     (0..2).for_each(|_| target.request(host, envelopes, &state));
 }
@@ -164,27 +207,61 @@ pub(crate) fn frames(target: AttackTarget) {
     let hosts = [loopback(), loopback(), loopback()];
     let nowhere: SocketAddr = ([127, 0, 0, 1], 9).into();
     let fakes = fake_nodes(&mut rng, FAKE_NODES, |number| {
-        ([127, 200, u8::try_from(number / 250).unwrap(), u8::try_from(1 + number % 250).unwrap()], 7).into()
+        (
+            [
+                127,
+                200,
+                u8::try_from(number / 250).unwrap(),
+                u8::try_from(1 + number % 250).unwrap(),
+            ],
+            7,
+        )
+            .into()
     });
     let sender = FakeNode::new(&mut rng, nowhere);
     let me = sender.peer();
     let own = sender.record(1, &metadata(0));
     let ids = |rng: &mut StdRng, count: usize| -> Vec<u8> {
-        let generation =
-            |rng: &mut StdRng| [&rng.random::<[u8; 16]>()[..], &(5_u64 << 16).to_be_bytes()].concat();
-        (0..count).flat_map(|_| frames::member(&frames::peer(&generation(rng), nowhere), 0, 0)).collect()
+        let generation = |rng: &mut StdRng| {
+            [&rng.random::<[u8; 16]>()[..], &(5_u64 << 16).to_be_bytes()].concat()
+        };
+        (0..count)
+            .flat_map(|_| frames::member(&frames::peer(&generation(rng), nowhere), 0, 0))
+            .collect()
     };
-    let records: Vec<_> =
-        fakes.iter().enumerate().map(|(number, fake)| fake.record(1, &metadata(number))).collect();
-    let members: Vec<u8> = fakes.iter().flat_map(|fake| frames::member(&fake.peer(), 0, 0)).collect();
-    let leave_messages =
-        |is_right: bool| -> Vec<u8> { fakes.iter().flat_map(|one| one.leave_message(is_right)).collect() };
+    let records: Vec<_> = fakes
+        .iter()
+        .enumerate()
+        .map(|(number, fake)| fake.record(1, &metadata(number)))
+        .collect();
+    let members: Vec<u8> = fakes
+        .iter()
+        .flat_map(|fake| frames::member(&fake.peer(), 0, 0))
+        .collect();
+    let leave_messages = |is_right: bool| -> Vec<u8> {
+        fakes
+            .iter()
+            .flat_map(|one| one.leave_message(is_right))
+            .collect()
+    };
     let (right, forged) = (leave_messages(true), leave_messages(false).repeat(100));
     let state = |members: &[u8], left: &[u8], records: &[Vec<u8>]| {
-        frames::state(&me, members, left, &[std::slice::from_ref(&own), records].concat())
+        frames::state(
+            &me,
+            members,
+            left,
+            &[std::slice::from_ref(&own), records].concat(),
+        )
     };
-    let later: Vec<_> = fakes.iter().map(|fake| fake.record(2, &metadata(9))).collect();
-    let mine = frames::member(&frames::peer(&[&target.id[..], &[0; 8]].concat(), nowhere), 0, 0);
+    let later: Vec<_> = fakes
+        .iter()
+        .map(|fake| fake.record(2, &metadata(9)))
+        .collect();
+    let mine = frames::member(
+        &frames::peer(&[&target.id[..], &[0; 8]].concat(), nowhere),
+        0,
+        0,
+    );
     let requests = frames::bytes(&vec![7; 7 << 20]);
     let few = |all: &[u8], each: usize| all[..4 * each].to_vec();
     let (member, leave) = (members.len() / FAKE_NODES, right.len() / FAKE_NODES);
@@ -196,7 +273,10 @@ pub(crate) fn frames(target: AttackTarget) {
         frames::variant(1, &[frames::number(0, 7)]),
         frames::variant(2, &[frames::bytes(&[0; 96]), frames::bytes(&[0x80; 64])]),
         frames::variant(3, &[frames::bytes(&some)]),
-        frames::variant(4, &[state(&some, &[], &records[..4]), frames::bytes(&[7; 64])]),
+        frames::variant(
+            4,
+            &[state(&some, &[], &records[..4]), frames::bytes(&[7; 64])],
+        ),
         frames::variant(0, &[state(&ids(&mut rng, 20_000), &[], &[])]),
         frames::variant(0, &[state(&ids(&mut rng, 200_000), &[], &[])]),
         frames::variant(0, &[state(&members, &right, &records)]),
@@ -204,9 +284,17 @@ pub(crate) fn frames(target: AttackTarget) {
         frames::variant(0, &[state(&mine.repeat(1_000), &[], &[])]),
         frames::variant(4, &[state(&[], &[], &[]), requests]),
         frames::variant(3, &[frames::bytes(&vec![0; 7 << 20])]),
-        frames::variant(2, &[frames::bytes(&[0; 96]), frames::bytes(&vec![0x80; 7 << 20])]),
-        [frames::number(4, 2), frames::number(0, 0), frames::number(4, 7 << 20), vec![0x80; 7 << 20]]
-            .concat(),
+        frames::variant(
+            2,
+            &[frames::bytes(&[0; 96]), frames::bytes(&vec![0x80; 7 << 20])],
+        ),
+        [
+            frames::number(4, 2),
+            frames::number(0, 0),
+            frames::number(4, 7 << 20),
+            vec![0x80; 7 << 20],
+        ]
+        .concat(),
         vec![0x9f; 1 << 20],
         vec![0; 64],
     ];
@@ -238,8 +326,12 @@ pub(crate) fn half_open(target: AttackTarget) {
     while !target.is_past_deadline() {
         let mut streams = Vec::new();
         for (number, host) in hosts.iter().cycle().take(120).enumerate() {
-            let Some(mut stream) = connect_from(*host, target.gossip) else { continue };
-            stream.set_write_timeout(Some(Duration::from_millis(50))).unwrap();
+            let Some(mut stream) = connect_from(*host, target.gossip) else {
+                continue;
+            };
+            stream
+                .set_write_timeout(Some(Duration::from_millis(50)))
+                .unwrap();
             // The agent may close at any moment.
             stream.write_all(&(8_u32 << 20).to_be_bytes()).ok();
             let pieces = if number % 3 == 0 { 100 } else { 0 };
@@ -254,8 +346,13 @@ pub(crate) fn half_open(target: AttackTarget) {
 
 /// Acts as a dialled peer that replies with a maximum-size response, slowly, or with a list of empty entries.
 pub(crate) fn serve_malicious_replies(target: AttackTarget) {
-    let listeners: Vec<_> = (0..12).map(|_| TcpListener::bind((loopback(), 7946)).unwrap()).collect();
-    let addrs: Vec<_> = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
+    let listeners: Vec<_> = (0..12)
+        .map(|_| TcpListener::bind((loopback(), 7946)).unwrap())
+        .collect();
+    let addrs: Vec<_> = listeners
+        .iter()
+        .map(|listener| listener.local_addr().unwrap().to_string())
+        .collect();
     let nothings = [
         frames::number(4, 2),
         frames::number(0, 4),
@@ -266,12 +363,17 @@ pub(crate) fn serve_malicious_replies(target: AttackTarget) {
     let nothings = Arc::new(nothings.concat());
     for (number, listener) in listeners.into_iter().enumerate() {
         let nothings = nothings.clone();
-        let mut envelopes = EnvelopeBuilder::new(&mut StdRng::seed_from_u64(number as u64), target.stolen);
+        let mut envelopes =
+            EnvelopeBuilder::new(&mut StdRng::seed_from_u64(number as u64), target.stolen);
         // The threads end with the process, since a connection may arrive at any time.
         thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
-                stream.set_write_timeout(Some(Duration::from_secs(2))).unwrap();
-                stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+                stream
+                    .set_write_timeout(Some(Duration::from_secs(2)))
+                    .unwrap();
+                stream
+                    .set_read_timeout(Some(Duration::from_secs(2)))
+                    .unwrap();
                 let mut begin = [0; 64];
                 stream.read_exact(&mut begin).ok();
                 let answer = envelopes.reply(&nothings, &begin[4..]);
@@ -280,7 +382,11 @@ pub(crate) fn serve_malicious_replies(target: AttackTarget) {
         });
     }
     while !target.is_past_deadline() {
-        post(target.http, "/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", addrs.join("\",\"")));
+        post(
+            target.http,
+            "/v1/join",
+            &format!("{{\"addrs\":[\"{}\"]}}", addrs.join("\",\"")),
+        );
     }
 }
 
@@ -296,7 +402,11 @@ pub(crate) fn joins(target: AttackTarget) {
                 format!("198.{}.{c}.{d}:7946", 18 + b % 2)
             })
             .collect();
-        post(target.http, "/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", addrs.join("\",\"")));
+        post(
+            target.http,
+            "/v1/join",
+            &format!("{{\"addrs\":[\"{}\"]}}", addrs.join("\",\"")),
+        );
     }
 }
 
@@ -306,10 +416,20 @@ pub(crate) fn slow_readers(target: AttackTarget) {
     while !target.is_past_deadline() {
         let mut clients = Vec::new();
         for number in 0..200 {
-            let Ok(mut client) = TcpStream::connect(target.http) else { continue };
-            let paths =
-                ["/v1/members", "/v1/members?role=server", "/v1/events", "/v1/bootstrap", "/openapi.json"];
-            let head = format!("GET {} HTTP/1.1\r\nHost: localhost\r\n", paths[number % paths.len()]);
+            let Ok(mut client) = TcpStream::connect(target.http) else {
+                continue;
+            };
+            let paths = [
+                "/v1/members",
+                "/v1/members?role=server",
+                "/v1/events",
+                "/v1/bootstrap",
+                "/openapi.json",
+            ];
+            let head = format!(
+                "GET {} HTTP/1.1\r\nHost: localhost\r\n",
+                paths[number % paths.len()]
+            );
             let end = if number % 4 == 0 { "" } else { "\r\n" };
             client.write_all(format!("{head}{end}").as_bytes()).ok();
             clients.push(client);
@@ -317,19 +437,25 @@ pub(crate) fn slow_readers(target: AttackTarget) {
         let begin = now();
         poll_until(Duration::from_secs(60), || {
             let is_over = target.is_past_deadline() || begin.elapsed() > Duration::from_secs(2);
-            is_over.then_some(()).ok_or_else(|| "the clients are still connected".to_owned())
+            is_over
+                .then_some(())
+                .ok_or_else(|| "the clients are still connected".to_owned())
         });
     }
 }
 
 /// Sends a request and does not wait for its answer.
 fn post(http: SocketAddr, path: &str, body: &str) {
-    let Ok(mut stream) = TcpStream::connect(http) else { return };
+    let Ok(mut stream) = TcpStream::connect(http) else {
+        return;
+    };
     let length = body.len();
     let head = format!(
         "POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n"
     );
-    stream.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
+    stream
+        .set_read_timeout(Some(Duration::from_millis(20)))
+        .unwrap();
     if stream.write_all(format!("{head}{body}").as_bytes()).is_ok() {
         // Give the request time to arrive; the response is ignored.
         stream.peek(&mut [0; 64]).ok();

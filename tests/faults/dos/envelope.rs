@@ -10,7 +10,9 @@ use std::{
     },
 };
 
-use chacha20poly1305::{AeadInOut as _, KeyInit as _, XChaCha20Poly1305, XNonce, aead::inout::InOutBuf};
+use chacha20poly1305::{
+    AeadInOut as _, KeyInit as _, XChaCha20Poly1305, XNonce, aead::inout::InOutBuf,
+};
 use chronik_agent::wire::{self, Kind, LONG_FRAME};
 use rand::{RngExt as _, rngs::StdRng};
 use sha2::{Digest as _, Sha256};
@@ -31,9 +33,14 @@ pub(crate) static CORPUS: OnceLock<PathBuf> = OnceLock::new();
 /// Saves a payload as an input for the given fuzzer.
 fn save_to_corpus(target: &str, kept: &AtomicUsize, payload: &[u8]) {
     let Some(corpus) = CORPUS.get() else { return };
-    if payload.len() <= MAX_CORPUS_INPUT_LEN && kept.fetch_add(1, Ordering::Relaxed) < MAX_CORPUS_INPUTS {
+    if payload.len() <= MAX_CORPUS_INPUT_LEN
+        && kept.fetch_add(1, Ordering::Relaxed) < MAX_CORPUS_INPUTS
+    {
         let dir = corpus.join(target);
-        let name: String = Sha256::digest(payload)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        let name: String = Sha256::digest(payload)[..8]
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join(name), payload).unwrap();
     }
@@ -52,10 +59,17 @@ pub(crate) struct EnvelopeBuilder {
 impl EnvelopeBuilder {
     pub(crate) fn new(rng: &mut StdRng, stolen: Option<[u8; 32]>) -> Self {
         let with_id = |key: [u8; 32]| {
-            let digest = Sha256::new_with_prefix("chronik-agent key id 1").chain_update(key).finalize();
+            let digest = Sha256::new_with_prefix("chronik-agent key id 1")
+                .chain_update(key)
+                .finalize();
             (key, *digest.first_chunk().unwrap())
         };
-        Self { stolen: stolen.map(with_id), boot: rng.random(), sent: 0, cited_packet_id: [0; PACKET_ID_LEN] }
+        Self {
+            stolen: stolen.map(with_id),
+            boot: rng.random(),
+            sent: 0,
+            cited_packet_id: [0; PACKET_ID_LEN],
+        }
     }
 
     pub(crate) fn datagram(&mut self, payload: &[u8]) -> Vec<u8> {
@@ -68,13 +82,21 @@ impl EnvelopeBuilder {
     pub(crate) fn request(&mut self, payload: &[u8]) -> Vec<u8> {
         static REQUESTS: AtomicUsize = AtomicUsize::new(0);
         save_to_corpus("frame", &REQUESTS, payload);
-        let proof = if self.stolen.is_some() { self.cited_packet_id.to_vec() } else { vec![] };
+        let proof = if self.stolen.is_some() {
+            self.cited_packet_id.to_vec()
+        } else {
+            vec![]
+        };
         framed(&self.seal(Kind::Request, &[proof, payload.to_vec()].concat(), &[]))
     }
 
     /// Returns a length-prefixed reply, given the start of the request.
     pub(crate) fn reply(&mut self, payload: &[u8], request: &[u8]) -> Vec<u8> {
-        framed(&self.seal(Kind::Reply, payload, request.get(7..7 + PACKET_ID_LEN).unwrap_or_default()))
+        framed(&self.seal(
+            Kind::Reply,
+            payload,
+            request.get(7..7 + PACKET_ID_LEN).unwrap_or_default(),
+        ))
     }
 
     /// Records a response's packet id for the next request to cite.
@@ -92,8 +114,13 @@ impl EnvelopeBuilder {
         let number = self.sent.to_be_bytes();
         let length = 7 + PACKET_ID_LEN + payload.len() + TAG_LEN;
         let is_long = length >= LONG_FRAME;
-        let head =
-            [&[0xc7, if is_long { 3 } else { 2 }, kind as u8], &id[..], &self.boot, &number[2..]].concat();
+        let head = [
+            &[0xc7, if is_long { 3 } else { 2 }, kind as u8],
+            &id[..],
+            &self.boot,
+            &number[2..],
+        ]
+        .concat();
         let cipher = XChaCha20Poly1305::new(key.into());
         let seal = |mark: u8, before: &[u8], more: &[u8], text: &mut [u8]| {
             let mut nonce = XNonce::default();
@@ -102,10 +129,18 @@ impl EnvelopeBuilder {
             nonce[16] = mark;
             let name = [&[u8::try_from(CLUSTER.len()).unwrap()], CLUSTER.as_bytes()].concat();
             let associated_data = [before, &name, request, more].concat();
-            cipher.encrypt_inout_detached(&nonce, &associated_data, InOutBuf::from(text)).unwrap().to_vec()
+            cipher
+                .encrypt_inout_detached(&nonce, &associated_data, InOutBuf::from(text))
+                .unwrap()
+                .to_vec()
         };
         let shown = if is_long {
-            seal(1, &head, &((length + TAG_LEN) as u64).to_be_bytes(), &mut [])
+            seal(
+                1,
+                &head,
+                &((length + TAG_LEN) as u64).to_be_bytes(),
+                &mut [],
+            )
         } else {
             vec![]
         };
@@ -118,5 +153,9 @@ impl EnvelopeBuilder {
 
 /// Prefixes a frame with its length.
 pub(crate) fn framed(frame: &[u8]) -> Vec<u8> {
-    [&u32::try_from(frame.len()).unwrap().to_be_bytes()[..], frame].concat()
+    [
+        &u32::try_from(frame.len()).unwrap().to_be_bytes()[..],
+        frame,
+    ]
+    .concat()
 }

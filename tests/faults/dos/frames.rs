@@ -20,12 +20,18 @@ pub(crate) struct FakeNode {
 impl FakeNode {
     pub(crate) fn new(rng: &mut StdRng, addr: SocketAddr) -> Self {
         let key = SigningKey::from_bytes(&rng.random());
-        let digest =
-            Sha256::new_with_prefix("chronik-agent node 1").chain_update(key.verifying_key()).finalize();
+        let digest = Sha256::new_with_prefix("chronik-agent node 1")
+            .chain_update(key.verifying_key())
+            .finalize();
         let mut first = [0; 16];
         first.copy_from_slice(&digest[..16]);
         let id = *uuid::Builder::from_custom_bytes(first).as_uuid().as_bytes();
-        Self { key, id, addr, epoch: 1_800_000_000_000 }
+        Self {
+            key,
+            id,
+            addr,
+            epoch: 1_800_000_000_000,
+        }
     }
 
     fn sign(&self, domain: &str, content: &[u8]) -> Vec<u8> {
@@ -73,7 +79,15 @@ impl FakeNode {
     /// Encodes the node's record for a datagram.
     pub(crate) fn rumour(&self, version: u32, metadata: &[u8]) -> Vec<u8> {
         let seal = self.sign_metadata(version, metadata);
-        [&[1], &self.peer()[..], &version.to_be_bytes(), &7_u64.to_be_bytes(), &seal, metadata].concat()
+        [
+            &[1],
+            &self.peer()[..],
+            &version.to_be_bytes(),
+            &7_u64.to_be_bytes(),
+            &seal,
+            metadata,
+        ]
+        .concat()
     }
 
     /// Encodes a maximum-size bootstrap request to node `to`, filled with signed reports that each have a different
@@ -84,7 +98,12 @@ impl FakeNode {
             statement(&self.key, "chronik-agent report 1", &content)
         };
         let reports: Vec<_> = (1..=8_000).map(report).collect();
-        let known = map(&[(0, list(&[])), (1, list(&reports)), (2, list(&[])), (3, list(&[]))]);
+        let known = map(&[
+            (0, list(&[])),
+            (1, list(&reports)),
+            (2, list(&[])),
+            (3, list(&[])),
+        ]);
         let message = map(&[(0, text(CLUSTER)), (1, variant(7, &[known]))]);
         let seal = self.sign("chronik-agent message 1", &[&to[..], &message].concat());
         variant(2, &[bytes(&seal), bytes(&message)])
@@ -101,14 +120,28 @@ impl FakeNode {
 /// Returns the public key and its signature over `content` in the given domain.
 fn sign(key: &SigningKey, domain: &str, content: &[u8]) -> Vec<u8> {
     let length = |text: &str| u8::try_from(text.len()).unwrap();
-    let bytes =
-        [&[length(domain)], domain.as_bytes(), &[length(CLUSTER)], CLUSTER.as_bytes(), content].concat();
-    [key.verifying_key().to_bytes().to_vec(), key.sign(&bytes).to_bytes().to_vec()].concat()
+    let bytes = [
+        &[length(domain)],
+        domain.as_bytes(),
+        &[length(CLUSTER)],
+        CLUSTER.as_bytes(),
+        content,
+    ]
+    .concat();
+    [
+        key.verifying_key().to_bytes().to_vec(),
+        key.sign(&bytes).to_bytes().to_vec(),
+    ]
+    .concat()
 }
 
 /// Encodes a signed statement.
 pub(crate) fn statement(key: &SigningKey, domain: &str, content: &[u8]) -> Vec<u8> {
-    list(&[text(CLUSTER), bytes(content), bytes(&sign(key, domain, content))])
+    list(&[
+        text(CLUSTER),
+        bytes(content),
+        bytes(&sign(key, domain, content)),
+    ])
 }
 
 pub(crate) fn peer(generation: &[u8], addr: SocketAddr) -> Vec<u8> {
@@ -128,8 +161,16 @@ pub(crate) fn number(major: u8, value: u64) -> Vec<u8> {
     let head = major << 5;
     match value {
         0..24 => vec![head | u8::try_from(value).unwrap()],
-        24..0x1_0000 => [&[head | 25][..], &u16::try_from(value).unwrap().to_be_bytes()].concat(),
-        0x1_0000..0x1_0000_0000 => [&[head | 26][..], &u32::try_from(value).unwrap().to_be_bytes()].concat(),
+        24..0x1_0000 => [
+            &[head | 25][..],
+            &u16::try_from(value).unwrap().to_be_bytes(),
+        ]
+        .concat(),
+        0x1_0000..0x1_0000_0000 => [
+            &[head | 26][..],
+            &u32::try_from(value).unwrap().to_be_bytes(),
+        ]
+        .concat(),
         _ => [&[head | 27][..], &value.to_be_bytes()].concat(),
     }
 }
@@ -147,8 +188,10 @@ pub(crate) fn list(items: &[Vec<u8>]) -> Vec<u8> {
 }
 
 pub(crate) fn map(fields: &[(u64, Vec<u8>)]) -> Vec<u8> {
-    let inside: Vec<u8> =
-        fields.iter().flat_map(|(key, value)| [number(0, *key), value.clone()].concat()).collect();
+    let inside: Vec<u8> = fields
+        .iter()
+        .flat_map(|(key, value)| [number(0, *key), value.clone()].concat())
+        .collect();
     [number(5, fields.len() as u64), inside].concat()
 }
 
@@ -158,17 +201,29 @@ pub(crate) fn variant(which: u64, fields: &[Vec<u8>]) -> Vec<u8> {
 }
 
 pub(crate) fn state(sender: &[u8], members: &[u8], left: &[u8], records: &[Vec<u8>]) -> Vec<u8> {
-    map(&[(0, bytes(sender)), (1, bytes(members)), (2, bytes(left)), (3, list(records))])
+    map(&[
+        (0, bytes(sender)),
+        (1, bytes(members)),
+        (2, bytes(left)),
+        (3, list(records)),
+    ])
 }
 
 pub(crate) fn metadata(name: &str, endpoint: &str, tags: &[(String, String)]) -> Vec<u8> {
     let pairs = |pairs: &[(String, String)]| {
-        let inside: Vec<u8> =
-            pairs.iter().flat_map(|(key, value)| [text(key), text(value)].concat()).collect();
+        let inside: Vec<u8> = pairs
+            .iter()
+            .flat_map(|(key, value)| [text(key), text(value)].concat())
+            .collect();
         [number(5, pairs.len() as u64), inside].concat()
     };
     let endpoints = [("raft".to_owned(), endpoint.to_owned())];
-    map(&[(0, text(name)), (1, vec![0xf4]), (3, pairs(&endpoints)), (4, pairs(tags))])
+    map(&[
+        (0, text(name)),
+        (1, vec![0xf4]),
+        (3, pairs(&endpoints)),
+        (4, pairs(tags)),
+    ])
 }
 
 /// Encodes the payload of a SWIM datagram from `src` to `dst`: message tag, body, updates and broadcast items.
@@ -186,5 +241,15 @@ pub(crate) fn swim(
         .flat_map(|item| [&u16::try_from(item.len()).unwrap().to_be_bytes()[..], item].concat())
         .collect();
     let count = u16::try_from(updates.len()).unwrap().to_be_bytes();
-    [src, &[0, 0], &mark, &[tag], rest, &count, &updates.concat(), &items].concat()
+    [
+        src,
+        &[0, 0],
+        &mark,
+        &[tag],
+        rest,
+        &count,
+        &updates.concat(),
+        &items,
+    ]
+    .concat()
 }

@@ -27,13 +27,19 @@ impl Deployment {
     /// Returns the server's view, if it responds.
     pub(super) fn poll_server(&mut self, host: HostIndex) -> Option<ServerView> {
         let cluster_id = self.world.machine(host).founding().cluster.as_ref()?.id;
-        let view = self.answers_in_known_cluster(host).then(|| self.server_view(host));
+        let view = self
+            .answers_in_known_cluster(host)
+            .then(|| self.server_view(host));
         self.world.drive_machine(host, |machine, now| {
-            machine.council().note_applied(view.as_ref().and_then(|view| view.index));
+            machine
+                .council()
+                .note_applied(view.as_ref().and_then(|view| view.index));
             match &view {
                 // No fault restores a backup, so the progress counter, which is costly to gossip, is left out.
-                Some(view) => machine
-                    .server_attests(ServerReport::running(view.me.clone(), Some(cluster_id), None), now),
+                Some(view) => machine.server_attests(
+                    ServerReport::running(view.me.clone(), Some(cluster_id), None),
+                    now,
+                ),
                 None => machine.server_is_silent(now),
             }
         });
@@ -43,11 +49,14 @@ impl Deployment {
     /// Returns true if the server responds, and belongs to its agent's cluster.
     pub(super) fn answers_in_known_cluster(&self, host: HostIndex) -> bool {
         let cluster = self.world.machine(host).founding().cluster.as_ref();
-        cluster.filter(|_| self.raft.answers(host)).is_some_and(|cluster| {
-            let member = self.raft.data(host).member;
-            let is_restored = self.inherited.contains_key(&raft::cluster_of(member));
-            !is_restored && cluster.founding.is_some() || derived_id(member).is_none_or(|id| id == cluster.id)
-        })
+        cluster
+            .filter(|_| self.raft.answers(host))
+            .is_some_and(|cluster| {
+                let member = self.raft.data(host).member;
+                let is_restored = self.inherited.contains_key(&raft::cluster_of(member));
+                !is_restored && cluster.founding.is_some()
+                    || derived_id(member).is_none_or(|id| id == cluster.id)
+            })
     }
 
     pub(super) fn server_view(&self, host: HostIndex) -> ServerView {
@@ -55,7 +64,8 @@ impl Deployment {
         let listed = |(id, seat): (&MemberId, &Seat)| {
             let is_new = !self.raft.has_run.contains(id);
             // Without numbers, the leader's driver remembers the voter that it has added, as the hooks driver does.
-            let is_remembered = is_new && self.setup.is_unnumbered && self.raft.leader == Some(host);
+            let is_remembered =
+                is_new && self.setup.is_unnumbered && self.raft.leader == Some(host);
             let has_run = (self.setup.kind == ServerKind::Etcd || is_remembered).then_some(!is_new);
             let member = ListedMember {
                 name: format!("n{}", seat.host),
@@ -97,20 +107,36 @@ impl Deployment {
     ) -> Option<NodeId> {
         let machine = self.world.machine(host);
         let (holders, agents) = (&machine.founding().holders, &machine.membership().members);
-        let (cluster, addr) = (machine.founding().cluster.as_ref()?, Simulation::addr_of(seat.host));
+        let (cluster, addr) = (
+            machine.founding().cluster.as_ref()?,
+            Simulation::addr_of(seat.host),
+        );
         let may_hold = |agent: &&Member| {
             agent.addr == addr
                 && (has_run != Some(true)
                     || holders.values().any(|it| *it == agent.id)
                     || cluster.has_say(agent.id))
         };
-        let by_data = holders.get(&server_id(id)).copied().filter(|node| agents.get(node).is_some());
+        let by_data = holders
+            .get(&server_id(id))
+            .copied()
+            .filter(|node| agents.get(node).is_some());
         by_data
             .or_else(|| {
-                cluster.voters.iter().find(|voter| seat.number.is_some() && voter.ordinal == seat.number)?.id
+                cluster
+                    .voters
+                    .iter()
+                    .find(|voter| seat.number.is_some() && voter.ordinal == seat.number)?
+                    .id
             })
             .or_else(|| {
-                Some(agents.values().filter(may_hold).min_by_key(|agent| !agent.status.is_active())?.id)
+                Some(
+                    agents
+                        .values()
+                        .filter(may_hold)
+                        .min_by_key(|agent| !agent.status.is_active())?
+                        .id,
+                )
             })
             .or_else(|| {
                 cluster
@@ -123,37 +149,60 @@ impl Deployment {
 
     /// Reports a new voter list, or the same again if a different one has replaced it.
     fn report_voters(&mut self, host: HostIndex, view: &ServerView) {
-        let cluster = self.world.machine(host).founding().cluster.as_ref().unwrap();
+        let cluster = self
+            .world
+            .machine(host)
+            .founding()
+            .cluster
+            .as_ref()
+            .unwrap();
         let (version, _) = self.raft.applied_configuration(host).unwrap();
         let voters = || view.members.values().filter(|member| member.is_voter);
         let is_known = voters().count() == cluster.voters.len()
             && voters().all(|it| it.node.is_none_or(|node| cluster.has_voter(node)));
-        let (last, current) = (self.hosts[host].reconciler.reported, (version, cluster.config_index));
+        let (last, current) = (
+            self.hosts[host].reconciler.reported,
+            (version, cluster.config_index),
+        );
         if last.is_some_and(|last| last == current || last.0 == version && is_known) {
             return;
         }
         let voter = |member: &ListedMember| {
             let by_address =
                 || VoterRef::Endpoint(view.peer_endpoints[0].clone(), member.addresses[0].clone());
-            VoterReport { voter: member.node.map_or_else(by_address, VoterRef::Id), number: member.number }
+            VoterReport {
+                voter: member.node.map_or_else(by_address, VoterRef::Id),
+                number: member.number,
+            }
         };
         let report = EstablishedReport {
             cluster_id: cluster.id,
             config_index: Some(self.raft.data(host).applied as u64),
             voters: voters().map(voter).collect(),
-            highest_number: view.members.values().filter_map(|member| member.number).max(),
+            highest_number: view
+                .members
+                .values()
+                .filter_map(|member| member.number)
+                .max(),
             adopt: false,
         };
         // The other kinds stand for servers that support `voters recover`, after which such a list may be outdated.
         let is_second_voter = self.setup.kind == ServerKind::WithoutLearners
             && self.setup.mutant != Some(Safeguard::SecondVoter)
-            && second_voter::is_admitted(&report, cluster, &self.hosts[host].history, self.node_id(host));
+            && second_voter::is_admitted(
+                &report,
+                cluster,
+                &self.hosts[host].history,
+                self.node_id(host),
+            );
         if view.leader.is_none() && !is_second_voter {
             return;
         }
         if self
             .world
-            .drive_machine(host, |machine, now| machine.bootstrap().established(&report, now))
+            .drive_machine(host, |machine, now| {
+                machine.bootstrap().established(&report, now)
+            })
             .is_ok()
         {
             self.hosts[host].reconciler.reported = Some(current);
@@ -170,7 +219,11 @@ impl Deployment {
         if self.setup.kind == ServerKind::WithoutProgress {
             return (evidence, Duration::ZERO);
         }
-        let mut took = if asks_leader { ANSWER_TIME } else { Duration::ZERO };
+        let mut took = if asks_leader {
+            ANSWER_TIME
+        } else {
+            Duration::ZERO
+        };
         for (id, seat) in self.raft.applied_configuration(host).unwrap().1 {
             if !self.can_probe(host, seat.host) {
                 took = PROBE_TIMEOUT;
@@ -178,7 +231,9 @@ impl Deployment {
                 evidence.answering.insert(server_id(*id));
             }
             if asks_leader && self.raft.leader == Some(host) {
-                evidence.acknowledging.insert(server_id(*id), self.raft.reaches(host, *id, seat.host));
+                evidence
+                    .acknowledging
+                    .insert(server_id(*id), self.raft.reaches(host, *id, seat.host));
             }
         }
         (evidence, took)

@@ -111,14 +111,22 @@ impl Deployment {
             return zone.for_each(|host| self.inject(FaultKind::PowerCut, host, lasts));
         }
         self.note(format_args!("fault: {kind:?} on n{host} for {lasts:?}"));
-        let fault = Fault { kind, host, at: self.now, lasts };
+        let fault = Fault {
+            kind,
+            host,
+            at: self.now,
+            lasts,
+        };
         self.faults.push(fault);
         self.active_faults.push(fault);
         self.begin(fault);
         self.apply_conditions();
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are conditions without an onset")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other faults are conditions without an onset"
+    )]
     fn begin(&mut self, Fault { kind, host, .. }: Fault) {
         match kind {
             FaultKind::PowerCut | FaultKind::LateVolume => self.kill_agent(host),
@@ -138,9 +146,10 @@ impl Deployment {
                 self.hosts[host].is_removal_recorded = false;
                 self.hosts[host].recovery.record = None;
             }
-            FaultKind::Corruption => {
-                self.raft.servers[host].data.iter_mut().for_each(|data| data.is_corrupt = true)
-            }
+            FaultKind::Corruption => self.raft.servers[host]
+                .data
+                .iter_mut()
+                .for_each(|data| data.is_corrupt = true),
             FaultKind::ServerStop
             | FaultKind::OrderlyStop
             | FaultKind::BrokenServer
@@ -159,11 +168,17 @@ impl Deployment {
 
     /// Lets the remaining faults end now.
     pub(crate) fn end_lasting_faults(&mut self) {
-        self.active_faults.iter_mut().for_each(|fault| fault.lasts = Duration::ZERO);
+        self.active_faults
+            .iter_mut()
+            .for_each(|fault| fault.lasts = Duration::ZERO);
     }
 
     pub(super) fn end_faults(&mut self) {
-        while let Some(ended) = self.active_faults.iter().position(|fault| fault.end() <= self.now) {
+        while let Some(ended) = self
+            .active_faults
+            .iter()
+            .position(|fault| fault.end() <= self.now)
+        {
             let Fault { kind, host, .. } = self.active_faults.remove(ended);
             self.note(format_args!("over: {kind:?} on n{host}"));
             if kind == FaultKind::SpotNotice {
@@ -184,7 +199,10 @@ impl Deployment {
         self.world.network.egress_loss.clear();
         self.raft.cuts.clear();
         self.raft.is_out_of_space = self.raft.has_quota_alarm
-            || self.active_faults.iter().any(|it| it.kind == FaultKind::NoSpaceAlarm);
+            || self
+                .active_faults
+                .iter()
+                .any(|it| it.kind == FaultKind::NoSpaceAlarm);
         for host in 0..self.hosts.len() {
             for other in (0..self.world.hosts.len()).filter(|other| *other != host) {
                 let is_cut = self.is_cut(host, other) || self.has_other_secrets(host, other);
@@ -211,11 +229,20 @@ impl Deployment {
     /// Returns true if a fault of `host` blocks all its traffic with `other`.
     pub(super) fn is_cut(&self, host: HostIndex, other: HostIndex) -> bool {
         self.hosts[host].lifecycle == Lifecycle::Gone
-            || self.suffers(host, &[FaultKind::PowerCut, FaultKind::Isolation, FaultKind::CutLink(other)])
+            || self.suffers(
+                host,
+                &[
+                    FaultKind::PowerCut,
+                    FaultKind::Isolation,
+                    FaultKind::CutLink(other),
+                ],
+            )
     }
 
     pub(super) fn suffers(&self, host: HostIndex, kinds: &[FaultKind]) -> bool {
-        self.active_faults.iter().any(|fault| fault.host == host && kinds.contains(&fault.kind))
+        self.active_faults
+            .iter()
+            .any(|fault| fault.host == host && kinds.contains(&fault.kind))
     }
 
     pub(super) fn server_version(&self, host: HostIndex) -> MinorVersion {
@@ -224,13 +251,30 @@ impl Deployment {
             .iter()
             .rev()
             .filter(|it| it.host == host)
-            .find_map(|it| if let FaultKind::Version(minor) = it.kind { Some(minor) } else { None });
-        installed.map_or(CLUSTER_VERSION, |minor| MinorVersion { minor, ..CLUSTER_VERSION })
+            .find_map(|it| {
+                if let FaultKind::Version(minor) = it.kind {
+                    Some(minor)
+                } else {
+                    None
+                }
+            });
+        installed.map_or(CLUSTER_VERSION, |minor| MinorVersion {
+            minor,
+            ..CLUSTER_VERSION
+        })
     }
 
     pub(super) fn may_run_agent(&self, host: HostIndex) -> bool {
         let is_off = self.suffers(host, &[FaultKind::PowerCut, FaultKind::Shutdown]);
-        !is_off && !self.suffers(host, &[FaultKind::AgentCrash, FaultKind::BrokenAgent, FaultKind::Ejected])
+        !is_off
+            && !self.suffers(
+                host,
+                &[
+                    FaultKind::AgentCrash,
+                    FaultKind::BrokenAgent,
+                    FaultKind::Ejected,
+                ],
+            )
     }
 
     pub(super) fn kill_agent(&mut self, host: HostIndex) {

@@ -5,8 +5,8 @@ use std::{path::Path, time::Duration};
 use chronik_core::bootstrap::{Decision, ServerReport};
 use chronik_core::{
     launch::{
-        self, Check, Data, Disk, Facts, HostHistory, Instruction, LaunchStage, Obstacle, ObstacleKind,
-        Permission, Report,
+        self, Check, Data, Disk, Facts, HostHistory, Instruction, LaunchStage, Obstacle,
+        ObstacleKind, Permission, Report,
         old_data::{Evidence, Local, VoterResponse},
         resume_guard::Resume,
     },
@@ -43,9 +43,16 @@ pub(super) struct Launcher {
 
 impl Deployment {
     pub(super) fn run_launcher(&mut self, host: HostIndex) {
-        let blockers =
-            [FaultKind::ServerStop, FaultKind::OrderlyStop, FaultKind::Shutdown, FaultKind::HungDisk];
-        self.hosts[host].launcher.history.handle_poll(self.raft.answers(host), self.world.now);
+        let blockers = [
+            FaultKind::ServerStop,
+            FaultKind::OrderlyStop,
+            FaultKind::Shutdown,
+            FaultKind::HungDisk,
+        ];
+        self.hosts[host]
+            .launcher
+            .history
+            .handle_poll(self.raft.answers(host), self.world.now);
         if self.raft.servers[host].process.is_some()
             || self.now < self.hosts[host].launcher.due
             || self.suffers(host, &blockers)
@@ -82,13 +89,26 @@ impl Deployment {
         match check {
             Check::Disk => {
                 let obstacle = self.hosts[host].launcher.obstacle.take();
-                facts.disk = Some(self.report_disk(host, Report { obstacle, ..Report::default() }));
+                facts.disk = Some(self.report_disk(
+                    host,
+                    Report {
+                        obstacle,
+                        ..Report::default()
+                    },
+                ));
             }
-            Check::Data => facts.data = Some(if self.has_data(host) { Data::Present } else { Data::Empty }),
+            Check::Data => {
+                facts.data = Some(if self.has_data(host) {
+                    Data::Present
+                } else {
+                    Data::Empty
+                })
+            }
             Check::Tasks => {
                 self.advance_recovery(host);
-                let busy =
-                    self.advance_without_store(host).then(|| ObstacleKind::Delayed.because("restoring"));
+                let busy = self
+                    .advance_without_store(host)
+                    .then(|| ObstacleKind::Delayed.because("restoring"));
                 (facts.tasks, facts.data) = (Some(busy.map_or(Ok(()), Err)), None);
             }
             Check::Permission => facts.permission = Some(self.ask_permission(host)),
@@ -103,14 +123,25 @@ impl Deployment {
 
     fn report_disk(&mut self, host: HostIndex, report: Report) -> Disk {
         let is_missing = self.suffers(host, &[FaultKind::LateVolume]);
-        let volume = is_missing.then(|| ObstacleKind::VolumeMissing.because("the volume is not mounted"));
+        let volume =
+            is_missing.then(|| ObstacleKind::VolumeMissing.because("the volume is not mounted"));
         let refusal = self.check_resume(host);
         let is_mutant = self.setup.mutant == Some(Safeguard::DataOfIncompatibleServer);
-        let (installed_version, cluster_version) =
-            (Some(self.server_version(host)), (!is_mutant).then_some(CLUSTER_VERSION));
+        let (installed_version, cluster_version) = (
+            Some(self.server_version(host)),
+            (!is_mutant).then_some(CLUSTER_VERSION),
+        );
         self.hosts[host].launcher.history.handle_report(
-            Report { installed_version, cluster_version, ..report },
-            Disk { volume, refusal, ..Disk::default() },
+            Report {
+                installed_version,
+                cluster_version,
+                ..report
+            },
+            Disk {
+                volume,
+                refusal,
+                ..Disk::default()
+            },
             self.world.now,
         )
     }
@@ -145,7 +176,14 @@ impl Deployment {
         let permission = match &decision {
             Decision::Bootstrap(_) | Decision::Join(_) => Permission::Start,
             Decision::Resume(_) => Permission::Resume,
-            _ if report.has_state && self.world.machine(host).founding().replaced_data().is_some() => {
+            _ if report.has_state
+                && self
+                    .world
+                    .machine(host)
+                    .founding()
+                    .replaced_data()
+                    .is_some() =>
+            {
                 Permission::DataIsOld
             }
             Decision::Wait { .. } | Decision::Conflict(_) => {
@@ -164,20 +202,46 @@ impl Deployment {
     fn start_server(&mut self, host: HostIndex) {
         let report = self.inspect_data_dir(host);
         let (has_data, is_full) = (report.has_state, self.suffers(host, &[FaultKind::FullDisk]));
-        let stage = if has_data { LaunchStage::StartingOnData } else { LaunchStage::StartingEmpty };
+        let stage = if has_data {
+            LaunchStage::StartingOnData
+        } else {
+            LaunchStage::StartingEmpty
+        };
         let obstacle = is_full.then(|| ObstacleKind::DiskFull.because("the volume is full"));
         let can_move_data = self.setup.repairs && !is_full;
-        self.report_disk(host, Report { stage, can_move_data, obstacle, ..Report::default() });
-        let report = ServerReport { starts: (!has_data).then_some(1), ..report };
-        let decision = self.world.drive_machine(host, |machine, now| machine.server_begins(report, now));
+        self.report_disk(
+            host,
+            Report {
+                stage,
+                can_move_data,
+                obstacle,
+                ..Report::default()
+            },
+        );
+        let report = ServerReport {
+            starts: (!has_data).then_some(1),
+            ..report
+        };
+        let decision = self
+            .world
+            .drive_machine(host, |machine, now| machine.server_begins(report, now));
         if decision.group().is_some()
             && self.server_version(host) >= CLUSTER_VERSION
             && !self.suffers(host, &[FaultKind::BrokenServer, FaultKind::FullDisk])
         {
             if let (Decision::Bootstrap(group), false) = (&decision, has_data) {
-                let host_of = |id| (0..self.setup.voters).find(|host| self.node_id(*host) == id).unwrap();
-                let founders: Vec<_> = group.founders.iter().map(|founder| host_of(founder.id)).collect();
-                self.raft.bootstrap(host, &founders, self.setup.is_unnumbered);
+                let host_of = |id| {
+                    (0..self.setup.voters)
+                        .find(|host| self.node_id(*host) == id)
+                        .unwrap()
+                };
+                let founders: Vec<_> = group
+                    .founders
+                    .iter()
+                    .map(|founder| host_of(founder.id))
+                    .collect();
+                self.raft
+                    .bootstrap(host, &founders, self.setup.is_unnumbered);
             } else if !has_data {
                 self.raft.join(host);
             }
@@ -190,47 +254,88 @@ impl Deployment {
 
     fn inspect_data_dir(&self, host: HostIndex) -> ServerReport {
         let report = if let Some(data) = &self.raft.servers[host].data {
-            let cluster = self.world.machine(host).founding().cluster.as_ref().map(|cluster| cluster.id);
+            let cluster = self
+                .world
+                .machine(host)
+                .founding()
+                .cluster
+                .as_ref()
+                .map(|cluster| cluster.id);
             // After a recovery, the data need not belong to the cluster that the agent knows.
             let cluster = cluster.filter(|_| self.setup.recovery == Recovery::Off);
             ServerReport::running(server_id(data.member), cluster, None)
         } else {
-            let id = format!("model:blank/{host}-{}", self.hosts[host].launcher.generation);
-            ServerReport { unwritten: true, ..ServerReport::blank(id.try_into().unwrap()) }
+            let id = format!(
+                "model:blank/{host}-{}",
+                self.hosts[host].launcher.generation
+            );
+            ServerReport {
+                unwritten: true,
+                ..ServerReport::blank(id.try_into().unwrap())
+            }
         };
-        ServerReport { once: true, ..report }
+        ServerReport {
+            once: true,
+            ..report
+        }
     }
 
     /// Collects the responses that the agent would get, for the shipped rules.
     fn check_old_data(&self, host: HostIndex) -> Result<String, Obstacle> {
         let local = Local {
             is_repair_off: !self.setup.repairs,
-            is_incompatible: self.hosts[host].launcher.history.mismatch(self.world.now).is_some(),
+            is_incompatible: self.hosts[host]
+                .launcher
+                .history
+                .mismatch(self.world.now)
+                .is_some(),
             is_kept_out: self.hosts[host].is_removal_recorded || self.is_removed_on_request(host),
             ..Local::default()
         };
-        let (data, cluster) = local.check(self.world.machine(host).founding(), self.node_id(host))?;
+        let (data, cluster) =
+            local.check(self.world.machine(host).founding(), self.node_id(host))?;
         let responds = |peer: &HostIndex| {
             self.agents_connect(host, *peer)
                 && self.raft.answers(*peer)
                 && cluster.has_voter(self.node_id(*peer))
         };
         let lists_server = raft::member_at(self.raft.configuration(), host).is_some();
-        let leader = self.raft.leader.filter(responds).map(|leader| (self.node_id(leader), lists_server));
+        let leader = self
+            .raft
+            .leader
+            .filter(responds)
+            .map(|leader| (self.node_id(leader), lists_server));
         let machine = self.world.machine(host);
         let responses = Vec::from_iter((0..self.hosts.len()).filter(responds).filter_map(|peer| {
-            let member = machine.membership().active().find(|it| it.id == self.node_id(peer))?;
-            Some(VoterResponse { member, has_begun: true, applied: None })
+            let member = machine
+                .membership()
+                .active()
+                .find(|it| it.id == self.node_id(peer))?;
+            Some(VoterResponse {
+                member,
+                has_begun: true,
+                applied: None,
+            })
         }));
-        Evidence::from_responses((data, cluster), machine.founding(), leader, &responses, false).check()
+        Evidence::from_responses(
+            (data, cluster),
+            machine.founding(),
+            leader,
+            &responses,
+            false,
+        )
+        .check()
     }
 
     pub(super) fn agents_connect(&self, host: HostIndex, peer: HostIndex) -> bool {
-        self.has_agent(host) && self.has_agent(peer) && !self.world.network.is_cut_either_way(host, peer)
+        self.has_agent(host)
+            && self.has_agent(peer)
+            && !self.world.network.is_cut_either_way(host, peer)
     }
 
     fn is_removed_on_request(&self, host: HostIndex) -> bool {
-        !self.world.never_ran(host) && self.hosts[host].history.keeps_out(self.node_id(host)) == Some(true)
+        !self.world.never_ran(host)
+            && self.hosts[host].history.keeps_out(self.node_id(host)) == Some(true)
     }
 
     /// Returns true if the host's server is a voter or a learner.
@@ -261,8 +366,14 @@ impl Deployment {
     pub(super) fn host_report(&self, host: HostIndex) -> HostReport {
         let is_full = self.suffers(host, &[FaultKind::FullDisk]);
         let facts = self.hosts[host].launcher.history.facts(self.world.now);
-        let notice = self.active_faults.iter().find(|it| it.host == host && it.kind == FaultKind::SpotNotice);
-        let left = self.raft.snapshot_time_left(host).filter(|_| self.site.can_measure);
+        let notice = self
+            .active_faults
+            .iter()
+            .find(|it| it.host == host && it.kind == FaultKind::SpotNotice);
+        let left = self
+            .raft
+            .snapshot_time_left(host)
+            .filter(|_| self.site.can_measure);
         HostReport {
             stored_bytes: left.map(|it| DATA_BYTES.saturating_sub(it.as_secs() * COPY_RATE)),
             free_bytes: Some(if is_full { 0 } else { 10 * DATA_BYTES }),

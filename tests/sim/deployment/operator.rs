@@ -60,12 +60,18 @@ pub(crate) enum Mutant {
 impl Deployment {
     /// Returns the hosts on which `status` can be run.
     pub(crate) fn hosts_with_agent(&self) -> Vec<HostIndex> {
-        (0..self.hosts.len()).filter(|host| self.has_agent(*host)).collect()
+        (0..self.hosts.len())
+            .filter(|host| self.has_agent(*host))
+            .collect()
     }
 
     /// Starts an agent, which is the advice of a `status` command that reaches none.
     pub(crate) fn start_any_agent(&mut self) {
-        match self.hosts.iter().position(|it| it.lifecycle == Lifecycle::InService) {
+        match self
+            .hosts
+            .iter()
+            .position(|it| it.lifecycle == Lifecycle::InService)
+        {
             Some(host) => _ = self.cure(&[host], cures(Task::StartHost)),
             None => self.add_host(),
         }
@@ -81,7 +87,9 @@ impl Deployment {
     }
 
     pub(crate) fn has_intact_voter(&self) -> bool {
-        self.raft.voters().any(|(id, host)| self.raft.holds(id, host))
+        self.raft
+            .voters()
+            .any(|(id, host)| self.raft.holds(id, host))
     }
 
     pub(crate) fn can_reach_store(&self) -> bool {
@@ -90,11 +98,21 @@ impl Deployment {
 
     /// Reads the status on `host`, and takes the first step that is possible.
     pub(crate) fn obey(&mut self, host: HostIndex) {
-        for problem in self.assess(host).problems.into_iter().filter(|it| it.degrades) {
-            self.note(format_args!("n{host} says: {}: {:?}", problem.message, problem.advice));
+        for problem in self
+            .assess(host)
+            .problems
+            .into_iter()
+            .filter(|it| it.degrades)
+        {
+            self.note(format_args!(
+                "n{host} says: {}: {:?}",
+                problem.message, problem.advice
+            ));
             // A recovery names its obstacle in the message, and its fix is to correct that.
-            let stopped =
-                problem.message.split_once("no `exec` on ").and_then(|(_, rest)| rest.split(' ').next());
+            let stopped = problem
+                .message
+                .split_once("no `exec` on ")
+                .and_then(|(_, rest)| rest.split(' ').next());
             let silent = problem
                 .message
                 .split_once("being recovered (")
@@ -121,19 +139,29 @@ impl Deployment {
             Advice::AddHost(_) | Advice::AddSuccessor => self.add_missing_host(),
             // The planner's findings travel as text.
             Advice::Text(_) if *code == Code::BelowTarget => self.add_missing_host(),
-            Advice::Text(text) if text.contains("move its data directory aside") && self.has_data(host) => {
+            Advice::Text(text)
+                if text.contains("move its data directory aside") && self.has_data(host) =>
+            {
                 self.raft.servers[host].process = None;
                 self.clear_data_dir(host);
                 Some("move aside")
             }
-            Advice::Text(text) if text.contains("if they are lost, run `chronik-agent backup restore") => {
-                let named = text.split_once("--replace ").and_then(|(_, rest)| rest.split_once('`'));
+            Advice::Text(text)
+                if text.contains("if they are lost, run `chronik-agent backup restore") =>
+            {
+                let named = text
+                    .split_once("--replace ")
+                    .and_then(|(_, rest)| rest.split_once('`'));
                 self.operator.named = named.map(|(id, _)| id.parse().unwrap());
                 self.take_last_resort(host, &LastResort::Restore, &self.voters())
             }
             Advice::Text(_) | Advice::AwaitSuccessor(_) => None,
             Advice::Replace { voter, .. }
-                if self.operator.commands.iter().all(|it| it.deadline <= self.now) =>
+                if self
+                    .operator
+                    .commands
+                    .iter()
+                    .all(|it| it.deadline <= self.now) =>
             {
                 let was_settled = self.is_settled();
                 self.operator.refusal = None;
@@ -145,23 +173,33 @@ impl Deployment {
             }
             Advice::Replace { .. } => None,
             Advice::LastResort { suspects, .. }
-                if hosts(suspects)
-                    .iter()
-                    .any(|it| self.raft.servers[*it].data.as_ref().is_some_and(|data| !data.is_corrupt)) =>
+                if hosts(suspects).iter().any(|it| {
+                    self.raft.servers[*it]
+                        .data
+                        .as_ref()
+                        .is_some_and(|data| !data.is_corrupt)
+                }) =>
             {
                 None
             }
-            Advice::LastResort { step, unseen, .. } => self.take_last_resort(host, step, &hosts(unseen)),
+            Advice::LastResort { step, unseen, .. } => {
+                self.take_last_resort(host, step, &hosts(unseen))
+            }
         }
     }
 
     pub(crate) fn repair_store(&mut self) -> Option<&'static str> {
-        self.cure(&Vec::from_iter(0..self.hosts.len()), &[FaultKind::StoreOutage])
+        self.cure(
+            &Vec::from_iter(0..self.hosts.len()),
+            &[FaultKind::StoreOutage],
+        )
     }
 
     fn cure(&mut self, hosts: &[HostIndex], kinds: &[FaultKind]) -> Option<&'static str> {
-        let faults =
-            self.active_faults.iter_mut().filter(|it| hosts.contains(&it.host) && kinds.contains(&it.kind));
+        let faults = self
+            .active_faults
+            .iter_mut()
+            .filter(|it| hosts.contains(&it.host) && kinds.contains(&it.kind));
         faults.fold(None, |_, fault| {
             fault.lasts = Duration::ZERO;
             Some("harmless")
@@ -170,14 +208,24 @@ impl Deployment {
 
     fn add_missing_host(&mut self) -> Option<&'static str> {
         let counts = |host: &HostIndex| {
-            let is_faulty =
-                self.active_faults.iter().any(|it| it.host == *host && it.kind != FaultKind::StoreOutage);
+            let is_faulty = self
+                .active_faults
+                .iter()
+                .any(|it| it.host == *host && it.kind != FaultKind::StoreOutage);
             self.hosts[*host].lifecycle == Lifecycle::InService
-                && (self.raft.voters().any(|(id, it)| it == *host && self.raft.holds(id, it)) || !is_faulty)
+                && (self
+                    .raft
+                    .voters()
+                    .any(|(id, it)| it == *host && self.raft.holds(id, it))
+                    || !is_faulty)
         };
         let in_service = (0..self.hosts.len()).filter(counts).count();
-        self.hosts.iter().find(|it| it.lifecycle == Lifecycle::Unused)?;
-        (in_service < self.setup.voters).then(|| self.add_host()).map(|()| "new host")
+        self.hosts
+            .iter()
+            .find(|it| it.lifecycle == Lifecycle::Unused)?;
+        (in_service < self.setup.voters)
+            .then(|| self.add_host())
+            .map(|()| "new host")
     }
 
     fn take_last_resort(
@@ -187,19 +235,30 @@ impl Deployment {
         unseen: &[HostIndex],
     ) -> Option<&'static str> {
         // The operator checks only the hosts that the advice names.
-        if unseen.iter().any(|it| self.hosts[*it].lifecycle != Lifecycle::Gone) {
+        if unseen
+            .iter()
+            .any(|it| self.hosts[*it].lifecycle != Lifecycle::Gone)
+        {
             return None;
         }
         if self.has_majority_of_data() {
-            self.violate(Property::SafeAdvice, "a recovery is advised although a majority has its data");
+            self.violate(
+                Property::SafeAdvice,
+                "a recovery is advised although a majority has its data",
+            );
         }
         match step {
             LastResort::Restore => {
                 // A lost host may hang, and still be listed as running.
                 let changed_at = self.oracle.changed_at;
-                unseen.iter().for_each(|it| self.inject(FaultKind::PowerCut, *it, 4 * DETECTION_DELAY));
+                unseen
+                    .iter()
+                    .for_each(|it| self.inject(FaultKind::PowerCut, *it, 4 * DETECTION_DELAY));
                 self.oracle.changed_at = changed_at;
-                let request = Request { replace: self.operator.named.take(), ..Request::default() };
+                let request = Request {
+                    replace: self.operator.named.take(),
+                    ..Request::default()
+                };
                 let result = self.restore(host, request).map(drop);
                 self.check_accepted(result, "restore")
             }
@@ -237,28 +296,52 @@ impl Deployment {
         )
         .map_err(|refusal| format!("{refusal:?}"))?;
         let cluster_id = machine.founding().cluster.as_ref().unwrap().id;
-        let intact = raft::voters(self.raft.configuration()).filter(|(id, it)| self.raft.holds(*id, *it));
-        if intact.map(|(_, it)| self.raft.data(it).applied).max() > Some(self.raft.data(host).applied) {
-            self.violate(Property::BestCopy, "the advised survivor is not the most advanced");
+        let intact =
+            raft::voters(self.raft.configuration()).filter(|(id, it)| self.raft.holds(*id, *it));
+        if intact.map(|(_, it)| self.raft.data(it).applied).max()
+            > Some(self.raft.data(host).applied)
+        {
+            self.violate(
+                Property::BestCopy,
+                "the advised survivor is not the most advanced",
+            );
         }
         self.world
-            .drive_machine(host, |machine, now| machine.bootstrap().recover(cluster_id, now))
+            .drive_machine(host, |machine, now| {
+                machine.bootstrap().recover(cluster_id, now)
+            })
             .map_err(|why| why.to_string())?;
-        if self.site.store.abandon() > self.contents_on(host).writes && !self.operator.is_store_lost {
+        if self.site.store.abandon() > self.contents_on(host).writes && !self.operator.is_store_lost
+        {
             self.violate(Property::SafeAdvice, "the store has a newer copy");
         }
         if self.recovers_in_place() {
             self.raft.force_new_cluster(host);
         } else {
-            self.operator.requests.extend(self.world.machine(host).pending_recovery().map(|it| (host, it)));
+            self.operator.requests.extend(
+                self.world
+                    .machine(host)
+                    .pending_recovery()
+                    .map(|it| (host, it)),
+            );
         }
-        self.cure(&Vec::from_iter(0..self.hosts.len()), &[FaultKind::ServerStop]);
+        self.cure(
+            &Vec::from_iter(0..self.hosts.len()),
+            &[FaultKind::ServerStop],
+        );
         Ok(())
     }
 
-    fn check_accepted(&mut self, result: Result<(), String>, step: &'static str) -> Option<&'static str> {
+    fn check_accepted(
+        &mut self,
+        result: Result<(), String>,
+        step: &'static str,
+    ) -> Option<&'static str> {
         if let (Err(why), true) = (&result, self.is_settled()) {
-            self.violate(Property::AcceptedAdvice, &format!("the advised {step} is refused: {why}"));
+            self.violate(
+                Property::AcceptedAdvice,
+                &format!("the advised {step} is refused: {why}"),
+            );
         }
         result.ok().map(|()| step)
     }
@@ -273,9 +356,12 @@ impl Deployment {
 fn cures(task: Task) -> &'static [FaultKind] {
     match task {
         // Bringing a host back includes restoring its network.
-        Task::StartHost => {
-            &[FaultKind::PowerCut, FaultKind::Shutdown, FaultKind::AgentCrash, FaultKind::Isolation]
-        }
+        Task::StartHost => &[
+            FaultKind::PowerCut,
+            FaultKind::Shutdown,
+            FaultKind::AgentCrash,
+            FaultKind::Isolation,
+        ],
         Task::StartAgent => &[FaultKind::AgentCrash],
         Task::StartServer | Task::StartFirstServer => &[FaultKind::ServerStop],
         Task::Mount => &[FaultKind::LateVolume],
@@ -301,5 +387,7 @@ fn hosts(names: &[String]) -> Vec<HostIndex> {
 }
 
 fn index(name: &str) -> HostIndex {
-    name[1..].parse().unwrap_or_else(|_| panic!("{name} is not a host's name"))
+    name[1..]
+        .parse()
+        .unwrap_or_else(|_| panic!("{name} is not a host's name"))
 }

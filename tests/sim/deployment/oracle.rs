@@ -101,13 +101,21 @@ impl Deployment {
     pub(super) fn observe(&mut self) {
         let (members, working) = (self.raft.configuration(), self.working_voters());
         let voters = self.raft.voters().count();
-        let is_prompt = |id, host| self.raft.works(id, host) && self.raft.servers[host].write_delay.is_zero();
+        let is_prompt =
+            |id, host| self.raft.works(id, host) && self.raft.servers[host].write_delay.is_zero();
         let can_commit = |id, host| is_prompt(id, host) && !self.raft.is_catching_up(host);
         let is_writable = self.raft.leader.is_some() && !self.raft.is_out_of_space;
-        let mut record = |fact, holds: bool| holds.then(|| self.oracle.held_at.insert(fact, self.now));
-        record(Fact::Healthy, is_writable && working.len() == voters && voters >= self.setup.voters);
+        let mut record =
+            |fact, holds: bool| holds.then(|| self.oracle.held_at.insert(fact, self.now));
+        record(
+            Fact::Healthy,
+            is_writable && working.len() == voters && voters >= self.setup.voters,
+        );
         record(Fact::Writable, is_writable);
-        record(Fact::Unavailable, !is_writable || !raft::is_majority(members, can_commit));
+        record(
+            Fact::Unavailable,
+            !is_writable || !raft::is_majority(members, can_commit),
+        );
         for failures in 1..working.len().saturating_sub(voters / 2) {
             record(Fact::Tolerates(failures), is_writable);
         }
@@ -115,19 +123,37 @@ impl Deployment {
             record(Fact::Works(*id), self.raft.works(*id, seat.host));
             record(Fact::Fails(*id), !is_prompt(*id, seat.host));
         }
-        self.oracle.had_quorum.push((self.now, self.raft.leader.is_some()));
+        self.oracle
+            .had_quorum
+            .push((self.now, self.raft.leader.is_some()));
         let state = (self.raft.leader, working);
         if self.oracle.logged != state {
-            self.note(format_args!("leader {:?}, working {:?} of {:?}", state.0, state.1, self.voters()));
+            self.note(format_args!(
+                "leader {:?}, working {:?} of {:?}",
+                state.0,
+                state.1,
+                self.voters()
+            ));
             (self.oracle.logged, self.oracle.changed_at) = (state, self.now);
         }
         if self.raft.has_second_cluster {
             self.violate(Property::SingleCluster, "a replaced cluster is writable");
         }
         self.check_reachable_clusters();
-        let is_restored =
-            |id| self.inherited.keys().any(|it| derived_id(raft::first_member(*it)) == Some(id));
-        if self.world.invariants.clusters.iter().filter(|id| !is_restored(**id)).count() > 1 {
+        let is_restored = |id| {
+            self.inherited
+                .keys()
+                .any(|it| derived_id(raft::first_member(*it)) == Some(id))
+        };
+        if self
+            .world
+            .invariants
+            .clusters
+            .iter()
+            .filter(|id| !is_restored(**id))
+            .count()
+            > 1
+        {
             self.violate(Property::SingleCluster, "a second cluster was bootstrapped");
         }
         if self.now.subsec_nanos() == 0 {
@@ -159,23 +185,39 @@ impl Deployment {
         if host < self.hosts.len() {
             self.announce_condition(host, &status);
         }
-        let Some((_, verdict)) = self.status(host) else { return };
+        let Some((_, verdict)) = self.status(host) else {
+            return;
+        };
         let health = match status.health {
             status::Health::Healthy => Some(Fact::Healthy),
             status::Health::Degraded => Some(Fact::Writable),
             // A partial view admits that the cluster may be in better condition.
-            status::Health::Unavailable => status.partial_reason.is_none().then_some(Fact::Unavailable),
+            status::Health::Unavailable => {
+                status.partial_reason.is_none().then_some(Fact::Unavailable)
+            }
             status::Health::Forming => None,
         };
-        let tolerance = status.failures_tolerated.filter(|it| *it > 0).map(Fact::Tolerates);
+        let tolerance = status
+            .failures_tolerated
+            .filter(|it| *it > 0)
+            .map(Fact::Tolerates);
         let is_member = verdict.member(self.node_id(host)).is_some();
         for claim in health.into_iter().chain(tolerance) {
-            let age = self.age(claim).min(self.age_of_parts(claim).unwrap_or(Duration::MAX));
+            let age = self
+                .age(claim)
+                .min(self.age_of_parts(claim).unwrap_or(Duration::MAX));
             if is_member {
                 self.oracle.longest_delay = self.oracle.longest_delay.max(age);
             }
-            if age > if is_member { DETECTION_DELAY } else { NON_MEMBER_DETECTION_DELAY } {
-                let problem = format!("n{host} claims {claim:?}, which last held {age:?} ago: {verdict:?}");
+            if age
+                > if is_member {
+                    DETECTION_DELAY
+                } else {
+                    NON_MEMBER_DETECTION_DELAY
+                }
+            {
+                let problem =
+                    format!("n{host} claims {claim:?}, which last held {age:?} ago: {verdict:?}");
                 self.violate(Property::TruthfulStatus, &problem);
             }
         }
@@ -183,7 +225,10 @@ impl Deployment {
 
     /// Checks a change that the server has just accepted as this version of its configuration.
     pub(super) fn check_change(&mut self, version: usize, record: &ChangeRecord) {
-        let (old, new) = (self.raft.configuration(), &self.raft.configurations[version]);
+        let (old, new) = (
+            self.raft.configuration(),
+            &self.raft.configurations[version],
+        );
         if raft::voters(old).eq(raft::voters(new)) {
             return;
         }
@@ -191,9 +236,12 @@ impl Deployment {
         let was_learner = |id| old.get(&id).is_some_and(|seat| !seat.is_voter);
         let is_safe = raft::voters(new).all(|(id, _)| !was_learner(id) || worked(id))
             && raft::is_majority(new, |id, _| worked(id));
-        let is_needless = record.repair_cause().is_some_and(|cause| !cause.is_layout_change())
-            && raft::voters(old)
-                .any(|(id, _)| !new.contains_key(&id) && self.age(Fact::Fails(id)) > EVIDENCE_DELAY);
+        let is_needless = record
+            .repair_cause()
+            .is_some_and(|cause| !cause.is_layout_change())
+            && raft::voters(old).any(|(id, _)| {
+                !new.contains_key(&id) && self.age(Fact::Fails(id)) > EVIDENCE_DELAY
+            });
         let change = VoterChange {
             at: self.now,
             voters: raft::voters(new).count(),
@@ -202,30 +250,45 @@ impl Deployment {
 
         self.oracle.changes.push(change);
         if !is_safe {
-            self.violate(Property::SafeChange, "the change relies on a member that does not replicate");
+            self.violate(
+                Property::SafeChange,
+                "the change relies on a member that does not replicate",
+            );
         }
         if is_needless {
-            self.violate(Property::NeededChange, "a working voter was removed as faulty");
+            self.violate(
+                Property::NeededChange,
+                "a working voter was removed as faulty",
+            );
         }
     }
 
     /// Returns true if the cluster has its desired size, every voter works, and every agent says so.
     pub(super) fn has_converged(&mut self) -> bool {
-        let added =
-            self.faults.iter().filter(|it| it.kind == FaultKind::Request(ChangeOperation::Add)).count();
+        let added = self
+            .faults
+            .iter()
+            .filter(|it| it.kind == FaultKind::Request(ChangeOperation::Add))
+            .count();
         let is_settled = |(status, verdict): (Assessment, Verdict)| {
             status.health == Health::Healthy && !status.is_partial && verdict.next.is_none()
         };
         self.age(Fact::Healthy).is_zero()
             && self.raft.voters().count() <= self.setup.voters + added
-            && self.operator.commands.iter().all(|command| command.deadline <= self.now)
+            && self
+                .operator
+                .commands
+                .iter()
+                .all(|command| command.deadline <= self.now)
             && (0..self.world.hosts.len())
                 .all(|host| !self.has_agent(host) || self.status(host).is_some_and(is_settled))
     }
 
     /// Returns true if a majority of the voters has its data, so that no operator is needed.
     pub(crate) fn has_majority_of_data(&self) -> bool {
-        raft::is_majority(self.raft.configuration(), |id, host| self.raft.holds(id, host))
+        raft::is_majority(self.raft.configuration(), |id, host| {
+            self.raft.holds(id, host)
+        })
     }
 
     pub(crate) fn has_lost_writes(&self) -> bool {
@@ -237,7 +300,10 @@ impl Deployment {
         let (now, has_agent) = (self.world.now, self.has_agent(host));
         let machine = self.world.machine_mut(host).filter(|_| has_agent)?;
         let latest = machine.council().replica().state().latest.clone();
-        let shared = SharedState { latest, ..SharedState::default() };
+        let shared = SharedState {
+            latest,
+            ..SharedState::default()
+        };
         let (verdict, _) = shared.verdict(machine.me().id, machine.membership(), now)?;
         Some((verdict.assess(machine.membership()), shared.latest?.0))
     }
@@ -252,7 +318,11 @@ impl Deployment {
     /// Returns the time within which writes have committed and enough voters for `claim` have worked. They need not have
     /// done so together: one voter may recover before another's fault can be detected.
     fn age_of_parts(&self, claim: Fact) -> Option<Duration> {
-        let mut ages: Vec<_> = self.raft.voters().map(|(id, _)| self.age(Fact::Works(id))).collect();
+        let mut ages: Vec<_> = self
+            .raft
+            .voters()
+            .map(|(id, _)| self.age(Fact::Works(id)))
+            .collect();
         ages.sort_unstable();
         let needed = match claim {
             Fact::Healthy => ages.len().max(self.setup.voters),

@@ -132,7 +132,10 @@ impl Raft {
             has_quota_alarm: false,
             has_run: BTreeSet::new(),
             configurations: vec![Configuration::new()],
-            committed: vec![Entry { term: 0, version: 0 }],
+            committed: vec![Entry {
+                term: 0,
+                version: 0,
+            }],
             has_diverged: false,
             cluster,
             has_second_cluster: false,
@@ -144,29 +147,71 @@ impl Raft {
     }
 
     /// Initialises the data of one of the `founders`.
-    pub(super) fn bootstrap(&mut self, host: HostIndex, founders: &[HostIndex], is_unnumbered: bool) {
+    pub(super) fn bootstrap(
+        &mut self,
+        host: HostIndex,
+        founders: &[HostIndex],
+        is_unnumbered: bool,
+    ) {
         let has_numbers = self.kind != ServerKind::Etcd && !is_unnumbered;
         let seats = (first_member(self.cluster)..)
             .zip(founders)
-            .map(|(id, host)| (id, Seat { host: *host, is_voter: true, number: has_numbers.then_some(id) }));
+            .map(|(id, host)| {
+                (
+                    id,
+                    Seat {
+                        host: *host,
+                        is_voter: true,
+                        number: has_numbers.then_some(id),
+                    },
+                )
+            });
         self.configurations[0] = seats.collect();
         let member = member_at(&self.configurations[0], host).unwrap();
         let log = self.committed[..1].to_vec();
-        self.servers[host].data = Some(Data { member, log, applied: 1, term: 0, is_corrupt: false });
+        self.servers[host].data = Some(Data {
+            member,
+            log,
+            applied: 1,
+            term: 0,
+            is_corrupt: false,
+        });
     }
 
     /// Makes `cluster`, whose only voter is on `host`, the current one. The old servers keep running.
     pub(super) fn replace_cluster(&mut self, cluster: ClusterNumber, host: HostIndex) {
-        self.committed = vec![Entry { term: 0, version: self.configurations.len() }];
-        self.configurations
-            .push([(first_member(cluster), Seat { host, is_voter: true, number: None })].into());
+        self.committed = vec![Entry {
+            term: 0,
+            version: self.configurations.len(),
+        }];
+        self.configurations.push(
+            [(
+                first_member(cluster),
+                Seat {
+                    host,
+                    is_voter: true,
+                    number: None,
+                },
+            )]
+            .into(),
+        );
         (self.cluster, self.leader) = (cluster, None);
     }
 
     /// Makes the server on `host` the only voter, as `--force-new-cluster` does, and stops it.
     pub(super) fn force_new_cluster(&mut self, host: HostIndex) {
         let (member, version) = (self.data(host).member, self.configurations.len());
-        self.configurations.push([(member, Seat { host, is_voter: true, number: None })].into());
+        self.configurations.push(
+            [(
+                member,
+                Seat {
+                    host,
+                    is_voter: true,
+                    number: None,
+                },
+            )]
+            .into(),
+        );
         let data = self.data_mut(host);
         data.log.truncate(data.applied);
         data.applied += 1;
@@ -177,19 +222,38 @@ impl Raft {
     /// Initialises the data of a restored cluster's first member.
     pub(super) fn install(&mut self, cluster: ClusterNumber, host: HostIndex) {
         let member = first_member(cluster);
-        let version = self.configurations.iter().position(|it| it.contains_key(&member)).unwrap();
+        let version = self
+            .configurations
+            .iter()
+            .position(|it| it.contains_key(&member))
+            .unwrap();
         let log = vec![Entry { term: 0, version }];
-        self.servers[host].data = Some(Data { member, log, applied: 1, term: 0, is_corrupt: false });
+        self.servers[host].data = Some(Data {
+            member,
+            log,
+            applied: 1,
+            term: 0,
+            is_corrupt: false,
+        });
     }
 
     /// Initialises the data of a joining server, if the cluster lists a member at its address. Only etcd
     /// refuses a member that has run before.
     pub(super) fn join(&mut self, host: HostIndex) {
-        let is_reached = self.leader.or(self.suspended_voter()).is_some_and(|peer| self.connects(host, peer));
-        let member = member_at(self.configuration(), host)
-            .filter(|id| is_reached && !(self.kind == ServerKind::Etcd && self.has_run.contains(id)));
-        self.servers[host].data =
-            member.map(|member| Data { member, log: Vec::new(), applied: 0, term: 0, is_corrupt: false });
+        let is_reached = self
+            .leader
+            .or(self.suspended_voter())
+            .is_some_and(|peer| self.connects(host, peer));
+        let member = member_at(self.configuration(), host).filter(|id| {
+            is_reached && !(self.kind == ServerKind::Etcd && self.has_run.contains(id))
+        });
+        self.servers[host].data = member.map(|member| Data {
+            member,
+            log: Vec::new(),
+            applied: 0,
+            term: 0,
+            is_corrupt: false,
+        });
     }
 
     /// Returns the host of a single voter that has added a second one, and cannot lead until that one runs.
@@ -197,14 +261,23 @@ impl Raft {
         let before = &self.configurations[self.version().checked_sub(1)?];
         let first = before.values().next().filter(|_| before.len() == 1)?.host;
         let is_second_new = self.voters().any(|(id, _)| !self.has_run.contains(&id));
-        (is_second_new && self.kind == ServerKind::WithoutLearners && self.answers(first)).then_some(first)
+        (is_second_new && self.kind == ServerKind::WithoutLearners && self.answers(first))
+            .then_some(first)
     }
 
     /// Starts a server. It exits at once unless it has intact data.
     pub(super) fn start(&mut self, host: HostIndex) {
         let server = &mut self.servers[host];
-        let process = Process { heard_at: self.now, connected_at: self.now, ..Process::default() };
-        server.process = server.data.as_ref().is_some_and(|data| !data.is_corrupt).then_some(process);
+        let process = Process {
+            heard_at: self.now,
+            connected_at: self.now,
+            ..Process::default()
+        };
+        server.process = server
+            .data
+            .as_ref()
+            .is_some_and(|data| !data.is_corrupt)
+            .then_some(process);
     }
 
     /// Advances by one tick, in which a client writes once if `is_writing`.
@@ -237,7 +310,9 @@ impl Raft {
 
     fn campaign(&mut self, host: HostIndex) {
         let data = self.data(host);
-        let Some((_, members)) = self.applied_configuration(host) else { return };
+        let Some((_, members)) = self.applied_configuration(host) else {
+            return;
+        };
         let grants = |id, peer| {
             self.reaches(host, id, peer)
                 && self.process(peer).leader.is_none()
@@ -258,12 +333,17 @@ impl Raft {
 
     fn append(&mut self, host: HostIndex, version: Option<usize>) {
         let Data { log, term, .. } = self.data_mut(host);
-        log.push(Entry { term: *term, version: version.unwrap_or(log[log.len() - 1].version) });
+        log.push(Entry {
+            term: *term,
+            version: version.unwrap_or(log[log.len() - 1].version),
+        });
     }
 
     fn lead(&mut self, host: HostIndex, is_writing: bool) {
         let (_, members) = self.applied_configuration(host).unwrap();
-        let reached = members.iter().filter(|(id, seat)| self.reaches(host, **id, seat.host));
+        let reached = members
+            .iter()
+            .filter(|(id, seat)| self.reaches(host, **id, seat.host));
         let reached: Vec<_> = reached.map(|(_, seat)| seat.host).collect();
         let term = self.data(host).term;
         if !reached.contains(&host) || reached.iter().any(|peer| self.data(*peer).term > term) {
@@ -273,11 +353,24 @@ impl Raft {
         if is_writing {
             self.append(host, None);
         }
-        reached.iter().filter(|peer| **peer != host).for_each(|peer| self.replicate(host, *peer));
-        let stored = |peer| if reached.contains(&peer) { self.data(peer).log.len() } else { 0 };
+        reached
+            .iter()
+            .filter(|peer| **peer != host)
+            .for_each(|peer| self.replicate(host, *peer));
+        let stored = |peer| {
+            if reached.contains(&peer) {
+                self.data(peer).log.len()
+            } else {
+                0
+            }
+        };
         let is_committed =
             |length: &usize| *length > 0 && self.is_quorum(host, |_, peer| stored(peer) >= *length);
-        let length = reached.iter().map(|peer| stored(*peer)).filter(is_committed).max();
+        let length = reached
+            .iter()
+            .map(|peer| stored(*peer))
+            .filter(is_committed)
+            .max();
         if self.is_quorum(host, |_, peer| reached.contains(&peer)) {
             self.process_mut(host).heard_at = self.now;
         }
@@ -292,14 +385,16 @@ impl Raft {
         if length > *applied && log[length - 1].term == term {
             let known = self.committed.len();
             self.has_diverged |= log.get(known - 1) != self.committed.last();
-            self.committed.extend(log.get(known..length).unwrap_or_default());
+            self.committed
+                .extend(log.get(known..length).unwrap_or_default());
             *applied = length;
         }
         let commit = *applied;
         for peer in reached {
             let data = self.data_mut(peer);
             data.applied = data.applied.max(commit.min(data.log.len()));
-            if data.applied > 0 && !std::mem::replace(&mut self.process_mut(peer).is_serving, true) {
+            if data.applied > 0 && !std::mem::replace(&mut self.process_mut(peer).is_serving, true)
+            {
                 self.has_run.insert(self.data(peer).member);
             }
         }
@@ -307,13 +402,20 @@ impl Raft {
 
     fn replicate(&mut self, leader: HostIndex, follower: HostIndex) {
         let [leader, follower] = self.servers.get_disjoint_mut([leader, follower]).unwrap();
-        let (from, to) = (leader.data.as_ref().unwrap(), follower.data.as_mut().unwrap());
+        let (from, to) = (
+            leader.data.as_ref().unwrap(),
+            follower.data.as_mut().unwrap(),
+        );
         let process = follower.process.as_mut().unwrap();
         if process.leader.replace(from.member) != Some(from.member) || to.term != from.term {
             (process.writing, process.connected_at) = (None, self.now);
         }
         (process.heard_at, to.term) = (self.now, from.term);
-        while to.log.last().is_some_and(|last| from.log.get(to.log.len() - 1) != Some(last)) {
+        while to
+            .log
+            .last()
+            .is_some_and(|last| from.log.get(to.log.len() - 1) != Some(last))
+        {
             to.log.pop();
         }
         let write = match follower.write_delay {
@@ -352,7 +454,9 @@ impl Raft {
     ) -> Result<usize, &'static str> {
         let leader = self.leader_of(host).ok_or("no leader")?;
         let (version, old) = self.applied_configuration(leader).unwrap();
-        let Data { log, applied, term, .. } = self.data(leader);
+        let Data {
+            log, applied, term, ..
+        } = self.data(leader);
         if log[log.len() - 1].version != version || log[applied - 1].term != *term {
             return Err("another change is in progress");
         }
@@ -379,25 +483,31 @@ impl Raft {
         if new.len() - voters(new).count() > self.kind.abilities().changes.unwrap().learner_room {
             return Err("too many learner members in cluster");
         }
-        if self.kind == ServerKind::ZooKeeper && !is_majority(new, |id, peer| self.reaches(leader, id, peer))
+        if self.kind == ServerKind::ZooKeeper
+            && !is_majority(new, |id, peer| self.reaches(leader, id, peer))
         {
             return Err("no quorum of the new configuration is connected");
         }
-        let mut new_voters = voters(new).filter(|(id, _)| old.get(id).is_none_or(|seat| !seat.is_voter));
-        if self.kind == ServerKind::WithoutProgress && new_voters.any(|(id, peer)| !self.works(id, peer)) {
+        let mut new_voters =
+            voters(new).filter(|(id, _)| old.get(id).is_none_or(|seat| !seat.is_voter));
+        if self.kind == ServerKind::WithoutProgress
+            && new_voters.any(|(id, peer)| !self.works(id, peer))
+        {
             return Err("the learner has not caught up");
         }
         if self.kind != ServerKind::Etcd {
             return Ok(());
         }
-        let removes_live = voters(old).any(|(id, peer)| !new.contains_key(&id) && is_connected(id, peer));
+        let removes_live =
+            voters(old).any(|(id, peer)| !new.contains_key(&id) && is_connected(id, peer));
         if new.len() > old.len() && !voters(old).all(|(id, peer)| is_connected(id, peer))
             || removes_live && !is_majority(new, is_connected)
         {
             return Err("unhealthy cluster");
         }
         let stored = |peer: HostIndex| self.servers[peer].data.as_ref().map_or(0, Data::last_index);
-        let mut promoted = voters(new).filter(|(id, _)| old.get(id).is_some_and(|seat| !seat.is_voter));
+        let mut promoted =
+            voters(new).filter(|(id, _)| old.get(id).is_some_and(|seat| !seat.is_voter));
         if promoted.any(|(_, peer)| stored(peer) * 10 < stored(leader) * 9) {
             return Err("can only promote a learner member which is in sync with leader");
         }
@@ -405,10 +515,22 @@ impl Raft {
     }
 
     /// Asks the leader that `host` follows to hand over to the voter `to`.
-    pub(super) fn move_leadership(&mut self, host: HostIndex, to: MemberId) -> Result<(), &'static str> {
-        let leader = self.leader_of(host).filter(|leader| self.leader == Some(*leader)).ok_or("no leader")?;
-        let (_, peer) = self.voters().find(|(id, _)| *id == to).ok_or("bad leader transferee")?;
-        if !self.reaches(leader, to, peer) || self.data(peer).position() < self.data(leader).position() {
+    pub(super) fn move_leadership(
+        &mut self,
+        host: HostIndex,
+        to: MemberId,
+    ) -> Result<(), &'static str> {
+        let leader = self
+            .leader_of(host)
+            .filter(|leader| self.leader == Some(*leader))
+            .ok_or("no leader")?;
+        let (_, peer) = self
+            .voters()
+            .find(|(id, _)| *id == to)
+            .ok_or("bad leader transferee")?;
+        if !self.reaches(leader, to, peer)
+            || self.data(peer).position() < self.data(leader).position()
+        {
             return Err("request timed out");
         }
         self.process_mut(leader).leader = None;
@@ -420,7 +542,12 @@ impl Raft {
 
     /// Returns an id that no member has had.
     pub(super) fn unused_id(&self) -> MemberId {
-        self.configurations.iter().flat_map(BTreeMap::keys).max().unwrap() + 1
+        self.configurations
+            .iter()
+            .flat_map(BTreeMap::keys)
+            .max()
+            .unwrap()
+            + 1
     }
 
     /// Returns the version of the committed configuration.
@@ -449,12 +576,15 @@ impl Raft {
     pub(super) fn leader_of(&self, host: HostIndex) -> Option<HostIndex> {
         let id = self.servers[host].process.as_ref()?.leader?;
         let leader = self.configuration().get(&id)?.host;
-        (self.is_active(host) && self.reaches(host, id, leader) && self.leads(leader)).then_some(leader)
+        (self.is_active(host) && self.reaches(host, id, leader) && self.leads(leader))
+            .then_some(leader)
     }
 
     /// Returns true if the member replicates from a leader that has a majority.
     pub(super) fn works(&self, id: MemberId, host: HostIndex) -> bool {
-        self.leader.is_some_and(|leader| self.reaches(leader, id, host)) && self.answers(host)
+        self.leader
+            .is_some_and(|leader| self.reaches(leader, id, host))
+            && self.answers(host)
     }
 
     /// Returns true if a write that needs this member must wait for more than a tick.
@@ -466,25 +596,40 @@ impl Raft {
 
     /// Returns the time that a new member still needs for its snapshot, as of its last contact with the leader.
     pub(super) fn snapshot_time_left(&self, host: HostIndex) -> Option<Duration> {
-        let process = self.servers[host].process.as_ref().filter(|_| self.data(host).log.is_empty())?;
+        let process = self.servers[host]
+            .process
+            .as_ref()
+            .filter(|_| self.data(host).log.is_empty())?;
         Some(process.writing?.0.saturating_sub(process.heard_at))
     }
 
     /// Returns true if the server responds to clients.
     pub(super) fn answers(&self, host: HostIndex) -> bool {
-        self.servers[host].process.as_ref().is_some_and(|process| process.is_serving)
+        self.servers[host]
+            .process
+            .as_ref()
+            .is_some_and(|process| process.is_serving)
     }
 
     /// Returns true if `host` has intact data of the member.
     pub(super) fn holds(&self, id: MemberId, host: HostIndex) -> bool {
-        self.servers[host].data.as_ref().is_some_and(|data| data.member == id && !data.is_corrupt)
+        self.servers[host]
+            .data
+            .as_ref()
+            .is_some_and(|data| data.member == id && !data.is_corrupt)
     }
 
     /// Returns true if a committed entry was overwritten, or is in no intact data directory.
     pub(super) fn has_lost_writes(&self) -> bool {
-        let is_complete =
-            |data: &Data| !data.is_corrupt && data.log.get(self.committed.len() - 1) == self.committed.last();
-        self.has_diverged || !self.servers.iter().filter_map(|server| server.data.as_ref()).any(is_complete)
+        let is_complete = |data: &Data| {
+            !data.is_corrupt && data.log.get(self.committed.len() - 1) == self.committed.last()
+        };
+        self.has_diverged
+            || !self
+                .servers
+                .iter()
+                .filter_map(|server| server.data.as_ref())
+                .any(is_complete)
     }
 
     /// Returns true if the member `id` on `peer` responds to Raft messages from `host`.
@@ -534,13 +679,25 @@ pub(super) fn first_member(cluster: ClusterNumber) -> MemberId {
 }
 
 pub(super) fn member_at(members: &Configuration, host: HostIndex) -> Option<MemberId> {
-    members.iter().find(|(_, seat)| seat.host == host).map(|(id, _)| *id)
+    members
+        .iter()
+        .find(|(_, seat)| seat.host == host)
+        .map(|(id, _)| *id)
 }
 
 pub(super) fn voters(members: &Configuration) -> impl Iterator<Item = (MemberId, HostIndex)> {
-    members.iter().filter(|(_, seat)| seat.is_voter).map(|(id, seat)| (*id, seat.host))
+    members
+        .iter()
+        .filter(|(_, seat)| seat.is_voter)
+        .map(|(id, seat)| (*id, seat.host))
 }
 
-pub(super) fn is_majority(members: &Configuration, agrees: impl Fn(MemberId, HostIndex) -> bool) -> bool {
-    voters(members).map(|(id, host)| if agrees(id, host) { 1 } else { -1 }).sum::<i32>() > 0
+pub(super) fn is_majority(
+    members: &Configuration,
+    agrees: impl Fn(MemberId, HostIndex) -> bool,
+) -> bool {
+    voters(members)
+        .map(|(id, host)| if agrees(id, host) { 1 } else { -1 })
+        .sum::<i32>()
+        > 0
 }

@@ -6,8 +6,8 @@ use std::{
 };
 
 use chronik_core::planner::{
-    Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, Safeguard, ServerView, Update,
-    WriteCheck, removal_intent::RemovalIntent, second_voter::NewVoter,
+    Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, Safeguard, ServerView,
+    Update, WriteCheck, removal_intent::RemovalIntent, second_voter::NewVoter,
 };
 use chronik_core::{
     admission::{Change, JoiningServer, NamedMember},
@@ -92,9 +92,21 @@ impl Deployment {
         self.hosts[host].alone.restart_agent();
         self.hosts[host].launcher.history = Default::default();
         self.restore_turn(host);
-        let planner = self.setup.mutant.map_or_else(Planner::default, Planner::without);
-        self.hosts[host].reconciler = Reconciler { planner, ..Reconciler::default() };
-        self.publish(host, Update { history: self.hosts[host].history.clone(), ..Update::default() });
+        let planner = self
+            .setup
+            .mutant
+            .map_or_else(Planner::default, Planner::without);
+        self.hosts[host].reconciler = Reconciler {
+            planner,
+            ..Reconciler::default()
+        };
+        self.publish(
+            host,
+            Update {
+                history: self.hosts[host].history.clone(),
+                ..Update::default()
+            },
+        );
         if let Some(request) = self.operator.requests.get(&host).copied() {
             self.world.drive_machine(host, |machine, now| {
                 machine.bootstrap().restore_recovery(request, false, now)
@@ -134,7 +146,11 @@ impl Deployment {
         if stored.history != *history {
             stored.history = history.clone();
         }
-        let round = stored.reconciler.round.take().filter(|_| machine.founding().cluster.is_some());
+        let round = stored
+            .reconciler
+            .round
+            .take()
+            .filter(|_| machine.founding().cluster.is_some());
         let round = round.and_then(|round| self.continue_round(host, round));
         if self.has_agent(host) {
             self.hosts[host].reconciler.round = round.or_else(|| self.begin_round(host));
@@ -143,60 +159,106 @@ impl Deployment {
 
     fn begin_round(&mut self, host: HostIndex) -> Option<Round> {
         let is_due = self.now >= self.hosts[host].reconciler.next_round;
-        let request = if is_due { None } else { Some(self.take_request(host)?) };
+        let request = if is_due {
+            None
+        } else {
+            Some(self.take_request(host)?)
+        };
         if is_due {
             self.hosts[host].reconciler.next_round = self.now + POLL_INTERVAL;
         }
         let view = self.poll_server(host);
-        self.hosts[host].reconciler.serves =
-            view.as_ref().is_some_and(|it| it.leader.is_some() || it.abilities.is_status_optional);
+        self.hosts[host].reconciler.serves = view
+            .as_ref()
+            .is_some_and(|it| it.leader.is_some() || it.abilities.is_status_optional);
         self.notify_second_voter(host);
         let Some(view) = view else {
             self.hosts[host].reconciler.is_acting = false;
             self.observe_turn(host, false);
-            self.publish(host, Update { host: self.host_report(host), ..Update::default() });
+            self.publish(
+                host,
+                Update {
+                    host: self.host_report(host),
+                    ..Update::default()
+                },
+            );
             return None;
         };
         let (checks, update) = self.with_inputs(host, &view, request.as_ref(), Planner::checks);
         self.publish(host, update);
         self.survey(host, checks.survey, &checks.about);
         let (evidence, took) = self.probe_members(host, checks.acknowledgements);
-        let entry = checks.writes.then(|| self.raft.write(host).unwrap_or(usize::MAX));
-        let phase = Phase::Checks { evidence, probed_at: self.now + took, entry };
-        Some(Round { start: self.now, view, request, phase })
+        let entry = checks
+            .writes
+            .then(|| self.raft.write(host).unwrap_or(usize::MAX));
+        let phase = Phase::Checks {
+            evidence,
+            probed_at: self.now + took,
+            entry,
+        };
+        Some(Round {
+            start: self.now,
+            view,
+            request,
+            phase,
+        })
     }
 
     /// Returns the round unless it is over.
     fn continue_round(&mut self, host: HostIndex, mut round: Round) -> Option<Round> {
         let is_surveyed = self.hosts[host].reconciler.reports.is_some();
         round.phase = match round.phase {
-            Phase::Checks { mut evidence, probed_at, mut entry } => {
+            Phase::Checks {
+                mut evidence,
+                probed_at,
+                mut entry,
+            } => {
                 if entry
-                    .take_if(|index| self.raft.answers(host) && self.raft.data(host).applied >= *index)
+                    .take_if(|index| {
+                        self.raft.answers(host) && self.raft.data(host).applied >= *index
+                    })
                     .is_some()
                 {
-                    let refused =
-                        || WriteCheck::Refused { problem: "NOSPACE".to_owned(), fix: "compact".to_owned() };
-                    evidence.writes =
-                        if self.raft.is_out_of_space { refused() } else { WriteCheck::Committed };
-                } else if entry.take_if(|_| self.now >= round.start + COMMIT_TIMEOUT).is_some() {
+                    let refused = || WriteCheck::Refused {
+                        problem: "NOSPACE".to_owned(),
+                        fix: "compact".to_owned(),
+                    };
+                    evidence.writes = if self.raft.is_out_of_space {
+                        refused()
+                    } else {
+                        WriteCheck::Committed
+                    };
+                } else if entry
+                    .take_if(|_| self.now >= round.start + COMMIT_TIMEOUT)
+                    .is_some()
+                {
                     evidence.writes = WriteCheck::TimedOut;
                 }
                 if is_surveyed && entry.is_none() && self.now >= probed_at {
                     evidence.reports = self.hosts[host].reconciler.reports.take()?;
-                    let plan = self.with_inputs(host, &round.view, round.request.as_ref(), |it, inputs| {
-                        it.plan(inputs, &evidence)
-                    });
+                    let plan = self.with_inputs(
+                        host,
+                        &round.view,
+                        round.request.as_ref(),
+                        |it, inputs| it.plan(inputs, &evidence),
+                    );
                     let next_round = &mut self.hosts[host].reconciler.next_round;
                     *next_round = (*next_round).min(round.start + plan.interval);
                     self.follow_plan(host, plan, round.request.as_ref())?
                 } else {
-                    Phase::Checks { evidence, probed_at, entry }
+                    Phase::Checks {
+                        evidence,
+                        probed_at,
+                        entry,
+                    }
                 }
             }
             Phase::Announcement(plan) if is_surveyed => self.make_change(host, plan)?,
             Phase::Change { plan, version, .. } if self.raft.version() == version => {
-                let update = self.hosts[host].reconciler.planner.applied(&plan, self.world.now);
+                let update = self.hosts[host]
+                    .reconciler
+                    .planner
+                    .applied(&plan, self.world.now);
                 self.publish(host, update);
                 self.report_new_voter(host, &plan, &round.view);
                 self.respond(round.request.as_ref(), plan.response);
@@ -210,31 +272,54 @@ impl Deployment {
     }
 
     fn report_new_voter(&mut self, host: HostIndex, plan: &Plan, view: &ServerView) {
-        let cluster_id = self.world.machine(host).founding().cluster.as_ref().unwrap().id;
+        let cluster_id = self
+            .world
+            .machine(host)
+            .founding()
+            .cluster
+            .as_ref()
+            .unwrap()
+            .id;
         let new_voter = &mut self.hosts[host].reconciler.new_voter;
         if self.setup.mutant != Some(Safeguard::SecondVoter)
             && let Some(report) = new_voter.applied(plan, &view.abilities, view.index, cluster_id)
         {
-            let result =
-                self.world.drive_machine(host, |machine, now| machine.bootstrap().established(&report, now));
+            let result = self.world.drive_machine(host, |machine, now| {
+                machine.bootstrap().established(&report, now)
+            });
             self.note(format_args!("n{host} records the new voter: {result:?}"));
         }
     }
 
     fn notify_second_voter(&mut self, host: HostIndex) {
-        let (machine, new_voter) = (self.world.machine(host), &mut self.hosts[host].reconciler.new_voter);
+        let (machine, new_voter) = (
+            self.world.machine(host),
+            &mut self.hosts[host].reconciler.new_voter,
+        );
         if let Some((to, status)) = new_voter.status(machine.founding(), machine.membership()) {
-            self.world.drive_machine(host, |machine, _| machine.council().tell(to, status));
+            self.world
+                .drive_machine(host, |machine, _| machine.council().tell(to, status));
         }
     }
 
-    fn follow_plan(&mut self, host: HostIndex, plan: Plan, request: Option<&Request>) -> Option<Phase> {
+    fn follow_plan(
+        &mut self,
+        host: HostIndex,
+        plan: Plan,
+        request: Option<&Request>,
+    ) -> Option<Phase> {
         self.publish(host, plan.update.clone());
         self.hosts[host].reconciler.is_acting = plan.is_acting;
-        if std::mem::replace(&mut self.hosts[host].reconciler.shrink_target, plan.shrink_target)
-            != plan.shrink_target
+        if std::mem::replace(
+            &mut self.hosts[host].reconciler.shrink_target,
+            plan.shrink_target,
+        ) != plan.shrink_target
         {
-            self.set_tag(host, ReservedTag::Voters, plan.shrink_target.map(|count| count.to_string()));
+            self.set_tag(
+                host,
+                ReservedTag::Voters,
+                plan.shrink_target.map(|count| count.to_string()),
+            );
         }
         if plan.clears_space_alarm {
             self.clear_space_alarm();
@@ -245,11 +330,15 @@ impl Deployment {
         }
         self.respond(request, plan.response);
         for (to, status) in plan.statuses {
-            self.world.drive_machine(host, |machine, _| machine.council().tell(to, status));
+            self.world
+                .drive_machine(host, |machine, _| machine.council().tell(to, status));
         }
         self.hosts[host].reconciler.successor = plan.hands_over_to;
         if plan.moves_leadership
-            && self.raft.leader.is_some_and(|leader| self.can_probe(host, leader))
+            && self
+                .raft
+                .leader
+                .is_some_and(|leader| self.can_probe(host, leader))
             && self.raft.answers(host)
         {
             let result = self.raft.move_leadership(host, self.raft.data(host).member);
@@ -260,8 +349,13 @@ impl Deployment {
 
     /// Runs after the replication of a tick, because a leader first sends its successor the missing entries.
     pub(super) fn hand_over(&mut self, host: HostIndex) {
-        let Some(successor) = self.hosts[host].reconciler.successor.take() else { return };
-        let successor = self.raft.voters().find(|(id, _)| server_id(*id) == successor);
+        let Some(successor) = self.hosts[host].reconciler.successor.take() else {
+            return;
+        };
+        let successor = self
+            .raft
+            .voters()
+            .find(|(id, _)| server_id(*id) == successor);
         if let Some((id, to)) = successor.filter(|_| self.raft.leader == Some(host)) {
             let result = self.raft.move_leadership(host, id);
             self.note(format_args!("n{host} hands over to n{to}: {result:?}"));
@@ -269,10 +363,18 @@ impl Deployment {
     }
 
     fn make_change(&mut self, host: HostIndex, plan: Plan) -> Option<Phase> {
-        let planned = plan.step.as_ref().filter(|planned| self.world.now < planned.expires_at)?;
+        let planned = plan
+            .step
+            .as_ref()
+            .filter(|planned| self.world.now < planned.expires_at)?;
         let (step, before) = (&planned.step, self.raft.version());
-        if self.setup.restarts_at_each_step && self.interrupted_version.replace(before) != Some(before) {
-            self.note(format_args!("n{host} is killed before it can {}", step.change));
+        if self.setup.restarts_at_each_step
+            && self.interrupted_version.replace(before) != Some(before)
+        {
+            self.note(format_args!(
+                "n{host} is killed before it can {}",
+                step.change
+            ));
             self.kill_agent(host);
             return None;
         }
@@ -280,34 +382,63 @@ impl Deployment {
         let find = |members: &Configuration, it: &NamedMember| {
             members.keys().copied().find(|id| server_id(*id) == it.id)
         };
-        let remove = |members: &mut Configuration, it| members.remove(&find(members, it)?).map(drop);
+        let remove =
+            |members: &mut Configuration, it| members.remove(&find(members, it)?).map(drop);
         let promote = |members: &mut Configuration, it| {
-            members.get_mut(&find(members, it)?).map(|seat| seat.is_voter = true)
+            members
+                .get_mut(&find(members, it)?)
+                .map(|seat| seat.is_voter = true)
         };
         let add = |members: &mut Configuration, it: &JoiningServer, is_voter| {
-            let host =
-                self.world.by_addr[&plan.observation.agents[&it.node].address.as_ref()?.parse().ok()?];
+            let host = self.world.by_addr[&plan.observation.agents[&it.node]
+                .address
+                .as_ref()?
+                .parse()
+                .ok()?];
             let is_new = members.values().all(|seat| seat.host != host);
-            is_new.then(|| members.extend([(unused, Seat { host, is_voter, number: it.number })]))
+            is_new.then(|| {
+                members.extend([(
+                    unused,
+                    Seat {
+                        host,
+                        is_voter,
+                        number: it.number,
+                    },
+                )])
+            })
         };
-        let result = self.raft.propose(host, |version, members| match &step.change {
-            _ if step.on_version.is_some_and(|expected| expected != version as u64) => None,
-            Change::AdmitLearner(it) => add(members, it, false),
-            Change::AdmitVoter(it) => add(members, it, true),
-            Change::Promote(it) => promote(members, it),
-            Change::Remove(it, _) => remove(members, it),
-            Change::RemoveAndPromote { voter, learner } => {
-                remove(members, voter).and(promote(members, learner))
-            }
-            Change::UpdateAddress { .. } => panic!("no address changes in the model"),
-        });
-        self.note(format_args!("n{host}: {} ({}): {result:?}", step.change, planned.records[0].cause));
+        let result = self
+            .raft
+            .propose(host, |version, members| match &step.change {
+                _ if step
+                    .on_version
+                    .is_some_and(|expected| expected != version as u64) =>
+                {
+                    None
+                }
+                Change::AdmitLearner(it) => add(members, it, false),
+                Change::AdmitVoter(it) => add(members, it, true),
+                Change::Promote(it) => promote(members, it),
+                Change::Remove(it, _) => remove(members, it),
+                Change::RemoveAndPromote { voter, learner } => {
+                    remove(members, voter).and(promote(members, learner))
+                }
+                Change::UpdateAddress { .. } => panic!("no address changes in the model"),
+            });
+        self.note(format_args!(
+            "n{host}: {} ({}): {result:?}",
+            step.change, planned.records[0].cause
+        ));
         let version = result.ok()?;
         self.check_change(version, &planned.records[0]);
         if self.setup.restarts_at_each_step {
             self.kill_agent(host);
         }
-        Some(Phase::Change { plan, version, deadline: self.now + CHANGE_TIMEOUT })
+        Some(Phase::Change {
+            plan,
+            version,
+            deadline: self.now + CHANGE_TIMEOUT,
+        })
     }
 
     fn take_request(&mut self, host: HostIndex) -> Option<Request> {
@@ -316,7 +447,10 @@ impl Deployment {
                 && self.hosts[host].reconciler.is_acting
                 && self.agents_connect(it.leaver.unwrap_or(host), host)
         };
-        let command = self.operator.commands.remove(self.operator.commands.iter().position(is_due)?);
+        let command = self
+            .operator
+            .commands
+            .remove(self.operator.commands.iter().position(is_due)?);
         let requester = self.node_id(command.leaver.unwrap_or(host));
         let request = Request {
             operation: command.operation,
@@ -325,48 +459,80 @@ impl Deployment {
             execute: true,
             accepts_data_loss: false,
         };
-        self.operator.commands.push(OperatorCommand { due: self.now + COMMAND_INTERVAL, ..command });
+        self.operator.commands.push(OperatorCommand {
+            due: self.now + COMMAND_INTERVAL,
+            ..command
+        });
         Some(request)
     }
 
     fn respond(&mut self, request: Option<&Request>, response: Option<ChangeResult>) {
-        let Some((request, response)) = request.zip(response) else { return };
-        let is_sender =
-            |it: &&mut OperatorCommand| it.node == request.node && it.operation == request.operation;
-        let Some(command) = self.operator.commands.iter_mut().rfind(is_sender) else { return };
+        let Some((request, response)) = request.zip(response) else {
+            return;
+        };
+        let is_sender = |it: &&mut OperatorCommand| {
+            it.node == request.node && it.operation == request.operation
+        };
+        let Some(command) = self.operator.commands.iter_mut().rfind(is_sender) else {
+            return;
+        };
         let is_refused = response.verdict == ChangeResultKind::Refused && command.leaver.is_none();
         if is_refused || response.verdict == ChangeResultKind::Done {
             command.deadline = self.now;
             self.operator.refusal = is_refused.then(|| response.text.clone());
-            self.note(format_args!("{:?} {} ends: {}", request.operation, request.node, response.text));
-        } else if let Some(node) = response.newcomer.filter(|_| request.operation == ChangeOperation::Replace)
+            self.note(format_args!(
+                "{:?} {} ends: {}",
+                request.operation, request.node, response.text
+            ));
+        } else if let Some(node) = response
+            .newcomer
+            .filter(|_| request.operation == ChangeOperation::Replace)
         {
             (command.operation, command.node) = (ChangeOperation::Add, node);
         }
     }
 
-    fn survey(&mut self, host: HostIndex, asked: Option<BTreeSet<NodeId>>, about: &BTreeSet<NodeId>) {
+    fn survey(
+        &mut self,
+        host: HostIndex,
+        asked: Option<BTreeSet<NodeId>>,
+        about: &BTreeSet<NodeId>,
+    ) {
         self.hosts[host].reconciler.reports = asked.is_none().then(BTreeMap::new);
         if let Some(asked) = asked {
-            self.world.drive_machine(host, |machine, now| machine.council().survey(asked, about, now));
+            self.world.drive_machine(host, |machine, now| {
+                machine.council().survey(asked, about, now)
+            });
         }
     }
 
     fn publish(&mut self, host: HostIndex, update: Update) {
         let now = self.world.now;
-        self.world.machine_mut(host).unwrap().council().replica().update(update, now);
+        self.world
+            .machine_mut(host)
+            .unwrap()
+            .council()
+            .replica()
+            .update(update, now);
     }
 
     pub(crate) fn set_tag(&mut self, host: HostIndex, tag: ReservedTag, value: Option<String>) {
         if tag.of(&self.world.machine(host).gossip().own_metadata().tags) != value.as_deref() {
-            self.world.drive_machine(host, |machine, now| machine.set_tag(tag, value.as_deref(), now));
+            self.world.drive_machine(host, |machine, now| {
+                machine.set_tag(tag, value.as_deref(), now)
+            });
         }
     }
 
     /// Returns the hosts whose termination the cloud confirms.
     pub(super) fn terminated(&self) -> impl Iterator<Item = HostIndex> {
-        let ended = self.faults.iter().filter(|it| it.kind == FaultKind::Termination);
-        ended.filter(|it| self.now >= it.at + TERMINATION_DELAY).map(|it| it.host)
+        let ended = self
+            .faults
+            .iter()
+            .filter(|it| it.kind == FaultKind::Termination);
+        ended
+            .filter(|it| self.now >= it.at + TERMINATION_DELAY)
+            .map(|it| it.host)
     }
 
     fn with_inputs<R>(
@@ -377,7 +543,14 @@ impl Deployment {
         call: impl FnOnce(&mut Planner, &Inputs<'_>) -> R,
     ) -> R {
         self.observe_turn(host, true);
-        let shared = self.world.machine_mut(host).unwrap().council().replica().state().clone();
+        let shared = self
+            .world
+            .machine_mut(host)
+            .unwrap()
+            .council()
+            .replica()
+            .state()
+            .clone();
         let machine = self.world.machine(host);
         let ended: Vec<_> = self.terminated().map(Simulation::addr_of).collect();
         let terminated = machine

@@ -5,9 +5,9 @@ use std::time::Duration;
 use chronik_core::{
     bootstrap::{Author, AuthorName, ClusterId},
     disaster_recovery::{
-        self, Action, BackupKind, ClusterRecord, Controller, ControllerState, Event, Hold, HostUpdate,
-        LastBackup, Launcher, Plan, RECOVERY_AUTHOR, RecordedMember, Request, Restoration, ServerFacts,
-        Settings, Shutdown, Staged, Task, View,
+        self, Action, BackupKind, ClusterRecord, Controller, ControllerState, Event, Hold,
+        HostUpdate, LastBackup, Launcher, Plan, RECOVERY_AUTHOR, RecordedMember, Request,
+        Restoration, ServerFacts, Settings, Shutdown, Staged, Task, View,
     },
     membership::ReservedTag,
 };
@@ -49,15 +49,26 @@ impl Deployment {
         let seed = self.unix_ms() << 16 | u64::from(self.site.number) << 8 | host as u64;
         let controller = Controller::new(record.clone(), seed, self.world.now);
         self.world.drive_machine(host, |machine, now| {
-            machine.bootstrap().set_hold(Some(controller.initial_hold()), now)
+            machine
+                .bootstrap()
+                .set_hold(Some(controller.initial_hold()), now)
         });
         self.set_tag(host, ReservedTag::Instance, Some(self.site.instance(host)));
-        self.hosts[host].recovery =
-            HostRecovery { record, staged, controller: Some(controller), ..HostRecovery::default() };
+        self.hosts[host].recovery = HostRecovery {
+            record,
+            staged,
+            controller: Some(controller),
+            ..HostRecovery::default()
+        };
     }
 
     pub(crate) fn backup_state(&self, host: HostIndex) -> &ControllerState {
-        self.hosts[host].recovery.controller.as_ref().unwrap().state()
+        self.hosts[host]
+            .recovery
+            .controller
+            .as_ref()
+            .unwrap()
+            .state()
     }
 
     pub(crate) fn knows_cluster(&self, host: HostIndex) -> bool {
@@ -75,10 +86,22 @@ impl Deployment {
 
     /// Runs `backup restore` on `host` in the background.
     pub(crate) fn request_restore(&mut self, host: HostIndex, request: Request) {
-        self.note(format_args!("n{host} is asked to restore {:?}", request.wanted));
+        self.note(format_args!(
+            "n{host} is asked to restore {:?}",
+            request.wanted
+        ));
         self.hosts[host].recovery.response = None;
         self.watch_absent_voters(host);
-        self.control(host, vec![Event::RestoreRequested(0, Request { is_confirmed: true, ..request })]);
+        self.control(
+            host,
+            vec![Event::RestoreRequested(
+                0,
+                Request {
+                    is_confirmed: true,
+                    ..request
+                },
+            )],
+        );
     }
 
     pub(crate) fn request_cancellation(&mut self, host: HostIndex) {
@@ -91,15 +114,25 @@ impl Deployment {
         let is_held = |host: &HostIndex| {
             self.backup_state(*host).hold == Some(Hold::Recovering) && self.has_data(*host)
         };
-        self.hosts_with_agent().into_iter().filter(is_held).collect()
+        self.hosts_with_agent()
+            .into_iter()
+            .filter(is_held)
+            .collect()
     }
 
     pub(super) fn run_recovery(&mut self, host: HostIndex) {
-        let due: Vec<_> =
-            self.hosts[host].recovery.pending.extract_if(.., |(at, _)| *at <= self.now).collect();
-        let events: Vec<_> = due.into_iter().filter_map(|(_, action)| self.carry_out(host, action)).collect();
+        let due: Vec<_> = self.hosts[host]
+            .recovery
+            .pending
+            .extract_if(.., |(at, _)| *at <= self.now)
+            .collect();
+        let events: Vec<_> = due
+            .into_iter()
+            .filter_map(|(_, action)| self.carry_out(host, action))
+            .collect();
         let is_tick = self.now.subsec_nanos() == 0;
-        let is_supervising = self.raft.servers[host].process.is_some() && !self.raft.servers[host].is_hung
+        let is_supervising = self.raft.servers[host].process.is_some()
+            && !self.raft.servers[host].is_hung
             || self.suffers(host, &[FaultKind::OrderlyStop]);
         if !events.is_empty() || is_tick && !is_supervising {
             self.control(host, events);
@@ -110,11 +143,16 @@ impl Deployment {
     }
 
     fn control(&mut self, host: HostIndex, events: Vec<Event>) {
-        let Some(mut controller) = self.hosts[host].recovery.controller.take() else { return };
+        let Some(mut controller) = self.hosts[host].recovery.controller.take() else {
+            return;
+        };
         let is_writable = self.status(host).map(|(_, verdict)| verdict.is_writable);
         let machine = self.world.machine(host);
         let mut membership = machine.membership().clone();
-        membership.members.values_mut().for_each(|it| it.last_heard = machine.gossip().last_heard(it.id));
+        membership
+            .members
+            .values_mut()
+            .for_each(|it| it.last_heard = machine.gossip().last_heard(it.id));
         let view = View {
             now: self.world.now,
             unix_ms: self.unix_ms(),
@@ -137,15 +175,26 @@ impl Deployment {
             is_writable,
             is_in_maintenance: self.suffers(host, &[FaultKind::Maintenance]),
             unmanaged: self.hosts[host].alone.unmanaged.clone(),
-            odd_voters: self.site.odd_voters.iter().map(|it| self.node_id(*it)).collect(),
+            odd_voters: self
+                .site
+                .odd_voters
+                .iter()
+                .map(|it| self.node_id(*it))
+                .collect(),
         };
-        events.into_iter().for_each(|event| controller.handle(event, &view));
+        events
+            .into_iter()
+            .for_each(|event| controller.handle(event, &view));
         let actions = controller.poll(&view);
         self.hosts[host].recovery.controller = Some(controller);
         for (position, action) in actions.into_iter().enumerate() {
             // Actions take different times, so that their results arrive out of order.
             let ticks = (self.now.as_secs() as usize + host + position) % 3;
-            let delay = if matches!(action, Action::Apply(_)) { Duration::ZERO } else { TICK * ticks as u32 };
+            let delay = if matches!(action, Action::Apply(_)) {
+                Duration::ZERO
+            } else {
+                TICK * ticks as u32
+            };
             let due = self.now + delay + self.store_delay(host, &action);
             if matches!(action, Action::BackUp(..)) && due > self.now + BACKUP_INTERVAL {
                 self.note(format_args!("n{host} begins a long backup"));
@@ -155,8 +204,11 @@ impl Deployment {
     }
 
     fn store_delay(&self, host: HostIndex, action: &Action) -> Duration {
-        let seconds =
-            self.active_faults.iter().filter(|it| it.host == host).map(|it| match (it.kind, action) {
+        let seconds = self
+            .active_faults
+            .iter()
+            .filter(|it| it.host == host)
+            .map(|it| match (it.kind, action) {
                 (FaultKind::SlowRecords(seconds), Action::ReadRecord | Action::WriteRecord(..))
                 | (FaultKind::SlowBackups(seconds), Action::BackUp(..)) => seconds,
                 _ => 0,
@@ -167,9 +219,16 @@ impl Deployment {
     /// Returns the hosts that are taking a backup.
     pub(crate) fn backing_up(&self) -> Vec<HostIndex> {
         let has_backup = |host: &HostIndex| {
-            self.hosts[*host].recovery.pending.iter().any(|(_, action)| matches!(action, Action::BackUp(..)))
+            self.hosts[*host]
+                .recovery
+                .pending
+                .iter()
+                .any(|(_, action)| matches!(action, Action::BackUp(..)))
         };
-        (0..self.hosts.len()).filter(|host| self.has_agent(*host)).filter(has_backup).collect()
+        (0..self.hosts.len())
+            .filter(|host| self.has_agent(*host))
+            .filter(has_backup)
+            .collect()
     }
 
     /// Runs `backup now` on `host`, without waiting for it.
@@ -180,7 +239,11 @@ impl Deployment {
     fn server_facts(&self, host: HostIndex) -> ServerFacts {
         if !self.answers_in_known_cluster(host) {
             let responds = self.raft.answers(host);
-            return ServerFacts { responds, is_down: !responds, ..ServerFacts::default() };
+            return ServerFacts {
+                responds,
+                is_down: !responds,
+                ..ServerFacts::default()
+            };
         }
         let members = self.server_view(host).members.into_values();
         let has_leader = self.raft.process(host).leader.is_some();
@@ -207,7 +270,10 @@ impl Deployment {
 
     fn carry_out(&mut self, host: HostIndex, action: Action) -> Option<Event> {
         let reached = self.reach_store(host);
-        if matches!(action, Action::ReadRecord | Action::Review { .. } | Action::Survey(..)) {
+        if matches!(
+            action,
+            Action::ReadRecord | Action::Review { .. } | Action::Survey(..)
+        ) {
             *self.site.polls.entry(host).or_default() += 1;
         }
         Some(match action {
@@ -224,11 +290,15 @@ impl Deployment {
                 Event::Saved(Ok(()))
             }
             Action::Apply(update) => {
-                let (started, branch) =
-                    (self.apply_update(host, update), self.world.machine_mut(host)?.bootstrap().branch());
+                let (started, branch) = (
+                    self.apply_update(host, update),
+                    self.world.machine_mut(host)?.bootstrap().branch(),
+                );
                 Event::Applied(
                     started,
-                    branch.filter(|_| self.operator.mutant != Some(super::operator::Mutant::NoBranches)),
+                    branch.filter(|_| {
+                        self.operator.mutant != Some(super::operator::Mutant::NoBranches)
+                    }),
                 )
             }
             Action::FindVolumes(instances) => {
@@ -243,18 +313,23 @@ impl Deployment {
                 }
                 Event::Surveyed(id, reached.map(|()| (self.census(host), backups)))
             }
-            Action::Review { .. } => {
-                Event::Reviewed { backups: reached.ok().map(|()| self.site.store.list()), data_version: None }
-            }
+            Action::Review { .. } => Event::Reviewed {
+                backups: reached.ok().map(|()| self.site.store.list()),
+                data_version: None,
+            },
             Action::BackUp(..) if !self.answers_in_known_cluster(host) => {
                 Event::BackedUp(Err("it is down".to_owned()))
             }
-            Action::BackUp(cluster_id, kind) => Event::BackedUp(
-                reached.map(|()| (self.back_up(host, cluster_id, kind == BackupKind::Final), None)),
+            Action::BackUp(cluster_id, kind) => Event::BackedUp(reached.map(|()| {
+                (
+                    self.back_up(host, cluster_id, kind == BackupKind::Final),
+                    None,
+                )
+            })),
+            Action::Verify(id, backup) => Event::Verified(
+                id,
+                reached.map(|()| self.site.store.contents(&backup).is_some()),
             ),
-            Action::Verify(id, backup) => {
-                Event::Verified(id, reached.map(|()| self.site.store.contents(&backup).is_some()))
-            }
             Action::Import => Event::Imported(reached.map(|()| self.import())),
             Action::Planned(_, response) => {
                 self.note(format_args!("n{host} responds: {response:?}"));
@@ -266,17 +341,34 @@ impl Deployment {
     }
 
     fn apply_update(&mut self, host: HostIndex, update: HostUpdate) -> Option<ClusterId> {
-        let HostUpdate { hold, replaced, adopt, mut report, .. } = update;
+        let HostUpdate {
+            hold,
+            replaced,
+            adopt,
+            mut report,
+            ..
+        } = update;
         report.is_watching |= self.site.mutant == Some(StoreMutant::AlwaysWatching);
-        report.can_export.take_if(|_| self.suffers(host, &[FaultKind::EarlierAgent]));
+        report
+            .can_export
+            .take_if(|_| self.suffers(host, &[FaultKind::EarlierAgent]));
         report.is_backing_up &= self.site.mutant != Some(StoreMutant::SilentBackups);
         report.has_odd_data &= self.site.mutant != Some(StoreMutant::HiddenDifference);
         self.check_undisturbed(host);
-        self.set_tag(host, ReservedTag::Recovery, serde_json::to_string(&report).ok());
-        let by = Author { by: RECOVERY_AUTHOR.parse().ok().map(AuthorName), ..Author::default() };
+        self.set_tag(
+            host,
+            ReservedTag::Recovery,
+            serde_json::to_string(&report).ok(),
+        );
+        let by = Author {
+            by: RECOVERY_AUTHOR.parse().ok().map(AuthorName),
+            ..Author::default()
+        };
         self.world.drive_machine(host, |machine, now| {
             machine.bootstrap().set_hold(hold, now);
-            machine.bootstrap().replace_clusters(&replaced, adopt, &by, now);
+            machine
+                .bootstrap()
+                .replace_clusters(&replaced, adopt, &by, now);
             machine.bootstrap().started_cluster()
         })
     }
@@ -284,8 +376,14 @@ impl Deployment {
     pub(super) fn launcher_report(&self, host: HostIndex) -> Launcher {
         let (server, state) = (&self.raft.servers[host], &self.hosts[host].recovery);
         let data = server.data.as_ref().filter(|_| server.process.is_none());
-        let step = if state.has_exported { Shutdown::Finished } else { Shutdown::Exited };
-        let shutdown = self.suffers(host, &[FaultKind::OrderlyStop]).then_some(step);
+        let step = if state.has_exported {
+            Shutdown::Finished
+        } else {
+            Shutdown::Exited
+        };
+        let shutdown = self
+            .suffers(host, &[FaultKind::OrderlyStop])
+            .then_some(step);
         Launcher {
             is_running: server.process.is_some() || shutdown.is_some(),
             host: Some(self.site.instance(host)),
@@ -295,7 +393,14 @@ impl Deployment {
             staged: state.staged.clone().map(|(staged, _)| staged),
             error: state.failed_order.map(|_| "the tool has failed".to_owned()),
             failed_order: state.failed_order,
-            version: Some((3, if self.suffers(host, &[FaultKind::NewerServer]) { 6 } else { 5 })),
+            version: Some((
+                3,
+                if self.suffers(host, &[FaultKind::NewerServer]) {
+                    6
+                } else {
+                    5
+                },
+            )),
             can_prepare: self.site.can_prepare,
             can_export: self.site.can_prepare && !state.has_exported,
             free_bytes: self.host_report(host).free_bytes,
@@ -309,11 +414,18 @@ impl Deployment {
         if self.hosts[host].recovery.controller.is_none() {
             return;
         }
-        self.control(host, vec![Event::Launcher(Box::new(self.launcher_report(host)))]);
-        let ControllerState { instruction, export, .. } = self.backup_state(host).clone();
+        self.control(
+            host,
+            vec![Event::Launcher(Box::new(self.launcher_report(host)))],
+        );
+        let ControllerState {
+            instruction,
+            export,
+            ..
+        } = self.backup_state(host).clone();
         let staged = self.hosts[host].recovery.staged.clone();
-        let exports =
-            instruction.last_backup == Some(LastBackup::Export) && !self.hosts[host].recovery.has_exported;
+        let exports = instruction.last_backup == Some(LastBackup::Export)
+            && !self.hosts[host].recovery.has_exported;
         let stages = matches!(&instruction.task, Some(Task::Stage(wanted))
             if staged.as_ref().is_none_or(|(it, _)| it.restoration != *wanted));
         let is_broken = self.suffers(host, &[FaultKind::BrokenRestoreTool, FaultKind::FullDisk]);
@@ -340,7 +452,13 @@ impl Deployment {
                 self.note(format_args!("n{host} installs the restored data"));
                 self.raft.install(cluster, host);
                 self.hosts[host].alone.clear_data_dir();
-                self.hosts[host].recovery.staged = Some((Staged { is_installed: true, ..staged }, cluster));
+                self.hosts[host].recovery.staged = Some((
+                    Staged {
+                        is_installed: true,
+                        ..staged
+                    },
+                    cluster,
+                ));
             }
             (Some(Task::MoveAside), _) => {
                 self.note(format_args!("n{host} moves the replaced data aside"));
@@ -357,16 +475,32 @@ impl Deployment {
 
     pub(super) fn stage(&mut self, host: HostIndex, restoration: Restoration) -> bool {
         let contents = match &restoration.backup {
-            Some(id) => self.reach_store(host).ok().and_then(|()| self.site.store.contents(id)),
+            Some(id) => self
+                .reach_store(host)
+                .ok()
+                .and_then(|()| self.site.store.contents(id)),
             None => self.has_data(host).then(|| self.contents_on(host)),
         };
-        let Some(contents) = contents else { return false };
+        let Some(contents) = contents else {
+            return false;
+        };
         self.note(format_args!("n{host} stages {contents:?}: {restoration:?}"));
-        let cluster = self.inherited.keys().next_back().unwrap_or(&self.raft.cluster) + 1;
+        let cluster = self
+            .inherited
+            .keys()
+            .next_back()
+            .unwrap_or(&self.raft.cluster)
+            + 1;
         self.inherited.insert(cluster, contents);
         let cluster_id = derived_id(raft::first_member(cluster)).unwrap();
-        self.hosts[host].recovery.staged =
-            Some((Staged { restoration, cluster_id, is_installed: false }, cluster));
+        self.hosts[host].recovery.staged = Some((
+            Staged {
+                restoration,
+                cluster_id,
+                is_installed: false,
+            },
+            cluster,
+        ));
         true
     }
 

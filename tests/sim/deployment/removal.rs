@@ -13,7 +13,14 @@ impl Deployment {
         if self.now.subsec_nanos() != 0 || self.setup.mutant == Some(Safeguard::RemovalIntent) {
             return;
         }
-        let shared = self.world.machine_mut(host).unwrap().council().replica().state().clone();
+        let shared = self
+            .world
+            .machine_mut(host)
+            .unwrap()
+            .council()
+            .replica()
+            .state()
+            .clone();
         let (machine, stored) = (self.world.machine(host), &mut self.hosts[host]);
         let facts = Facts {
             me: machine.me().id,
@@ -23,7 +30,11 @@ impl Deployment {
             serves: stored.reconciler.serves,
             replace_failed: self.setup.repairs.then_some(LONG_TIMEOUT),
         };
-        let change = stored.reconciler.removal.observe(facts, || stored.is_removal_recorded, self.world.now);
+        let change =
+            stored
+                .reconciler
+                .removal
+                .observe(facts, || stored.is_removal_recorded, self.world.now);
         if let Some(change) = change {
             stored.is_removal_recorded = change == RecordChange::Write;
             self.note(format_args!("n{host}: {change:?} the removal record"));
@@ -33,7 +44,11 @@ impl Deployment {
     /// Removes a member without the agents, as `etcdctl member remove` does.
     pub(crate) fn remove_with_server_tool(&mut self, host: HostIndex) {
         let member = raft::member_at(self.raft.configuration(), host).unwrap();
-        self.raft.propose(self.raft.leader.unwrap(), |_, members| members.remove(&member).map(drop)).unwrap();
+        self.raft
+            .propose(self.raft.leader.unwrap(), |_, members| {
+                members.remove(&member).map(drop)
+            })
+            .unwrap();
         self.oracle.changed_at = self.now;
         self.note(format_args!("n{host} is removed with the server's tool"));
     }

@@ -36,9 +36,12 @@ impl Deployment {
             for host in 0..self.hosts.len() {
                 let is_member = raft::member_at(self.raft.configuration(), host).is_some();
                 let database = &mut self.hosts[host].space.database;
-                (database.quota_bytes, database.used_bytes) = (Some(QUOTA), database.used_bytes + bytes);
+                (database.quota_bytes, database.used_bytes) =
+                    (Some(QUOTA), database.used_bytes + bytes);
                 database.file_bytes =
-                    database.used_bytes.max(if is_member { database.file_bytes } else { 0 });
+                    database
+                        .used_bytes
+                        .max(if is_member { database.file_bytes } else { 0 });
                 self.raft.has_quota_alarm |= database.file_bytes >= QUOTA;
             }
         }
@@ -61,8 +64,10 @@ impl Deployment {
     }
 
     pub(super) fn restart_defragmenter(&mut self, host: HostIndex) {
-        self.space(host).defragmenter =
-            self.setup.mutant.map_or_else(Defragmenter::default, Defragmenter::without);
+        self.space(host).defragmenter = self
+            .setup
+            .mutant
+            .map_or_else(Defragmenter::default, Defragmenter::without);
         self.space(host).is_awaited = false;
     }
 
@@ -76,20 +81,33 @@ impl Deployment {
                 .values()
                 .any(|it| self.hosts[it.host].space.database.file_bytes >= QUOTA)
             {
-                self.violate(Property::SafeDefrag, "the alarm was cleared although a member is full");
+                self.violate(
+                    Property::SafeDefrag,
+                    "the alarm was cleared although a member is full",
+                );
             }
         }
     }
 
     pub(super) fn run_database(&mut self, host: HostIndex) {
-        let (is_hung, is_stopped) =
-            (self.suffers(host, &[FaultKind::HungDisk]), self.raft.servers[host].process.is_none());
+        let (is_hung, is_stopped) = (
+            self.suffers(host, &[FaultKind::HungDisk]),
+            self.raft.servers[host].process.is_none(),
+        );
         let space = &mut self.hosts[host].space;
         if space.database.quota_bytes.is_none() {
             return;
         }
-        if space.ends_at.take_if(|end| is_stopped || *end <= self.now && !is_hung).is_some() {
-            let result = if is_stopped || space.is_failing { Err("I/O error".to_owned()) } else { Ok(()) };
+        if space
+            .ends_at
+            .take_if(|end| is_stopped || *end <= self.now && !is_hung)
+            .is_some()
+        {
+            let result = if is_stopped || space.is_failing {
+                Err("I/O error".to_owned())
+            } else {
+                Ok(())
+            };
             if result.is_ok() {
                 space.database.file_bytes = space.database.used_bytes;
             }
@@ -106,16 +124,28 @@ impl Deployment {
     }
 
     fn run_defragmenter(&mut self, host: HostIndex) {
-        let (me, now, verdict) = (self.node_id(host), self.world.now, self.status(host).map(|(_, it)| it));
+        let (me, now, verdict) = (
+            self.node_id(host),
+            self.world.now,
+            self.status(host).map(|(_, it)| it),
+        );
         let is_needed = self.seems_needed(host);
         let super::Host { space, turn, .. } = &mut self.hosts[host];
         space.defragmenter.update_turn(turn, is_needed, now);
-        let free_bytes = if space.is_disk_short { space.database.used_bytes / 2 } else { 2 * QUOTA };
+        let free_bytes = if space.is_disk_short {
+            space.database.used_bytes / 2
+        } else {
+            2 * QUOTA
+        };
         let method = space.defragmenter.advance(&Inputs {
             me,
             is_enabled: true,
             database: self.raft.answers(host).then_some(space.database),
-            launcher: Some(&Launcher { free_bytes, tool_error: None, is_defragmenting: false }),
+            launcher: Some(&Launcher {
+                free_bytes,
+                tool_error: None,
+                is_defragmenting: false,
+            }),
             verdict: verdict.as_ref(),
             has_turn: turn.is_granted(defrag::OWNER),
             now,
@@ -126,11 +156,20 @@ impl Deployment {
             (space.database.is_leader, "on the leader"),
             (space.database.has_snapshot, "during a snapshot"),
             (space.is_disk_short, "without disk space"),
-            (self.hosts.iter().any(|it| it.space.ends_at.is_some()), "beside another"),
-            (self.voters().contains(&host) != (method == Method::Online), "by the wrong method"),
+            (
+                self.hosts.iter().any(|it| it.space.ends_at.is_some()),
+                "beside another",
+            ),
+            (
+                self.voters().contains(&host) != (method == Method::Online),
+                "by the wrong method",
+            ),
         ];
         for (_, fault) in faults.iter().filter(|(holds, _)| *holds) {
-            self.violate(Property::SafeDefrag, &format!("a defragmentation began {fault}"));
+            self.violate(
+                Property::SafeDefrag,
+                &format!("a defragmentation began {fault}"),
+            );
         }
         self.defragment(host, DEFRAG_TIME);
     }

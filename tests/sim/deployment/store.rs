@@ -10,7 +10,8 @@ use std::{
 use chronik_core::{
     bootstrap::ClusterId,
     disaster_recovery::{
-        self, Census, ClusterRecord, Encoding, Hold, Order, StoreHead, StoredBackup, imported_cluster,
+        self, Census, ClusterRecord, Encoding, Hold, Order, StoreHead, StoredBackup,
+        imported_cluster,
     },
 };
 
@@ -94,8 +95,16 @@ impl Site {
         let name = BTreeSet::from([number.to_string()]);
         Self {
             number,
-            identity: disaster_recovery::Deployment { seeds: name.clone(), keys: name.clone() },
-            store: Store { names: name, owner: number, records: Rc::default(), backups: Rc::default() },
+            identity: disaster_recovery::Deployment {
+                seeds: name.clone(),
+                keys: name.clone(),
+            },
+            store: Store {
+                names: name,
+                owner: number,
+                records: Rc::default(),
+                backups: Rc::default(),
+            },
             source: None,
             mistyped: Vec::new(),
             cloud: Rc::default(),
@@ -117,7 +126,10 @@ impl Site {
 impl Store {
     /// Injected bug: agents cannot tell this store from `other`.
     pub(crate) fn named_like(self, other: &Self) -> Self {
-        Self { names: other.names.clone(), ..self }
+        Self {
+            names: other.names.clone(),
+            ..self
+        }
     }
 
     /// Copies the objects of `source` that this store lacks and, if it `overwrites`, those that differ.
@@ -127,14 +139,24 @@ impl Store {
         let first = if overwrites { 0 } else { common };
         records.splice(first..common, copied[first..].iter().cloned());
         let present = self.list();
-        self.backups
-            .borrow_mut()
-            .extend(source.backups.borrow().iter().filter(|(it, _)| !present.contains(it)).cloned());
+        self.backups.borrow_mut().extend(
+            source
+                .backups
+                .borrow()
+                .iter()
+                .filter(|(it, _)| !present.contains(it))
+                .cloned(),
+        );
     }
 
     /// Makes the records of the site `writer` look like those of release 0.3.0.
     pub(crate) fn strip_ownership(&self, writer: SiteNumber) {
-        for (record, _) in self.records.borrow_mut().iter_mut().filter(|(_, site)| *site == writer) {
+        for (record, _) in self
+            .records
+            .borrow_mut()
+            .iter_mut()
+            .filter(|(_, site)| *site == writer)
+        {
             (record.store, record.deployment) = Default::default();
         }
     }
@@ -143,32 +165,55 @@ impl Store {
         let (records, names) = (self.records.borrow(), self.names.clone());
         let latest = records.last().map(|(record, _)| record.clone());
         let own = records.iter().rposition(|(record, _)| record.names(&names));
-        let is_buried = latest.as_ref().is_some_and(|record| !record.counts_in(&names));
+        let is_buried = latest
+            .as_ref()
+            .is_some_and(|record| !record.counts_in(&names));
         Box::new(StoreHead {
             names,
             number: records.len() as u64,
-            earlier: own.filter(|_| is_buried).map(|at| (at as u64 + 1, records[at].0.clone())),
-            backups: if latest.is_none() { self.list() } else { Vec::new() },
+            earlier: own
+                .filter(|_| is_buried)
+                .map(|at| (at as u64 + 1, records[at].0.clone())),
+            backups: if latest.is_none() {
+                self.list()
+            } else {
+                Vec::new()
+            },
             latest,
         })
     }
 
     /// Returns the most writes in any backup, and from now on counts them as given up.
     pub(super) fn abandon(&self) -> usize {
-        self.backups.borrow_mut().iter_mut().map(|(_, it)| std::mem::take(&mut it.writes)).max().unwrap_or(0)
+        self.backups
+            .borrow_mut()
+            .iter_mut()
+            .map(|(_, it)| std::mem::take(&mut it.writes))
+            .max()
+            .unwrap_or(0)
     }
 
     pub(crate) fn list(&self) -> Vec<StoredBackup> {
-        self.backups.borrow().iter().map(|(backup, _)| backup.clone()).collect()
+        self.backups
+            .borrow()
+            .iter()
+            .map(|(backup, _)| backup.clone())
+            .collect()
     }
 
     pub(crate) fn contents(&self, id: &str) -> Option<Contents> {
-        self.backups.borrow().iter().find(|(backup, _)| backup.id == id).map(|(_, contents)| *contents)
+        self.backups
+            .borrow()
+            .iter()
+            .find(|(backup, _)| backup.id == id)
+            .map(|(_, contents)| *contents)
     }
 
     /// Deletes a backup, or finds it to be corrupt.
     pub(crate) fn lose(&self, id: &str) {
-        self.backups.borrow_mut().retain(|(backup, _)| backup.id != id);
+        self.backups
+            .borrow_mut()
+            .retain(|(backup, _)| backup.id != id);
     }
 }
 
@@ -200,14 +245,22 @@ impl Deployment {
             if self.site.mutant != Some(StoreMutant::NoRenewals)
                 && !self.suffers(host, &[FaultKind::EarlierAgent])
             {
-                self.site.store.records.borrow_mut().push((record, self.site.number));
+                self.site
+                    .store
+                    .records
+                    .borrow_mut()
+                    .push((record, self.site.number));
             }
             return;
         }
-        let closed =
-            head.description().filter(|it| it.cluster_id != record.cluster_id).and_then(|it| it.order);
-        let staged =
-            self.inherited.keys().find(|it| derived_id(raft::first_member(**it)) == Some(record.cluster_id));
+        let closed = head
+            .description()
+            .filter(|it| it.cluster_id != record.cluster_id)
+            .and_then(|it| it.order);
+        let staged = self
+            .inherited
+            .keys()
+            .find(|it| derived_id(raft::first_member(**it)) == Some(record.cluster_id));
         if let (Some(order), Some(cluster)) = (closed, staged) {
             self.commit_recovery(host, *cluster, &order, &record);
         } else if let Some(order) = &record.order {
@@ -221,9 +274,16 @@ impl Deployment {
             });
             self.check_recovery_needed(order);
         } else if head.latest.is_some_and(|it| it.order.is_some()) {
-            self.note(format_args!("n{host} cancels the recovery: {:?}", record.given_up));
+            self.note(format_args!(
+                "n{host} cancels the recovery: {:?}",
+                record.given_up
+            ));
         }
-        self.site.store.records.borrow_mut().push((record, self.site.number));
+        self.site
+            .store
+            .records
+            .borrow_mut()
+            .push((record, self.site.number));
     }
 
     fn commit_recovery(
@@ -235,12 +295,26 @@ impl Deployment {
     ) {
         self.note(format_args!("n{host} commits the recovery"));
         self.check_recovery_needed(order);
-        let stored: Vec<_> = self.site.store.backups.borrow().iter().map(|(_, contents)| *contents).collect();
+        let stored: Vec<_> = self
+            .site
+            .store
+            .backups
+            .borrow()
+            .iter()
+            .map(|(_, contents)| *contents)
+            .collect();
         // An operator gives up the copies that the plan does not show.
         let counts = |host: &HostIndex| {
-            order.requested_at.is_none() || order.holders.values().any(|name| *name == format!("n{host}"))
+            order.requested_at.is_none()
+                || order
+                    .holders
+                    .values()
+                    .any(|name| *name == format!("n{host}"))
         };
-        let copies = (0..self.hosts.len()).filter(counts).map(|host| self.contents_on(host)).chain(stored);
+        let copies = (0..self.hosts.len())
+            .filter(counts)
+            .map(|host| self.contents_on(host))
+            .chain(stored);
         let copies = copies.filter(|it| (it.site, it.epoch) == (self.site.number, self.epoch()));
         let best = copies.map(|it| it.writes).max().unwrap_or(0);
         if order.request.is_some_and(|it| it.needs_undo) {
@@ -250,11 +324,21 @@ impl Deployment {
                     .as_ref()
                     .is_some_and(|it| raft::cluster_of(it.member) == self.raft.cluster)
             };
-            let present =
-                (0..self.hosts.len()).filter(counts).filter(is_current).map(|it| self.contents_on(it).writes);
-            let undo = next.last_recovery.as_ref().and_then(|it| it.undo_backup.as_ref());
+            let present = (0..self.hosts.len())
+                .filter(counts)
+                .filter(is_current)
+                .map(|it| self.contents_on(it).writes);
+            let undo = next
+                .last_recovery
+                .as_ref()
+                .and_then(|it| it.undo_backup.as_ref());
             // A fault may have deleted it since.
-            let saved = undo.map_or(0, |id| self.site.store.contents(id).map_or(usize::MAX, |it| it.writes));
+            let saved = undo.map_or(0, |id| {
+                self.site
+                    .store
+                    .contents(id)
+                    .map_or(usize::MAX, |it| it.writes)
+            });
             if present.max().unwrap_or(0) > saved {
                 self.violate(Property::BestCopy, "the undo lacks writes");
             }
@@ -263,21 +347,31 @@ impl Deployment {
         if order.requested_at.is_none() && site != self.site.number {
             self.violate(Property::Isolation, "another cluster's data is restored");
         } else if order.backup.is_none() && writes < best {
-            self.violate(Property::BestCopy, &format!("{writes} of {best} writes are restored"));
+            self.violate(
+                Property::BestCopy,
+                &format!("{writes} of {best} writes are restored"),
+            );
         }
         if order.requested_at.is_some() {
-            self.inherited.entry(cluster).and_modify(|it| it.epoch = cluster);
+            self.inherited
+                .entry(cluster)
+                .and_modify(|it| it.epoch = cluster);
         }
         self.raft.replace_cluster(cluster, host);
     }
 
     fn epoch(&self) -> raft::ClusterNumber {
-        self.inherited.get(&self.raft.cluster).map_or(0, |it| it.epoch)
+        self.inherited
+            .get(&self.raft.cluster)
+            .map_or(0, |it| it.epoch)
     }
 
     fn check_recovery_needed(&mut self, order: &Order) {
         if order.requested_at.is_none() && self.has_majority_of_data() {
-            self.violate(Property::NeededRecovery, "a majority of the voters has its data");
+            self.violate(
+                Property::NeededRecovery,
+                "a majority of the voters has its data",
+            );
         }
     }
 
@@ -289,22 +383,33 @@ impl Deployment {
 
     pub(super) fn check_undisturbed(&mut self, host: HostIndex) {
         let state = self.backup_state(host);
-        let is_foreign =
-            |(record, writer): &(_, _)| Some(record) == state.record.as_ref() && *writer != self.site.number;
+        let is_foreign = |(record, writer): &(_, _)| {
+            Some(record) == state.record.as_ref() && *writer != self.site.number
+        };
         if matches!(state.hold, Some(Hold::Recovering | Hold::Replaced))
             && self.has_data(host)
             && self.site.store.records.borrow().iter().any(is_foreign)
         {
-            self.violate(Property::Isolation, "another cluster's record stops this one");
+            self.violate(
+                Property::Isolation,
+                "another cluster's record stops this one",
+            );
         }
     }
 
     /// Counts the writes that a host has applied, including those from before a recovery.
     pub(crate) fn contents_on(&self, host: HostIndex) -> Contents {
-        let data = self.raft.servers[host].data.as_ref().filter(|data| data.applied > 0 && !data.is_corrupt);
+        let data = self.raft.servers[host]
+            .data
+            .as_ref()
+            .filter(|data| data.applied > 0 && !data.is_corrupt);
         let inherited = data.and_then(|it| self.inherited.get(&raft::cluster_of(it.member)));
         let (epoch, writes) = inherited.map_or((0, 0), |it| (it.epoch, it.writes));
-        Contents { site: self.site.number, epoch, writes: data.map_or(0, |it| it.applied + writes) }
+        Contents {
+            site: self.site.number,
+            epoch,
+            writes: data.map_or(0, |it| it.applied + writes),
+        }
     }
 
     /// Returns the number of writes with which the current cluster began.
@@ -312,18 +417,46 @@ impl Deployment {
         self.inherited[&self.raft.cluster].writes
     }
 
-    pub(super) fn back_up(&mut self, host: HostIndex, cluster_id: ClusterId, is_final: bool) -> String {
+    pub(super) fn back_up(
+        &mut self,
+        host: HostIndex,
+        cluster_id: ClusterId,
+        is_final: bool,
+    ) -> String {
         let index = Some(self.raft.data(host).applied as u64);
-        let own = self.site.keys.get(&host).map(|keys| Encoding::Encrypted(keys[0].clone()));
+        let own = self
+            .site
+            .keys
+            .get(&host)
+            .map(|keys| Encoding::Encrypted(keys[0].clone()));
         let is_mutant = self.site.mutant == Some(StoreMutant::IgnoresRecordedKey);
         let state = self.backup_state(host).clone();
         let encoding = if is_mutant { own } else { state.encoding }.unwrap_or_default();
-        self.upload(cluster_id, (index, state.branch, is_final), encoding, self.contents_on(host))
+        self.upload(
+            cluster_id,
+            (index, state.branch, is_final),
+            encoding,
+            self.contents_on(host),
+        )
     }
 
     pub(super) fn import(&mut self) -> String {
-        let (_, contents) = self.site.source.as_ref().unwrap().backups.borrow().last().unwrap().clone();
-        self.upload(imported_cluster(), (None, None, false), Encoding::Compressed, contents)
+        let (_, contents) = self
+            .site
+            .source
+            .as_ref()
+            .unwrap()
+            .backups
+            .borrow()
+            .last()
+            .unwrap()
+            .clone();
+        self.upload(
+            imported_cluster(),
+            (None, None, false),
+            Encoding::Compressed,
+            contents,
+        )
     }
 
     fn upload(
@@ -335,7 +468,10 @@ impl Deployment {
     ) -> String {
         self.check_own_store();
         let mut backups = self.site.store.backups.borrow_mut();
-        let (number, unix_ms) = (backups.last().map_or(0, |(it, _)| it.number + 1), self.unix_ms());
+        let (number, unix_ms) = (
+            backups.last().map_or(0, |(it, _)| it.number + 1),
+            self.unix_ms(),
+        );
         let id = format!("{number}-site{}", self.site.number);
         let backup = StoredBackup {
             id: id.clone(),
@@ -355,21 +491,33 @@ impl Deployment {
     }
 
     pub(super) fn update_cloud(&self) {
-        for host in (0..self.hosts.len()).filter(|host| self.hosts[*host].lifecycle != Lifecycle::Unused) {
+        for host in
+            (0..self.hosts.len()).filter(|host| self.hosts[*host].lifecycle != Lifecycle::Unused)
+        {
             let runs = !self.suffers(host, &[FaultKind::PowerCut, FaultKind::Shutdown]);
             let exists = self.terminated().all(|ended| ended != host);
-            self.site.cloud.borrow_mut().insert(self.site.instance(host), exists.then_some(runs));
+            self.site
+                .cloud
+                .borrow_mut()
+                .insert(self.site.instance(host), exists.then_some(runs));
         }
     }
 
     /// Returns the cloud's answers to `asker`.
     pub(super) fn census(&self, asker: HostIndex) -> Census {
         self.update_cloud();
-        let (cloud, agents) = (self.site.cloud.borrow(), self.world.machine(asker).membership());
+        let (cloud, agents) = (
+            self.site.cloud.borrow(),
+            self.world.machine(asker).membership(),
+        );
         let silent = (0..self.hosts.len()).filter(|host| {
             self.setup.recovery != Recovery::WithoutInventory
-                && cloud.get(&self.site.instance(*host)).is_some_and(Option::is_some)
-                && agents.active().all(|agent| agent.addr != Simulation::addr_of(*host))
+                && cloud
+                    .get(&self.site.instance(*host))
+                    .is_some_and(Option::is_some)
+                && agents
+                    .active()
+                    .all(|agent| agent.addr != Simulation::addr_of(*host))
         });
         Census {
             silent: Ok(silent.map(|host| format!("n{host}")).collect()),

@@ -22,7 +22,11 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long an agent that is being ejected waits for the others.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(8);
 const CHECK_INTERVAL_S: u64 = 2;
-const BLOCKERS: [FaultKind; 3] = [FaultKind::PowerCut, FaultKind::Shutdown, FaultKind::ServerStop];
+const BLOCKERS: [FaultKind; 3] = [
+    FaultKind::PowerCut,
+    FaultKind::Shutdown,
+    FaultKind::ServerStop,
+];
 
 #[derive(Default)]
 pub(super) struct WithoutAgent {
@@ -89,7 +93,11 @@ impl Deployment {
             let machine = run.world.machine(host);
             let ejected = &run.hosts[host].alone.unmanaged.ejected;
             ejected
-                .unaware_hosts(machine.me().id, machine.membership(), &machine.voters_before_recovery())
+                .unaware_hosts(
+                    machine.me().id,
+                    machine.membership(),
+                    &machine.voters_before_recovery(),
+                )
                 .is_empty()
         };
 
@@ -104,7 +112,8 @@ impl Deployment {
         let mut listening =
             survivors::addresses_to_check(&machine.voters_before_recovery(), machine.membership());
         listening.retain(|address| {
-            let peer = (0..self.hosts.len()).find(|peer| Simulation::addr_of(*peer).to_string() == *address);
+            let peer = (0..self.hosts.len())
+                .find(|peer| Simulation::addr_of(*peer).to_string() == *address);
             !self.is_mutant(Mutant::NoPortChecks)
                 && peer.is_some_and(|peer| self.port(host, peer).is_listening())
         });
@@ -112,16 +121,24 @@ impl Deployment {
         let mut state = std::mem::take(&mut self.hosts[host].alone);
         state.unmanaged.listening = listening;
         if !self.is_mutant(Mutant::UnstoredEjections) {
-            state.unmanaged.ejected.observe(machine.me().id, machine.membership(), machine.founding());
+            state.unmanaged.ejected.observe(
+                machine.me().id,
+                machine.membership(),
+                machine.founding(),
+            );
         }
         let is_pending = machine.pending_recovery().is_some();
-        let acknowledgement = state.unmanaged.ejected.acknowledgement(machine.membership());
+        let acknowledgement = state
+            .unmanaged
+            .ejected
+            .acknowledgement(machine.membership());
         self.set_tag(host, ReservedTag::KnownEjections, acknowledgement);
 
         // A recovery in place is modelled as one step, which has already been taken.
         if is_pending && !self.recovers_in_place() && !self.is_mutant(Mutant::NoCancellation) {
-            self.world
-                .drive_machine(host, |machine, now| state.majority.review(machine, &state.unmanaged, now));
+            self.world.drive_machine(host, |machine, now| {
+                state.majority.review(machine, &state.unmanaged, now)
+            });
         }
         self.hosts[host].alone = state;
     }
@@ -129,14 +146,17 @@ impl Deployment {
     fn assessment(&self, host: HostIndex) -> Assessment {
         let status = self.world.machine(host).founding();
         match &status.decision {
-            Decision::Resume(group) if group.established && !group.recovers => Assessment::Confirmed,
+            Decision::Resume(group) if group.established && !group.recovers => {
+                Assessment::Confirmed
+            }
             Decision::Wait { reasons } => {
                 let causes: Vec<&str> = reasons.iter().map(|reason| reason.cause()).collect();
                 Assessment::of_wait(&causes, status.cluster.is_some())
             }
-            Decision::Resume(_) | Decision::Bootstrap(_) | Decision::Join(_) | Decision::Conflict(_) => {
-                Assessment::Rejected
-            }
+            Decision::Resume(_)
+            | Decision::Bootstrap(_)
+            | Decision::Join(_)
+            | Decision::Conflict(_) => Assessment::Rejected,
         }
     }
 
@@ -146,10 +166,15 @@ impl Deployment {
         if let Some(group) = status.decision.group() {
             let is_voter = |peer: &HostIndex| {
                 !self.world.never_ran(*peer)
-                    && group.voters.iter().any(|it| it.id == Some(self.node_id(*peer)))
+                    && group
+                        .voters
+                        .iter()
+                        .any(|it| it.id == Some(self.node_id(*peer)))
             };
-            self.hosts[host].alone.voters =
-                (0..self.hosts.len()).filter(|peer| *peer != host).filter(is_voter).collect();
+            self.hosts[host].alone.voters = (0..self.hosts.len())
+                .filter(|peer| *peer != host)
+                .filter(is_voter)
+                .collect();
         }
 
         if assessment.revokes_record() {
@@ -174,7 +199,11 @@ impl Deployment {
         }
         let is_held = self.check_successors(host).is_err();
 
-        let facts = Facts { is_agent_unusable: true, record: Some(findings), ..Facts::default() };
+        let facts = Facts {
+            is_agent_unusable: true,
+            record: Some(findings),
+            ..Facts::default()
+        };
         if !is_held && launch::decide(&facts) == Instruction::StartFromRecord {
             self.note(format_args!("n{host} restarts without its agent"));
             self.hosts[host].alone.start_server();
@@ -190,8 +219,13 @@ impl Deployment {
         let answers = self.ask_voters(host);
         let is_forgetful = self.is_mutant(Mutant::ForgottenSuccessors);
         let is_agreeing = |peer: &&HostIndex| self.agents_connect(host, **peer);
-        let agreeing: BTreeSet<String> =
-            self.hosts[host].alone.voters.iter().filter(is_agreeing).map(|peer| format!("n{peer}")).collect();
+        let agreeing: BTreeSet<String> = self.hosts[host]
+            .alone
+            .voters
+            .iter()
+            .filter(is_agreeing)
+            .map(|peer| format!("n{peer}"))
+            .collect();
 
         let state = &mut self.hosts[host].alone;
         if is_forgetful {
@@ -210,8 +244,10 @@ impl Deployment {
         if self.has_agent(host) && self.assessment(host) != Assessment::Unknown {
             self.hosts[host].alone.supervised_at = Some(self.now);
         }
-        let is_supervised =
-            self.hosts[host].alone.supervised_at.is_some_and(|at| self.now < at + AGENT_GRACE);
+        let is_supervised = self.hosts[host]
+            .alone
+            .supervised_at
+            .is_some_and(|at| self.now < at + AGENT_GRACE);
 
         let answers = self.ask_voters(host);
         let lookout = &self.hosts[host].alone.lookout;
@@ -221,7 +257,11 @@ impl Deployment {
             return;
         }
 
-        if let Some(successor) = self.hosts[host].alone.lookout.observe(&answers, is_supervised) {
+        if let Some(successor) = self.hosts[host]
+            .alone
+            .lookout
+            .observe(&answers, is_supervised)
+        {
             self.note(format_args!("n{host} stops its server for {successor}"));
             self.check_successors(host).unwrap_err();
             self.raft.servers[host].process = None;
@@ -231,7 +271,10 @@ impl Deployment {
     fn ask_voters(&self, host: HostIndex) -> Vec<VoterAnswer> {
         let voters = self.hosts[host].alone.voters.iter();
         voters
-            .map(|peer| VoterAnswer { name: format!("n{peer}"), answer: self.ask_voter(host, *peer) })
+            .map(|peer| VoterAnswer {
+                name: format!("n{peer}"),
+                answer: self.ask_voter(host, *peer),
+            })
             .collect()
     }
 

@@ -27,15 +27,28 @@ struct AsymmetricLossRun {
     faulty: Vec<HostIndex>,
 }
 
-fn collect_declarations(world: &Simulation, faulty: &[HostIndex], from: usize) -> FailureDeclarations {
-    let by_healthy = world.history.changes[from..].iter().filter(|change| !faulty.contains(&change.observer));
+fn collect_declarations(
+    world: &Simulation,
+    faulty: &[HostIndex],
+    from: usize,
+) -> FailureDeclarations {
+    let by_healthy = world.history.changes[from..]
+        .iter()
+        .filter(|change| !faulty.contains(&change.observer));
     let mut times = BTreeMap::<_, usize>::new();
     for verdict in by_healthy.filter(|change| change.status == Failed) {
-        *times.entry((verdict.subject, verdict.observer)).or_default() += 1;
+        *times
+            .entry((verdict.subject, verdict.observer))
+            .or_default() += 1;
     }
-    let of_faulty = times.iter().filter(|((subject, _), _)| faulty.contains(subject));
+    let of_faulty = times
+        .iter()
+        .filter(|((subject, _), _)| faulty.contains(subject));
     let flips = of_faulty.map(|(_, times)| times - 1).max().unwrap_or(0);
-    FailureDeclarations { flips, failed: times.keys().map(|(subject, _)| *subject).collect() }
+    FailureDeclarations {
+        flips,
+        failed: times.keys().map(|(subject, _)| *subject).collect(),
+    }
 }
 
 /// Runs a cluster of `count` in which `faulty` members receive nothing for 20 s of every 40.
@@ -52,8 +65,15 @@ fn run_ingress_loss(seed: u64, count: usize, faulty: usize, rounds: u32) -> Asym
         world.heal();
         world.run_for(20 * SECOND);
     }
-    assert!(healthy.iter().all(|node| world.gossip(*node).membership().members.len() == count));
-    AsymmetricLossRun { declarations: collect_declarations(&world, faulty, from), faulty: faulty.to_vec() }
+    assert!(
+        healthy
+            .iter()
+            .all(|node| world.gossip(*node).membership().members.len() == count)
+    );
+    AsymmetricLossRun {
+        declarations: collect_declarations(&world, faulty, from),
+        faulty: faulty.to_vec(),
+    }
 }
 
 /// Runs a cluster of `count` in which `faulty` members lose 80 % of their outgoing packets.
@@ -64,25 +84,38 @@ fn run_egress_loss(seed: u64, count: usize, faulty: usize, seconds: u32) -> Asym
     let from = world.history.changes.len();
     world.network.egress_loss = faulty.iter().map(|node| (*node, 0.8)).collect();
     world.run_for(seconds * SECOND);
-    AsymmetricLossRun { declarations: collect_declarations(&world, faulty, from), faulty: faulty.to_vec() }
+    AsymmetricLossRun {
+        declarations: collect_declarations(&world, faulty, from),
+        faulty: faulty.to_vec(),
+    }
 }
 
 fn assert_only_faulty_failed(what: &str, seed: u64, run: &AsymmetricLossRun, flips: usize) {
-    let AsymmetricLossRun { declarations, faulty } = run;
+    let AsymmetricLossRun {
+        declarations,
+        faulty,
+    } = run;
     eprintln!("{what}, seed {seed}: {declarations:?}");
     assert!(
         declarations.failed.iter().all(|node| faulty.contains(node)),
         "{what}, seed {seed}: {declarations:?}"
     );
-    assert!(declarations.flips <= flips, "{what}, seed {seed}: {declarations:?}");
+    assert!(
+        declarations.flips <= flips,
+        "{what}, seed {seed}: {declarations:?}"
+    );
 }
 
 #[test]
 fn only_members_with_ingress_loss_are_declared_failed() {
     // A member that receives nothing may be declared failed twice before its suspicion timeout is long enough.
-    for &(seed, count, rounds) in seed_count::scaled_prefix(&[(0, 32, 5), (1, 32, 5), (2, 100, 3)]) {
+    for &(seed, count, rounds) in seed_count::scaled_prefix(&[(0, 32, 5), (1, 32, 5), (2, 100, 3)])
+    {
         let run = run_ingress_loss(seed, count, 1, rounds);
-        assert!(!run.declarations.failed.is_empty(), "seed {seed}: no member noticed");
+        assert!(
+            !run.declarations.failed.is_empty(),
+            "seed {seed}: no member noticed"
+        );
         assert_only_faulty_failed("ingress loss", seed, &run, 1);
     }
 }
@@ -110,7 +143,10 @@ fn measure_degraded_flag(count: usize, seed: u64) -> DegradedFlagTiming {
     world.network.egress_loss = [(*mute, 0.8)].into();
     let marked = |world: &Simulation| {
         let shown = |node: &HostIndex| world.member(*node, *mute).unwrap();
-        healthy.iter().filter(|node| shown(node).degraded || shown(node).status == Failed).count()
+        healthy
+            .iter()
+            .filter(|node| shown(node).degraded || shown(node).status == Failed)
+            .count()
     };
     let begin = world.elapsed();
     let (mut all, mut lapses) = (None, 0_u32);
@@ -124,7 +160,11 @@ fn measure_degraded_flag(count: usize, seed: u64) -> DegradedFlagTiming {
     }
     eprintln!("{count} members, seed {seed}: all mark it after {all:?}, and {lapses} s of lapses");
     let healthy_marked = |world: &Simulation| {
-        healthy.iter().any(|node| healthy.iter().any(|of| world.member(*node, *of).unwrap().degraded))
+        healthy.iter().any(|node| {
+            healthy
+                .iter()
+                .any(|of| world.member(*node, *of).unwrap().degraded)
+        })
     };
     // In a cluster of three, half of the reports about a healthy member come from the mute one, whose probes are lost.
     assert!(
@@ -132,7 +172,10 @@ fn measure_degraded_flag(count: usize, seed: u64) -> DegradedFlagTiming {
         "{count} members, seed {seed}: a healthy member is marked"
     );
     let after = all.unwrap_or_else(|| panic!("{count} members, seed {seed}: not marked by all"));
-    DegradedFlagTiming { after_s: after.as_secs_f64(), lapses_s: lapses.into() }
+    DegradedFlagTiming {
+        after_s: after.as_secs_f64(),
+        lapses_s: lapses.into(),
+    }
 }
 
 /// Most refutations from a lossy member arrive, so it is not declared failed, but clients see it as degraded.
@@ -147,7 +190,10 @@ fn members_with_egress_loss_stay_marked_degraded() {
         (5, 64, 40),
     ]) {
         let DegradedFlagTiming { after_s, lapses_s } = measure_degraded_flag(count, seed);
-        assert!(after_s <= f64::from(within), "{count} members, seed {seed}: {after_s} s until all mark it");
+        assert!(
+            after_s <= f64::from(within),
+            "{count} members, seed {seed}: {after_s} s until all mark it"
+        );
         assert!(
             lapses_s <= 6.0,
             "{count} members, seed {seed}: {lapses_s} s in which a member considers it healthy"
@@ -158,24 +204,47 @@ fn members_with_egress_loss_stay_marked_degraded() {
 /// Checks means over several seeds, because a single lucky seed could hide a regression.
 #[test]
 fn degraded_flag_is_prompt_and_stable_in_the_mean() {
-    for (count, seeds, max_after, max_lapses) in
-        [(3, 8, 4.5, 0.5), (10, 8, 7.0, 0.5), (32, 8, 9.0, 0.5), (64, 4, 11.0, 0.5)]
-    {
-        let each: Vec<_> = (0..seeds).map(|seed| measure_degraded_flag(count, seed)).collect();
-        let mean =
-            |value: fn(&DegradedFlagTiming) -> f64| each.iter().map(value).sum::<f64>() / each.len() as f64;
+    for (count, seeds, max_after, max_lapses) in [
+        (3, 8, 4.5, 0.5),
+        (10, 8, 7.0, 0.5),
+        (32, 8, 9.0, 0.5),
+        (64, 4, 11.0, 0.5),
+    ] {
+        let each: Vec<_> = (0..seeds)
+            .map(|seed| measure_degraded_flag(count, seed))
+            .collect();
+        let mean = |value: fn(&DegradedFlagTiming) -> f64| {
+            each.iter().map(value).sum::<f64>() / each.len() as f64
+        };
         for (mean, max, what) in [
             (mean(|marks| marks.after_s), max_after, "until all mark it"),
-            (mean(|marks| marks.lapses_s), max_lapses, "in which a member considers it healthy"),
+            (
+                mean(|marks| marks.lapses_s),
+                max_lapses,
+                "in which a member considers it healthy",
+            ),
         ] {
             eprintln!("{count} members: {mean:.1} s {what}, on average");
-            assert!(mean <= max, "{count} members: {mean} of 120 s {what}: {each:?}");
+            assert!(
+                mean <= max,
+                "{count} members: {mean} of 120 s {what}: {each:?}"
+            );
         }
     }
 }
 
-fn print_benchmark_result(what: &str, AsymmetricLossRun { declarations, faulty }: &AsymmetricLossRun) {
-    let wrong = declarations.failed.iter().filter(|node| !faulty.contains(node)).count();
+fn print_benchmark_result(
+    what: &str,
+    AsymmetricLossRun {
+        declarations,
+        faulty,
+    }: &AsymmetricLossRun,
+) {
+    let wrong = declarations
+        .failed
+        .iter()
+        .filter(|node| !faulty.contains(node))
+        .count();
     print_result(&json!({
         "suite": "campaign", "scenario": what, "n": 1_000, "seed": 0, "agent": "chronik",
         "faulty": faulty.len(), "faulty_called_failed": declarations.failed.len() - wrong,

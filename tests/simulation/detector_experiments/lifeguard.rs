@@ -40,7 +40,9 @@ impl DetectorVariant {
     /// Returns all detectors, or only the one that `SIM_AGENT` names.
     fn measured() -> impl Iterator<Item = Self> {
         let only = environment::text("SIM_AGENT");
-        Self::ALL.into_iter().filter(move |variant| only.as_ref().is_none_or(|only| only == variant.name()))
+        Self::ALL
+            .into_iter()
+            .filter(move |variant| only.as_ref().is_none_or(|only| only == variant.name()))
     }
 }
 
@@ -87,7 +89,11 @@ fn config_with_agent_constants(size: u32) -> Config {
     config
 }
 
-fn converged_cluster(variant: DetectorVariant, seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
+fn converged_cluster(
+    variant: DetectorVariant,
+    seed: u64,
+    count: usize,
+) -> (Simulation, Vec<HostIndex>) {
     let mut world = Simulation::new(seed);
     let size = u32::try_from(count).unwrap();
     let nodes = match variant {
@@ -95,12 +101,16 @@ fn converged_cluster(variant: DetectorVariant, seed: u64, count: usize) -> (Simu
             let nodes = world.add_hosts(count, "chronik");
             world.start_all(&nodes);
             assert!(
-                world.run_until(30 * SECOND, |world| world.all_agree(&nodes)).is_some(),
+                world
+                    .run_until(30 * SECOND, |world| world.all_agree(&nodes))
+                    .is_some(),
                 "did not converge"
             );
             nodes
         }
-        DetectorVariant::Swim => world.add_plain_foca_hosts(count, config_with_agent_constants(size)),
+        DetectorVariant::Swim => {
+            world.add_plain_foca_hosts(count, config_with_agent_constants(size))
+        }
         DetectorVariant::Memberlist => world.add_plain_foca_hosts(count, memberlist_config(size)),
     };
     world.run_for(10 * SECOND);
@@ -119,35 +129,52 @@ fn run(
     let anomalous: BTreeSet<_> = nodes[..anomaly.members].iter().copied().collect();
     let (crashed, others) = nodes.split_last().unwrap();
     let healthy = &others[anomaly.members..];
-    let (begin, datagrams, bytes, seen) =
-        (world.elapsed(), world.traffic.datagrams, world.traffic.bytes, world.history.changes.len());
+    let (begin, datagrams, bytes, seen) = (
+        world.elapsed(),
+        world.traffic.datagrams,
+        world.traffic.bytes,
+        world.history.changes.len(),
+    );
     world.crash(*crashed);
     loop {
         anomalous.iter().for_each(|node| world.block(*node));
         world.run_for(anomaly.stall);
         anomalous.iter().for_each(|node| world.unblock(*node));
-        let Some(between) = anomaly.between.filter(|_| world.elapsed() - begin < lasts) else { break };
+        let Some(between) = anomaly.between.filter(|_| world.elapsed() - begin < lasts) else {
+            break;
+        };
         world.run_for(between);
     }
     // All consequences show within half a minute.
     world.run_for(30 * SECOND);
     let changes = &world.history.changes[seen..];
-    let failed = || changes.iter().filter(|change| change.status == Failed && change.subject != *crashed);
+    let failed = || {
+        changes
+            .iter()
+            .filter(|change| change.status == Failed && change.subject != *crashed)
+    };
     let wrong = || failed().filter(|change| !anomalous.contains(&change.subject));
     let known: Vec<_> = healthy
         .iter()
         .filter_map(|node| {
-            let mut known =
-                changes.iter().filter(|change| change.observer == *node && change.subject == *crashed);
+            let mut known = changes
+                .iter()
+                .filter(|change| change.observer == *node && change.subject == *crashed);
             Some((known.find(|change| change.status == Failed)?.at - begin).as_secs_f64())
         })
         .collect();
     LifeguardResult {
         false_failed: wrong().count(),
-        false_failed_by_healthy: wrong().filter(|change| !anomalous.contains(&change.observer)).count(),
+        false_failed_by_healthy: wrong()
+            .filter(|change| !anomalous.contains(&change.observer))
+            .count(),
         anomalous_failed: failed().count() - wrong().count(),
         first_s: known.iter().copied().reduce(f64::min),
-        all_s: known.iter().copied().reduce(f64::max).filter(|_| known.len() == healthy.len()),
+        all_s: known
+            .iter()
+            .copied()
+            .reduce(f64::max)
+            .filter(|_| known.len() == healthy.len()),
         datagrams: world.traffic.datagrams - datagrams,
         bytes: world.traffic.bytes - bytes,
     }
@@ -161,7 +188,8 @@ fn measure(
     anomaly: StallAnomaly,
 ) -> LifeguardResult {
     let outcome = run(variant, seed, count, anomaly, 120 * SECOND);
-    let rounded = |seconds: Option<f64>| seconds.map(|seconds| (seconds * 1_000.0).round() / 1_000.0);
+    let rounded =
+        |seconds: Option<f64>| seconds.map(|seconds| (seconds * 1_000.0).round() / 1_000.0);
     print_result(&json!({
         "suite": "campaign", "scenario": scenario, "n": count, "seed": seed,
         "agent": variant.name(),
@@ -177,8 +205,14 @@ fn measure(
 
 /// Asserts at most 1.5 % of the false failures of SWIM with the same constants; Lifeguard's published share is 1.53 %.
 fn assert_false_failure_ratio(shipped: usize, swim: usize, what: &str) {
-    assert!(swim >= 67, "{what}: too few false failures in plain SWIM to compare: {swim}");
-    assert!(shipped * 1_000 <= swim * 15, "{what}: {shipped} of SWIM's {swim}");
+    assert!(
+        swim >= 67,
+        "{what}: too few false failures in plain SWIM to compare: {swim}"
+    );
+    assert!(
+        shipped * 1_000 <= swim * 15,
+        "{what}: {shipped} of SWIM's {swim}"
+    );
 }
 
 #[test]
@@ -191,12 +225,18 @@ fn stalled_members_cause_few_false_failures() {
             stall: Duration::from_millis(stall_ms),
             between: between_ms.map(Duration::from_millis),
         };
-        for (variant, sum) in [(DetectorVariant::Shipped, &mut shipped), (DetectorVariant::Swim, &mut swim)] {
+        for (variant, sum) in [
+            (DetectorVariant::Shipped, &mut shipped),
+            (DetectorVariant::Swim, &mut swim),
+        ] {
             let outcome = run(variant, seed, 32, anomaly, 10 * SECOND);
             eprintln!("{variant:?} {anomaly:?}: {outcome:?}");
             sum.false_failed += outcome.false_failed;
             sum.false_failed_by_healthy += outcome.false_failed_by_healthy;
-            assert!(outcome.all_s.is_some(), "{variant:?}: the crash was not detected");
+            assert!(
+                outcome.all_s.is_some(),
+                "{variant:?}: the crash was not detected"
+            );
         }
     }
     assert_false_failure_ratio(shipped.false_failed, swim.false_failed, "by any member");
@@ -207,9 +247,19 @@ fn stalled_members_cause_few_false_failures() {
 fn benchmark_lifeguard_threshold_experiment() {
     for stall_ms in [128, 512, 2_048, 8_192, 16_384, 32_768] {
         for members in [1, 4, 8, 12, 16, 20, 24, 28, 32] {
-            let anomaly = StallAnomaly { members, stall: Duration::from_millis(stall_ms), between: None };
+            let anomaly = StallAnomaly {
+                members,
+                stall: Duration::from_millis(stall_ms),
+                between: None,
+            };
             for variant in DetectorVariant::measured() {
-                measure("threshold", variant, stall_ms + members as u64, 128, anomaly);
+                measure(
+                    "threshold",
+                    variant,
+                    stall_ms + members as u64,
+                    128,
+                    anomaly,
+                );
             }
         }
     }
@@ -222,7 +272,11 @@ fn benchmark_lifeguard_interval_experiment() {
         for between_ms in [1, 4, 16, 64, 256, 1_024, 4_096, 16_384] {
             for members in [4, 16] {
                 let between = Some(Duration::from_millis(between_ms));
-                let anomaly = StallAnomaly { members, stall: Duration::from_millis(stall_ms), between };
+                let anomaly = StallAnomaly {
+                    members,
+                    stall: Duration::from_millis(stall_ms),
+                    between,
+                };
                 for variant in DetectorVariant::measured() {
                     measure("interval", variant, stall_ms + between_ms, 128, anomaly);
                 }

@@ -20,7 +20,11 @@ fn settled(timing: Timing, seed: u64) -> (Simulation, Vec<HostIndex>) {
     world.timing = timing;
     let nodes = world.add_hosts(COUNT, "chronik");
     world.start_all(&nodes);
-    assert!(world.run_until(60 * SECOND, |world| world.all_agree(&nodes)).is_some());
+    assert!(
+        world
+            .run_until(60 * SECOND, |world| world.all_agree(&nodes))
+            .is_some()
+    );
     world.run_for(20 * SECOND + Duration::from_millis(seed * 37));
     (world, nodes)
 }
@@ -41,7 +45,11 @@ fn measure_detection_time(
             let (mut world, nodes) = settled(timing, seed);
             let (gone, others) = nodes.split_last().unwrap();
             end(&mut world, others, *gone);
-            world.run_until(120 * SECOND, |world| world.all_report_status(others, *gone, Failed)).unwrap()
+            world
+                .run_until(120 * SECOND, |world| {
+                    world.all_report_status(others, *gone, Failed)
+                })
+                .unwrap()
         })
         .collect();
     took.sort_unstable();

@@ -60,7 +60,9 @@ impl SoakFault {
         match self {
             Self::Loss(_) | Self::Leave(_) => false,
             Self::Pause(node) | Self::Crash(node) | Self::Restart(node) => subject == *node,
-            Self::EgressLoss(node) | Self::IngressLoss(node) => subject == *node || observer == *node,
+            Self::EgressLoss(node) | Self::IngressLoss(node) => {
+                subject == *node || observer == *node
+            }
             Self::Partition(_) => true,
             Self::Blackout => true,
         }

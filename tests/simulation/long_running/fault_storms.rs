@@ -11,9 +11,12 @@ use crate::sim::HostIndex;
 impl SoakRun {
     /// Returns true if the fault can start now. A process that is down or paused cannot be paused or leave.
     fn may_begin(&self, fault: &SoakFault) -> bool {
-        let in_order = |node: &HostIndex| self.world.is_running(*node) && !self.world.is_paused(*node);
+        let in_order =
+            |node: &HostIndex| self.world.is_running(*node) && !self.world.is_paused(*node);
         match fault {
-            SoakFault::Pause(node) | SoakFault::Restart(node) | SoakFault::Leave(node) => in_order(node),
+            SoakFault::Pause(node) | SoakFault::Restart(node) | SoakFault::Leave(node) => {
+                in_order(node)
+            }
             SoakFault::Loss(_)
             | SoakFault::Crash(_)
             | SoakFault::Partition(_)
@@ -34,7 +37,8 @@ impl SoakRun {
                 self.begin(&fault);
                 // A restart cancels a member's pending leave.
                 if let SoakFault::Restart(again) = fault {
-                    faults.retain(|fault| !matches!(fault, SoakFault::Leave(node) if *node == again));
+                    faults
+                        .retain(|fault| !matches!(fault, SoakFault::Leave(node) if *node == again));
                 }
                 faults.push(fault);
             }
@@ -52,10 +56,19 @@ impl SoakRun {
         while self.world.elapsed() < time {
             let from = self.world.history.changes.len();
             let result = self.run_storm();
-            result.map_err(|problem| format!("{:?}\n{problem}", &self.world.history.changes[from..]))?;
+            result.map_err(|problem| {
+                format!("{:?}\n{problem}", &self.world.history.changes[from..])
+            })?;
             self.world.run_for(60 * SECOND);
         }
-        let count = |what| self.world.history.changes.iter().filter(|change| change.status == what).count();
+        let count = |what| {
+            self.world
+                .history
+                .changes
+                .iter()
+                .filter(|change| change.status == what)
+                .count()
+        };
         (self.stats.suspicions, self.stats.failures) = (count(Suspect), count(Failed));
         self.stats.node_time = self.nodes.iter().map(|_| self.world.elapsed()).sum();
         Ok(())

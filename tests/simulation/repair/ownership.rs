@@ -26,8 +26,17 @@ impl Pair {
     /// Starts production and three blank hosts. `site` gets production's site, and the default for the other.
     fn new(seed: u64, site: impl Fn(&Site, Site) -> Site) -> Self {
         let production = Deployment::new(2 * seed, &setup(3, 0));
-        let site = site(&production.site, Site { cloud: production.site.cloud.clone(), ..Site::new(1) });
-        let mut pair = Self { production, other: Deployment::blank(2 * seed + 1, &setup(3, 0), site) };
+        let site = site(
+            &production.site,
+            Site {
+                cloud: production.site.cloud.clone(),
+                ..Site::new(1)
+            },
+        );
+        let mut pair = Self {
+            production,
+            other: Deployment::blank(2 * seed + 1, &setup(3, 0), site),
+        };
         (0..3).for_each(|_| pair.other.add_host());
         pair.run_for(15 * SECOND);
         pair
@@ -52,7 +61,11 @@ impl Pair {
     }
 
     fn naming_production(&self) -> Request {
-        Request { replace: Some(self.production.record().cluster_id), force: true, ..Request::default() }
+        Request {
+            replace: Some(self.production.record().cluster_id),
+            force: true,
+            ..Request::default()
+        }
     }
 
     fn is_isolated(&self) -> bool {
@@ -64,8 +77,8 @@ impl Pair {
     /// Checks that production runs, and that it gets its own data back after the loss of all hosts.
     fn assert_unharmed(&mut self) {
         self.run_for(A_WHILE);
-        let runs =
-            self.production.working_voters().len() == 3 && self.production.record().last_recovery.is_none();
+        let runs = self.production.working_voters().len() == 3
+            && self.production.record().last_recovery.is_none();
         for host in self.production.voters() {
             self.production.inject(FaultKind::Termination, host, SECOND);
         }
@@ -83,7 +96,10 @@ impl Pair {
 }
 
 fn same_store(production: &Site, other: Site) -> Site {
-    Site { store: production.store.clone(), ..other }
+    Site {
+        store: production.store.clone(),
+        ..other
+    }
 }
 
 fn copied_store(production: &Site, other: Site) -> Site {
@@ -92,21 +108,42 @@ fn copied_store(production: &Site, other: Site) -> Site {
 }
 
 fn same_store_and_identity(production: &Site, other: Site) -> Site {
-    Site { identity: production.identity.clone(), ..same_store(production, other) }
+    Site {
+        identity: production.identity.clone(),
+        ..same_store(production, other)
+    }
 }
 
 #[test]
 fn cluster_that_is_scaled_to_zero_is_not_replaced_unless_it_is_named() {
     let rehearse = |shares_seeds: bool, shares_key: bool| {
         let mut pair = Pair::new(1, |production, mut other| {
-            other.identity.seeds.extend(production.identity.seeds.iter().filter(|_| shares_seeds).cloned());
-            other.identity.keys.extend(production.identity.keys.iter().filter(|_| shares_key).cloned());
+            other.identity.seeds.extend(
+                production
+                    .identity
+                    .seeds
+                    .iter()
+                    .filter(|_| shares_seeds)
+                    .cloned(),
+            );
+            other.identity.keys.extend(
+                production
+                    .identity
+                    .keys
+                    .iter()
+                    .filter(|_| shares_key)
+                    .cloned(),
+            );
             same_store(production, other)
         });
         pair.strike_production(FaultKind::Shutdown, A_WHILE);
         (pair.restore_other(Request::default()), pair)
     };
-    for (result, mut pair) in [rehearse(false, true), rehearse(true, false), rehearse(true, true)] {
+    for (result, mut pair) in [
+        rehearse(false, true),
+        rehearse(true, false),
+        rehearse(true, true),
+    ] {
         assert!(result.unwrap_err().contains("--replace"));
         pair.run_for(A_WHILE);
         assert!(pair.is_isolated() && pair.production.working_voters().len() == 3);
@@ -119,7 +156,11 @@ fn twin_must_name_a_cluster_that_cannot_reach_its_store() {
         let mut pair = Pair::new(1, same_store_and_identity);
         pair.other.site.cloud = Site::new(1).cloud;
         pair.strike_production(FaultKind::StoreOutage, A_WHILE);
-        let result = pair.restore_other(if is_named { pair.naming_production() } else { Request::default() });
+        let result = pair.restore_other(if is_named {
+            pair.naming_production()
+        } else {
+            Request::default()
+        });
         pair.run_for(A_WHILE);
         assert_eq!((result.is_ok(), pair.is_isolated()), (is_named, !is_named));
     }
@@ -127,9 +168,10 @@ fn twin_must_name_a_cluster_that_cannot_reach_its_store() {
 
 #[test]
 fn destroyed_cluster_is_not_recovered_by_another_deployment() {
-    for (site, is_isolated) in
-        [(same_store as fn(&Site, Site) -> Site, true), (same_store_and_identity, false)]
-    {
+    for (site, is_isolated) in [
+        (same_store as fn(&Site, Site) -> Site, true),
+        (same_store_and_identity, false),
+    ] {
         let mut pair = Pair::new(1, site);
         pair.strike_production(FaultKind::Termination, FOREVER);
         pair.run_for(A_WHILE);
@@ -145,9 +187,15 @@ fn running_majority_is_not_replaced_while_it_cannot_object() {
             pair.other.site.cloud = Site::new(1).cloud;
         }
         pair.strike_production(FaultKind::StoreOutage, FOREVER);
-        let result = pair.restore_other(Request { force: false, ..pair.naming_production() });
+        let result = pair.restore_other(Request {
+            force: false,
+            ..pair.naming_production()
+        });
         assert_eq!(
-            (result.is_err_and(|why| why.contains("--force")), pair.is_isolated()),
+            (
+                result.is_err_and(|why| why.contains("--force")),
+                pair.is_isolated()
+            ),
             (is_listed, is_listed)
         );
     }
@@ -160,13 +208,23 @@ fn rehearsal_on_a_copy_that_is_synced_back_changes_nothing() {
         if is_by_earlier_release {
             pair.other.site.store.strip_ownership(1);
         }
-        pair.production.site.store.sync_from(&pair.other.site.store, true);
+        pair.production
+            .site
+            .store
+            .sync_from(&pair.other.site.store, true);
         pair
     };
     rehearse(Pair::new(1, copied_store), false).assert_unharmed();
     rehearse(Pair::new(1, copied_store), true).assert_unharmed();
-    let unnamed =
-        |it: &Site, other: Site| copied_store(it, Site { store: other.store.named_like(&it.store), ..other });
+    let unnamed = |it: &Site, other: Site| {
+        copied_store(
+            it,
+            Site {
+                store: other.store.named_like(&it.store),
+                ..other
+            },
+        )
+    };
     let mut mutant = rehearse(Pair::new(1, unnamed), false);
     mutant.run_for(A_WHILE);
     assert!(!mutant.is_isolated());
@@ -176,20 +234,36 @@ fn rehearsal_on_a_copy_that_is_synced_back_changes_nothing() {
 fn clone_neither_writes_to_its_originals_store_nor_restores_through_it() {
     let mut pair = Pair::new(1, |_, other| other);
     let original = pair.production.record();
-    pair.other.use_store(&pair.production.site.store, Some(&original));
+    pair.other
+        .use_store(&pair.production.site.store, Some(&original));
     pair.run_for(A_WHILE);
-    assert_eq!(pair.other.backup_state(0).conflict, Some(original.cluster_id));
-    assert!(pair.restore_other(pair.naming_production()).unwrap_err().contains("another cluster"));
+    assert_eq!(
+        pair.other.backup_state(0).conflict,
+        Some(original.cluster_id)
+    );
+    assert!(
+        pair.restore_other(pair.naming_production())
+            .unwrap_err()
+            .contains("another cluster")
+    );
     pair.assert_unharmed();
     assert_eq!(pair.other.working_voters().len(), 3);
 }
 
 #[test]
 fn import_gives_an_unrelated_cluster() {
-    let mut pair = Pair::new(1, |production, other| Site { source: Some(production.store.clone()), ..other });
+    let mut pair = Pair::new(1, |production, other| Site {
+        source: Some(production.store.clone()),
+        ..other
+    });
     let original = pair.production.record().cluster_id;
     pair.assert_unharmed();
-    assert_eq!(pair.other.working_voters().len(), 3, "{}", pair.other.describe());
+    assert_eq!(
+        pair.other.working_voters().len(),
+        3,
+        "{}",
+        pair.other.describe()
+    );
     assert!(pair.other.restored_writes() > 0 && pair.other.record().generation(original).is_none());
 }
 
@@ -209,15 +283,21 @@ fn blank_hosts_with_a_mistyped_store_do_not_bootstrap_beside_one_that_knows_the_
 #[test]
 fn store_can_be_moved_with_or_without_its_objects() {
     for is_copied in [true, false] {
-        let (run, moved) =
-            (&mut Deployment::new(1, &setup(3, 0)), Site::new(0).store.named_like(&Site::new(1).store));
+        let (run, moved) = (
+            &mut Deployment::new(1, &setup(3, 0)),
+            Site::new(0).store.named_like(&Site::new(1).store),
+        );
         if is_copied {
             moved.sync_from(&run.site.store, false);
         }
         run.use_store(&moved, None);
         run.run_for(A_WHILE);
         (0..3).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
-        assert!(recovers(run) && run.oracle.violations.is_empty(), "{}", run.describe());
+        assert!(
+            recovers(run) && run.oracle.violations.is_empty(),
+            "{}",
+            run.describe()
+        );
     }
 }
 
@@ -225,32 +305,60 @@ fn store_can_be_moved_with_or_without_its_objects() {
 fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
     let mut pair = Pair::new(1, same_store);
     pair.strike_production(FaultKind::Shutdown, A_WHILE);
-    let writes = (0..3).map(|host| pair.production.contents_on(host).writes).max();
+    let writes = (0..3)
+        .map(|host| pair.production.contents_on(host).writes)
+        .max();
     pair.restore_other(pair.naming_production()).unwrap();
     pair.run_for(A_WHILE);
     assert_eq!(pair.production.backup_state(0).hold, Some(Hold::Replaced));
-    pair.production.restore(0, Request { wanted: Wanted::Replaced, ..pair.naming_production() }).unwrap();
+    pair.production
+        .restore(
+            0,
+            Request {
+                wanted: Wanted::Replaced,
+                ..pair.naming_production()
+            },
+        )
+        .unwrap();
     pair.run_for(2 * A_WHILE);
-    assert_eq!(pair.production.working_voters().len(), 3, "{}", pair.production.describe());
-    assert!(Some(pair.production.restored_writes()) == writes && pair.other.working_voters().is_empty());
+    assert_eq!(
+        pair.production.working_voters().len(),
+        3,
+        "{}",
+        pair.production.describe()
+    );
+    assert!(
+        Some(pair.production.restored_writes()) == writes && pair.other.working_voters().is_empty()
+    );
 }
 
 #[test]
 fn random_mistakes_never_harm_production() {
     for seed in environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(6)) {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let sites = [same_store, copied_store, |_: &Site, own| own, same_store_and_identity];
+        let sites = [
+            same_store,
+            copied_store,
+            |_: &Site, own| own,
+            same_store_and_identity,
+        ];
         let mut pair = Pair::new(seed, sites[seed as usize % 4]);
-        let (original, own) = (pair.production.site.store.clone(), pair.other.site.store.clone());
+        let (original, own) = (
+            pair.production.site.store.clone(),
+            pair.other.site.store.clone(),
+        );
         let is_shared = [0, 3].contains(&(seed % 4));
-        for step in std::iter::once(0).chain(Vec::from_iter((0..5).map(|_| rng.random_range(0..7)))) {
+        for step in std::iter::once(0).chain(Vec::from_iter((0..5).map(|_| rng.random_range(0..7))))
+        {
             println!("seed {seed}: step {step}");
             match step {
                 1 if !is_shared => original.sync_from(&own, rng.random()),
                 2 if !is_shared => own.sync_from(&original, rng.random()),
                 3 => pair.other.use_store(&original, None),
                 4 => pair.strike_production(FaultKind::Shutdown, SECOND * rng.random_range(5..30)),
-                5 => pair.strike_production(FaultKind::StoreOutage, SECOND * rng.random_range(5..30)),
+                5 => {
+                    pair.strike_production(FaultKind::StoreOutage, SECOND * rng.random_range(5..30))
+                }
                 6 => (1..3).for_each(|host| pair.other.inject(FaultKind::DiskLoss, host, SECOND)),
                 _ => drop(pair.other.restore(0, Request::default())),
             }

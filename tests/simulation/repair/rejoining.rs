@@ -13,7 +13,8 @@ fn running_server_that_is_removed_with_its_own_tool_stays_out_with_its_data() {
         run.remove_with_server_tool(2);
         run.run_for(15 * SECOND);
         run.inject(FaultKind::PowerCut, 2, SECOND);
-        run.run_until(LONG_TIMEOUT, |run| !run.has_data(2) || run.is_member(2)).is_none()
+        run.run_until(LONG_TIMEOUT, |run| !run.has_data(2) || run.is_member(2))
+            .is_none()
     });
 }
 
@@ -29,35 +30,60 @@ fn failed_server_that_is_removed_with_its_own_tool_rejoins() {
 
 #[test]
 fn isolated_server_that_would_erase_its_data_does_not_restart_after_its_removal() {
-    check_needs(Safeguard::ResumeGuard, &Setup { rejoins_on_start: true, ..Setup::etcd(3, 1) }, |run| {
-        run.inject(FaultKind::Isolation, 2, FOREVER);
-        let is_replaced = reaches(run, &[0, 1, 3], 2 * LONG_TIMEOUT);
-        run.inject(FaultKind::ServerStop, 2, SECOND);
-        is_replaced && run.run_until(30 * SECOND, |run| run.has_server(2)).is_none()
-    });
+    check_needs(
+        Safeguard::ResumeGuard,
+        &Setup {
+            rejoins_on_start: true,
+            ..Setup::etcd(3, 1)
+        },
+        |run| {
+            run.inject(FaultKind::Isolation, 2, FOREVER);
+            let is_replaced = reaches(run, &[0, 1, 3], 2 * LONG_TIMEOUT);
+            run.inject(FaultKind::ServerStop, 2, SECOND);
+            is_replaced
+                && run
+                    .run_until(30 * SECOND, |run| run.has_server(2))
+                    .is_none()
+        },
+    );
 }
 
 #[test]
 fn guarded_server_restarts_in_contact_with_a_majority() {
-    check(&Setup { rejoins_on_start: true, ..Setup::etcd(3, 0) }, |run| {
-        run.inject(FaultKind::PowerCut, 1, FOREVER);
-        run.run_for(20 * SECOND);
-        run.inject(FaultKind::ServerStop, 2, SECOND);
-        run.run_until(10 * SECOND, |run| run.has_server(2)).is_some()
-    });
+    check(
+        &Setup {
+            rejoins_on_start: true,
+            ..Setup::etcd(3, 0)
+        },
+        |run| {
+            run.inject(FaultKind::PowerCut, 1, FOREVER);
+            run.run_for(20 * SECOND);
+            run.inject(FaultKind::ServerStop, 2, SECOND);
+            run.run_until(10 * SECOND, |run| run.has_server(2))
+                .is_some()
+        },
+    );
 }
 
 #[test]
 fn single_voter_without_learners_grows_even_if_its_agent_restarts() {
     for restarts_at_each_step in [false, true] {
-        let setup = Setup { kind: ServerKind::WithoutLearners, restarts_at_each_step, ..Setup::etcd(1, 2) };
+        let setup = Setup {
+            kind: ServerKind::WithoutLearners,
+            restarts_at_each_step,
+            ..Setup::etcd(1, 2)
+        };
         check_needs(Safeguard::SecondVoter, &setup, grows_from_one_voter);
     }
 }
 
 #[test]
 fn former_voter_without_a_number_becomes_the_second_voter() {
-    let setup = Setup { kind: ServerKind::WithoutLearners, is_unnumbered: true, ..Setup::etcd(3, 0) };
+    let setup = Setup {
+        kind: ServerKind::WithoutLearners,
+        is_unnumbered: true,
+        ..Setup::etcd(3, 0)
+    };
     check_needs(Safeguard::SecondVoter, &setup, |run| {
         run.set_voters(1);
         reaches(run, &[0], 5 * LONG_TIMEOUT) && grows_from_one_voter(run)
@@ -76,6 +102,10 @@ fn grows_from_one_voter(run: &mut Deployment) -> bool {
     });
     has_waited
         && is_added
-        && run.oracle.violations.remove(&Property::SafeChange).is_some()
+        && run
+            .oracle
+            .violations
+            .remove(&Property::SafeChange)
+            .is_some()
         && reaches(run, &[0, 1, 2], LONG_TIMEOUT)
 }

@@ -10,7 +10,9 @@ use chronik_core::{
 
 use crate::sim::{
     HostIndex,
-    deployment::{Deployment, LONG_TIMEOUT, ServerKind, Setup, faults::FaultKind, oracle::DETECTION_DELAY},
+    deployment::{
+        Deployment, LONG_TIMEOUT, ServerKind, Setup, faults::FaultKind, oracle::DETECTION_DELAY,
+    },
 };
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -28,9 +30,10 @@ fn spare_replaces_dead_voter_within_20_seconds() {
 
 #[test]
 fn voter_without_data_is_rebuilt_in_place() {
-    for (fault, limit) in
-        [(FaultKind::DiskLoss, 60 * SECOND), (FaultKind::Corruption, LONG_TIMEOUT + 30 * SECOND)]
-    {
+    for (fault, limit) in [
+        (FaultKind::DiskLoss, 60 * SECOND),
+        (FaultKind::Corruption, LONG_TIMEOUT + 30 * SECOND),
+    ] {
         check(&Setup::etcd(3, 0), |run| {
             run.inject(fault, 1, SECOND);
             reaches(run, &[0, 1, 2], limit)
@@ -96,7 +99,10 @@ fn every_agent_reports_refused_writes() {
     check(&Setup::etcd(3, 2), |run| {
         run.inject(FaultKind::NoSpaceAlarm, 0, FOREVER);
         run.run_for(5 * SECOND);
-        (0..5).all(|host| run.status(host).is_some_and(|(status, _)| status.health == Health::Unavailable))
+        (0..5).all(|host| {
+            run.status(host)
+                .is_some_and(|(status, _)| status.health == Health::Unavailable)
+        })
     });
 }
 
@@ -104,7 +110,8 @@ fn every_agent_reports_refused_writes() {
 fn isolated_voter_says_that_its_view_is_partial() {
     check(&Setup::etcd(3, 0), |run| {
         run.inject(FaultKind::Isolation, 2, FOREVER);
-        keeps_voters(run, 2 * DETECTION_DELAY) && run.status(2).is_some_and(|(status, _)| status.is_partial)
+        keeps_voters(run, 2 * DETECTION_DELAY)
+            && run.status(2).is_some_and(|(status, _)| status.is_partial)
     });
 }
 
@@ -131,19 +138,36 @@ fn paused_agent_does_not_remove_a_voter_that_has_returned() {
 
 #[test]
 fn replacement_finishes_although_the_agent_restarts_at_each_step() {
-    for kind in [ServerKind::Etcd, ServerKind::ZooKeeper, ServerKind::WithoutLearners] {
-        for fault in [FaultKind::HostLoss, FaultKind::Request(ChangeOperation::Replace)] {
-            check(&Setup { kind, restarts_at_each_step: true, ..Setup::etcd(3, 1) }, |run| {
-                run.inject(fault, 1, FOREVER);
-                reaches(run, &[0, 2, 3], 3 * LONG_TIMEOUT)
-            });
+    for kind in [
+        ServerKind::Etcd,
+        ServerKind::ZooKeeper,
+        ServerKind::WithoutLearners,
+    ] {
+        for fault in [
+            FaultKind::HostLoss,
+            FaultKind::Request(ChangeOperation::Replace),
+        ] {
+            check(
+                &Setup {
+                    kind,
+                    restarts_at_each_step: true,
+                    ..Setup::etcd(3, 1)
+                },
+                |run| {
+                    run.inject(fault, 1, FOREVER);
+                    reaches(run, &[0, 2, 3], 3 * LONG_TIMEOUT)
+                },
+            );
         }
     }
 }
 
 #[test]
 fn spare_of_unknown_progress_replaces_a_voter_only_after_the_long_timeout() {
-    let setup = Setup { kind: ServerKind::WithoutProgress, ..Setup::etcd(3, 1) };
+    let setup = Setup {
+        kind: ServerKind::WithoutProgress,
+        ..Setup::etcd(3, 1)
+    };
     check_needs(Safeguard::ProvenSpare, &setup, |run| {
         run.inject(FaultKind::HungDisk, 3, FOREVER);
         run.inject(FaultKind::PowerCut, 1, 40 * SECOND);
@@ -168,10 +192,17 @@ fn spare_with_hung_disk_replaces_no_voter() {
 
 #[test]
 fn status_notices_hung_disk_in_idle_cluster() {
-    check_needs(Safeguard::Progress, &Setup { is_idle: true, ..Setup::etcd(3, 0) }, |run| {
-        run.inject(FaultKind::HungDisk, 1, FOREVER);
-        keeps_voters(run, 2 * DETECTION_DELAY)
-    });
+    check_needs(
+        Safeguard::Progress,
+        &Setup {
+            is_idle: true,
+            ..Setup::etcd(3, 0)
+        },
+        |run| {
+            run.inject(FaultKind::HungDisk, 1, FOREVER);
+            keeps_voters(run, 2 * DETECTION_DELAY)
+        },
+    );
 }
 
 #[test]
@@ -187,10 +218,16 @@ fn voter_with_hung_disk_is_replaced_although_it_answers_only_at_times() {
 
 #[test]
 fn request_to_replace_a_waiting_host_adds_no_voter() {
-    check(&Setup { kind: ServerKind::WithoutLearners, ..Setup::etcd(3, 2) }, |run| {
-        run.inject(FaultKind::Request(ChangeOperation::Replace), 3, SECOND);
-        keeps_voters(run, 20 * SECOND)
-    });
+    check(
+        &Setup {
+            kind: ServerKind::WithoutLearners,
+            ..Setup::etcd(3, 2)
+        },
+        |run| {
+            run.inject(FaultKind::Request(ChangeOperation::Replace), 3, SECOND);
+            keeps_voters(run, 20 * SECOND)
+        },
+    );
 }
 
 #[test]
@@ -227,19 +264,28 @@ fn voter_cut_off_from_the_leader_gets_its_verdict_and_is_replaced() {
     check(&Setup::etcd(3, 1), |run| {
         run.inject(FaultKind::CutLink(0), 1, FOREVER);
         keeps_voters(run, 40 * SECOND)
-            && run.status(1).is_some_and(|(status, _)| status.health == Health::Degraded)
+            && run
+                .status(1)
+                .is_some_and(|(status, _)| status.health == Health::Degraded)
             && reaches(run, &[0, 2, 3], 40 * SECOND)
     });
 }
 
 #[test]
 fn repair_that_crowds_a_zone_waits_and_is_undone() {
-    check_needs(Safeguard::Spread, &Setup { zones: 3, ..Setup::etcd(3, 1) }, |run| {
-        run.inject(FaultKind::PowerCut, 1, LONG_TIMEOUT + 30 * SECOND);
-        keeps_voters(run, LONG_TIMEOUT)
-            && reaches(run, &[0, 2, 3], 20 * SECOND)
-            && reaches(run, &[0, 1, 2], 2 * LONG_TIMEOUT)
-    });
+    check_needs(
+        Safeguard::Spread,
+        &Setup {
+            zones: 3,
+            ..Setup::etcd(3, 1)
+        },
+        |run| {
+            run.inject(FaultKind::PowerCut, 1, LONG_TIMEOUT + 30 * SECOND);
+            keeps_voters(run, LONG_TIMEOUT)
+                && reaches(run, &[0, 2, 3], 20 * SECOND)
+                && reaches(run, &[0, 1, 2], 2 * LONG_TIMEOUT)
+        },
+    );
 }
 
 #[test]
@@ -276,12 +322,22 @@ fn spot_notice_shortens_the_wait_for_a_stopped_voter() {
 #[test]
 fn repair_continues_without_the_leaders_agent() {
     // A server with ordinals also needs the agents of a majority of the voters.
-    for (kind, voters) in [(ServerKind::Etcd, &[0, 2, 3][..]), (ServerKind::ZooKeeper, &[0, 2, 3, 4, 5])] {
-        check_needs(Safeguard::Takeover, &Setup { kind, ..Setup::etcd(voters.len(), 1) }, |run| {
-            run.inject(FaultKind::AgentCrash, 0, FOREVER);
-            run.inject(FaultKind::HostLoss, 1, FOREVER);
-            reaches(run, voters, 45 * SECOND)
-        });
+    for (kind, voters) in [
+        (ServerKind::Etcd, &[0, 2, 3][..]),
+        (ServerKind::ZooKeeper, &[0, 2, 3, 4, 5]),
+    ] {
+        check_needs(
+            Safeguard::Takeover,
+            &Setup {
+                kind,
+                ..Setup::etcd(voters.len(), 1)
+            },
+            |run| {
+                run.inject(FaultKind::AgentCrash, 0, FOREVER);
+                run.inject(FaultKind::HostLoss, 1, FOREVER);
+                reaches(run, voters, 45 * SECOND)
+            },
+        );
     }
 }
 
@@ -297,42 +353,76 @@ fn dead_voter_is_replaced_among_1000_agents() {
 }
 
 fn replace_among(agents: usize) {
-    check(&Setup { bystanders: agents - 4, ..Setup::etcd(3, 1) }, |run| {
-        run.inject(FaultKind::HostLoss, 1, FOREVER);
-        let is_replaced = reaches(run, &[0, 2, 3], 25 * SECOND);
-        run.converge();
-        is_replaced
-    });
+    check(
+        &Setup {
+            bystanders: agents - 4,
+            ..Setup::etcd(3, 1)
+        },
+        |run| {
+            run.inject(FaultKind::HostLoss, 1, FOREVER);
+            let is_replaced = reaches(run, &[0, 2, 3], 25 * SECOND);
+            run.converge();
+            is_replaced
+        },
+    );
 }
 
 /// Checks that a scenario returns true and violates no property.
 pub(super) fn check(setup: &Setup, scenario: impl Fn(&mut Deployment) -> bool) {
     let run = &mut Deployment::new(1, setup);
-    assert!(scenario(run) && run.oracle.violations.is_empty(), "{setup:?}\n{}", run.describe());
+    assert!(
+        scenario(run) && run.oracle.violations.is_empty(),
+        "{setup:?}\n{}",
+        run.describe()
+    );
 }
 
 /// Checks that a scenario passes, and that it fails without `safeguard`.
-pub(super) fn check_needs(safeguard: Safeguard, setup: &Setup, scenario: impl Fn(&mut Deployment) -> bool) {
+pub(super) fn check_needs(
+    safeguard: Safeguard,
+    setup: &Setup,
+    scenario: impl Fn(&mut Deployment) -> bool,
+) {
     check(setup, &scenario);
-    let run = &mut Deployment::new(1, &Setup { mutant: Some(safeguard), ..setup.clone() });
-    assert!(!scenario(run) || !run.oracle.violations.is_empty(), "passes without {safeguard:?}\n{}", run.log);
+    let run = &mut Deployment::new(
+        1,
+        &Setup {
+            mutant: Some(safeguard),
+            ..setup.clone()
+        },
+    );
+    assert!(
+        !scenario(run) || !run.oracle.violations.is_empty(),
+        "passes without {safeguard:?}\n{}",
+        run.log
+    );
 }
 
 /// Returns true if, within `limit`, these are the voters and all of them work.
 pub(super) fn reaches(run: &mut Deployment, voters: &[HostIndex], limit: Duration) -> bool {
-    run.run_until(limit, |run| run.voters() == voters && run.working_voters() == voters).is_some()
+    run.run_until(limit, |run| {
+        run.voters() == voters && run.working_voters() == voters
+    })
+    .is_some()
 }
 
 /// Returns true if the voters do not change for `time`.
 pub(super) fn keeps_voters(run: &mut Deployment, time: Duration) -> bool {
     let before = run.oracle.changes.len();
-    run.run_until(time, |run| run.oracle.changes.len() > before).is_none()
+    run.run_until(time, |run| run.oracle.changes.len() > before)
+        .is_none()
 }
 
 #[test]
 fn host_that_stays_off_after_a_power_failure_is_not_called_shut_down() {
     let mut run = Deployment::new(1, &Setup::etcd(3, 1));
-    (0..4).for_each(|host| run.inject(FaultKind::PowerCut, host, if host == 2 { FOREVER } else { SECOND }));
+    (0..4).for_each(|host| {
+        run.inject(
+            FaultKind::PowerCut,
+            host,
+            if host == 2 { FOREVER } else { SECOND },
+        )
+    });
     run.run_for(60 * SECOND);
     let delay = run.status(0).unwrap().1.next.unwrap().delay.unwrap();
     assert!(delay.contains("may still be starting"), "{delay}");
@@ -340,16 +430,23 @@ fn host_that_stays_off_after_a_power_failure_is_not_called_shut_down() {
 
 #[test]
 fn slow_commits_are_no_outage_but_a_hang_or_an_alarm_is() {
-    let is_unavailable = |run: &mut Deployment, host| run.assess(host).health == status::Health::Unavailable;
+    let is_unavailable =
+        |run: &mut Deployment, host| run.assess(host).health == status::Health::Unavailable;
     for fault in [FaultKind::HungDisk, FaultKind::NoSpaceAlarm] {
         let mut run = Deployment::new(1, &Setup::etcd(3, 0));
         (1..3).for_each(|host| run.inject(FaultKind::SlowDisk(3), host, FOREVER));
-        let outage = run.run_until(40 * SECOND, |run| (0..3).any(|host| is_unavailable(run, host)));
+        let outage = run.run_until(40 * SECOND, |run| {
+            (0..3).any(|host| is_unavailable(run, host))
+        });
         assert!(outage.is_none(), "{}", run.describe());
         assert_eq!(run.assess(0).is_writable, None, "the checks must time out");
         (1..3).for_each(|host| run.inject(fault, host, FOREVER));
         run.run_for(DETECTION_DELAY);
-        assert!((0..3).all(|host| is_unavailable(&mut run, host)), "{}", run.describe());
+        assert!(
+            (0..3).all(|host| is_unavailable(&mut run, host)),
+            "{}",
+            run.describe()
+        );
         assert!(run.oracle.violations.is_empty(), "{}", run.log);
     }
 }

@@ -16,12 +16,16 @@ const MINUTE: Duration = Duration::from_secs(60);
 fn two_newcomers(run: &mut Deployment) -> (usize, usize) {
     run.inject(FaultKind::Termination, 1, SECOND);
     run.add_host();
-    run.run_until(MINUTE, |run| run.has_data(3) || run.has_data(4)).unwrap();
+    run.run_until(MINUTE, |run| run.has_data(3) || run.has_data(4))
+        .unwrap();
     if run.has_data(3) { (3, 4) } else { (4, 3) }
 }
 
 fn copying_for(snapshot_time: Duration) -> Setup {
-    Setup { snapshot_time, ..Setup::etcd(3, 0) }
+    Setup {
+        snapshot_time,
+        ..Setup::etcd(3, 0)
+    }
 }
 
 #[test]
@@ -30,7 +34,8 @@ fn newcomer_may_copy_for_half_an_hour_although_probes_time_out() {
     let scenario = |run: &mut Deployment| {
         let (first, _) = two_newcomers(run);
         run.inject(FaultKind::ProbesBlocked, first, 5 * MINUTE);
-        run.run_until(29 * MINUTE, |run| !run.is_member(first)).is_none()
+        run.run_until(29 * MINUTE, |run| !run.is_member(first))
+            .is_none()
             && reaches(run, &[0, 2, first], 4 * MINUTE)
     };
     check(&copying_for(30 * MINUTE), scenario);
@@ -100,7 +105,8 @@ fn backups_that_keep_hanging_are_taken_over() {
 fn backup_of_a_paused_agent_is_taken_over() {
     check(&setup(3, 0), |run| {
         run.inject(FaultKind::SlowBackups(600), 0, FOREVER);
-        run.run_until(2 * MINUTE, |run| run.backing_up() == [0]).unwrap();
+        run.run_until(2 * MINUTE, |run| run.backing_up() == [0])
+            .unwrap();
         run.run_for(10 * SECOND);
         run.inject(FaultKind::AgentPause, 0, FOREVER);
         serial_backups(run, 6 * MINUTE) > Some(0)
@@ -122,7 +128,9 @@ fn slow_store_allows_a_recovery() {
     check(&setup(3, 0), |run| {
         (0..6).for_each(|host| run.inject(FaultKind::SlowRecords(6), host, FOREVER));
         (0..2).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
-        run.run_until(3 * MINUTE, |run| run.record().order.is_some()).is_some() && recovers(run)
+        run.run_until(3 * MINUTE, |run| run.record().order.is_some())
+            .is_some()
+            && recovers(run)
     });
 }
 
@@ -135,10 +143,14 @@ fn majority_can_object_through_a_slow_store() {
             run.inject(FaultKind::Isolation, 3, FOREVER);
             run.add_host();
             run.run_for((40 + offset) * SECOND);
-            let request =
-                Request { replace: Some(run.record().cluster_id), force: true, ..Request::default() };
+            let request = Request {
+                replace: Some(run.record().cluster_id),
+                force: true,
+                ..Request::default()
+            };
             run.restore(3, request).unwrap();
-            run.run_until(3 * MINUTE, |run| run.record().order.is_none()).is_some()
+            run.run_until(3 * MINUTE, |run| run.record().order.is_none())
+                .is_some()
                 && run.record().last_recovery.is_none()
         });
     }

@@ -27,14 +27,19 @@ fn ten_quotas_are_written_and_compacted_without_an_alarm() {
 #[test]
 fn small_or_frequent_gains_are_not_worth_a_pause() {
     check(&Setup::etcd(3, 0), |run| {
-        [(QUOTA / 25, 0, 0), (QUOTA / 2, QUOTA / 3, 0), (0, 0, 1), (QUOTA / 2, 0, 1)].into_iter().all(
-            |(stored, kept, attempts)| {
-                run.store_data(stored);
-                run.compact(kept);
-                run.run_for(70 * SECOND);
-                (0..3).all(|host| run.space(host).attempts == attempts)
-            },
-        )
+        [
+            (QUOTA / 25, 0, 0),
+            (QUOTA / 2, QUOTA / 3, 0),
+            (0, 0, 1),
+            (QUOTA / 2, 0, 1),
+        ]
+        .into_iter()
+        .all(|(stored, kept, attempts)| {
+            run.store_data(stored);
+            run.compact(kept);
+            run.run_for(70 * SECOND);
+            (0..3).all(|host| run.space(host).attempts == attempts)
+        })
     });
 }
 
@@ -78,7 +83,10 @@ fn defragmentation_is_called_off_if_another_voter_stops_after_the_grant() {
         run.run_until(60 * SECOND, |it| it.is_draining(1)).unwrap();
         run.inject(FaultKind::Shutdown, 0, 30 * SECOND);
         run.run_for(25 * SECOND);
-        run.space(1).attempts == 0 && run.run_until(90 * SECOND, |it| it.space(1).attempts == 1).is_some()
+        run.space(1).attempts == 0
+            && run
+                .run_until(90 * SECOND, |it| it.space(1).attempts == 1)
+                .is_some()
     });
 }
 
@@ -98,24 +106,45 @@ fn member_that_an_operator_defragments_is_named_and_stays() {
 
 #[test]
 fn member_whose_defragmentation_hangs_is_replaced_in_the_end() {
-    check(&Setup { is_idle: true, ..Setup::etcd(3, 1) }, |run| {
-        run.store_data(1);
-        run.defragment(1, FOREVER);
-        reaches(run, &[0, 2, 3], defrag::TIMEOUT + 2 * LONG_TIMEOUT)
-    });
+    check(
+        &Setup {
+            is_idle: true,
+            ..Setup::etcd(3, 1)
+        },
+        |run| {
+            run.store_data(1);
+            run.defragment(1, FOREVER);
+            reaches(run, &[0, 2, 3], defrag::TIMEOUT + 2 * LONG_TIMEOUT)
+        },
+    );
 }
 
 #[test]
 fn full_cluster_recovers_despite_a_fault() {
     use FaultKind::{AgentCrash, AgentPause, HostLoss, Isolation, PowerCut, ServerStop};
     for seed in 0..seed_count::scaled(24) {
-        let (rng, run) = (&mut StdRng::seed_from_u64(seed), &mut Deployment::new(seed, &Setup::etcd(3, 1)));
+        let (rng, run) = (
+            &mut StdRng::seed_from_u64(seed),
+            &mut Deployment::new(seed, &Setup::etcd(3, 1)),
+        );
         run.store_data(QUOTA);
         run.compact(QUOTA / 20);
         run.run_for(rng.random_range(0..50) * SECOND);
-        let fault = [AgentCrash, AgentPause, HostLoss, Isolation, PowerCut, ServerStop].choose(rng).unwrap();
-        run.inject(*fault, rng.random_range(0..4), rng.random_range(1..40) * SECOND);
-        assert!(accepts_writes(run) && run.oracle.violations.is_empty(), "seed {seed}\n{}", run.describe());
+        let fault = [
+            AgentCrash, AgentPause, HostLoss, Isolation, PowerCut, ServerStop,
+        ]
+        .choose(rng)
+        .unwrap();
+        run.inject(
+            *fault,
+            rng.random_range(0..4),
+            rng.random_range(1..40) * SECOND,
+        );
+        assert!(
+            accepts_writes(run) && run.oracle.violations.is_empty(),
+            "seed {seed}\n{}",
+            run.describe()
+        );
     }
 }
 
@@ -128,16 +157,23 @@ fn stopped_rollout_does_not_hold_up_a_defragmentation() {
     run.run_for(5 * SECOND);
     run.store_data(QUOTA);
     run.compact(QUOTA / 20);
-    assert!(accepts_writes(run) && run.awaiting_reboot() == [2], "{}", run.log);
+    assert!(
+        accepts_writes(run) && run.awaiting_reboot() == [2],
+        "{}",
+        run.log
+    );
 }
 
 fn accepts_writes(run: &mut Deployment) -> bool {
-    run.run_until(300 * SECOND, |run| run.store_data(1)).is_some()
+    run.run_until(300 * SECOND, |run| run.store_data(1))
+        .is_some()
 }
 
 fn all_shrink(run: &mut Deployment) -> bool {
-    run.run_until(200 * SECOND, |run| (0..4).all(|host| run.space(host).database.file_bytes <= QUOTA / 20))
-        .is_some()
+    run.run_until(200 * SECOND, |run| {
+        (0..4).all(|host| run.space(host).database.file_bytes <= QUOTA / 20)
+    })
+    .is_some()
 }
 
 /// Returns true if every member's status has this problem once.

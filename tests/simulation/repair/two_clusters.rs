@@ -8,7 +8,9 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _}
 
 use super::scenarios::{FOREVER, SECOND};
 use crate::{
-    sim::deployment::{Deployment, Recovery, Setup, faults::FaultKind, operator::Mutant, oracle::Property},
+    sim::deployment::{
+        Deployment, Recovery, Setup, faults::FaultKind, operator::Mutant, oracle::Property,
+    },
     support::{environment, seed_count},
 };
 
@@ -18,7 +20,13 @@ const OLD: [usize; 2] = [1, 2];
 const DETECTION: Duration = Duration::from_secs(45);
 
 fn deploy(seed: u64, recovery: Recovery, mutant: Option<Mutant>) -> Deployment {
-    let mut run = Deployment::new(seed, &Setup { recovery, ..Setup::etcd(3, 0) });
+    let mut run = Deployment::new(
+        seed,
+        &Setup {
+            recovery,
+            ..Setup::etcd(3, 0)
+        },
+    );
     run.operator.mutant = mutant;
     run
 }
@@ -30,7 +38,9 @@ fn inject_on_old(run: &mut Deployment, kind: FaultKind, lasts: Duration) {
 }
 
 fn is_split(run: &Deployment) -> bool {
-    run.oracle.violations.contains_key(&Property::OneReachableCluster)
+    run.oracle
+        .violations
+        .contains_key(&Property::OneReachableCluster)
 }
 
 /// Asserts that `scenario` ends with two clusters under `mutant`, and only then.
@@ -38,7 +48,12 @@ fn check_needs(mutant: Mutant, recovery: Recovery, scenario: impl Fn(&mut Deploy
     for mutant in [None, Some(mutant)] {
         let mut run = deploy(1, recovery, mutant);
         scenario(&mut run);
-        assert_eq!(is_split(&run), mutant.is_some(), "{mutant:?}\n{}", run.describe());
+        assert_eq!(
+            is_split(&run),
+            mutant.is_some(),
+            "{mutant:?}\n{}",
+            run.describe()
+        );
     }
 }
 
@@ -60,7 +75,12 @@ fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
 
         run.inject(FaultKind::ServerStop, 0, 30 * SECOND);
         run.run_for(25 * SECOND);
-        assert_eq!(run.has_server(1) || run.has_server(2), mutant.is_some(), "{}", run.describe());
+        assert_eq!(
+            run.has_server(1) || run.has_server(2),
+            mutant.is_some(),
+            "{}",
+            run.describe()
+        );
     }
 }
 
@@ -88,14 +108,24 @@ fn ejection_outlasts_a_restart_of_the_last_agent() {
     for recovery in [Recovery::WithoutStore, Recovery::OnRequest] {
         check_needs(Mutant::UnstoredEjections, recovery, |run| {
             for host in OLD {
-                assert_eq!(run.eject(host), run.operator.mutant.is_none(), "{}", run.describe());
+                assert_eq!(
+                    run.eject(host),
+                    run.operator.mutant.is_none(),
+                    "{}",
+                    run.describe()
+                );
             }
             inject_on_old(run, FaultKind::PowerCut, 150 * SECOND);
             run.inject(FaultKind::PowerCut, 0, SECOND);
             run.run_for(DETECTION);
 
             let result = request_recovery(run, recovery);
-            assert_eq!(result.is_ok(), run.operator.mutant.is_some(), "{result:?}\n{}", run.describe());
+            assert_eq!(
+                result.is_ok(),
+                run.operator.mutant.is_some(),
+                "{result:?}\n{}",
+                run.describe()
+            );
             run.run_for(150 * SECOND);
         });
     }
@@ -112,7 +142,12 @@ fn no_recovery_begins_beside_a_majority_that_runs_without_agents() {
             run.run_for(DETECTION + 10 * SECOND);
 
             let result = request_recovery(&mut run, recovery);
-            assert_eq!(result.is_ok(), mutant.is_some(), "{result:?}\n{}", run.describe());
+            assert_eq!(
+                result.is_ok(),
+                mutant.is_some(),
+                "{result:?}\n{}",
+                run.describe()
+            );
         }
     }
 }
@@ -126,10 +161,20 @@ fn returning_majority_cancels_a_pending_recovery() {
         run.recover(0).unwrap();
         run.inject(FaultKind::ServerStop, 0, 60 * SECOND);
         run.run_for(55 * SECOND);
-        assert_eq!(run.working_voters() == OLD, mutant.is_none(), "{}", run.describe());
+        assert_eq!(
+            run.working_voters() == OLD,
+            mutant.is_none(),
+            "{}",
+            run.describe()
+        );
 
         run.run_for(60 * SECOND);
-        assert_eq!(run.log.contains("as a new cluster"), mutant.is_some(), "{}", run.describe());
+        assert_eq!(
+            run.log.contains("as a new cluster"),
+            mutant.is_some(),
+            "{}",
+            run.describe()
+        );
     }
 }
 
@@ -165,26 +210,45 @@ fn request_recovery(run: &mut Deployment, recovery: Recovery) -> Result<(), Stri
         return run.recover(0);
     }
 
-    let request = Request { replace: Some(run.record().cluster_id), force: true, ..Request::default() };
+    let request = Request {
+        replace: Some(run.record().cluster_id),
+        force: true,
+        ..Request::default()
+    };
     run.restore(0, request).map(drop)
 }
 
 /// Takes the majority out of the survivor's sight, requests a recovery, and lets the majority return among faults.
 fn random_run(seed: u64) -> Deployment {
     let rng = &mut StdRng::seed_from_u64(!seed);
-    let recovery = *[Recovery::WithoutStore, Recovery::OnRequest, Recovery::Automatic].choose(rng).unwrap();
+    let recovery = *[
+        Recovery::WithoutStore,
+        Recovery::OnRequest,
+        Recovery::Automatic,
+    ]
+    .choose(rng)
+    .unwrap();
     let mut run = deploy(seed, recovery, None);
 
     for host in OLD {
         match rng.random_range(0..6) {
             0 => assert!(run.eject(host) || host == OLD[1], "{}", run.describe()),
-            1..=3 => run.inject(FaultKind::BrokenAgent, host, SECOND * rng.random_range(60..400)),
+            1..=3 => run.inject(
+                FaultKind::BrokenAgent,
+                host,
+                SECOND * rng.random_range(60..400),
+            ),
             _ => {}
         }
     }
-    let outage = *[FaultKind::PowerCut, FaultKind::PowerCut, FaultKind::ServerStop, FaultKind::Isolation]
-        .choose(rng)
-        .unwrap();
+    let outage = *[
+        FaultKind::PowerCut,
+        FaultKind::PowerCut,
+        FaultKind::ServerStop,
+        FaultKind::Isolation,
+    ]
+    .choose(rng)
+    .unwrap();
     let lasts = SECOND * rng.random_range(20..130);
     for host in OLD {
         run.inject(outage, host, lasts + SECOND * rng.random_range(0..15));
@@ -197,7 +261,8 @@ fn random_run(seed: u64) -> Deployment {
     let is_accepted = request_recovery(&mut run, recovery).is_ok();
     run.run_for(SECOND * rng.random_range(0..30));
     // Secrets are rotated on a cluster that runs, and leave out the hosts that are off.
-    let is_rotated = is_accepted && run.working_voters() == [0] && OLD.iter().all(|it| !run.has_server(*it));
+    let is_rotated =
+        is_accepted && run.working_voters() == [0] && OLD.iter().all(|it| !run.has_server(*it));
     if is_rotated && rng.random() {
         inject_on_old(&mut run, FaultKind::OldSecrets, FOREVER);
     }

@@ -32,7 +32,8 @@ fn spare_that_is_too_new_is_not_promoted_and_gives_way() {
         run.run_for(15 * SECOND);
         run.inject(FaultKind::PacketLoss, 3, LONG_TIMEOUT);
         run.inject(FaultKind::HostLoss, 1, FOREVER);
-        let is_kept_out = keeps_voters(run, 2 * LONG_TIMEOUT) && names(run, &Code::IncompatibleVersion, 3);
+        let is_kept_out =
+            keeps_voters(run, 2 * LONG_TIMEOUT) && names(run, &Code::IncompatibleVersion, 3);
         run.add_host();
         is_kept_out && reaches(run, &[0, 2, 4], 60 * SECOND)
     });
@@ -41,15 +42,23 @@ fn spare_that_is_too_new_is_not_promoted_and_gives_way() {
 #[test]
 fn downgraded_voter_keeps_its_data_whether_or_not_it_is_replaced() {
     for (spares, voters) in [(0, [0, 1, 2]), (1, [0, 2, 3])] {
-        check_needs(Safeguard::DataOfIncompatibleServer, &Setup::etcd(3, spares), |run| {
-            run.inject(FaultKind::Version(4), 1, FOREVER);
-            run.run_for(2 * LONG_TIMEOUT);
-            let is_kept = run.has_data(1) && run.voters() == voters;
-            assert!(!is_kept || names(run, &Code::IncompatibleVersion, 1), "{}", run.describe());
-            run.inject(FaultKind::Version(5), 1, FOREVER);
-            run.run_for(30 * SECOND);
-            is_kept && run.is_member(1) && reaches(run, &voters, SECOND)
-        });
+        check_needs(
+            Safeguard::DataOfIncompatibleServer,
+            &Setup::etcd(3, spares),
+            |run| {
+                run.inject(FaultKind::Version(4), 1, FOREVER);
+                run.run_for(2 * LONG_TIMEOUT);
+                let is_kept = run.has_data(1) && run.voters() == voters;
+                assert!(
+                    !is_kept || names(run, &Code::IncompatibleVersion, 1),
+                    "{}",
+                    run.describe()
+                );
+                run.inject(FaultKind::Version(5), 1, FOREVER);
+                run.run_for(30 * SECOND);
+                is_kept && run.is_member(1) && reaches(run, &voters, SECOND)
+            },
+        );
     }
 }
 
@@ -69,6 +78,13 @@ fn spare_that_holds_back_an_upgrade_is_named_and_can_still_vote() {
 
 /// Returns true if the status on host 2 has this problem of `host` exactly once.
 fn names(run: &mut Deployment, code: &Code, host: HostIndex) -> bool {
-    let problems = run.assess(2).problems.into_iter().filter(|it| it.node == Some(format!("n{host}")));
-    problems.filter(|it| it.cause.as_ref().unwrap_or(&it.code) == code).count() == 1
+    let problems = run
+        .assess(2)
+        .problems
+        .into_iter()
+        .filter(|it| it.node == Some(format!("n{host}")));
+    problems
+        .filter(|it| it.cause.as_ref().unwrap_or(&it.code) == code)
+        .count()
+        == 1
 }

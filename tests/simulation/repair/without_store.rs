@@ -4,7 +4,13 @@ use super::scenarios::{FOREVER, SECOND};
 use crate::sim::deployment::{Deployment, Recovery, Setup, faults::FaultKind, operator::Mutant};
 
 fn deploy(recovery: Recovery) -> Deployment {
-    Deployment::new(1, &Setup { recovery, ..Setup::etcd(3, 0) })
+    Deployment::new(
+        1,
+        &Setup {
+            recovery,
+            ..Setup::etcd(3, 0)
+        },
+    )
 }
 
 #[test]
@@ -18,7 +24,12 @@ fn old_majority_stops_on_the_first_contact_and_later_joins() {
         run.run_for(19 * SECOND);
         assert_eq!(run.replaced_servers(), [1, 2], "{}", run.describe());
         run.run_for(30 * SECOND);
-        assert_eq!(run.replaced_servers().is_empty(), mutant.is_none(), "{}", run.describe());
+        assert_eq!(
+            run.replaced_servers().is_empty(),
+            mutant.is_none(),
+            "{}",
+            run.describe()
+        );
         run.run_for(120 * SECOND);
         assert_eq!(run.is_complete(), mutant.is_none(), "{}", run.describe());
     }
@@ -39,7 +50,12 @@ fn store_that_returns_is_told_and_stops_the_old_majority() {
         run.describe()
     );
     run.run_for(30 * SECOND);
-    assert_eq!((run.replaced_servers(), run.record().generations.len()), (vec![], 2), "{}", run.describe());
+    assert_eq!(
+        (run.replaced_servers(), run.record().generations.len()),
+        (vec![], 2),
+        "{}",
+        run.describe()
+    );
     assert!(run.backup_state(0).conflict.is_none());
 }
 
@@ -54,7 +70,11 @@ fn agent_that_is_killed_at_any_step_finishes_with_all_of_its_writes() {
         run.run_for(SECOND * tenths / 10);
         run.inject(FaultKind::AgentCrash, 0, SECOND);
         run.run_for(60 * SECOND);
-        assert!(run.contents_on(0).writes > writes && run.restored_writes() >= writes, "{}", run.describe());
+        assert!(
+            run.contents_on(0).writes > writes && run.restored_writes() >= writes,
+            "{}",
+            run.describe()
+        );
         assert!(run.oracle.violations.is_empty(), "{}", run.log);
     }
 }

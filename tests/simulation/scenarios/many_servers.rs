@@ -39,10 +39,15 @@ fn partition_with_three_servers_on_each_side_delays_bootstrap_until_healed() {
             world.cut(&nodes[..minority], &nodes[minority..]);
             world.start_all(&nodes);
             world.run_for(20 * SECOND);
-            let too_many =
-                |reason: &Reason| matches!(reason, Reason::TooManyServers { known, .. } if *known == count);
-            let all_wait = nodes.iter().all(|node| world.reasons(*node).iter().any(too_many));
-            assert!(all_wait && world.invariants.clusters.is_empty(), "seed {seed}\n{}", world.describe());
+            let too_many = |reason: &Reason| matches!(reason, Reason::TooManyServers { known, .. } if *known == count);
+            let all_wait = nodes
+                .iter()
+                .all(|node| world.reasons(*node).iter().any(too_many));
+            assert!(
+                all_wait && world.invariants.clusters.is_empty(),
+                "seed {seed}\n{}",
+                world.describe()
+            );
             world.heal();
             await_one_cluster(&mut world, &nodes, seed);
         }
@@ -59,7 +64,11 @@ fn two_isolated_servers_join_cluster_of_majority() {
             world.cut(minority, majority);
             world.start_all(&nodes);
             await_one_cluster(&mut world, majority, seed);
-            assert!(all_decided(&world, minority, "wait"), "seed {seed}\n{}", world.describe());
+            assert!(
+                all_decided(&world, minority, "wait"),
+                "seed {seed}\n{}",
+                world.describe()
+            );
             world.heal();
             await_one_cluster(&mut world, &nodes, seed);
         }
@@ -74,7 +83,9 @@ fn new_servers_wait_for_listed_cluster_that_is_unreachable() {
     let fresh = world.add_servers(10, 3);
     let nodes = [&founders[..], &fresh[..]].concat();
     let seeds: Vec<_> = nodes.iter().copied().map(Simulation::addr_of).collect();
-    fresh.iter().for_each(|node| world.set_seeds(*node, seeds.clone()));
+    fresh
+        .iter()
+        .for_each(|node| world.set_seeds(*node, seeds.clone()));
     world.cut(&founders, &fresh);
     world.start_all(&fresh);
     world.run_for(60 * SECOND);
@@ -86,12 +97,21 @@ fn new_servers_wait_for_listed_cluster_that_is_unreachable() {
 /// Waits until three of `nodes` are founders and the others join them.
 #[track_caller]
 fn await_one_cluster(world: &mut Simulation, nodes: &[HostIndex], seed: u64) {
-    let count =
-        |world: &Simulation, name| nodes.iter().filter(|node| world.decision_name(**node) == name).count();
+    let count = |world: &Simulation, name| {
+        nodes
+            .iter()
+            .filter(|node| world.decision_name(**node) == name)
+            .count()
+    };
     let took = world.run_until(60 * SECOND, |world| {
         (count(world, "bootstrap"), count(world, "join")) == (3, nodes.len() - 3)
     });
-    assert!(took.is_some(), "{} servers, seed {seed}\n{}", nodes.len(), world.describe());
+    assert!(
+        took.is_some(),
+        "{} servers, seed {seed}\n{}",
+        nodes.len(),
+        world.describe()
+    );
     eprintln!("{} servers, seed {seed}: {took:?}", nodes.len());
     assert_invariants(world);
     assert_eq!(world.invariants.clusters.len(), 1);

@@ -19,11 +19,24 @@ fn partition_before_bootstrap_delays_it_until_healed() {
             world.cut(left, right);
             world.start_all(&nodes);
             world.run_for(60 * SECOND);
-            assert!(all_decided(&world, &nodes, "wait"), "{one}|{other}\n{}", world.describe());
-            assert!(nodes.iter().all(|node| world.quorum(*node).status == QuorumStatus::Forming));
+            assert!(
+                all_decided(&world, &nodes, "wait"),
+                "{one}|{other}\n{}",
+                world.describe()
+            );
+            assert!(
+                nodes
+                    .iter()
+                    .all(|node| world.quorum(*node).status == QuorumStatus::Forming)
+            );
             world.heal();
-            let decided = world.run_until(15 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
-            assert!(decided.is_some(), "{one}|{other}, seed {seed}\n{}", world.describe());
+            let decided =
+                world.run_until(15 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
+            assert!(
+                decided.is_some(),
+                "{one}|{other}, seed {seed}\n{}",
+                world.describe()
+            );
             assert_invariants(&world);
         }
     }
@@ -37,28 +50,43 @@ fn partition_after_bootstrap_leaves_quorum_to_majority_only() {
             let (mut world, nodes) =
                 bootstrapped_cluster(seed, count, u16::try_from(count).unwrap(), servers);
             world.run_for(5 * SECOND);
-            let decided: Vec<Decision> = nodes.iter().map(|node| world.decision(*node).clone()).collect();
+            let decided: Vec<Decision> = nodes
+                .iter()
+                .map(|node| world.decision(*node).clone())
+                .collect();
             let (left, right) = nodes.split_at(one);
             world.cut(left, right);
             world.run_for(60 * SECOND);
             let expected = |side: &[usize]| {
-                if side.len() > count / 2 { QuorumStatus::Quorate } else { QuorumStatus::Lost }
+                if side.len() > count / 2 {
+                    QuorumStatus::Quorate
+                } else {
+                    QuorumStatus::Lost
+                }
             };
             for side in [left, right] {
                 for node in side {
                     let quorum = world.quorum(*node);
                     assert_eq!(quorum.status, expected(side), "{one}|{other}, host {node}");
-                    assert_eq!((quorum.voters_alive, quorum.required), (side.len(), count / 2 + 1));
+                    assert_eq!(
+                        (quorum.voters_alive, quorum.required),
+                        (side.len(), count / 2 + 1)
+                    );
                     assert!(!quorum.expect_met);
                 }
             }
             world.heal();
             let healed = world.run_until(15 * SECOND, |world| {
-                nodes.iter().all(|node| world.quorum(*node).status == QuorumStatus::Quorate)
+                nodes
+                    .iter()
+                    .all(|node| world.quorum(*node).status == QuorumStatus::Quorate)
                     && world.all_agree(&nodes)
             });
             assert!(healed.is_some(), "{one}|{other}, seed {seed}");
-            let after: Vec<Decision> = nodes.iter().map(|node| world.decision(*node).clone()).collect();
+            let after: Vec<Decision> = nodes
+                .iter()
+                .map(|node| world.decision(*node).clone())
+                .collect();
             assert_eq!(decided, after, "no decision may change");
             assert_invariants(&world);
         }
@@ -71,10 +99,16 @@ fn minority_with_new_servers(seed: u64) {
     let fresh = world.add_servers(2, 3);
     // The new servers reach only the one that is cut off.
     world.cut(&nodes[..2], &[nodes[2], fresh[0], fresh[1]]);
-    fresh.iter().for_each(|node| world.set_seeds(*node, vec![Simulation::addr_of(nodes[2])]));
+    fresh
+        .iter()
+        .for_each(|node| world.set_seeds(*node, vec![Simulation::addr_of(nodes[2])]));
     world.start_all(&fresh);
     world.run_for(60 * SECOND);
-    assert!(all_decided(&world, &fresh, "join"), "seed {seed}\n{}", world.describe());
+    assert!(
+        all_decided(&world, &fresh, "join"),
+        "seed {seed}\n{}",
+        world.describe()
+    );
     assert_invariants(&world);
 }
 
@@ -93,23 +127,44 @@ fn isolated_node_reports_no_quorum_after_three_seconds() {
         world.cut(&nodes[..2], &nodes[2..]);
         world.run_for(3 * SECOND);
         let (cut_off, other) = (world.quorum(2), world.quorum(0));
-        assert!(cut_off.stale && !cut_off.has_quorum(), "seed {seed}: {cut_off:?}");
+        assert!(
+            cut_off.stale && !cut_off.has_quorum(),
+            "seed {seed}: {cut_off:?}"
+        );
         assert!(other.has_quorum(), "seed {seed}: {other:?}");
         // By now it at most suspects the others, but it must still not count them as alive.
         for _quarter in 0..120 {
-            if world.run_until(SECOND / 4, |world| !world.quorum(2).stale).is_some() {
+            if world
+                .run_until(SECOND / 4, |world| !world.quorum(2).stale)
+                .is_some()
+            {
                 break;
             }
             let quorum = world.quorum(2);
-            assert_eq!((quorum.voters_alive, quorum.missing.len()), (1, 2), "seed {seed}: {quorum:?}");
-            assert!(!quorum.expect_met && !quorum.has_quorum(), "seed {seed}: {quorum:?}");
+            assert_eq!(
+                (quorum.voters_alive, quorum.missing.len()),
+                (1, 2),
+                "seed {seed}: {quorum:?}"
+            );
+            assert!(
+                !quorum.expect_met && !quorum.has_quorum(),
+                "seed {seed}: {quorum:?}"
+            );
         }
         let later = world.quorum(2);
-        assert!(!later.stale, "seed {seed}: still stale after half a minute: {later:?}");
-        assert_eq!((later.voters_alive, later.missing.len()), (1, 2), "seed {seed}: {later:?}");
+        assert!(
+            !later.stale,
+            "seed {seed}: still stale after half a minute: {later:?}"
+        );
+        assert_eq!(
+            (later.voters_alive, later.missing.len()),
+            (1, 2),
+            "seed {seed}: {later:?}"
+        );
         world.heal();
         let back = world.run_until(15 * SECOND, |world| {
-            (0..3).all(|node| world.quorum(node).has_quorum() && world.quorum(node).voters_alive == 3)
+            (0..3)
+                .all(|node| world.quorum(node).has_quorum() && world.quorum(node).voters_alive == 3)
         });
         assert!(back.is_some(), "seed {seed}: {:?}", world.quorum(2));
         assert_invariants(&world);
@@ -126,10 +181,20 @@ fn new_host_does_not_give_a_lone_survivor_its_quorum_back() {
         world.run_for(seconds * SECOND);
         world.set_seeds(new, vec![Simulation::addr_of(2)]);
         world.start_all(&[new]);
-        let back = world
-            .run_until(40 * SECOND, |world| world.quorum(2).has_quorum() || world.quorum(new).has_quorum());
-        assert!(back.is_none(), "seed {seed}: {:?}\n{:?}", world.quorum(2), world.quorum(new));
-        assert_eq!((world.quorum(new).voters, world.quorum(new).voters_alive), (3, 1), "seed {seed}");
+        let back = world.run_until(40 * SECOND, |world| {
+            world.quorum(2).has_quorum() || world.quorum(new).has_quorum()
+        });
+        assert!(
+            back.is_none(),
+            "seed {seed}: {:?}\n{:?}",
+            world.quorum(2),
+            world.quorum(new)
+        );
+        assert_eq!(
+            (world.quorum(new).voters, world.quorum(new).voters_alive),
+            (3, 1),
+            "seed {seed}"
+        );
     }
 }
 
@@ -138,7 +203,11 @@ fn node_isolated_before_bootstrap_counts_only_itself() {
     let mut world = Simulation::new(1);
     let nodes = world.add_servers(3, 4);
     world.start_all(&nodes);
-    assert!(world.run_until(5 * SECOND, |world| world.quorum(2).voters_alive == 3).is_some());
+    assert!(
+        world
+            .run_until(5 * SECOND, |world| world.quorum(2).voters_alive == 3)
+            .is_some()
+    );
     world.cut(&nodes[..2], &nodes[2..]);
     world.run_for(4 * SECOND);
     let (cut_off, other) = (world.quorum(2), world.quorum(0));
@@ -161,7 +230,11 @@ fn sole_voter_keeps_quorum_after_pause() {
     world.pause(0);
     world.run_for(30 * SECOND);
     world.resume(0);
-    assert!(world.quorum(0).stale && world.quorum(0).has_quorum(), "{:?}", world.quorum(0));
+    assert!(
+        world.quorum(0).stale && world.quorum(0).has_quorum(),
+        "{:?}",
+        world.quorum(0)
+    );
 }
 
 fn paused_agent(seed: u64) {
@@ -179,7 +252,10 @@ fn paused_agent(seed: u64) {
         world.run_for(SECOND / 20);
     }
     let fresh = world.run_until(15 * SECOND, |world| {
-        !world.quorum(2).stale && nodes.iter().all(|node| world.quorum(*node).voters_alive == 3)
+        !world.quorum(2).stale
+            && nodes
+                .iter()
+                .all(|node| world.quorum(*node).voters_alive == 3)
     });
     assert!(fresh.is_some(), "{:?}", world.quorum(2));
     assert_invariants(&world);

@@ -21,21 +21,34 @@ fn assert_two_of_three(world: &Simulation, nodes: &[HostIndex]) {
     for node in nodes {
         let quorum = world.quorum(*node);
         assert_eq!(quorum.status, QuorumStatus::Quorate, "{quorum:?}");
-        assert_eq!((quorum.voters, quorum.voters_alive, quorum.required), (3, 2, 2), "{quorum:?}");
+        assert_eq!(
+            (quorum.voters, quorum.voters_alive, quorum.required),
+            (3, 2, 2),
+            "{quorum:?}"
+        );
     }
 }
 
 #[test]
 fn cluster_restarts_months_after_permanent_founder_loss() {
-    for (servers, word) in [(ServerBehaviour::Attached, "resume"), (ServerBehaviour::Silent, "bootstrap")] {
+    for (servers, word) in [
+        (ServerBehaviour::Attached, "resume"),
+        (ServerBehaviour::Silent, "bootstrap"),
+    ] {
         let (mut world, nodes) = bootstrapped_cluster(1, 3, 3, servers);
         restart_months_later(&mut world, &nodes, &nodes[1..]);
         let up = world.run_until(2 * SECOND, |world| {
             // Agents whose servers never report get the same initial configuration again.
             all_decided(world, &nodes[1..], word)
-                && nodes[1..].iter().all(|node| world.quorum(*node).voters_alive == 2)
+                && nodes[1..]
+                    .iter()
+                    .all(|node| world.quorum(*node).voters_alive == 2)
         });
-        assert!(up.is_some(), "the survivors wait for the lost founder\n{}", world.describe());
+        assert!(
+            up.is_some(),
+            "the survivors wait for the lost founder\n{}",
+            world.describe()
+        );
         assert_two_of_three(&world, &nodes[1..]);
         assert_invariants(&world);
     }
@@ -44,24 +57,34 @@ fn cluster_restarts_months_after_permanent_founder_loss() {
 #[test]
 fn two_of_three_continue_with_lower_bootstrap_expect() {
     let (mut world, nodes) = bootstrapped_cluster(2, 3, 3, ServerBehaviour::Attached);
-    nodes
-        .iter()
-        .for_each(|node| world.change_settings(*node, |plan| *plan = SimBootstrapSettings::expect(2)));
+    nodes.iter().for_each(|node| {
+        world.change_settings(*node, |plan| *plan = SimBootstrapSettings::expect(2))
+    });
     restart_months_later(&mut world, &nodes, &nodes[1..]);
-    let up =
-        world.run_until(3 * SECOND, |world| nodes[1..].iter().all(|node| world.quorum(*node).expect_met));
+    let up = world.run_until(3 * SECOND, |world| {
+        nodes[1..].iter().all(|node| world.quorum(*node).expect_met)
+    });
     assert!(up.is_some());
-    assert!(all_decided(&world, &nodes[1..], "resume"), "\n{}", world.describe());
+    assert!(
+        all_decided(&world, &nodes[1..], "resume"),
+        "\n{}",
+        world.describe()
+    );
     assert_two_of_three(&world, &nodes[1..]);
     assert_invariants(&world);
 }
 
 fn replaced_months_later(seed: u64) {
     let (mut world, nodes) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Attached);
-    let fourth = world.add_server(SimBootstrapSettings::expect(3), vec![Simulation::addr_of(1)]);
+    let fourth = world.add_server(
+        SimBootstrapSettings::expect(3),
+        vec![Simulation::addr_of(1)],
+    );
     restart_months_later(&mut world, &nodes, &[1, 2, fourth]);
     let up = world.run_until(3 * SECOND, |world| {
-        [1, 2, fourth].iter().all(|node| world.quorum(*node).expect_met)
+        [1, 2, fourth]
+            .iter()
+            .all(|node| world.quorum(*node).expect_met)
             && world.decision_name(fourth) == "join"
     });
     assert!(up.is_some(), "\n{}", world.describe());
@@ -82,8 +105,16 @@ fn quorum_requires_majority_of_last_known_voters() {
         restart_months_later(&mut world, &nodes, &nodes[..alive]);
         world.run_for(60 * SECOND);
         let alive = &nodes[..alive];
-        assert!(all_decided(&world, alive, "resume"), "\n{}", world.describe());
-        assert!(alive.iter().all(|node| world.quorum(*node).status == status));
+        assert!(
+            all_decided(&world, alive, "resume"),
+            "\n{}",
+            world.describe()
+        );
+        assert!(
+            alive
+                .iter()
+                .all(|node| world.quorum(*node).status == status)
+        );
         assert_invariants(&world);
     }
 }
@@ -92,24 +123,53 @@ fn founder_dies_after_the_vote(seed: u64) {
     let mut world = Simulation::new(seed);
     let nodes = world.add_servers(4, 3);
     world.start_all(&nodes);
-    let voted = |world: &Simulation, node: HostIndex| world.record(node).founding.accepted.is_some();
-    let begun = world.run_until(5 * SECOND, |world| nodes.iter().any(|node| voted(world, *node)));
+    let voted =
+        |world: &Simulation, node: HostIndex| world.record(node).founding.accepted.is_some();
+    let begun = world.run_until(5 * SECOND, |world| {
+        nodes.iter().any(|node| voted(world, *node))
+    });
     assert!(begun.is_some(), "seed {seed}");
-    let voter = nodes.iter().copied().find(|node| voted(&world, *node)).unwrap();
-    let initial_config = &world.record(voter).founding.accepted.as_ref().unwrap().founding;
+    let voter = nodes
+        .iter()
+        .copied()
+        .find(|node| voted(&world, *node))
+        .unwrap();
+    let initial_config = &world
+        .record(voter)
+        .founding
+        .accepted
+        .as_ref()
+        .unwrap()
+        .founding;
     let founders: BTreeSet<NodeId> = initial_config.ids().collect();
-    let founders: Vec<HostIndex> =
-        nodes.iter().copied().filter(|node| founders.contains(&world.id(*node))).collect();
+    let founders: Vec<HostIndex> = nodes
+        .iter()
+        .copied()
+        .filter(|node| founders.contains(&world.id(*node)))
+        .collect();
     let victim = founders[usize::try_from(seed).unwrap() % founders.len()];
     world.crash(victim);
-    let others: Vec<HostIndex> = nodes.iter().copied().filter(|node| *node != victim).collect();
-    let decided =
-        world.run_until(25 * SECOND, |world| others.iter().all(|node| world.decision_name(*node) != "wait"));
-    assert!(decided.is_some(), "seed {seed}: blocked\n{}", world.describe());
+    let others: Vec<HostIndex> = nodes
+        .iter()
+        .copied()
+        .filter(|node| *node != victim)
+        .collect();
+    let decided = world.run_until(25 * SECOND, |world| {
+        others
+            .iter()
+            .all(|node| world.decision_name(*node) != "wait")
+    });
+    assert!(
+        decided.is_some(),
+        "seed {seed}: blocked\n{}",
+        world.describe()
+    );
     assert_invariants(&world);
     world.start(victim);
     assert!(
-        world.run_until(3 * SECOND, |world| world.decision_name(victim) != "wait").is_some(),
+        world
+            .run_until(3 * SECOND, |world| world.decision_name(victim) != "wait")
+            .is_some(),
         "seed {seed}"
     );
     assert_invariants(&world);
@@ -126,19 +186,36 @@ fn replaced_founder(seed: u64) {
     let mut world = Simulation::new(seed);
     let nodes = world.add_servers(3, 3);
     world.start_all(&nodes);
-    let voted = |world: &Simulation| nodes.iter().any(|node| world.record(*node).founding.accepted.is_some());
+    let voted = |world: &Simulation| {
+        nodes
+            .iter()
+            .any(|node| world.record(*node).founding.accepted.is_some())
+    };
     assert!(world.run_until(5 * SECOND, voted).is_some(), "seed {seed}");
     let victim = usize::try_from(seed).unwrap() % 3;
     world.crash(victim);
     world.run_for(40 * SECOND);
-    let replacement =
-        world.add_server(SimBootstrapSettings::expect(3), (0..3).map(Simulation::addr_of).collect());
+    let replacement = world.add_server(
+        SimBootstrapSettings::expect(3),
+        (0..3).map(Simulation::addr_of).collect(),
+    );
     world.start(replacement);
-    let alive: Vec<HostIndex> =
-        nodes.iter().copied().chain([replacement]).filter(|node| *node != victim).collect();
-    let decided =
-        world.run_until(30 * SECOND, |world| alive.iter().all(|node| world.decision_name(*node) != "wait"));
-    assert!(decided.is_some(), "seed {seed}: blocked\n{}", world.describe());
+    let alive: Vec<HostIndex> = nodes
+        .iter()
+        .copied()
+        .chain([replacement])
+        .filter(|node| *node != victim)
+        .collect();
+    let decided = world.run_until(30 * SECOND, |world| {
+        alive
+            .iter()
+            .all(|node| world.decision_name(*node) != "wait")
+    });
+    assert!(
+        decided.is_some(),
+        "seed {seed}: blocked\n{}",
+        world.describe()
+    );
     assert_invariants(&world);
 }
 
@@ -163,15 +240,25 @@ fn server_returns_with_wiped_disk() {
         // Only a server that reports itself is known to be empty.
         let is_decided = |world: &Simulation| match world.reasons(1) {
             [] => servers == ServerBehaviour::Silent && world.decision_name(1) == "join",
-            [reason, ..] => servers == ServerBehaviour::Attached && reason.cause() == "endpoint_in_use",
+            [reason, ..] => {
+                servers == ServerBehaviour::Attached && reason.cause() == "endpoint_in_use"
+            }
         };
-        assert!(world.run_until(SECOND, is_decided).is_some(), "\n{}", world.describe());
+        assert!(
+            world.run_until(SECOND, is_decided).is_some(),
+            "\n{}",
+            world.describe()
+        );
         world.run_for(60 * SECOND);
         assert!(is_decided(&world), "\n{}", world.describe());
         if servers == ServerBehaviour::Silent {
             assert!(group(&world, 1).me.ordinal.is_none() && !group(&world, 1).me.voter);
         }
-        assert!(nodes.iter().all(|node| *node == 1 || world.quorum(*node).voters_alive == 2));
+        assert!(
+            nodes
+                .iter()
+                .all(|node| *node == 1 || world.quorum(*node).voters_alive == 2)
+        );
         assert_invariants(&world);
     }
 }
@@ -210,7 +297,11 @@ fn lost_data(seed: u64) {
     world.lose_server_data(1);
     world.start(1);
     world.run_for(30 * SECOND);
-    assert!(matches!(world.reasons(1), [Reason::ServerStateLost { .. }]), "\n{}", world.describe());
+    assert!(
+        matches!(world.reasons(1), [Reason::ServerStateLost { .. }]),
+        "\n{}",
+        world.describe()
+    );
     assert!(all_decided(&world, &[nodes[0], nodes[2]], "resume"));
     assert_invariants(&world);
 }
@@ -230,7 +321,9 @@ fn all_leave(seed: u64) {
     world.start_all(&nodes);
     let up = world.run_until(5 * SECOND, |world| {
         all_decided(world, &nodes, "resume")
-            && nodes.iter().all(|node| world.quorum(*node).status == QuorumStatus::Quorate)
+            && nodes
+                .iter()
+                .all(|node| world.quorum(*node).status == QuorumStatus::Quorate)
     });
     assert!(up.is_some(), "\n{}", world.describe());
     assert_invariants(&world);
@@ -251,9 +344,9 @@ fn other_addresses(seed: u64) {
     }
     world.start_all(&moved);
     let up = world.run_until(5 * SECOND, |world| {
-        moved
-            .iter()
-            .all(|node| world.decision_name(*node) == "resume" && world.quorum(*node).voters_alive == 3)
+        moved.iter().all(|node| {
+            world.decision_name(*node) == "resume" && world.quorum(*node).voters_alive == 3
+        })
     });
     assert!(up.is_some(), "\n{}", world.describe());
     assert_invariants(&world);
@@ -268,13 +361,22 @@ fn all_servers_restart_at_new_addresses() {
 /// copy's host.
 fn copied_record(seed: u64) -> (Simulation, HostIndex) {
     let (mut world, _) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Silent);
-    let copy = world.add_server(SimBootstrapSettings::expect(3), vec![Simulation::addr_of(0)]);
+    let copy = world.add_server(
+        SimBootstrapSettings::expect(3),
+        vec![Simulation::addr_of(0)],
+    );
     world.clone_disk(2, copy);
     world.run_for(SECOND);
     world.start(copy);
-    let reported = world.run_until(30 * SECOND, |world| all_decided(world, &[2, copy], "conflict"));
+    let reported = world.run_until(30 * SECOND, |world| {
+        all_decided(world, &[2, copy], "conflict")
+    });
     assert!(reported.is_some(), "\n{}", world.describe());
-    assert_eq!(world.decision_name(0), "bootstrap", "the other servers must be unaffected");
+    assert_eq!(
+        world.decision_name(0),
+        "bootstrap",
+        "the other servers must be unaffected"
+    );
     (world, copy)
 }
 
@@ -286,7 +388,9 @@ fn copied_state_directory_blocks_further_decisions() {
 /// If either of two nodes with the same id stops, the other continues without a restart.
 #[test]
 fn remaining_duplicate_continues_after_other_stops() {
-    for (copy_goes, seed) in (0..seed_count::scaled(20)).flat_map(|seed| [(true, seed), (false, seed)]) {
+    for (copy_goes, seed) in
+        (0..seed_count::scaled(20)).flat_map(|seed| [(true, seed), (false, seed)])
+    {
         let (mut world, copy) = copied_record(seed);
         let (gone, stays) = if copy_goes { (copy, 2) } else { (2, copy) };
         // By now the peers know the latest generation of each.
@@ -298,7 +402,8 @@ fn remaining_duplicate_continues_after_other_stops() {
             member.addr == Simulation::addr_of(stays) && world.quorum(node).voters_alive == 3
         };
         let back = world.run_until(30 * SECOND, |world| {
-            world.decision_name(stays) == "bootstrap" && [0, 1].iter().all(|node| is_known(world, *node))
+            world.decision_name(stays) == "bootstrap"
+                && [0, 1].iter().all(|node| is_known(world, *node))
         });
         let (seen, quorum) = (world.member(0, stays), world.quorum(0));
         assert!(
@@ -317,10 +422,16 @@ fn remaining_duplicate_is_reachable_at_its_own_address() {
         let (mut world, copy) = copied_record(seed);
         world.run_for(3 * SECOND);
         let has_stopped = [2, copy].map(|node| world.machine(node).gossip().is_duplicate());
-        assert_eq!(has_stopped, [false, true], "seed {seed}: only the copy must stop");
+        assert_eq!(
+            has_stopped,
+            [false, true],
+            "seed {seed}: only the copy must stop"
+        );
         // It notices that the original is gone before the other nodes do.
         world.cut(&[2], &[copy]);
-        let goes_on = world.run_until(10 * SECOND, |world| world.decision_name(copy) == "bootstrap");
+        let goes_on = world.run_until(10 * SECOND, |world| {
+            world.decision_name(copy) == "bootstrap"
+        });
         assert!(goes_on.is_some(), "seed {seed}\n{}", world.describe());
         world.crash(2);
         let is_reached = |world: &Simulation| {
@@ -328,7 +439,12 @@ fn remaining_duplicate_is_reachable_at_its_own_address() {
             at(0) == Simulation::addr_of(copy) && at(1) == Simulation::addr_of(copy)
         };
         let known = world.run_until(10 * SECOND, is_reached);
-        assert!(known.is_some(), "seed {seed}\n{}\n{:?}", world.describe(), world.member(0, 2));
+        assert!(
+            known.is_some(),
+            "seed {seed}\n{}\n{:?}",
+            world.describe(),
+            world.member(0, 2)
+        );
     }
 }
 
@@ -374,10 +490,21 @@ fn agent_with_unwritable_state_gossips_but_does_not_vote() {
     let kept = world.record(2).clone();
     world.start(0);
     world.run_for(30 * SECOND);
-    assert!(world.gossip(2).me().epoch() > kept.epoch, "the node must have renewed its identity");
+    assert!(
+        world.gossip(2).me().epoch() > kept.epoch,
+        "the node must have renewed its identity"
+    );
     assert_eq!(*world.record(2), kept);
-    assert!(matches!(world.reasons(2), [Reason::Fault { .. }, ..]), "\n{}", world.describe());
-    assert!(world.all_agree(&nodes) && all_decided(&world, &nodes, "wait"), "\n{}", world.describe());
+    assert!(
+        matches!(world.reasons(2), [Reason::Fault { .. }, ..]),
+        "\n{}",
+        world.describe()
+    );
+    assert!(
+        world.all_agree(&nodes) && all_decided(&world, &nodes, "wait"),
+        "\n{}",
+        world.describe()
+    );
     // The two others and a fresh server are enough.
     world.crash(2);
     world.wipe(2);

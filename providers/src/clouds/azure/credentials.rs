@@ -10,8 +10,8 @@ use azure_core::{
 };
 use azure_identity::{
     ClientAssertionCredentialOptions, ClientSecretCredential, ClientSecretCredentialOptions,
-    ManagedIdentityCredential, ManagedIdentityCredentialOptions, UserAssignedId, WorkloadIdentityCredential,
-    WorkloadIdentityCredentialOptions,
+    ManagedIdentityCredential, ManagedIdentityCredentialOptions, UserAssignedId,
+    WorkloadIdentityCredential, WorkloadIdentityCredentialOptions,
 };
 use reqwest::Client;
 
@@ -36,21 +36,39 @@ pub(super) struct AzureIdentity {
 impl AzureIdentity {
     /// Takes each value from the spec, or else from go-discover's variable, or else from the Azure SDK's.
     pub(super) fn take(keys: &mut Keys) -> Result<Self, SpecError> {
-        let variable = |name: &str| ["ARM", "AZURE"].map(|prefix| format!("{prefix}_{name}")).into_iter();
-        let mut value =
-            |key, name| keys.take_optional(key).or_else(|| variable(name).find_map(|it| env_var(&it)));
-        let (tenant, client) = (value("tenant_id", "TENANT_ID"), value("client_id", "CLIENT_ID"));
+        let variable = |name: &str| {
+            ["ARM", "AZURE"]
+                .map(|prefix| format!("{prefix}_{name}"))
+                .into_iter()
+        };
+        let mut value = |key, name| {
+            keys.take_optional(key)
+                .or_else(|| variable(name).find_map(|it| env_var(&it)))
+        };
+        let (tenant, client) = (
+            value("tenant_id", "TENANT_ID"),
+            value("client_id", "CLIENT_ID"),
+        );
         let given = SecretSource::take(keys, SECRET_KEY)?;
         let is_complete = tenant.is_some() && client.is_some();
         if given.is_some() && !is_complete {
-            return Err(keys.conflict("secret_access_key cannot be used alone: add tenant_id and client_id"));
+            return Err(keys
+                .conflict("secret_access_key cannot be used alone: add tenant_id and client_id"));
         }
-        let inherited = variable("CLIENT_SECRET").find(|name| is_complete && env_var(name).is_some());
-        Ok(Self { tenant, client, secret: given.or(inherited.map(SecretSource::Env)) })
+        let inherited =
+            variable("CLIENT_SECRET").find(|name| is_complete && env_var(name).is_some());
+        Ok(Self {
+            tenant,
+            client,
+            secret: given.or(inherited.map(SecretSource::Env)),
+        })
     }
 
     pub(super) fn read_secret(&self) -> Result<Option<Secret>, SpecError> {
-        self.secret.as_ref().map(|secret| secret.read(SECRET_KEY)).transpose()
+        self.secret
+            .as_ref()
+            .map(|secret| secret.read(SECRET_KEY))
+            .transpose()
     }
 
     /// Returns the source of tokens for the API at `audience`.
@@ -64,34 +82,46 @@ impl AzureIdentity {
             cloud: cloud.map(Arc::new),
             ..ClientOptions::default()
         };
-        let credential: azure_core::Result<Arc<dyn TokenCredential>> = match (&tenant, &client, &secret) {
-            (Some(tenant), Some(client), Some(secret)) => {
-                let options = ClientSecretCredentialOptions { client_options: options(api::client()?) };
-                let secret = secret.expose().to_owned().into();
-                ClientSecretCredential::new(tenant, client.clone(), secret, Some(options)).map(|it| it as _)
-            }
-            _ if env_var("AZURE_FEDERATED_TOKEN_FILE").is_some() => {
-                let options = WorkloadIdentityCredentialOptions {
-                    credential_options: ClientAssertionCredentialOptions {
+        let credential: azure_core::Result<Arc<dyn TokenCredential>> =
+            match (&tenant, &client, &secret) {
+                (Some(tenant), Some(client), Some(secret)) => {
+                    let options = ClientSecretCredentialOptions {
                         client_options: options(api::client()?),
-                    },
-                    client_id: client,
-                    tenant_id: tenant,
-                    ..Default::default()
-                };
-                WorkloadIdentityCredential::new(Some(options)).map(|it| it as _)
-            }
-            _ => {
-                let options = ManagedIdentityCredentialOptions {
-                    user_assigned_id: client.map(UserAssignedId::ClientId),
-                    client_options: options(api::client_without_proxy()?),
-                };
-                ManagedIdentityCredential::new(Some(options)).map(|it| it as _)
-            }
-        };
-        let credential = credential
-            .map_err(|error| format!("cannot use the Azure credentials: {}", format_error_chain(&error)))?;
-        Ok(Arc::new(Tokens { credential, scope: format!("{audience}/.default"), secret }))
+                    };
+                    let secret = secret.expose().to_owned().into();
+                    ClientSecretCredential::new(tenant, client.clone(), secret, Some(options))
+                        .map(|it| it as _)
+                }
+                _ if env_var("AZURE_FEDERATED_TOKEN_FILE").is_some() => {
+                    let options = WorkloadIdentityCredentialOptions {
+                        credential_options: ClientAssertionCredentialOptions {
+                            client_options: options(api::client()?),
+                        },
+                        client_id: client,
+                        tenant_id: tenant,
+                        ..Default::default()
+                    };
+                    WorkloadIdentityCredential::new(Some(options)).map(|it| it as _)
+                }
+                _ => {
+                    let options = ManagedIdentityCredentialOptions {
+                        user_assigned_id: client.map(UserAssignedId::ClientId),
+                        client_options: options(api::client_without_proxy()?),
+                    };
+                    ManagedIdentityCredential::new(Some(options)).map(|it| it as _)
+                }
+            };
+        let credential = credential.map_err(|error| {
+            format!(
+                "cannot use the Azure credentials: {}",
+                format_error_chain(&error)
+            )
+        })?;
+        Ok(Arc::new(Tokens {
+            credential,
+            scope: format!("{audience}/.default"),
+            secret,
+        }))
     }
 }
 
@@ -107,7 +137,9 @@ fn national_cloud(audience: &str) -> Option<CloudConfiguration> {
 /// Returns the secrets that the platform provides for signing in, so that they can be masked in errors.
 fn platform_secrets() -> impl Iterator<Item = Secret> {
     let file = env_var("AZURE_FEDERATED_TOKEN_FILE").map(|path| SecretSource::File(path.into()));
-    let sources = file.into_iter().chain([SecretSource::Env("IDENTITY_HEADER".to_owned())]);
+    let sources = file
+        .into_iter()
+        .chain([SecretSource::Env("IDENTITY_HEADER".to_owned())]);
     sources.filter_map(|source| source.read(SECRET_KEY).ok())
 }
 

@@ -42,16 +42,24 @@ impl Resource {
 
     /// Returns the path of the resource that a property refers to, in lower case.
     pub(super) fn reference(&self, property: &str) -> Option<String> {
-        self.properties[property]["id"].as_str().map(str::to_lowercase)
+        self.properties[property]["id"]
+            .as_str()
+            .map(str::to_lowercase)
     }
 
     pub(super) fn has_tag(&self, name: &str, value: &str) -> bool {
-        self.tags.as_ref().and_then(|tags| tags.get(name)).is_some_and(|it| it == value)
+        self.tags
+            .as_ref()
+            .and_then(|tags| tags.get(name))
+            .is_some_and(|it| it == value)
     }
 
     /// Returns the private addresses of a network interface.
     pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
-        let configurations = self.properties["ipConfigurations"].as_array().into_iter().flatten();
+        let configurations = self.properties["ipConfigurations"]
+            .as_array()
+            .into_iter()
+            .flatten();
         configurations.filter_map(|it| it["properties"]["privateIPAddress"].as_str())
     }
 
@@ -62,7 +70,10 @@ impl Resource {
 
     /// Returns true if a virtual machine, read with its instance view, is powered on.
     pub(super) fn is_running(&self) -> bool {
-        let mut statuses = self.properties["instanceView"]["statuses"].as_array().into_iter().flatten();
+        let mut statuses = self.properties["instanceView"]["statuses"]
+            .as_array()
+            .into_iter()
+            .flatten();
         statuses.any(|status| status["code"] == "PowerState/running")
     }
 
@@ -76,7 +87,9 @@ impl Resource {
             }
             _ => return None,
         };
-        let state = self.properties["provisioningState"].as_str().unwrap_or_default();
+        let state = self.properties["provisioningState"]
+            .as_str()
+            .unwrap_or_default();
         let zone = self.zones.iter().flatten().next().map(String::as_str);
         Some(instance(&format!("{names}/{}", self.vm_id()?), state, zone))
     }

@@ -26,17 +26,26 @@ const SCOPES: [&str; 1] = ["https://www.googleapis.com/auth/compute.readonly"];
 /// Returns the Application Default Credentials, or those in `file`.
 pub(super) fn find(file: Option<&Path>) -> Result<AccessTokenCredentials, String> {
     let built = match file.map(read_file).transpose()? {
-        None => Builder::default().with_scopes(SCOPES).build_access_token_credentials(),
+        None => Builder::default()
+            .with_scopes(SCOPES)
+            .build_access_token_credentials(),
         Some(json) => match json["type"].as_str().unwrap_or_default() {
             "service_account" => service_account::Builder::new(json)
                 .with_access_specifier(service_account::AccessSpecifier::from_scopes(SCOPES))
                 .build_access_token_credentials(),
             "authorized_user" => user_account::Builder::new(json).build_access_token_credentials(),
-            "external_account" => external_account::Builder::new(json).build_access_token_credentials(),
+            "external_account" => {
+                external_account::Builder::new(json).build_access_token_credentials()
+            }
             "impersonated_service_account" => {
                 impersonated::Builder::new(json).build_access_token_credentials()
             }
-            _ => return Err("credentials_file has no supported `type`: use a service account key".to_owned()),
+            _ => {
+                return Err(
+                    "credentials_file has no supported `type`: use a service account key"
+                        .to_owned(),
+                );
+            }
         },
     };
     built.map_err(|error| {
@@ -50,9 +59,10 @@ pub(super) fn find(file: Option<&Path>) -> Result<AccessTokenCredentials, String
 /// Reads a credentials file. An error does not quote it.
 pub(super) fn read_file(path: &Path) -> Result<Value, String> {
     let shown = path.display();
-    let text =
-        text::read(path, text::SECRET_LIMIT).map_err(|error| format!("{shown} cannot be read: {error}"))?;
-    serde_json::from_str(&text).map_err(|_| format!("{shown} is not JSON: use a service account key"))
+    let text = text::read(path, text::SECRET_LIMIT)
+        .map_err(|error| format!("{shown} cannot be read: {error}"))?;
+    serde_json::from_str(&text)
+        .map_err(|_| format!("{shown} is not JSON: use a service account key"))
 }
 
 #[async_trait]
@@ -67,7 +77,8 @@ impl TokenSource for AccessTokenCredentials {
 
 /// Asks the metadata server for this machine's project.
 pub(super) async fn own_project() -> Result<String, String> {
-    let host = env_var("GCE_METADATA_HOST").unwrap_or_else(|| "metadata.google.internal".to_owned());
+    let host =
+        env_var("GCE_METADATA_HOST").unwrap_or_else(|| "metadata.google.internal".to_owned());
     let api = Api {
         pauses: Pauses::default(),
         client: api::client_without_proxy()?,
@@ -78,8 +89,14 @@ pub(super) async fn own_project() -> Result<String, String> {
         token: None,
         header: Some(("Metadata-Flavor", "Google".to_owned())),
     };
-    let body = api.get(api.url(&["computeMetadata", "v1", "project", "project-id"], &[])).await;
-    let body = body
-        .map_err(|error| format!("the project is unknown: add project_name=PROJECT ({})", error.message))?;
+    let body = api
+        .get(api.url(&["computeMetadata", "v1", "project", "project-id"], &[]))
+        .await;
+    let body = body.map_err(|error| {
+        format!(
+            "the project is unknown: add project_name=PROJECT ({})",
+            error.message
+        )
+    })?;
     Ok(String::from_utf8_lossy(&body).trim().to_owned())
 }

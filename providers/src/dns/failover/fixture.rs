@@ -95,7 +95,11 @@ impl NameServer {
         let (log, received) = watch::channel(BTreeSet::new());
         let responder = Responder { play, log };
         let mut tasks = JoinSet::new();
-        tasks.spawn(responder.clone().serve_udp(UdpSocket::from_std(udp).unwrap()));
+        tasks.spawn(
+            responder
+                .clone()
+                .serve_udp(UdpSocket::from_std(udp).unwrap()),
+        );
         if matches!(play, Play::Closed | Play::Cut) {
             tasks.spawn(async move {
                 let _reserved = tcp;
@@ -109,7 +113,11 @@ impl NameServer {
                 }
             });
         }
-        Self { addr, received, _tasks: tasks }
+        Self {
+            addr,
+            received,
+            _tasks: tasks,
+        }
     }
 
     /// Returns the distinct queries received so far.
@@ -126,8 +134,16 @@ struct Responder {
 
 impl Responder {
     async fn serve_udp(self, socket: UdpSocket) {
-        let mut to_lose = if let Play::Lose(count) = self.play { count } else { 0 };
-        let delay = Duration::from_millis(if let Play::Slow(ms) = self.play { ms } else { 0 });
+        let mut to_lose = if let Play::Lose(count) = self.play {
+            count
+        } else {
+            0
+        };
+        let delay = Duration::from_millis(if let Play::Slow(ms) = self.play {
+            ms
+        } else {
+            0
+        });
         let mut delayed = FuturesUnordered::new();
         let mut buffer = [0; 512];
         loop {
@@ -150,21 +166,31 @@ impl Responder {
             let mut query = vec![0; stream.read_u16().await?.into()];
             stream.read_exact(&mut query).await?;
             if let Some(response) = self.respond(&query, Transport::Tcp) {
-                stream.write_u16(response.len().try_into().map_err(io::Error::other)?).await?;
+                stream
+                    .write_u16(response.len().try_into().map_err(io::Error::other)?)
+                    .await?;
                 stream.write_all(&response).await?;
             }
         }
     }
 
     /// Records a query and returns the response to it, if any.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other behaviours answer correctly")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other behaviours answer correctly"
+    )]
     fn respond(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let mut message = Message::from_vec(query).ok()?;
         let (name, has_edns) = (message.queries[0].name().clone(), message.edns.is_some());
-        let received = Received { id: message.metadata.id, name: name.clone(), has_edns };
+        let received = Received {
+            id: message.metadata.id,
+            name: name.clone(),
+            has_edns,
+        };
         self.log.send_modify(|log| log.extend([received]));
-        let a =
-            |name: &Name, last| Record::from_rdata(name.clone(), LONG_TTL, RData::A(A::new(10, 0, 0, last)));
+        let a = |name: &Name, last| {
+            Record::from_rdata(name.clone(), LONG_TTL, RData::A(A::new(10, 0, 0, last)))
+        };
         message.metadata.message_type = MessageType::Response;
         message.metadata.recursion_available = self.play != Play::Lame;
         match self.play {
@@ -176,7 +202,9 @@ impl Responder {
                 message.metadata.response_code = code;
             }
             Play::EdnsCode(code) if has_edns => message.metadata.response_code = code,
-            Play::WithoutQuestion(code) => (message.queries, message.metadata.response_code) = (vec![], code),
+            Play::WithoutQuestion(code) => {
+                (message.queries, message.metadata.response_code) = (vec![], code)
+            }
             Play::RefusalWithWrongId => {
                 (message.queries, message.metadata.response_code) = (vec![], ResponseCode::Refused);
                 message.metadata.id ^= 1;
@@ -185,14 +213,20 @@ impl Responder {
                 message.queries[0].set_query_type(RecordType::AAAA);
                 message.answers.push(a(&name, 1));
             }
-            Play::Cut | Play::CutUdp if transport == Transport::Udp => message.metadata.truncation = true,
+            Play::Cut | Play::CutUdp if transport == Transport::Udp => {
+                message.metadata.truncation = true
+            }
             Play::NoData => {
                 let soa = SOA::new(name.clone(), name.clone(), 1, 2, 3, 4, 5);
-                message.authorities.push(Record::from_rdata(name, 1, RData::SOA(soa)));
+                message
+                    .authorities
+                    .push(Record::from_rdata(name, 1, RData::SOA(soa)));
             }
             Play::Lame | Play::NoDataWithoutSoa => {}
             Play::Oversized => message.answers.extend((1..=120).map(|last| a(&name, last))),
-            Play::Unrelated => message.answers.extend([a(&name, 1), a(&name.base_name(), 2)]),
+            Play::Unrelated => message
+                .answers
+                .extend([a(&name, 1), a(&name.base_name(), 2)]),
             _ => message.answers.push(a(&name, 1)),
         }
         let mut response = message.to_vec().ok()?;

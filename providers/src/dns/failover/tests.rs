@@ -38,12 +38,27 @@ fn servers(behaviours: &[Play]) -> (NameServerPool, Vec<NameServer>) {
 /// Errors show each server's position instead of its port.
 async fn query_servers(behaviours: &[Play]) -> (Result<ConclusiveDnsAnswer, String>, Vec<usize>) {
     let (servers, running) = servers(behaviours);
-    let answer = servers.query(&name(), RecordType::A).await.map_err(|error| {
-        running.iter().zip(1..).fold(error, |error, (server, position)| {
-            error.replace(&format!("{} ", server.addr), &format!("127.0.0.1:{position} "))
-        })
-    });
-    (answer, running.iter().map(|server| server.queries().len()).collect())
+    let answer = servers
+        .query(&name(), RecordType::A)
+        .await
+        .map_err(|error| {
+            running
+                .iter()
+                .zip(1..)
+                .fold(error, |error, (server, position)| {
+                    error.replace(
+                        &format!("{} ", server.addr),
+                        &format!("127.0.0.1:{position} "),
+                    )
+                })
+        });
+    (
+        answer,
+        running
+            .iter()
+            .map(|server| server.queries().len())
+            .collect(),
+    )
 }
 
 /// Resolves the name with hickory's own `Resolver`, which queries `parallel` servers at a time, in the given order.
@@ -51,7 +66,10 @@ async fn ask_hickory(behaviours: &[Play], parallel: usize) -> Result<Lookup, Net
     let (_, running) = servers(behaviours);
     let configs = running.iter().map(|server| {
         let mut config = NameServerConfig::udp_and_tcp(server.addr.ip());
-        config.connections.iter_mut().for_each(|connection| connection.port = server.addr.port());
+        config
+            .connections
+            .iter_mut()
+            .for_each(|connection| connection.port = server.addr.port());
         config
     });
     let config = ResolverConfig::from_parts(None, vec![], configs.collect());
@@ -66,11 +84,14 @@ async fn ask_hickory(behaviours: &[Play], parallel: usize) -> Result<Lookup, Net
 
 /// Asserts that our failover finds the records with each list of servers, and that hickory alone does not.
 async fn assert_only_ours_resolves(rows: &[&[Play]], parallel: usize) {
-    let results = rows
-        .iter()
-        .map(async |behaviours| tokio::join!(query_servers(behaviours), ask_hickory(behaviours, parallel)));
+    let results = rows.iter().map(async |behaviours| {
+        tokio::join!(query_servers(behaviours), ask_hickory(behaviours, parallel))
+    });
     for (behaviours, ((ours, _), hickory)) in rows.iter().zip(join_all(results).await) {
-        assert!(matches!(ours, Ok(ConclusiveDnsAnswer::Records(_))), "{behaviours:?}: {ours:?}");
+        assert!(
+            matches!(ours, Ok(ConclusiveDnsAnswer::Records(_))),
+            "{behaviours:?}: {ours:?}"
+        );
         assert!(hickory.is_err(), "{behaviours:?}: {hickory:?}");
     }
 }
@@ -79,7 +100,9 @@ async fn assert_only_ours_resolves(rows: &[&[Play]], parallel: usize) {
 /// possibly later (resolv.conf(5), multiple name servers).
 #[tokio::test]
 async fn resolves_if_any_server_works() {
-    use Play::{Closed, Code, Cut, CutUdp, EdnsCode, EdnsSilent, Good, Lame, Lose, NoData, Silent, Slow};
+    use Play::{
+        Closed, Code, Cut, CutUdp, EdnsCode, EdnsSilent, Good, Lame, Lose, NoData, Silent, Slow,
+    };
     use ResponseCode::{BADVERS, FormErr, NXDomain, NotImp, Refused, ServFail};
     let fail = Code(ServFail);
     let rows: &[&[Play]] = &[
@@ -119,8 +142,9 @@ async fn resolves_if_any_server_works() {
         &[EdnsSilent],
         &[Play::Malformed, Good],
     ];
-    for (behaviours, (answer, asked)) in
-        rows.iter().zip(join_all(rows.iter().map(|behaviours| query_servers(behaviours))).await)
+    for (behaviours, (answer, asked)) in rows
+        .iter()
+        .zip(join_all(rows.iter().map(|behaviours| query_servers(behaviours))).await)
     {
         assert!(
             matches!(answer, Ok(ConclusiveDnsAnswer::Records(_))),
@@ -155,7 +179,14 @@ async fn queries_servers_in_order_until_one_answers() {
 async fn unresponsive_server_is_tried_last_in_later_queries() {
     let (servers, running) = servers(&[Play::Silent, Play::Good]);
     let names = resolve_twenty_names(&servers).await;
-    assert!(running[0].queries().iter().all(|query| query.name == names[0]), "{:?}", running[0].queries());
+    assert!(
+        running[0]
+            .queries()
+            .iter()
+            .all(|query| query.name == names[0]),
+        "{:?}",
+        running[0].queries()
+    );
     assert_eq!(running[1].queries().len(), 20);
 }
 
@@ -164,13 +195,25 @@ async fn unresponsive_server_is_tried_last_in_later_queries() {
 async fn edns_is_not_used_again_with_a_server_that_ignores_it() {
     let (servers, running) = servers(&[Play::EdnsSilent]);
     resolve_twenty_names(&servers).await;
-    assert_eq!(running[0].queries().iter().filter(|query| query.has_edns).count(), 1);
+    assert_eq!(
+        running[0]
+            .queries()
+            .iter()
+            .filter(|query| query.has_edns)
+            .count(),
+        1
+    );
 }
 
 async fn resolve_twenty_names(servers: &NameServerPool) -> Vec<Name> {
-    let names: Vec<_> = (0..20).map(|n| Name::from_ascii(format!("m{n}.test.")).unwrap()).collect();
+    let names: Vec<_> = (0..20)
+        .map(|n| Name::from_ascii(format!("m{n}.test.")).unwrap())
+        .collect();
     for name in &names {
-        assert!(matches!(servers.query(name, RecordType::A).await, Ok(ConclusiveDnsAnswer::Records(_))));
+        assert!(matches!(
+            servers.query(name, RecordType::A).await,
+            Ok(ConclusiveDnsAnswer::Records(_))
+        ));
     }
     names
 }
@@ -182,11 +225,20 @@ async fn returns_negative_answer_or_error_if_no_server_has_records() {
     let absent = |absence| Ok(ConclusiveDnsAnswer::Negative(absence));
     let nobody = |message: &str| Err(format!("no name server answers for m.test.: {message}"));
     let rows = [
-        (vec![Code(ServFail), Code(NXDomain)], absent(NegativeAnswerKind::NxDomain)),
-        (vec![Silent, Code(NXDomain)], absent(NegativeAnswerKind::NxDomain)),
+        (
+            vec![Code(ServFail), Code(NXDomain)],
+            absent(NegativeAnswerKind::NxDomain),
+        ),
+        (
+            vec![Silent, Code(NXDomain)],
+            absent(NegativeAnswerKind::NxDomain),
+        ),
         (vec![Lame, NoData], absent(NegativeAnswerKind::NoData)),
         (vec![Lame, Lame], absent(NegativeAnswerKind::NoData)),
-        (vec![Lame, Silent], nobody("127.0.0.1:1 returned an empty response, 127.0.0.1:2 did not respond")),
+        (
+            vec![Lame, Silent],
+            nobody("127.0.0.1:1 returned an empty response, 127.0.0.1:2 did not respond"),
+        ),
         (
             vec![Code(Refused), Closed, Silent],
             nobody(
@@ -194,15 +246,32 @@ async fn returns_negative_answer_or_error_if_no_server_has_records() {
                  127.0.0.1:3 did not respond",
             ),
         ),
-        (vec![Play::WithoutQuestion(Refused)], nobody("127.0.0.1:1 returned REFUSED")),
-        (vec![Play::WithoutQuestion(NXDomain)], nobody("127.0.0.1:1 did not respond")),
-        (vec![Play::WithoutQuestion(ResponseCode::NoError)], nobody("127.0.0.1:1 did not respond")),
-        (vec![Play::RefusalWithWrongId], nobody("127.0.0.1:1 did not respond")),
-        (vec![Play::WrongQuestion], nobody("127.0.0.1:1 did not respond")),
+        (
+            vec![Play::WithoutQuestion(Refused)],
+            nobody("127.0.0.1:1 returned REFUSED"),
+        ),
+        (
+            vec![Play::WithoutQuestion(NXDomain)],
+            nobody("127.0.0.1:1 did not respond"),
+        ),
+        (
+            vec![Play::WithoutQuestion(ResponseCode::NoError)],
+            nobody("127.0.0.1:1 did not respond"),
+        ),
+        (
+            vec![Play::RefusalWithWrongId],
+            nobody("127.0.0.1:1 did not respond"),
+        ),
+        (
+            vec![Play::WrongQuestion],
+            nobody("127.0.0.1:1 did not respond"),
+        ),
         (vec![Code(BADVERS)], nobody("127.0.0.1:1 returned BADVERS")),
         (
             vec![Cut],
-            nobody("127.0.0.1:1 sent a truncated response and the TCP retry failed (connection refused)"),
+            nobody(
+                "127.0.0.1:1 sent a truncated response and the TCP retry failed (connection refused)",
+            ),
         ),
     ];
     let asked = join_all(rows.iter().map(|(behaviours, _)| query_servers(behaviours))).await;
@@ -214,7 +283,10 @@ async fn returns_negative_answer_or_error_if_no_server_has_records() {
 #[tokio::test]
 async fn a_malformed_response_is_reported_with_its_server() {
     let error = query_servers(&[Play::Malformed]).await.0.unwrap_err();
-    assert!(error.contains("127.0.0.1:1 sent an invalid response: "), "{error}");
+    assert!(
+        error.contains("127.0.0.1:1 sent an invalid response: "),
+        "{error}"
+    );
 }
 
 /// Checks that a cancelled poll leaves nothing running, whether it was waiting on UDP or on TCP.
@@ -223,8 +295,12 @@ async fn a_dropped_query_leaves_no_tasks() {
     let tasks = || Handle::current().metrics().num_alive_tasks();
     for transport in [Transport::Udp, Transport::Tcp] {
         let server = NameServer::start(Play::Silent);
-        let servers =
-            NameServerPool::new(Arc::new(SocketDnsNetwork), transport, DEFAULT_TIMEOUTS, [server.addr]);
+        let servers = NameServerPool::new(
+            Arc::new(SocketDnsNetwork),
+            transport,
+            DEFAULT_TIMEOUTS,
+            [server.addr],
+        );
         let (before, name) = (tasks(), name());
         tokio::select! {
             answer = servers.query(&name, RecordType::A) => panic!("{transport:?}: {answer:?}"),
@@ -251,7 +327,15 @@ async fn hickory_alone_stops_at_the_first_bad_server() {
     use Play::{Code, Good, Lame};
     use ResponseCode::{Refused, ServFail};
     assert!(ask_hickory(&[Good], 1).await.is_ok());
-    assert_only_ours_resolves(&[&[Code(ServFail), Good], &[Code(Refused), Good], &[Lame, Good]], 1).await;
+    assert_only_ours_resolves(
+        &[
+            &[Code(ServFail), Good],
+            &[Code(Refused), Good],
+            &[Lame, Good],
+        ],
+        1,
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -266,7 +350,15 @@ async fn hickory_alone_needs_a_prompt_first_server() {
 #[tokio::test]
 async fn hickory_alone_misses_answers_of_a_single_server() {
     use Play::{EdnsCode, EdnsSilent, Oversized};
-    assert_only_ours_resolves(&[&[EdnsCode(ResponseCode::FormErr)], &[EdnsSilent], &[Oversized]], 1).await;
+    assert_only_ours_resolves(
+        &[
+            &[EdnsCode(ResponseCode::FormErr)],
+            &[EdnsSilent],
+            &[Oversized],
+        ],
+        1,
+    )
+    .await;
 }
 
 /// `returns_negative_answer_or_error_if_no_server_has_records` checks our messages for the same servers.
@@ -284,11 +376,24 @@ async fn hickory_alone_loses_the_cause_of_a_failure() {
 
 #[tokio::test]
 async fn hickory_alone_returns_unrelated_records_and_caps_ttls() {
-    let ((ours, _), hickory) =
-        tokio::join!(query_servers(&[Play::Unrelated]), ask_hickory(&[Play::Unrelated], 1));
-    let Ok(ConclusiveDnsAnswer::Records(ours)) = ours else { panic!("{ours:?}") };
-    assert_eq!(ours.iter().map(|record| record.ttl).collect::<Vec<_>>(), [LONG_TTL]);
+    let ((ours, _), hickory) = tokio::join!(
+        query_servers(&[Play::Unrelated]),
+        ask_hickory(&[Play::Unrelated], 1)
+    );
+    let Ok(ConclusiveDnsAnswer::Records(ours)) = ours else {
+        panic!("{ours:?}")
+    };
+    assert_eq!(
+        ours.iter().map(|record| record.ttl).collect::<Vec<_>>(),
+        [LONG_TTL]
+    );
     let hickory = hickory.unwrap();
-    assert!(hickory.answers().iter().any(|record| record.name != name()), "{hickory:?}");
-    assert!(hickory.answers().iter().all(|record| record.ttl < LONG_TTL), "{hickory:?}");
+    assert!(
+        hickory.answers().iter().any(|record| record.name != name()),
+        "{hickory:?}"
+    );
+    assert!(
+        hickory.answers().iter().all(|record| record.ttl < LONG_TTL),
+        "{hickory:?}"
+    );
 }

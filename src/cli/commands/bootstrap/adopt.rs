@@ -48,29 +48,51 @@ pub(crate) struct AdoptArgs {
 pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let members: api::Members = client.get_json("/v1/members").await?;
-    args.voter.iter_mut().for_each(|id| *id = api::former_id::resolve(&members, *id));
+    args.voter
+        .iter_mut()
+        .for_each(|id| *id = api::former_id::resolve(&members, *id));
     let is_selected = |member: &&api::Member| {
-        let all =
-            args.voter.is_empty() && member.role == Role::Server && member.status == MemberStatus::Alive;
+        let all = args.voter.is_empty()
+            && member.role == Role::Server
+            && member.status == MemberStatus::Alive;
         all || args.voter.contains(&member.id)
     };
     let selected: Vec<&api::Member> = members.members.iter().filter(is_selected).collect();
-    if let Some(unknown) = args.voter.iter().find(|id| selected.iter().all(|member| member.id != **id)) {
-        writeln!(output.err, "unknown agent {unknown}: `chronik-agent members` lists the known agents")?;
+    if let Some(unknown) = args
+        .voter
+        .iter()
+        .find(|id| selected.iter().all(|member| member.id != **id))
+    {
+        writeln!(
+            output.err,
+            "unknown agent {unknown}: `chronik-agent members` lists the known agents"
+        )?;
         return Ok(Outcome::Failed);
     }
-    let names: Vec<String> = selected.iter().map(|member| member.name.to_string()).collect();
+    let names: Vec<String> = selected
+        .iter()
+        .map(|member| member.name.to_string())
+        .collect();
     let decision = client.peek_bootstrap().await?;
     let mut myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
-    if let Some(driver) = myself.driver.as_mut().filter(|driver| driver.group.is_none()) {
+    if let Some(driver) = myself
+        .driver
+        .as_mut()
+        .filter(|driver| driver.group.is_none())
+    {
         driver.group = announced_cluster_name(&selected);
     }
     let known = decision.cluster_id;
-    if let Some(problems) = find_problems(&selected).filter(|_| known.is_none() && !args.skip_checks) {
+    if let Some(problems) =
+        find_problems(&selected).filter(|_| known.is_none() && !args.skip_checks)
+    {
         writeln!(output.err, "cannot adopt the cluster:{problems}")?;
         return Ok(Outcome::Failed);
     }
-    let disagrees = decision.reasons.iter().any(|reason| reason.code == "server_disagrees");
+    let disagrees = decision
+        .reasons
+        .iter()
+        .any(|reason| reason.code == "server_disagrees");
     let restored = id_from_data(&myself).filter(|id| disagrees && known != Some(*id));
     match known {
         Some(id) if restored.is_some() => writeln!(
@@ -96,7 +118,9 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         return Ok(Outcome::Failed);
     }
     let ids: BTreeSet<NodeId> = selected.iter().map(|member| member.id).collect();
-    let cluster_id = restored.or(known).unwrap_or_else(|| derive_cluster_id(&myself, &ids));
+    let cluster_id = restored
+        .or(known)
+        .unwrap_or_else(|| derive_cluster_id(&myself, &ids));
     let request = EstablishedRequest {
         cluster_id: cluster_id.to_string(),
         config_index: None,
@@ -113,8 +137,15 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
 }
 
 fn voter(id: NodeId, selected: &[&api::Member]) -> VoterRequest {
-    let ordinal = selected.iter().find(|member| member.id == id).and_then(|member| node_id(member));
-    VoterRequest { id: Some(id.to_string()), ordinal, ..VoterRequest::default() }
+    let ordinal = selected
+        .iter()
+        .find(|member| member.id == id)
+        .and_then(|member| node_id(member));
+    VoterRequest {
+        id: Some(id.to_string()),
+        ordinal,
+        ..VoterRequest::default()
+    }
 }
 
 /// Lists what must be fixed before the adoption, each problem on a new line.
@@ -122,16 +153,23 @@ fn find_problems(selected: &[&api::Member]) -> Option<String> {
     let (mut problems, mut first) = (Vec::new(), None);
     let is_numbered = selected.iter().any(|member| node_id(member).is_some());
     for member in selected {
-        let (name, Announcement { settings, problem }) = (&member.name, Announcement::of(&member.tags));
+        let (name, Announcement { settings, problem }) =
+            (&member.name, Announcement::of(&member.tags));
         if let Some(problem) = problem {
             problems.push(format!("{name}: {problem}"));
         } else if is_numbered && node_id(member).is_none() {
-            problems.push(format!("{name}: its node id is not known yet; start its server, and try again"));
+            problems.push(format!(
+                "{name}: its node id is not known yet; start its server, and try again"
+            ));
         } else if !settings.shared.is_empty() {
             let (other, theirs) = &*first.get_or_insert_with(|| (name, settings.shared.clone()));
-            for key in theirs.keys().chain(settings.shared.keys()).collect::<BTreeSet<_>>() {
-                let [here, there] =
-                    [&settings.shared, theirs].map(|it| it.get(key).map_or("unset", String::as_str));
+            for key in theirs
+                .keys()
+                .chain(settings.shared.keys())
+                .collect::<BTreeSet<_>>()
+            {
+                let [here, there] = [&settings.shared, theirs]
+                    .map(|it| it.get(key).map_or("unset", String::as_str));
                 if here != there {
                     problems.push(format!(
                         "{name}: `{key}` is {here}, but {there} on {other}; give all servers the same value"
@@ -140,17 +178,30 @@ fn find_problems(selected: &[&api::Member]) -> Option<String> {
             }
         }
     }
-    problems.iter().map(|problem| format!("\n  {}", shown(problem))).reduce(|all, line| all + &line)
+    problems
+        .iter()
+        .map(|problem| format!("\n  {}", shown(problem)))
+        .reduce(|all, line| all + &line)
 }
 
 /// Returns the name that other servers report for their cluster, from which its id must be derived.
 fn announced_cluster_name(selected: &[&api::Member]) -> Option<String> {
-    selected.iter().find_map(|member| Announcement::of(&member.tags).settings.shared.remove("cluster_name"))
+    selected.iter().find_map(|member| {
+        Announcement::of(&member.tags)
+            .settings
+            .shared
+            .remove("cluster_name")
+    })
 }
 
 /// Returns the numeric id of a server whose cluster cannot tell which agent it belongs to.
 fn node_id(member: &api::Member) -> Option<u16> {
-    Announcement::of(&member.tags).settings.own.get(NODE_ID)?.parse().ok()
+    Announcement::of(&member.tags)
+        .settings
+        .own
+        .get(NODE_ID)?
+        .parse()
+        .ok()
 }
 
 /// Computes the cluster id to give to an existing cluster that is being adopted. If the agent has read the server's own
@@ -158,13 +209,18 @@ fn node_id(member: &api::Member) -> Option<u16> {
 /// the node ids in `voters`.
 fn derive_cluster_id(myself: &api::LocalAgentInfo, voters: &BTreeSet<NodeId>) -> ClusterId {
     let polled = myself.driver.as_ref().and_then(|driver| {
-        let kind = driver.server.split_once('=').map_or(driver.server.as_str(), |(kind, _)| kind);
+        let kind = driver
+            .server
+            .split_once('=')
+            .map_or(driver.server.as_str(), |(kind, _)| kind);
         let group = driver.group.as_ref()?;
         // `exec` uses the cluster id as the name of a NATS cluster, and that name must not change.
         let configured = group.parse().ok().filter(|_| kind == Kind::Nats.word());
         configured.or_else(|| Some(ClusterId::adopted_group(&myself.cluster, kind, group)))
     });
-    id_from_data(myself).or(polled).unwrap_or_else(|| ClusterId::adopted(&myself.cluster, voters))
+    id_from_data(myself)
+        .or(polled)
+        .unwrap_or_else(|| ClusterId::adopted(&myself.cluster, voters))
 }
 
 /// Returns the id of the cluster that the local server's data names. The server need not be running.

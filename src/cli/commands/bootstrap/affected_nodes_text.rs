@@ -19,8 +19,9 @@ pub(crate) async fn describe_directive_scope(client: &Client) -> Result<String, 
     let others = members.members.iter().filter(|member| {
         !member.myself && matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect)
     });
-    let others: Vec<String> =
-        others.map(|member| format!("{} at {}", member.name, member.addr.ip())).collect();
+    let others: Vec<String> = others
+        .map(|member| format!("{} at {}", member.name, member.addr.ip()))
+        .collect();
     Ok(if others.is_empty() {
         " on this node; no other node is alive".to_owned()
     } else {

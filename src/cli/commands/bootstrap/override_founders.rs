@@ -40,9 +40,14 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     let client = args.at.client()?;
     let members: api::Members = client.get_json("/v1/members").await?;
     let name = |id: &NodeId| {
-        let member =
-            members.members.iter().find(|member| member.id == api::former_id::resolve(&members, *id));
-        member.map_or_else(|| format!("{id} (unknown)"), |member| format!("{} ({id})", member.name))
+        let member = members
+            .members
+            .iter()
+            .find(|member| member.id == api::former_id::resolve(&members, *id));
+        member.map_or_else(
+            || format!("{id} (unknown)"),
+            |member| format!("{} ({id})", member.name),
+        )
     };
     let founders: Vec<String> = args.founders.iter().map(name).collect();
     let replaced = describe_replaced_clusters(&client.peek_bootstrap().await?, &[]);
@@ -57,8 +62,11 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
         return Ok(Outcome::Failed);
     }
     let response = send_override(&client, &args).await?;
-    let reported: Vec<ClusterId> =
-        response.missing.iter().flat_map(|missing| missing.knows.clone()).collect();
+    let reported: Vec<ClusterId> = response
+        .missing
+        .iter()
+        .flat_map(|missing| missing.knows.clone())
+        .collect();
     if reported.is_empty() {
         return report_override_result(&response, output);
     }
@@ -83,9 +91,19 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
 /// that would be given up: those that this agent knows, and those in `reported`, which the new cluster's initial
 /// members know. The phrase is empty if there are none.
 fn describe_replaced_clusters(known: &Bootstrap, reported: &[ClusterId]) -> String {
-    let overrides = known.words.overrides.iter().map(|directive| directive.cluster_id);
-    let clusters = known.cluster_id.into_iter().chain(known.clusters.iter().flatten().copied());
-    let all: BTreeSet<ClusterId> = clusters.chain(overrides).chain(reported.iter().copied()).collect();
+    let overrides = known
+        .words
+        .overrides
+        .iter()
+        .map(|directive| directive.cluster_id);
+    let clusters = known
+        .cluster_id
+        .into_iter()
+        .chain(known.clusters.iter().flatten().copied());
+    let all: BTreeSet<ClusterId> = clusters
+        .chain(overrides)
+        .chain(reported.iter().copied())
+        .collect();
     if all.is_empty() {
         return String::new();
     }
@@ -95,11 +113,17 @@ fn describe_replaced_clusters(known: &Bootstrap, reported: &[ClusterId]) -> Stri
 
 async fn send_override(client: &Client, args: &OverrideArgs) -> Result<OverrideResponse, CliError> {
     let founders = args.founders.iter().map(ToString::to_string).collect();
-    let request = OverrideRequest { founders, i_will_lose_data: args.i_will_lose_data };
+    let request = OverrideRequest {
+        founders,
+        i_will_lose_data: args.i_will_lose_data,
+    };
     Ok(client.post("/v1/bootstrap/override", &request).await?)
 }
 
-fn print_missing_founders(response: &OverrideResponse, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print_missing_founders(
+    response: &OverrideResponse,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
     for missing in &response.missing {
         let why = missing.why.as_deref().unwrap_or("has not answered");
         writeln!(output.err, "{} {why}", missing.name)?;
@@ -107,9 +131,16 @@ fn print_missing_founders(response: &OverrideResponse, output: &mut Output<'_>) 
     Ok(())
 }
 
-fn report_override_result(response: &OverrideResponse, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+fn report_override_result(
+    response: &OverrideResponse,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
     if response.complete {
-        writeln!(output.out, "cluster {} will be bootstrapped", response.cluster_id)?;
+        writeln!(
+            output.out,
+            "cluster {} will be bootstrapped",
+            response.cluster_id
+        )?;
         return Ok(Outcome::Done);
     }
     print_missing_founders(response, output)?;
@@ -128,5 +159,9 @@ fn report_override_result(response: &OverrideResponse, output: &mut Output<'_>) 
          check their agents, or cancel the override with `chronik-agent bootstrap reset --cluster {id}`"
     )?;
     let is_refused = response.missing.iter().any(|missing| missing.why.is_some());
-    Ok(if is_refused { Outcome::Failed } else { Outcome::TimedOut })
+    Ok(if is_refused {
+        Outcome::Failed
+    } else {
+        Outcome::TimedOut
+    })
 }

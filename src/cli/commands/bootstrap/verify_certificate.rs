@@ -47,11 +47,18 @@ pub(crate) fn run(args: &VerifyArgs, output: &mut Output<'_>) -> Result<Outcome,
     };
     let text = read(&args.file).map_err(failed(&args.file))?;
     let certificate = parse_certificate(&text).map_err(failed(&args.file))?;
-    let ids =
-        args.ids.as_ref().map(|file| read(file).and_then(|text| parse_ids(&text)).map_err(failed(file)));
+    let ids = args.ids.as_ref().map(|file| {
+        read(file)
+            .and_then(|text| parse_ids(&text))
+            .map_err(failed(file))
+    });
     let ids = ids.transpose()?;
     let untrusted = print_verification(&certificate, ids.as_ref(), output)?;
-    Ok(if untrusted == 0 { Outcome::Done } else { Outcome::Failed })
+    Ok(if untrusted == 0 {
+        Outcome::Done
+    } else {
+        Outcome::Failed
+    })
 }
 
 fn read(file: &Path) -> Result<String, VerifyInputError> {
@@ -61,7 +68,9 @@ fn read(file: &Path) -> Result<String, VerifyInputError> {
     } else {
         text::read_bytes(file, MAX_INPUT_BYTES)
     };
-    bytes.and_then(|bytes| text::decode_commented(&bytes)).map_err(VerifyInputError::File)
+    bytes
+        .and_then(|bytes| text::decode_commented(&bytes))
+        .map_err(VerifyInputError::File)
 }
 
 fn parse_certificate(text: &str) -> Result<Certificate, VerifyInputError> {
@@ -79,10 +88,20 @@ fn parse_certificate(text: &str) -> Result<Certificate, VerifyInputError> {
 fn parse_ids(text: &str) -> Result<BTreeSet<NodeId>, VerifyInputError> {
     let is_separator = |char: char| char.is_whitespace() || ",\"'[]".contains(char);
     let ids = text.lines().zip(1..).flat_map(|(text, line)| {
-        let words = text.split('#').next().unwrap_or_default().split(is_separator);
-        words.filter(|word| !word.is_empty()).map(move |id| (line, id))
+        let words = text
+            .split('#')
+            .next()
+            .unwrap_or_default()
+            .split(is_separator);
+        words
+            .filter(|word| !word.is_empty())
+            .map(move |id| (line, id))
     });
-    ids.map(|(line, id)| id.parse().map_err(|error| VerifyInputError::Id { line, error })).collect()
+    ids.map(|(line, id)| {
+        id.parse()
+            .map_err(|error| VerifyInputError::Id { line, error })
+    })
+    .collect()
 }
 
 /// Prints the contents of a verified bootstrap certificate, which proves that the agents agreed on the cluster's
@@ -92,7 +111,11 @@ fn print_verification(
     ids: Option<&BTreeSet<NodeId>>,
     output: &mut Output<'_>,
 ) -> Result<usize, CliError> {
-    let signers: BTreeSet<NodeId> = certificate.acceptances().iter().map(|signed| signed.signer()).collect();
+    let signers: BTreeSet<NodeId> = certificate
+        .acceptances()
+        .iter()
+        .map(|signed| signed.signer())
+        .collect();
     let (ballot, expectation) = certificate.terms();
     let terms = match expectation {
         FounderExpectation::Count(count) => format!("any {count} servers"),
@@ -114,20 +137,40 @@ fn print_verification(
         None => "",
     };
     for founder in certificate.founders() {
-        let signed = if signers.contains(&founder.id) { "signed" } else { "did not sign" };
+        let signed = if signers.contains(&founder.id) {
+            "signed"
+        } else {
+            "did not sign"
+        };
         let (name, addr) = (&founder.name, founder.addr);
-        writeln!(output.out, "  founder {} {name} at {addr}: {signed}{}", founder.id, yours(&founder.id))?;
+        writeln!(
+            output.out,
+            "  founder {} {name} at {addr}: {signed}{}",
+            founder.id,
+            yours(&founder.id)
+        )?;
     }
-    let others: Vec<&NodeId> = signers.iter().filter(|id| certificate.founder(**id).is_none()).collect();
+    let others: Vec<&NodeId> = signers
+        .iter()
+        .filter(|id| certificate.founder(**id).is_none())
+        .collect();
     for other in others {
-        writeln!(output.out, "  {other}: signed, not a founder{}", yours(other))?;
+        writeln!(
+            output.out,
+            "  {other}: signed, not a founder{}",
+            yours(other)
+        )?;
     }
     writeln!(
         output.out,
         "This does not prove that it is the only cluster with this name, that no operator overrode it,\nor that its \
          voters are still the same."
     )?;
-    let all = signers.iter().copied().chain(certificate.ids()).collect::<BTreeSet<_>>();
+    let all = signers
+        .iter()
+        .copied()
+        .chain(certificate.ids())
+        .collect::<BTreeSet<_>>();
     let untrusted = ids.map_or(0, |ids| all.difference(ids).count());
     if untrusted > 0 {
         writeln!(
@@ -147,10 +190,16 @@ mod tests {
     fn ids_may_be_quoted_separated_by_commas_and_commented() {
         let [a, b] = [1, 2].map(|n| format!("0191b3a0-0000-7000-8000-00000000000{n}"));
         let both = BTreeSet::from([&a, &b].map(|id| id.parse().unwrap()));
-        for text in [format!("# ours\n{a} # db1\n\n {b}"), format!("{a},{b}"), format!("[\"{a}\", \"{b}\"]")]
-        {
+        for text in [
+            format!("# ours\n{a} # db1\n\n {b}"),
+            format!("{a},{b}"),
+            format!("[\"{a}\", \"{b}\"]"),
+        ] {
             assert_eq!(parse_ids(&text).unwrap(), both, "{text}");
         }
-        assert!(matches!(parse_ids(&format!("{a}\ndb2")), Err(VerifyInputError::Id { line: 2, .. })));
+        assert!(matches!(
+            parse_ids(&format!("{a}\ndb2")),
+            Err(VerifyInputError::Id { line: 2, .. })
+        ));
     }
 }

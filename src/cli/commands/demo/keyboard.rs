@@ -21,14 +21,22 @@ impl KeyPressReader {
         }
         let before = tcgetattr(&stdin).ok()?;
         let mut now = before.clone();
-        now.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
+        now.local_modes
+            .remove(LocalModes::ICANON | LocalModes::ECHO);
         tcsetattr(&stdin, OptionalActions::Now, &now).ok()?;
         let (press, pressed) = channel(16);
         // Use a detached thread, because a terminal read blocks until the next key press, possibly forever.
         std::thread::spawn(move || {
-            stdin.lock().bytes().map_while(Result::ok).try_for_each(|key| press.blocking_send(key))
+            stdin
+                .lock()
+                .bytes()
+                .map_while(Result::ok)
+                .try_for_each(|key| press.blocking_send(key))
         });
-        Some(Self { pressed, saved_termios: before })
+        Some(Self {
+            pressed,
+            saved_termios: before,
+        })
     }
 
     /// Waits for the next key press. Never completes once the terminal is closed.

@@ -34,7 +34,10 @@ impl ValueEnum for DemoServerKind {
     fn value_variants<'a>() -> &'a [Self] {
         static ALL: LazyLock<Vec<DemoServerKind>> = LazyLock::new(|| {
             let server = |kind: &Kind| {
-                Some(DemoServerKind { name: kind.word(), demo: kind.properties().demo.as_ref()? })
+                Some(DemoServerKind {
+                    name: kind.word(),
+                    demo: kind.properties().demo.as_ref()?,
+                })
             };
             Kind::ALL.iter().filter_map(server).collect()
         });
@@ -42,10 +45,10 @@ impl ValueEnum for DemoServerKind {
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
-        Some(
-            PossibleValue::new(self.name)
-                .help(format!("Run `{}`, which must be installed", self.demo.program)),
-        )
+        Some(PossibleValue::new(self.name).help(format!(
+            "Run `{}`, which must be installed",
+            self.demo.program
+        )))
     }
 }
 
@@ -70,15 +73,22 @@ impl DemoHostAddrs {
         let usual: Vec<_> = (0..count)
             .map(|host| [0, 1, 2, 3].map(|port| local(DEFAULT_GOSSIP_PORT + 10 * host + port)))
             .collect();
-        let is_free = |at: &SocketAddr| TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();
+        let is_free =
+            |at: &SocketAddr| TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();
         if usual.iter().flatten().all(is_free) {
             return Ok(usual.into_iter().map(of).collect());
         }
         // Keep every listener open until the last is bound, so that no port is assigned twice.
         let held = (0..4 * count).map(|_| TcpListener::bind(local(0)));
         let held = held.collect::<io::Result<Vec<_>>>()?;
-        let addrs = held.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>()?;
-        Ok(addrs.chunks_exact(4).filter_map(|four| Some(of(four.try_into().ok()?))).collect())
+        let addrs = held
+            .iter()
+            .map(TcpListener::local_addr)
+            .collect::<io::Result<Vec<_>>>()?;
+        Ok(addrs
+            .chunks_exact(4)
+            .filter_map(|four| Some(of(four.try_into().ok()?)))
+            .collect())
     }
 }
 
@@ -93,13 +103,22 @@ impl DemoProcess {
     fn start(mut command: Command, log: &Path) -> io::Result<Self> {
         let log = fs::OpenOptions::new().create(true).append(true).open(log)?;
         let foreign = std::env::vars_os().map(|(name, _)| name);
-        for variable in foreign.filter(|name| name.to_string_lossy().starts_with("CHRONIK_AGENT_")) {
+        for variable in foreign.filter(|name| name.to_string_lossy().starts_with("CHRONIK_AGENT_"))
+        {
             command.env_remove(variable);
         }
         // Use a separate process group, so that Ctrl-C reaches only the demo, which then stops the child.
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0).kill_on_drop(true);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(log)
+            .process_group(0)
+            .kill_on_drop(true);
         let child = command.spawn()?;
-        let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
+        let pid = child
+            .id()
+            .and_then(|pid| i32::try_from(pid).ok())
+            .and_then(Pid::from_raw);
         Ok(Self { child, pid })
     }
 
@@ -107,7 +126,11 @@ impl DemoProcess {
     fn exit_status(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok()??;
         let code = || format!("exit code {}", status.code().unwrap_or_default());
-        Some(status.signal().map_or_else(code, |signal| format!("signal {signal}")))
+        Some(
+            status
+                .signal()
+                .map_or_else(code, |signal| format!("signal {signal}")),
+        )
     }
 
     /// Sends SIGTERM to the process.
@@ -174,16 +197,32 @@ impl DemoHost {
         server: Option<DemoServerKind>,
     ) -> Result<Self, DemoError> {
         let dir = dir.join(&name);
-        let failed = |error| DemoError::Directory { path: dir.display().to_string(), error };
+        let failed = |error| DemoError::Directory {
+            path: dir.display().to_string(),
+            error,
+        };
         fs::create_dir_all(&dir).map_err(failed)?;
         let agent = Self::agent(&flags, &dir)?;
-        let server_process = server.map(|server| Self::server_process(server, &addrs, &dir)).transpose()?;
-        Ok(Self { name, addrs, flags, dir, server, agent, server_process })
+        let server_process = server
+            .map(|server| Self::server_process(server, &addrs, &dir))
+            .transpose()?;
+        Ok(Self {
+            name,
+            addrs,
+            flags,
+            dir,
+            server,
+            agent,
+            server_process,
+        })
     }
 
     fn agent(flags: &[String], dir: &Path) -> Result<DemoProcess, DemoError> {
         let mut command = Command::new(std::env::current_exe().map_err(DemoError::Start)?);
-        command.args(flags).arg("--state-dir").arg(dir.join("agent"));
+        command
+            .args(flags)
+            .arg("--state-dir")
+            .arg(dir.join("agent"));
         DemoProcess::start(command, &dir.join("agent.log")).map_err(DemoError::Start)
     }
 
@@ -193,9 +232,16 @@ impl DemoHost {
         dir: &Path,
     ) -> Result<DemoProcess, DemoError> {
         let mut command = Command::new(std::env::current_exe().map_err(DemoError::Start)?);
-        command.args(["exec", "--http", &at.http.to_string(), "--", server.demo.program]);
+        command.args([
+            "exec",
+            "--http",
+            &at.http.to_string(),
+            "--",
+            server.demo.program,
+        ]);
         command.args((server.demo.arguments)(at.server, &dir.join(server.name)));
-        DemoProcess::start(command, &dir.join(format!("{}.log", server.name))).map_err(DemoError::Start)
+        DemoProcess::start(command, &dir.join(format!("{}.log", server.name)))
+            .map_err(DemoError::Start)
     }
 
     /// Kills a running host to simulate a power failure, or restarts a stopped host with its existing data.
@@ -207,8 +253,10 @@ impl DemoHost {
             return Ok(());
         }
         self.agent = Self::agent(&self.flags, &self.dir)?;
-        self.server_process =
-            self.server.map(|server| Self::server_process(server, &self.addrs, &self.dir)).transpose()?;
+        self.server_process = self
+            .server
+            .map(|server| Self::server_process(server, &self.addrs, &self.dir))
+            .transpose()?;
         Ok(())
     }
 

@@ -42,12 +42,19 @@ pub(crate) enum DemoOutputKind {
 impl Screen {
     /// Creates a screen that redraws in place on a terminal, and appends lines otherwise.
     pub(crate) fn new(output_kind: DemoOutputKind, hints: Vec<String>) -> Self {
-        Self { output_kind, hints, drawn: BTreeMap::new() }
+        Self {
+            output_kind,
+            hints,
+            drawn: BTreeMap::new(),
+        }
     }
 
     /// Draws `rows` if they have changed since the last call.
     pub(crate) fn draw(&mut self, out: &mut dyn Write, rows: &[Row]) -> io::Result<()> {
-        let changed: Vec<&Row> = rows.iter().filter(|row| self.drawn.get(&row.name) != Some(row)).collect();
+        let changed: Vec<&Row> = rows
+            .iter()
+            .filter(|row| self.drawn.get(&row.name) != Some(row))
+            .collect();
         if changed.is_empty() {
             return Ok(());
         }
@@ -62,23 +69,46 @@ impl Screen {
             // Disable line wrapping: a wrapped row would make the next redraw move up too few lines.
             write!(out, "\x1b[?7l")?;
             table::write(out, &rows)?;
-            self.hints.iter().try_for_each(|hint| writeln!(out, "{hint}"))?;
+            self.hints
+                .iter()
+                .try_for_each(|hint| writeln!(out, "{hint}"))?;
             write!(out, "\x1b[?7h")?;
         } else {
             if self.drawn.is_empty() {
-                self.hints.iter().try_for_each(|hint| writeln!(out, "{hint}"))?;
+                self.hints
+                    .iter()
+                    .try_for_each(|hint| writeln!(out, "{hint}"))?;
             }
-            for Row { name, process, sees, quorum, server } in changed {
-                writeln!(out, "{name} {process}; sees {sees}; quorum {quorum}; server {server}")?;
+            for Row {
+                name,
+                process,
+                sees,
+                quorum,
+                server,
+            } in changed
+            {
+                writeln!(
+                    out,
+                    "{name} {process}; sees {sees}; quorum {quorum}; server {server}"
+                )?;
             }
         }
-        self.drawn = rows.iter().map(|row| (row.name.clone(), row.clone())).collect();
+        self.drawn = rows
+            .iter()
+            .map(|row| (row.name.clone(), row.clone()))
+            .collect();
         out.flush()
     }
 }
 
 fn cells(row: &Row) -> Vec<String> {
-    let Row { name, process, sees, quorum, server } = row.clone();
+    let Row {
+        name,
+        process,
+        sees,
+        quorum,
+        server,
+    } = row.clone();
     vec![name, process, sees, quorum, server]
 }
 
@@ -103,9 +133,15 @@ mod tests {
     #[test]
     fn prints_one_line_per_change_to_pipe() {
         let (mut screen, mut out) = (screen(DemoOutputKind::Pipe), Vec::new());
-        screen.draw(&mut out, &[row("a", "1 alive"), row("b", "1 alive")]).unwrap();
-        screen.draw(&mut out, &[row("a", "1 alive"), row("b", "1 alive")]).unwrap();
-        screen.draw(&mut out, &[row("a", "2 alive"), row("b", "1 alive")]).unwrap();
+        screen
+            .draw(&mut out, &[row("a", "1 alive"), row("b", "1 alive")])
+            .unwrap();
+        screen
+            .draw(&mut out, &[row("a", "1 alive"), row("b", "1 alive")])
+            .unwrap();
+        screen
+            .draw(&mut out, &[row("a", "2 alive"), row("b", "1 alive")])
+            .unwrap();
         let text = String::from_utf8(out).unwrap();
         let (rest, end) = ("running; sees", "; quorum no, 1 of 3; server waiting\n");
         assert_eq!(

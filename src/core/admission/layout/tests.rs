@@ -16,7 +16,8 @@ fn next_due(
 ) -> Option<(u64, String)> {
     (0..200).find_map(|second| {
         *now += Duration::from_secs(1);
-        let plan = admission.plan_repair(observation, safeguards, &RepairInputs::default(), *now)?;
+        let plan =
+            admission.plan_repair(observation, safeguards, &RepairInputs::default(), *now)?;
         (plan.due <= *now).then(|| (second, plan.step.change.to_string()))
     })
 }
@@ -25,7 +26,11 @@ fn next_due(
 fn policy(zones: &str, leader: usize) -> (Admission, Instant) {
     let mut admission = Admission::default();
     admission.set_layout(LayoutInputs {
-        zones: zones.chars().enumerate().map(|(server, zone)| (id(server), zone.to_string())).collect(),
+        zones: zones
+            .chars()
+            .enumerate()
+            .map(|(server, zone)| (id(server), zone.to_string()))
+            .collect(),
         leader: Some(id(leader)),
         shrink_targets: (0..5).map(|server| (id(server), 3)).collect(),
     });
@@ -40,7 +45,9 @@ fn cluster(voters: usize, joiners: usize) -> ClusterObservation {
 
 #[test]
 fn scale_down_removes_the_last_name_in_the_most_crowded_zone() {
-    let due = |zones, observation: &_| next_due(&mut policy(zones, 0), observation, &Safeguards::default());
+    let due = |zones, observation: &_| {
+        next_due(&mut policy(zones, 0), observation, &Safeguards::default())
+    };
     let mut five = cluster(5, 0);
     assert_eq!(due("", &five), Some((30, "remove e".to_owned())));
     assert_eq!(due("xxyyz", &five), Some((30, "remove d".to_owned())));
@@ -52,32 +59,62 @@ fn scale_down_removes_the_last_name_in_the_most_crowded_zone() {
 
 #[test]
 fn scale_down_waits_for_replication_and_needs_automatic_repair() {
-    let pending = Safeguards { replication_pending: Some("one stream".to_owned()), ..Safeguards::default() };
+    let pending = Safeguards {
+        replication_pending: Some("one stream".to_owned()),
+        ..Safeguards::default()
+    };
     assert_eq!(next_due(&mut policy("", 0), &cluster(5, 0), &pending), None);
     let (mut never, mut keyless) = (cluster(5, 0), cluster(5, 0));
-    (never.settings.replace_failed, keyless.settings.has_group_key) = (None, false);
+    (
+        never.settings.replace_failed,
+        keyless.settings.has_group_key,
+    ) = (None, false);
     for observation in [never, keyless] {
-        assert_eq!(next_due(&mut policy("", 0), &observation, &Safeguards::default()), None);
+        assert_eq!(
+            next_due(&mut policy("", 0), &observation, &Safeguards::default()),
+            None
+        );
     }
 }
 
 #[test]
 fn move_between_zones_spares_the_leader_and_finishes_without_a_second_wait() {
-    let (mut policy, mut observation, safeguards) = (policy("xxyz", 1), cluster(4, 0), Safeguards::default());
-    observation.list.members.insert(member(3), member_entry(3, false, ObservedHealth::CaughtUp));
-    assert_eq!(next_due(&mut policy, &observation, &safeguards), Some((30, "promote d to voter".to_owned())));
-    assert_eq!(next_due(&mut policy, &cluster(4, 0), &safeguards), Some((0, "remove a".to_owned())));
+    let (mut policy, mut observation, safeguards) =
+        (policy("xxyz", 1), cluster(4, 0), Safeguards::default());
+    observation
+        .list
+        .members
+        .insert(member(3), member_entry(3, false, ObservedHealth::CaughtUp));
+    assert_eq!(
+        next_due(&mut policy, &observation, &safeguards),
+        Some((30, "promote d to voter".to_owned()))
+    );
+    assert_eq!(
+        next_due(&mut policy, &cluster(4, 0), &safeguards),
+        Some((0, "remove a".to_owned()))
+    );
 }
 
 #[test]
 fn promotion_of_a_successor_is_not_taken_for_a_move_between_zones() {
     let ((mut admission, now), mut observation) = (policy("xxyz", 1), cluster(4, 0));
-    observation.list.members.insert(member(3), member_entry(3, false, ObservedHealth::CaughtUp));
+    observation
+        .list
+        .members
+        .insert(member(3), member_entry(3, false, ObservedHealth::CaughtUp));
     let mut cause = |observation: &_| {
-        let plan = admission.plan_repair(observation, &Safeguards::default(), &RepairInputs::default(), now);
+        let plan = admission.plan_repair(
+            observation,
+            &Safeguards::default(),
+            &RepairInputs::default(),
+            now,
+        );
         plan.map(|plan| (plan.cause, plan.due > now))
     };
-    assert_eq!(cause(&observation), Some((RepairCause::ZoneImbalance, true)));
+    assert_eq!(
+        cause(&observation),
+        Some((RepairCause::ZoneImbalance, true))
+    );
     assert_eq!(cause(&cluster(4, 0)), Some((RepairCause::ScaleDown, true)));
 }
 
@@ -85,10 +122,19 @@ fn promotion_of_a_successor_is_not_taken_for_a_move_between_zones() {
 fn departure_stops_waiting_for_a_successor_that_never_starts() {
     let (mut admission, start) = policy("", 0);
     let mut observation = cluster(3, 1);
-    observation.list.members.insert(member(3), member_entry(3, false, ObservedHealth::Up));
+    observation
+        .list
+        .members
+        .insert(member(3), member_entry(3, false, ObservedHealth::Up));
     let mut waits = |observation: &_, seconds: std::ops::Range<u64>| {
         let at = |second| start + Duration::from_secs(second);
-        seconds.filter(|second| admission.successor(&member(0), observation, at(*second)).is_some()).count()
+        seconds
+            .filter(|second| {
+                admission
+                    .successor(&member(0), observation, at(*second))
+                    .is_some()
+            })
+            .count()
     };
     assert_eq!(waits(&observation, 0..300), 300);
     mark_down(&mut observation, 3, false);

@@ -25,13 +25,23 @@ use crate::admission::mutants::Rule;
 type ExplorationCounts = (usize, usize, usize, usize);
 
 /// The production behaviour for etcd (remove, then promote) and for ZooKeeper (both in one atomic change).
-const PRODUCTION_STEPS: [ExploredChanges; 2] =
-    [ExploredChanges::First { can_swap: false }, ExploredChanges::First { can_swap: true }];
+const PRODUCTION_STEPS: [ExploredChanges; 2] = [
+    ExploredChanges::First { can_swap: false },
+    ExploredChanges::First { can_swap: true },
+];
 
 fn count_states(instance: &Instance) -> ExplorationCounts {
     let explored = explore(instance);
-    println!("{instance:?}: {} states {}", explored.states, explored.trace);
-    (explored.states, explored.quorum_lost, explored.stuck, explored.min_running_voters)
+    println!(
+        "{instance:?}: {} states {}",
+        explored.states, explored.trace
+    );
+    (
+        explored.states,
+        explored.quorum_lost,
+        explored.stuck,
+        explored.min_running_voters,
+    )
 }
 
 /// Explores every order of allowed changes and asserts the given counts. Then explores only the changes that the rules
@@ -40,8 +50,15 @@ fn count_states(instance: &Instance) -> ExplorationCounts {
 fn assert_safe_and_live(instance: Instance, states: usize, min_running: usize) {
     assert_eq!(count_states(&instance), (states, 0, 0, min_running));
     let single = [PRODUCTION_STEPS[1]];
-    for steps in if instance.counts_recovered_voter { &single[..] } else { &PRODUCTION_STEPS[..] } {
-        let (_, lost, stuck, up) = count_states(&Instance { steps: *steps, ..instance });
+    for steps in if instance.counts_recovered_voter {
+        &single[..]
+    } else {
+        &PRODUCTION_STEPS[..]
+    } {
+        let (_, lost, stuck, up) = count_states(&Instance {
+            steps: *steps,
+            ..instance
+        });
         assert_eq!((lost, stuck, up), (0, 0, min_running), "{steps:?}");
     }
 }
@@ -49,10 +66,21 @@ fn assert_safe_and_live(instance: Instance, states: usize, min_running: usize) {
 /// Asserts that the instance passes, and that it fails with a rule or caller guarantee disabled. `expected` counts all
 /// states, states without a quorum, and states that cannot reach an acceptable final state.
 #[track_caller]
-fn assert_fails_without(disabled: DisabledSafetyRule, instance: Instance, expected: (usize, usize, usize)) {
+fn assert_fails_without(
+    disabled: DisabledSafetyRule,
+    instance: Instance,
+    expected: (usize, usize, usize),
+) {
     let (_, lost, stuck, _) = count_states(&instance);
-    assert_eq!((lost, stuck), (0, 0), "the instance must pass with every rule enabled");
-    let (states, lost, stuck, _) = count_states(&Instance { disabled, ..instance });
+    assert_eq!(
+        (lost, stuck),
+        (0, 0),
+        "the instance must pass with every rule enabled"
+    );
+    let (states, lost, stuck, _) = count_states(&Instance {
+        disabled,
+        ..instance
+    });
     assert_eq!((states, lost, stuck), expected, "{disabled:?}");
     assert!(lost + stuck > 0);
 }
@@ -68,13 +96,20 @@ fn three_voters(has_learners: bool, max: Option<u16>) -> Instance {
 
 /// Returns the instance used for most mutation tests: three voters with learners, and up to two crashes.
 fn two_crashes() -> Instance {
-    Instance { crashes: 2, ..three_voters(true, None) }
+    Instance {
+        crashes: 2,
+        ..three_voters(true, None)
+    }
 }
 
 /// Returns a variant of `instance` in which removal and promotion are atomic, and a removed voter that recovers counts
 /// as up.
 fn with_atomic_swap(instance: Instance) -> Instance {
-    Instance { counts_recovered_voter: true, steps: ExploredChanges::All { one: true }, ..instance }
+    Instance {
+        counts_recovered_voter: true,
+        steps: ExploredChanges::All { one: true },
+        ..instance
+    }
 }
 
 #[test]
@@ -105,7 +140,12 @@ fn five_voters_with_learners_that_grow_never_lose_their_quorum() {
 fn replacing_all_hosts(voters: usize, has_learners: bool, max: Option<u16>) -> Instance {
     let crashes = u8::try_from(voters).unwrap();
     let base = Instance::new(voters, voters, has_learners, max);
-    Instance { crashes, joiner_crashes: 0, faults: HOST_FAILURES, ..base }
+    Instance {
+        crashes,
+        joiner_crashes: 0,
+        faults: HOST_FAILURES,
+        ..base
+    }
 }
 
 #[test]
@@ -117,8 +157,10 @@ fn three_hosts_are_all_replaced() {
 
 #[test]
 fn five_hosts_are_all_replaced() {
-    let (_, lost, stuck, min_running) =
-        count_states(&Instance { steps: PRODUCTION_STEPS[0], ..replacing_all_hosts(5, true, Some(5)) });
+    let (_, lost, stuck, min_running) = count_states(&Instance {
+        steps: PRODUCTION_STEPS[0],
+        ..replacing_all_hosts(5, true, Some(5))
+    });
     assert_eq!((lost, stuck, min_running), (0, 0, 5));
 }
 
@@ -130,7 +172,15 @@ fn five_hosts_are_all_replaced_in_every_order() {
 
 #[test]
 fn disabled_replacement_keeps_quorum_and_defers_to_operator() {
-    assert_safe_and_live(Instance { crashes: 2, never_replaced: true, ..three_voters(true, None) }, 684, 2);
+    assert_safe_and_live(
+        Instance {
+            crashes: 2,
+            never_replaced: true,
+            ..three_voters(true, None)
+        },
+        684,
+        2,
+    );
 }
 
 fn all_leave(voters: u8, has_learners: bool) -> Instance {
@@ -139,7 +189,11 @@ fn all_leave(voters: u8, has_learners: bool) -> Instance {
     Instance {
         crashes: voters / 2,
         leaves: voters,
-        faults: if voters == 3 { ALL_FAULTS } else { PERMANENT_LOSSES },
+        faults: if voters == 3 {
+            ALL_FAULTS
+        } else {
+            PERMANENT_LOSSES
+        },
         ..base
     }
 }
@@ -162,69 +216,143 @@ fn many_simultaneous_joiners_never_cost_the_quorum() {
         faults: PERMANENT_LOSSES,
         ..three_voters(true, None)
     };
-    let never = |joiners| Instance { never_replaced: true, ..crowd(joiners) };
+    let never = |joiners| Instance {
+        never_replaced: true,
+        ..crowd(joiners)
+    };
     assert_safe_and_live(never(3), 53, 2);
-    let (_, lost, stuck, _) = count_states(&Instance { steps: PRODUCTION_STEPS[0], ..never(27) });
+    let (_, lost, stuck, _) = count_states(&Instance {
+        steps: PRODUCTION_STEPS[0],
+        ..never(27)
+    });
     assert_eq!((lost, stuck), (0, 0));
 }
 
 /// Returns an etcd-like instance with at most one learner, which is added, starts and catches up in separate steps and
 /// may fail at any of them.
 fn one_learner_at_a_time() -> Instance {
-    Instance { is_fine_grained: true, joiners: 2, crashes: 2, ..three_voters(true, None) }
+    Instance {
+        is_fine_grained: true,
+        joiners: 2,
+        crashes: 2,
+        ..three_voters(true, None)
+    }
 }
 
 #[test]
 fn one_learner_at_a_time_never_costs_the_quorum() {
     assert_safe_and_live(one_learner_at_a_time(), 1863, 2);
-    assert_safe_and_live(Instance { voter_limit: Some(3), ..one_learner_at_a_time() }, 1317, 2);
+    assert_safe_and_live(
+        Instance {
+            voter_limit: Some(3),
+            ..one_learner_at_a_time()
+        },
+        1317,
+        2,
+    );
 }
 
 /// Models etcd, which rejects new learners while a voter is down.
 #[test]
 fn removing_dead_voters_keeps_quorum_under_strict_reconfig_check() {
-    assert_safe_and_live(Instance { is_strict: true, ..three_voters(true, None) }, 6245, 2);
-    assert_safe_and_live(Instance { is_strict: true, ..replacing_all_hosts(3, true, None) }, 3953, 3);
+    assert_safe_and_live(
+        Instance {
+            is_strict: true,
+            ..three_voters(true, None)
+        },
+        6245,
+        2,
+    );
+    assert_safe_and_live(
+        Instance {
+            is_strict: true,
+            ..replacing_all_hosts(3, true, None)
+        },
+        3953,
+        3,
+    );
 }
 
 #[test]
 fn disabling_a_rule_fails_the_model_check() {
     assert_rule_is_needed(Rule::NoGrowthWhileVoterDown, two_crashes(), (3710, 162, 0));
     assert_rule_is_needed(Rule::LearnerFirst, two_crashes(), (8083, 1419, 0));
-    assert_rule_is_needed(Rule::Version, Instance { joiners: 1, leaves: 2, ..two_crashes() }, (1416, 66, 66));
     assert_rule_is_needed(
         Rule::Version,
-        Instance { crashes: 2, ..three_voters(false, None) },
+        Instance {
+            joiners: 1,
+            leaves: 2,
+            ..two_crashes()
+        },
+        (1416, 66, 66),
+    );
+    assert_rule_is_needed(
+        Rule::Version,
+        Instance {
+            crashes: 2,
+            ..three_voters(false, None)
+        },
         (1089, 165, 30),
     );
     assert_rule_is_needed(Rule::EmptyDataOnly, two_crashes(), (3024, 523, 504));
     assert_rule_is_needed(
         Rule::SurplusRunsAsLearner,
-        Instance { voter_limit: Some(3), ..two_crashes() },
+        Instance {
+            voter_limit: Some(3),
+            ..two_crashes()
+        },
         (105, 0, 56),
     );
     assert_rule_is_needed(Rule::UnreachableIsDown, two_crashes(), (2922, 54, 0));
     assert_rule_is_needed(Rule::ShrinkEvenCount, two_crashes(), (2441, 0, 102));
-    assert_rule_is_needed(Rule::LearnerBeforeRemoval, with_atomic_swap(two_crashes()), (2444, 45, 0));
+    assert_rule_is_needed(
+        Rule::LearnerBeforeRemoval,
+        with_atomic_swap(two_crashes()),
+        (2444, 45, 0),
+    );
     assert_rule_is_needed(Rule::VoterLimit, three_voters(false, None), (7281, 624, 0));
-    assert_rule_is_needed(Rule::RemoveNeverStarted, three_voters(false, None), (1181, 0, 81));
-    assert_rule_is_needed(Rule::RemoveNeverStarted, one_learner_at_a_time(), (1185, 0, 150));
+    assert_rule_is_needed(
+        Rule::RemoveNeverStarted,
+        three_voters(false, None),
+        (1181, 0, 81),
+    );
+    assert_rule_is_needed(
+        Rule::RemoveNeverStarted,
+        one_learner_at_a_time(),
+        (1185, 0, 150),
+    );
     assert_rule_is_needed(Rule::CaughtUp, one_learner_at_a_time(), (3657, 714, 0));
-    let single = Instance { joiners: 1, ..Instance::new(1, 1, false, Some(3)) };
+    let single = Instance {
+        joiners: 1,
+        ..Instance::new(1, 1, false, Some(3))
+    };
     assert_rule_is_needed(Rule::NewMajority, single, (4, 1, 2));
-    let all = Instance { crashes: 0, leaves: 3, joiners: 0, ..two_crashes() };
+    let all = Instance {
+        crashes: 0,
+        leaves: 3,
+        joiners: 0,
+        ..two_crashes()
+    };
     assert_rule_is_needed(Rule::Majority, all, (10, 1, 3));
 }
 
 #[test]
 fn leaving_while_another_voter_is_dead_can_lose_quorum() {
-    let leaving = Instance { leaves: 2, ..Instance::new(5, 2, true, None) };
+    let leaving = Instance {
+        leaves: 2,
+        ..Instance::new(5, 2, true, None)
+    };
     assert_rule_is_needed(Rule::NoLeaveWhileVoterDown, leaving, (46380, 463, 0));
 }
 
 #[test]
 fn breaking_a_caller_guarantee_fails_the_model_check() {
-    let all = Instance { crashes: 0, leaves: 3, joiners: 0, ..two_crashes() };
+    let all = Instance {
+        crashes: 0,
+        leaves: 3,
+        joiners: 0,
+        ..two_crashes()
+    };
     assert_fails_without(
         DisabledSafetyRule::CallerGuarantee(CallerGuarantee::StopsAfterRemoval),
         all,
@@ -250,7 +378,10 @@ mod exceptions {
     #[track_caller]
     fn assert_loses_quorum(instance: Instance, expected: (usize, usize), trace: &str) {
         let explored = explore(&instance);
-        assert_eq!((explored.states, explored.quorum_lost, explored.stuck), (expected.0, expected.1, 0));
+        assert_eq!(
+            (explored.states, explored.quorum_lost, explored.stuck),
+            (expected.0, expected.1, 0)
+        );
         assert_eq!(explored.trace, trace);
     }
 
@@ -270,8 +401,12 @@ mod exceptions {
     /// instance, but gives the same trace when run on it.
     #[test]
     fn join_after_permanent_leaves_can_lose_quorum_without_learners() {
-        let left =
-            Instance { crashes: 1, leaves: 2, faults: PERMANENT_LOSSES, ..Instance::new(5, 1, false, None) };
+        let left = Instance {
+            crashes: 1,
+            leaves: 2,
+            faults: PERMANENT_LOSSES,
+            ..Instance::new(5, 1, false, None)
+        };
         assert_loses_quorum(
             left,
             (230, 4),
@@ -285,7 +420,10 @@ mod exceptions {
     #[test]
     fn failure_between_removal_and_start_loses_quorum_without_learners() {
         assert_loses_quorum(
-            Instance { counts_recovered_voter: true, ..three_voters(false, None) },
+            Instance {
+                counts_recovered_voter: true,
+                ..three_voters(false, None)
+            },
             (1730, 351),
             "a joiner appears > a voter fails or leaves > --replace-failed passes > remove c, which is gone > \
              the removed one comes back > a voter is lost for ever = Joiner+ RemovedBack Voter Lost",

@@ -70,7 +70,8 @@ pub(super) struct Instance {
 }
 
 /// Every kind of voter failure.
-pub(super) const ALL_FAULTS: &[VoterFault] = &[VoterFault::Lost, VoterFault::Down, VoterFault::ServerDown];
+pub(super) const ALL_FAULTS: &[VoterFault] =
+    &[VoterFault::Lost, VoterFault::Down, VoterFault::ServerDown];
 /// Host failures only: a server never crashes while its agent keeps running.
 pub(super) const HOST_FAILURES: &[VoterFault] = &[VoterFault::Lost, VoterFault::Down];
 /// Permanent host losses only.
@@ -89,7 +90,11 @@ impl Instance {
             voter_limit: max,
             counts_recovered_voter: false,
             never_replaced: false,
-            faults: if voters == 3 { ALL_FAULTS } else { HOST_FAILURES },
+            faults: if voters == 3 {
+                ALL_FAULTS
+            } else {
+                HOST_FAILURES
+            },
             steps: ExploredChanges::All { one: false },
             is_fine_grained: false,
             is_strict: false,

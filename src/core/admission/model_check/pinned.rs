@@ -6,8 +6,9 @@
 
 use crate::{
     admission::{
-        AbsenceReason, AgentLiveness, AgentServerState, Change, ClusterObservation, Decider, OperatorRequest,
-        PersistedOrdinals, Placement, Redundancy, ReplicaGroup, RequestEvaluation, VoterCount,
+        AbsenceReason, AgentLiveness, AgentServerState, Change, ClusterObservation, Decider,
+        OperatorRequest, PersistedOrdinals, Placement, Redundancy, ReplicaGroup, RequestEvaluation,
+        VoterCount,
         fixture::{self, CHRONIK, id, member},
         takeover,
     },
@@ -72,10 +73,14 @@ struct World {
 
 impl World {
     fn observe(&self, mutant: Mutant) -> (ClusterObservation, Decider) {
-        let (mut observation, mut decider) =
-            (fixture::look(CHRONIK, VOTERS, HOSTS - VOTERS), Decider::default());
+        let (mut observation, mut decider) = (
+            fixture::look(CHRONIK, VOTERS, HOSTS - VOTERS),
+            Decider::default(),
+        );
         observation.settings.voters = VoterCount::try_from(5_u16).ok();
-        observation.numbers = Some(PersistedOrdinals { on_disk: (0..HOSTS).map(|it| (id(it), 3)).collect() });
+        observation.numbers = Some(PersistedOrdinals {
+            on_disk: (0..HOSTS).map(|it| (id(it), 3)).collect(),
+        });
         for host in 0..HOSTS {
             let agent = observation.agents.get_mut(&id(host)).unwrap();
             agent.server = match (self.activity[host], self.data[host]) {
@@ -101,14 +106,23 @@ impl World {
                 fixture::mark_down(&mut observation, ordinal, false);
             }
             let current = is_up.then(|| member(ordinal)).into_iter().collect();
-            let group =
-                ReplicaGroup::new(String::new(), Redundancy::Fixed, [member(ordinal)].into(), current);
+            let group = ReplicaGroup::new(
+                String::new(),
+                Redundancy::Fixed,
+                [member(ordinal)].into(),
+                current,
+            );
             groups.extend((is_up || mutant != Mutant::IgnoreDownMembers).then_some(group));
         }
         if self.server == Server::Replicated {
             let holders = (0..VOTERS).map(member).collect();
             let current = groups.iter().flat_map(|it| it.current.clone()).collect();
-            groups = vec![ReplicaGroup::new(String::new(), Redundancy::Replicated(2), holders, current)];
+            groups = vec![ReplicaGroup::new(
+                String::new(),
+                Redundancy::Replicated(2),
+                holders,
+                current,
+            )];
         }
         decider.facts.placement = Placement {
             is_pinned: mutant != Mutant::FreeGrowth,
@@ -122,22 +136,30 @@ impl World {
     /// Returns the worlds after each change that the rules allow.
     fn changes(&self, mutant: Mutant) -> Result<Vec<Self>, &'static str> {
         let ((observation, mut decider), now) = (self.observe(mutant), fixture::start());
-        let automatic =
-            decider.schedule(&observation, now).into_iter().map(|it| (it.candidate.change, false));
+        let automatic = decider
+            .schedule(&observation, now)
+            .into_iter()
+            .map(|it| (it.candidate.change, false));
         let mut changes: Vec<(Change, bool)> = automatic.collect();
         let replace = |ordinal| OperatorRequest::Replace(member(ordinal));
-        let requests = (0..HOSTS).map(|host| (OperatorRequest::Add(id(host)), false)).chain(
-            (0..VOTERS).flat_map(|it| {
-                [(OperatorRequest::Remove(member(it)), false), (replace(it), false), (replace(it), true)]
-            }),
-        );
+        let requests = (0..HOSTS)
+            .map(|host| (OperatorRequest::Add(id(host)), false))
+            .chain((0..VOTERS).flat_map(|it| {
+                [
+                    (OperatorRequest::Remove(member(it)), false),
+                    (replace(it), false),
+                    (replace(it), true),
+                ]
+            }));
         for (request, consents) in requests {
             if consents && mutant == Mutant::ConsentOverridesVersion {
                 decider.facts.placement.unsupported = None;
             }
             decider.facts.accepts_data_loss = consents;
             decider.facts.placement.is_pinned = !(consents && mutant == Mutant::NewOrdinal);
-            if let Ok(Ok(RequestEvaluation::Does(plan))) = decider.request(&request, &observation, now) {
+            if let Ok(Ok(RequestEvaluation::Does(plan))) =
+                decider.request(&request, &observation, now)
+            {
                 changes.push((plan.step.change, consents));
             }
         }
@@ -169,7 +191,11 @@ impl World {
         };
         let steps = [
             (may_start, Activity::Running, data),
-            (self.activity[host] == Activity::Running, Activity::Restarting, data),
+            (
+                self.activity[host] == Activity::Running,
+                Activity::Restarting,
+                data,
+            ),
             (true, Activity::Off, data),
             (true, Activity::Waiting, data),
             (true, Activity::Waiting, None),
@@ -179,24 +205,42 @@ impl World {
             (next.activity[host], next.data[host]) = (activity, data);
             next
         };
-        steps.into_iter().filter(|(is_enabled, ..)| *is_enabled).map(apply).collect()
+        steps
+            .into_iter()
+            .filter(|(is_enabled, ..)| *is_enabled)
+            .map(apply)
+            .collect()
     }
 }
 
 /// Returns the number of takeovers in all reachable worlds, or the first violation.
 fn explore(server: Server, mutant: Mutant) -> Result<usize, &'static str> {
-    let activity = [Activity::Running, Activity::Running, Activity::Running, Activity::Waiting];
-    let first = World { server, holders: [0, 1, 2], activity, data: [Some(0), Some(1), Some(2), None] };
+    let activity = [
+        Activity::Running,
+        Activity::Running,
+        Activity::Running,
+        Activity::Waiting,
+    ];
+    let first = World {
+        server,
+        holders: [0, 1, 2],
+        activity,
+        data: [Some(0), Some(1), Some(2), None],
+    };
     let (mut search, mut takeovers) = (StateSearch::new(first), 0);
     while let Some(world) = search.pop() {
-        let is_stray =
-            |host: usize| world.activity[host] == Activity::Running && !world.holders.contains(&host);
+        let is_stray = |host: usize| {
+            world.activity[host] == Activity::Running && !world.holders.contains(&host)
+        };
         if (0..HOSTS).any(is_stray) {
             return Err(DUPLICATE);
         }
         let changes = world.changes(mutant)?;
         takeovers += changes.len();
-        for next in changes.into_iter().chain((0..HOSTS).flat_map(|host| world.events(host))) {
+        for next in changes
+            .into_iter()
+            .chain((0..HOSTS).flat_map(|host| world.events(host)))
+        {
             search.push(next, ());
         }
     }
@@ -213,18 +257,28 @@ fn replacement_keeps_the_survivors_data_and_nothing_is_lost_without_consent() {
         (Mutant::StoppedIsDead, DUPLICATE),
         (Mutant::WaitingIsEmpty, MIXED),
     ] {
-        assert_eq!(explore(Server::SingleCopy, mutant), Err(violation), "{mutant:?}");
+        assert_eq!(
+            explore(Server::SingleCopy, mutant),
+            Err(violation),
+            "{mutant:?}"
+        );
     }
 }
 
 #[test]
 fn replicas_do_not_make_a_takeover_free() {
     assert!(explore(Server::Replicated, Mutant::None).unwrap() > 0);
-    assert_eq!(explore(Server::Replicated, Mutant::ReplicasSuffice), Err(UNANNOUNCED));
+    assert_eq!(
+        explore(Server::Replicated, Mutant::ReplicasSuffice),
+        Err(UNANNOUNCED)
+    );
 }
 
 #[test]
 fn no_consent_changes_the_members_of_an_unsupported_version() {
     assert_eq!(explore(Server::Unsupported, Mutant::None), Ok(0));
-    assert_eq!(explore(Server::Unsupported, Mutant::ConsentOverridesVersion), Err(UNSUPPORTED));
+    assert_eq!(
+        explore(Server::Unsupported, Mutant::ConsentOverridesVersion),
+        Err(UNSUPPORTED)
+    );
 }

@@ -65,7 +65,8 @@ fn removable(group: &Group, mutant: Mutant) -> BTreeSet<usize> {
     for (server, replica) in group.iter().enumerate() {
         let is_hidden = match replica {
             Replica::Up { is_current } => {
-                let counts = (*is_current || mutant == Mutant::RunningIsCurrent) && has_leader(group);
+                let counts =
+                    (*is_current || mutant == Mutant::RunningIsCurrent) && has_leader(group);
                 current.extend(counts.then(|| member(server)));
                 false
             }
@@ -81,33 +82,57 @@ fn removable(group: &Group, mutant: Mutant) -> BTreeSet<usize> {
         };
         holders.extend((!is_hidden).then(|| member(server)));
     }
-    let redundancy = if group.len() == 1 { Redundancy::Fixed } else { Redundancy::Replicated(quorum(group)) };
+    let redundancy = if group.len() == 1 {
+        Redundancy::Fixed
+    } else {
+        Redundancy::Replicated(quorum(group))
+    };
     let mut decider = Decider::default();
     decider.facts.safeguards.replication_pending = (current.len() < group.len()).then(String::new);
     decider.facts.placement = match count(group, &[CURRENT, BEHIND]) {
         0 if mutant == Mutant::IgnoreUnlisted => Placement::default(),
         0 => Placement::unknown(holders, String::new()),
-        _ => Placement::new(vec![ReplicaGroup::new("stream".to_owned(), redundancy, holders, current)], None),
+        _ => Placement::new(
+            vec![ReplicaGroup::new(
+                "stream".to_owned(),
+                redundancy,
+                holders,
+                current,
+            )],
+            None,
+        ),
     };
     let now = fixture::start();
-    let mut changes =
-        Vec::from_iter(decider.schedule(&observation, now).into_iter().map(|it| it.candidate.change));
+    let mut changes = Vec::from_iter(
+        decider
+            .schedule(&observation, now)
+            .into_iter()
+            .map(|it| it.candidate.change),
+    );
     for server in 0..group.len() {
-        for request in [OperatorRequest::Remove(member(server)), OperatorRequest::Replace(member(server))] {
-            if let Ok(Ok(RequestEvaluation::Does(plan))) = decider.request(&request, &observation, now) {
+        for request in [
+            OperatorRequest::Remove(member(server)),
+            OperatorRequest::Replace(member(server)),
+        ] {
+            if let Ok(Ok(RequestEvaluation::Does(plan))) =
+                decider.request(&request, &observation, now)
+            {
                 changes.push(plan.step.change);
             }
         }
     }
     let is_removed = |server: &usize| {
-        changes.iter().any(|it| matches!(it, Change::Remove(voter, _) if voter.id == member(*server)))
+        changes
+            .iter()
+            .any(|it| matches!(it, Change::Remove(voter, _) if voter.id == member(*server)))
     };
     (0..group.len()).filter(is_removed).collect()
 }
 
 /// Returns the states that one replica can reach without the agents.
 fn events(group: &Group, replica: Replica) -> Vec<Replica> {
-    let can_write_without = count(group, &[CURRENT]) - usize::from(replica == CURRENT) >= quorum(group);
+    let can_write_without =
+        count(group, &[CURRENT]) - usize::from(replica == CURRENT) >= quorum(group);
     match replica {
         Replica::Up { is_current } => [Replica::Down { is_current }, Replica::DiskLost]
             .into_iter()
@@ -137,14 +162,20 @@ fn find_loss(replicas: usize, mutant: Mutant) -> Option<Vec<Group>> {
             next[server] = replica;
             next
         };
-        for next in removable(group, mutant).into_iter().map(|server| with(server, BEHIND)) {
+        for next in removable(group, mutant)
+            .into_iter()
+            .map(|server| with(server, BEHIND))
+        {
             if copies(&next) == 0 {
                 return Some([search.trace(), vec![next]].concat());
             }
             search.push(next.clone(), next);
         }
         for (server, replica) in group.iter().enumerate() {
-            for next in events(group, *replica).into_iter().map(|next| with(server, next)) {
+            for next in events(group, *replica)
+                .into_iter()
+                .map(|next| with(server, next))
+            {
                 search.push(next.clone(), next);
             }
         }

@@ -21,7 +21,11 @@ pub(super) fn build_observation(
     version: u64,
 ) -> ClusterObservation {
     let mut observation = ClusterObservation {
-        list: ClusterMemberList { kind, version: Some(version), members: std::collections::BTreeMap::new() },
+        list: ClusterMemberList {
+            kind,
+            version: Some(version),
+            members: std::collections::BTreeMap::new(),
+        },
         agents: std::collections::BTreeMap::new(),
         settings: Settings {
             voters: instance.voter_limit.map(|max| max.try_into().unwrap()),
@@ -39,9 +43,14 @@ pub(super) fn build_observation(
                 up if up.is_up() => ObservedHealth::CaughtUp,
                 _ => ObservedHealth::Down,
             };
-            observation.list.members.insert(member(server), member_entry(server, condition.is_voter(), seen));
+            observation.list.members.insert(
+                member(server),
+                member_entry(server, condition.is_voter(), seen),
+            );
         }
-        observation.agents.extend(agent_for_server(server, *condition).map(|agent| (id(server), agent)));
+        observation
+            .agents
+            .extend(agent_for_server(server, *condition).map(|agent| (id(server), agent)));
     }
     observation
 }
@@ -79,14 +88,18 @@ fn agent_for_server(server: usize, condition: ModelServerCondition) -> Option<Ag
         | ModelServerCondition::RemovedLost
         | ModelServerCondition::PendingDead
         | ModelServerCondition::DeadLearner => AgentLiveness::AwayForAll(AbsenceReason::Failed),
-        ModelServerCondition::Down | ModelServerCondition::DownLong | ModelServerCondition::Removed => {
-            AgentLiveness::AwayForAll(AbsenceReason::Left)
-        }
+        ModelServerCondition::Down
+        | ModelServerCondition::DownLong
+        | ModelServerCondition::Removed => AgentLiveness::AwayForAll(AbsenceReason::Left),
         ModelServerCondition::Ended => AgentLiveness::AwayForAll(AbsenceReason::Retired),
         _ => AgentLiveness::Alive,
     };
     let is_leaving = condition == ModelServerCondition::Leaving;
-    Some(Agent { life: liveness, is_leaving, ..agent(server, server_state) })
+    Some(Agent {
+        life: liveness,
+        is_leaving,
+        ..agent(server, server_state)
+    })
 }
 
 /// Returns the timers of an agent that has observed the cluster long enough for the timeouts to expire, and the time of
@@ -109,7 +122,10 @@ pub(super) fn build_timers(
     let mut timers = AbsenceTimers::default();
     if !fresh {
         timers.observe(&build_observation(&before, instance, kind, 1), begin);
-        timers.observe(&build_observation(&before, instance, kind, 1), begin + MAX_OBSERVATION_GAP);
+        timers.observe(
+            &build_observation(&before, instance, kind, 1),
+            begin + MAX_OBSERVATION_GAP,
+        );
     }
     let now = begin + MAX_OBSERVATION_GAP * 2;
     timers.observe(&build_observation(conditions, instance, kind, 1), now);

@@ -23,16 +23,26 @@ fn servers(voters: u16, joiners: usize) -> [Instance; 3] {
         is_strict,
         ..Instance::new(voters.into(), joiners, has_learners, Some(voters))
     };
-    [instance(true, false, true), instance(true, true, false), instance(false, false, false)]
+    [
+        instance(true, false, true),
+        instance(true, true, false),
+        instance(false, false, false),
+    ]
 }
 
 #[test]
 fn repair_keeps_the_quorum_and_needs_no_operator_after_data_loss() {
-    for instance in
-        [(3, 0), (3, 2), (5, 0), (5, 1)].into_iter().flat_map(|(voters, joiners)| servers(voters, joiners))
+    for instance in [(3, 0), (3, 2), (5, 0), (5, 1)]
+        .into_iter()
+        .flat_map(|(voters, joiners)| servers(voters, joiners))
     {
         let explored = explore(&instance);
-        assert_eq!((explored.quorum_lost, explored.stuck), (0, 0), "{instance:?}: {}", explored.trace);
+        assert_eq!(
+            (explored.quorum_lost, explored.stuck),
+            (0, 0),
+            "{instance:?}: {}",
+            explored.trace
+        );
     }
 }
 
@@ -52,21 +62,34 @@ fn min_voters_in_bad_rollout(joiners: usize, disabled: DisabledSafetyRule) -> [u
 
 #[test]
 fn bad_rollout_removes_at_most_one_voter_before_its_replacement_votes() {
-    assert_eq!(min_voters_in_bad_rollout(2, DisabledSafetyRule::Nothing), [4, 5, 4]);
-    assert_eq!(min_voters_in_bad_rollout(2, DisabledSafetyRule::Repair(RepairRule::FullStrength)), [3, 5, 4]);
+    assert_eq!(
+        min_voters_in_bad_rollout(2, DisabledSafetyRule::Nothing),
+        [4, 5, 4]
+    );
+    assert_eq!(
+        min_voters_in_bad_rollout(2, DisabledSafetyRule::Repair(RepairRule::FullStrength)),
+        [3, 5, 4]
+    );
 }
 
 #[test]
 fn crashed_voter_stays_if_nothing_can_replace_it() {
-    assert_eq!(min_voters_in_bad_rollout(0, DisabledSafetyRule::Nothing), [5, 5, 5]);
-    assert_eq!(min_voters_in_bad_rollout(0, DisabledSafetyRule::Repair(RepairRule::Replacement)), [4, 5, 4]);
+    assert_eq!(
+        min_voters_in_bad_rollout(0, DisabledSafetyRule::Nothing),
+        [5, 5, 5]
+    );
+    assert_eq!(
+        min_voters_in_bad_rollout(0, DisabledSafetyRule::Repair(RepairRule::Replacement)),
+        [4, 5, 4]
+    );
 }
 
 /// Returns true if some cluster of up to six voters allows a repair while no majority has its data. The remaining
 /// voters might then lack an acknowledged write.
 fn repairs_without_majority(rules: Rules) -> bool {
-    let sizes =
-        [ETCD, ZOOKEEPER, CHRONIK].into_iter().flat_map(|kind| (1..=6).map(move |voters| (kind, voters)));
+    let sizes = [ETCD, ZOOKEEPER, CHRONIK]
+        .into_iter()
+        .flat_map(|kind| (1..=6).map(move |voters| (kind, voters)));
     sizes.into_iter().any(|(kind, voters)| {
         (0..=voters).any(|lost| {
             let mut observation = fixture::look(kind, voters, 0);
@@ -77,7 +100,11 @@ fn repairs_without_majority(rules: Rules) -> bool {
             let timers = AbsenceTimers::default();
             let policy = PolicyEvaluator::new(&observation, &timers, fixture::start(), rules);
             let steps = policy.candidates();
-            assert!(steps.iter().all(|step| matches!(step.change, Change::Remove(..))));
+            assert!(
+                steps
+                    .iter()
+                    .all(|step| matches!(step.change, Change::Remove(..)))
+            );
             !steps.is_empty() && voters - lost <= voters / 2
         })
     })

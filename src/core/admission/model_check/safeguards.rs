@@ -24,11 +24,17 @@ enum Mutant {
 }
 
 /// Observes `observation` until every timeout has expired.
-fn observe_past_timeouts(observation: &ClusterObservation, safeguards: &Safeguards) -> (Admission, Instant) {
+fn observe_past_timeouts(
+    observation: &ClusterObservation,
+    safeguards: &Safeguards,
+) -> (Admission, Instant) {
     let (mut admission, mut now) = (Admission::default(), fixture::start());
     for _ in 0..3 {
         now += MAX_OBSERVATION_GAP;
-        admission.decider.timers.observe(&safeguards.assume_up(observation), now);
+        admission
+            .decider
+            .timers
+            .observe(&safeguards.assume_up(observation), now);
     }
     (admission, now)
 }
@@ -38,7 +44,9 @@ fn observe_past_timeouts(observation: &ClusterObservation, safeguards: &Safeguar
 fn clusters() -> impl Iterator<Item = (ClusterObservation, ClusterObservation, Safeguards)> {
     let shapes = [ETCD, ZOOKEEPER, CHRONIK].into_iter().flat_map(|kind| {
         let sizes = [(2, 0), (3, 0), (3, 1), (4, 0), (4, 1), (5, 0)].into_iter();
-        sizes.filter(move |(_, learners)| *learners <= kind.learner_room).map(move |size| (kind, size))
+        sizes
+            .filter(move |(_, learners)| *learners <= kind.learner_room)
+            .map(move |size| (kind, size))
     });
     shapes.flat_map(|(kind, (voters, learners))| {
         let members = voters + learners;
@@ -47,8 +55,15 @@ fn clusters() -> impl Iterator<Item = (ClusterObservation, ClusterObservation, S
             let mut truth = fixture::look(kind, members, 1);
             truth.settings.replace_failed = Some(MAX_OBSERVATION_GAP);
             for server in 1..members {
-                let seen = if has(server, 0) { ObservedHealth::Down } else { ObservedHealth::CaughtUp };
-                truth.list.members.insert(member(server), member_entry(server, server < voters, seen));
+                let seen = if has(server, 0) {
+                    ObservedHealth::Down
+                } else {
+                    ObservedHealth::CaughtUp
+                };
+                truth
+                    .list
+                    .members
+                    .insert(member(server), member_entry(server, server < voters, seen));
                 if has(server, 1) {
                     truth.agents.get_mut(&id(server)).unwrap().life =
                         AgentLiveness::AwayForAll(AbsenceReason::Failed);
@@ -57,7 +72,9 @@ fn clusters() -> impl Iterator<Item = (ClusterObservation, ClusterObservation, S
             let (mut observed, mut safeguards) = (truth.clone(), Safeguards::default());
             for server in (1..members).filter(|server| has(*server, 2)) {
                 fixture::mark_down(&mut observed, server, false);
-                safeguards.unknown.insert(member(server), "permission denied".to_owned());
+                safeguards
+                    .unknown
+                    .insert(member(server), "permission denied".to_owned());
             }
             (truth, observed, safeguards)
         })
@@ -73,17 +90,22 @@ fn find_unjustified_change(mutant: Mutant) -> Option<String> {
             _ => (observed, safeguards),
         };
         let (mut informed, then) = observe_past_timeouts(&truth, &Safeguards::default());
-        let allowed =
-            PolicyEvaluator::new(&truth, &informed.decider.timers, then, Rules::ALL).allowed_steps();
+        let allowed = PolicyEvaluator::new(&truth, &informed.decider.timers, then, Rules::ALL)
+            .allowed_steps();
         let (mut admission, now) = observe_past_timeouts(&observation, &safeguards);
         let (outcome, _) = admission.reconcile(&observation, &safeguards, now);
         if let Some(step) = outcome.step.filter(|step| !allowed.contains(step)) {
             return Some(format!("{} with {safeguards:?} in {truth:?}", step.change));
         }
         if truth.tally().has_quorum()
-            && outcome.waits.values().any(|it| matches!(it, MembershipWaitReason::QuorumLost { .. }))
+            && outcome
+                .waits
+                .values()
+                .any(|it| matches!(it, MembershipWaitReason::QuorumLost { .. }))
         {
-            return Some(format!("false loss of quorum with {safeguards:?} in {truth:?}"));
+            return Some(format!(
+                "false loss of quorum with {safeguards:?} in {truth:?}"
+            ));
         }
         let joining = id(truth.list.members.len());
         [
@@ -97,7 +119,10 @@ fn find_unjustified_change(mutant: Mutant) -> Option<String> {
             matches!(
                 admission.request(ask, &observation, &safeguards, now),
                 Ok(Ok(RequestEvaluation::Does(_)))
-            ) && !matches!(informed.ask(ask, &truth, then), Ok(RequestEvaluation::Does(_)))
+            ) && !matches!(
+                informed.ask(ask, &truth, then),
+                Ok(RequestEvaluation::Does(_))
+            )
         })
         .map(|ask| format!("{ask:?} with {safeguards:?} in {truth:?}"))
     })
@@ -114,11 +139,18 @@ fn unknown_member_never_justifies_a_change() {
 fn dead_voter_is_replaced_if_unknown_member_makes_no_difference() {
     let mut observation = fixture::look(CHRONIK, 5, 1);
     observation.settings.replace_failed = Some(MAX_OBSERVATION_GAP);
-    [3, 4].into_iter().for_each(|server| fixture::mark_down(&mut observation, server, true));
-    let safeguards = Safeguards { unknown: [(member(3), String::new())].into(), ..Safeguards::default() };
+    [3, 4]
+        .into_iter()
+        .for_each(|server| fixture::mark_down(&mut observation, server, true));
+    let safeguards = Safeguards {
+        unknown: [(member(3), String::new())].into(),
+        ..Safeguards::default()
+    };
     let (mut admission, now) = observe_past_timeouts(&observation, &safeguards);
     let (outcome, _) = admission.reconcile(&observation, &safeguards, now);
-    assert!(matches!(outcome.step.unwrap().change, Change::Remove(voter, _) if voter.id == member(4)));
+    assert!(
+        matches!(outcome.step.unwrap().change, Change::Remove(voter, _) if voter.id == member(4))
+    );
 }
 
 /// A host in the replication model.
@@ -140,24 +172,33 @@ fn successors((hosts, crashed): Fleet, mutant: Mutant) -> Vec<Fleet> {
     let mut observation = fixture::look(CHRONIK, 3, 3);
     observation.settings.replace_failed = Some(MAX_OBSERVATION_GAP);
     for (server, host) in hosts.into_iter().enumerate() {
-        observation.list.members.insert(member(server), member_entry(server, true, ObservedHealth::CaughtUp));
+        observation.list.members.insert(
+            member(server),
+            member_entry(server, true, ObservedHealth::CaughtUp),
+        );
         match host {
             Host::Crashed => fixture::mark_down(&mut observation, server, true),
             Host::Joining | Host::Removed => drop(observation.list.members.remove(&member(server))),
             Host::Empty | Host::Replica => {}
         }
     }
-    observation
-        .agents
-        .retain(|node, _| (0..6).any(|server| id(server) == *node && hosts[server] != Host::Removed));
+    observation.agents.retain(|node, _| {
+        (0..6).any(|server| id(server) == *node && hosts[server] != Host::Removed)
+    });
     let pending = hosts.contains(&Host::Empty) && mutant != Mutant::IgnoreReplication;
-    let safeguards = Safeguards { replication_pending: pending.then(String::new), ..Safeguards::default() };
+    let safeguards = Safeguards {
+        replication_pending: pending.then(String::new),
+        ..Safeguards::default()
+    };
     let (mut admission, now) = observe_past_timeouts(&observation, &safeguards);
     let mut steps = Vec::from_iter(admission.reconcile(&observation, &safeguards, now).0.step);
     for server in (0..3).filter(|_| observation.tally().voters == 3) {
-        if let Ok(Ok(RequestEvaluation::Does(plan))) =
-            admission.request(&OperatorRequest::Remove(member(server)), &observation, &safeguards, now)
-        {
+        if let Ok(Ok(RequestEvaluation::Does(plan))) = admission.request(
+            &OperatorRequest::Remove(member(server)),
+            &observation,
+            &safeguards,
+            now,
+        ) {
             steps.push(plan.step);
         }
     }
@@ -168,8 +209,10 @@ fn successors((hosts, crashed): Fleet, mutant: Mutant) -> Vec<Fleet> {
             Change::AdmitVoter(joining) if joining.node == id(server) => Some(Host::Empty),
             _ => None,
         });
-        let copied = (host == Host::Empty && hosts.contains(&Host::Replica)).then_some(Host::Replica);
-        let crash = (matches!(host, Host::Empty | Host::Replica) && !crashed).then_some(Host::Crashed);
+        let copied =
+            (host == Host::Empty && hosts.contains(&Host::Replica)).then_some(Host::Replica);
+        let crash =
+            (matches!(host, Host::Empty | Host::Replica) && !crashed).then_some(Host::Crashed);
         for new in changed.chain(copied).chain(crash) {
             let mut hosts = hosts;
             hosts[server] = new;
@@ -180,7 +223,13 @@ fn successors((hosts, crashed): Fleet, mutant: Mutant) -> Vec<Fleet> {
 }
 
 fn reachable(mutant: Mutant) -> BTreeSet<Fleet> {
-    let first = std::array::from_fn(|server| if server < 3 { Host::Replica } else { Host::Joining });
+    let first = std::array::from_fn(|server| {
+        if server < 3 {
+            Host::Replica
+        } else {
+            Host::Joining
+        }
+    });
     let (mut seen, mut queue) = (BTreeSet::new(), vec![(first, false)]);
     while let Some(fleet) = queue.pop() {
         if seen.insert(fleet) {
@@ -195,6 +244,14 @@ fn replacing_every_host_keeps_a_copy_of_the_data() {
     let is_lost = |(hosts, _): &&Fleet| !hosts.contains(&Host::Replica);
     let states = reachable(Mutant::None);
     assert_eq!(states.iter().find(is_lost), None);
-    assert!(states.iter().any(|(hosts, _)| hosts[3..] == [Host::Replica; 3]), "the replacement can finish");
-    assert_ne!(reachable(Mutant::IgnoreReplication).iter().find(is_lost), None);
+    assert!(
+        states
+            .iter()
+            .any(|(hosts, _)| hosts[3..] == [Host::Replica; 3]),
+        "the replacement can finish"
+    );
+    assert_ne!(
+        reachable(Mutant::IgnoreReplication).iter().find(is_lost),
+        None
+    );
 }

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     admission::{
-        ClusterMemberEntry, ClusterMemberList, ObservedHealth, PersistedOrdinals, ReconfigCapabilities,
+        ClusterMemberEntry, ClusterMemberList, ObservedHealth, PersistedOrdinals,
+        ReconfigCapabilities,
         fixture::{CHRONIK, id, member, member_entry},
         majority::majority,
     },
@@ -67,8 +68,15 @@ impl OrdinalModelState {
             number: Some(self.ordinals[*server]),
             ..member_entry(*server, true, ObservedHealth::CaughtUp)
         };
-        let members = voters.iter().map(|server| (member(*server), voter(server))).collect();
-        ClusterMemberList { kind, version: None, members }
+        let members = voters
+            .iter()
+            .map(|server| (member(*server), voter(server)))
+            .collect();
+        ClusterMemberList {
+            kind,
+            version: None,
+            members,
+        }
     }
 
     fn successors(&self, variant: OrdinalRuleVariant) -> Vec<(Self, String)> {
@@ -77,11 +85,16 @@ impl OrdinalModelState {
             return Vec::new();
         }
         let mut out = Vec::new();
-        let known: BTreeSet<u16> =
-            live.iter().flat_map(|server| [self.on_disk[*server], self.ordinals[*server]]).collect();
+        let known: BTreeSet<u16> = live
+            .iter()
+            .flat_map(|server| [self.on_disk[*server], self.ordinals[*server]])
+            .collect();
         let numbers_of_voters = self.list.iter().map(|server| self.ordinals[*server]).max();
         for agent in &live {
-            for number in known.iter().filter(|number| **number > self.on_disk[*agent]) {
+            for number in known
+                .iter()
+                .filter(|number| **number > self.on_disk[*agent])
+            {
                 let is_known = live.iter().any(|other| self.on_disk[*other] == *number);
                 if is_known || Some(*number) == numbers_of_voters {
                     let mut next = self.clone();
@@ -90,13 +103,19 @@ impl OrdinalModelState {
                 }
             }
             if self.crashes > 0 && live.len() > majority(self.list.len()) {
-                let mut next = Self { crashes: self.crashes - 1, ..self.clone() };
+                let mut next = Self {
+                    crashes: self.crashes - 1,
+                    ..self.clone()
+                };
                 next.alive.remove(agent);
                 out.push((next, format!("{agent} crashes")));
             }
         }
         let mut lists = vec![(&self.list, "")];
-        if matches!(variant, OrdinalRuleVariant::StaleList | OrdinalRuleVariant::StaleListWithInUseCheck) {
+        if matches!(
+            variant,
+            OrdinalRuleVariant::StaleList | OrdinalRuleVariant::StaleListWithInUseCheck
+        ) {
             lists.push((&self.previous_list, " using the previous member list"));
         }
         for (seen, tag) in lists {
@@ -107,7 +126,11 @@ impl OrdinalModelState {
                         .map(|(next, name)| (next, format!("{asked:?} {name}{tag}"))),
                 );
                 let removals = self.removals(variant, &list, &numbers);
-                out.extend(removals.into_iter().map(|(next, name)| (next, format!("{asked:?} {name}{tag}"))));
+                out.extend(
+                    removals
+                        .into_iter()
+                        .map(|(next, name)| (next, format!("{asked:?} {name}{tag}"))),
+                );
             }
         }
         out
@@ -119,11 +142,14 @@ impl OrdinalModelState {
         live: &BTreeSet<usize>,
         variant: OrdinalRuleVariant,
     ) -> Vec<(BTreeSet<usize>, PersistedOrdinals)> {
-        let sets = (1_u32..1 << SERVERS).map(|bits| (0..SERVERS).filter(|at| bits >> at & 1 == 1).collect());
+        let sets = (1_u32..1 << SERVERS)
+            .map(|bits| (0..SERVERS).filter(|at| bits >> at & 1 == 1).collect());
         let sets = sets.filter(|set: &BTreeSet<usize>| set.is_subset(live));
         let on_disk = |server: &usize| (id(*server), self.on_disk[*server]);
         let mut out = Vec::new();
-        for set in sets.filter(|set| variant != OrdinalRuleVariant::QueriesNoAgents || set.len() == 1) {
+        for set in
+            sets.filter(|set| variant != OrdinalRuleVariant::QueriesNoAgents || set.len() == 1)
+        {
             let mut on_disk: BTreeMap<_, _> = set.iter().map(on_disk).collect();
             if variant == OrdinalRuleVariant::QueriesNoAgents {
                 // Pretend that every agent responded with this agent's persisted ordinal.
@@ -143,11 +169,17 @@ impl OrdinalModelState {
     ) -> Option<(Self, String)> {
         let joiner = (FOUNDERS..SERVERS).find(|server| self.ordinals[*server] == 0)?;
         let number = numbers.next(list).ok()?;
-        let is_in_use = self.list.iter().any(|server| self.ordinals[*server] == number);
+        let is_in_use = self
+            .list
+            .iter()
+            .any(|server| self.ordinals[*server] == number);
         if variant == OrdinalRuleVariant::StaleListWithInUseCheck && is_in_use {
             return None;
         }
-        let mut next = Self { previous_list: self.list.clone(), ..self.clone() };
+        let mut next = Self {
+            previous_list: self.list.clone(),
+            ..self.clone()
+        };
         next.list.insert(joiner);
         next.ordinals[joiner] = number;
         Some((next, format!("admit {joiner} as {number}")))
@@ -161,7 +193,10 @@ impl OrdinalModelState {
     ) -> Vec<(Self, String)> {
         let mut out = Vec::new();
         for removed in &self.list {
-            let mut next = Self { previous_list: self.list.clone(), ..self.clone() };
+            let mut next = Self {
+                previous_list: self.list.clone(),
+                ..self.clone()
+            };
             next.list.remove(removed);
             next.alive.remove(removed);
             let stay = next.list.len();
@@ -188,8 +223,13 @@ impl OrdinalModelState {
         removed: usize,
     ) -> bool {
         let highest = numbers.highest(list);
-        let stay: Vec<_> = self.list.iter().filter(|server| **server != removed).collect();
-        let has = |server: &&&usize| self.alive.contains(**server) && self.on_disk[***server] >= highest;
+        let stay: Vec<_> = self
+            .list
+            .iter()
+            .filter(|server| **server != removed)
+            .collect();
+        let has =
+            |server: &&&usize| self.alive.contains(**server) && self.on_disk[***server] >= highest;
         stay.iter().filter(has).count() >= majority(stay.len())
     }
 }

@@ -57,7 +57,10 @@ pub(super) enum ModelServerCondition {
 impl ModelServerCondition {
     /// Returns true for a running voter.
     pub(super) fn is_up(self) -> bool {
-        matches!(self, Self::Voter | Self::UpAgain | Self::Leaving | Self::Stopping)
+        matches!(
+            self,
+            Self::Voter | Self::UpAgain | Self::Leaving | Self::Stopping
+        )
     }
 
     /// Returns true for a voter that has run before and is now down.
@@ -67,7 +70,10 @@ impl ModelServerCondition {
 
     /// Returns true for a voter whose server and agent are both down.
     pub(super) fn is_gone(self) -> bool {
-        matches!(self, Self::Down | Self::DownLong | Self::Lost | Self::LostLong)
+        matches!(
+            self,
+            Self::Down | Self::DownLong | Self::Lost | Self::LostLong
+        )
     }
 
     /// Returns true for a voter that has been added but has never started.
@@ -82,7 +88,10 @@ impl ModelServerCondition {
 
     /// Returns true for any non-voting member, running or not.
     pub(super) fn is_learner(self) -> bool {
-        matches!(self, Self::Learner | Self::NewLearner | Self::CatchingUp | Self::DeadLearner)
+        matches!(
+            self,
+            Self::Learner | Self::NewLearner | Self::CatchingUp | Self::DeadLearner
+        )
     }
 
     /// Returns true for a former voter that was removed after it had run, other than by leaving permanently.
@@ -134,7 +143,10 @@ impl State {
 
     /// Returns the number of voters, running or not.
     pub(super) fn voters(&self) -> usize {
-        self.servers.iter().filter(|server| server.condition.is_voter()).count()
+        self.servers
+            .iter()
+            .filter(|server| server.condition.is_voter())
+            .count()
     }
 
     /// Applies new server conditions, then updates the baseline, the marker of the latest change and the sort order.
@@ -148,9 +160,11 @@ impl State {
             // A new running voter takes a removed voter's place in the baseline.
             let was_new = servers[*at].condition.is_learner()
                 || servers[*at].condition == ModelServerCondition::Pending;
-            let removed =
-                servers.iter().position(|server| server.condition.is_removed() && server.in_baseline);
-            if let Some(removed) = removed.filter(|_| was_new && *is == ModelServerCondition::Voter) {
+            let removed = servers
+                .iter()
+                .position(|server| server.condition.is_removed() && server.in_baseline);
+            if let Some(removed) = removed.filter(|_| was_new && *is == ModelServerCondition::Voter)
+            {
                 servers[removed].in_baseline = false;
                 servers[*at].in_baseline = true;
             }
@@ -158,13 +172,18 @@ impl State {
             servers[*at].condition = *is;
         }
         if let Some(last) = last {
-            servers.iter_mut().enumerate().for_each(|(at, server)| server.was_changed_last = at == last);
+            servers
+                .iter_mut()
+                .enumerate()
+                .for_each(|(at, server)| server.was_changed_last = at == last);
         }
         let voters = servers.iter().filter(|server| server.condition.is_voter());
         let is_whole = voters.clone().all(|voter| voter.condition.is_up())
             && voters.count() >= servers.iter().filter(|server| server.in_baseline).count();
         if is_whole {
-            servers.iter_mut().for_each(|server| server.in_baseline = server.condition.is_voter());
+            servers
+                .iter_mut()
+                .for_each(|server| server.in_baseline = server.condition.is_voter());
         }
         self.admitter_is_gone &= servers.iter().any(|server| server.condition.is_pending());
         servers.sort();
@@ -174,7 +193,11 @@ impl State {
 
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for server in self.servers.iter().filter(|server| server.condition != ModelServerCondition::Absent) {
+        for server in self
+            .servers
+            .iter()
+            .filter(|server| server.condition != ModelServerCondition::Absent)
+        {
             let in_baseline = if server.in_baseline { "" } else { "+" };
             write!(f, " {:?}{in_baseline}", server.condition)?;
         }

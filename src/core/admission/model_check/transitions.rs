@@ -35,14 +35,28 @@ pub(super) struct AdmissionModel<'a> {
 
 impl<'a> AdmissionModel<'a> {
     pub(super) fn new(instance: &'a Instance) -> Self {
-        Self { instance, step_cache: BTreeMap::new(), start: fixture::start() }
+        Self {
+            instance,
+            step_cache: BTreeMap::new(),
+            start: fixture::start(),
+        }
     }
 
     pub(super) fn initial_state(&self) -> State {
-        let server = |is, in_baseline| Server { condition: is, in_baseline, was_changed_last: false };
-        let voters = std::iter::repeat_n(server(ModelServerCondition::Voter, true), self.instance.voters);
+        let server = |is, in_baseline| Server {
+            condition: is,
+            in_baseline,
+            was_changed_last: false,
+        };
+        let voters = std::iter::repeat_n(
+            server(ModelServerCondition::Voter, true),
+            self.instance.voters,
+        );
         let mut servers: Vec<_> = voters
-            .chain(std::iter::repeat_n(server(ModelServerCondition::Absent, false), self.instance.joiners))
+            .chain(std::iter::repeat_n(
+                server(ModelServerCondition::Absent, false),
+                self.instance.joiners,
+            ))
             .collect();
         servers.sort();
         State {
@@ -86,7 +100,11 @@ impl<'a> AdmissionModel<'a> {
                 && !is.is_up()
                 && !(is == ModelServerCondition::RemovedBack && counts_recovered)
         };
-        let baseline = state.servers.iter().filter(|server| server.in_baseline).count();
+        let baseline = state
+            .servers
+            .iter()
+            .filter(|server| server.in_baseline)
+            .count();
         let down = state.servers.iter().filter(is_down).count();
         let server = state.servers[at];
         let is_tolerated = !server.in_baseline || down < baseline.saturating_sub(1) / 2;
@@ -97,15 +115,31 @@ impl<'a> AdmissionModel<'a> {
             let (is, name) = match fault {
                 VoterFault::Lost => (ModelServerCondition::Lost, "a voter is lost for ever"),
                 VoterFault::Down => (ModelServerCondition::Down, "a voter fails or leaves"),
-                VoterFault::ServerDown => {
-                    (ModelServerCondition::ServerDown, "a server crashes while its agent keeps running")
-                }
+                VoterFault::ServerDown => (
+                    ModelServerCondition::ServerDown,
+                    "a server crashes while its agent keeps running",
+                ),
             };
-            let crashed = State { crashes: state.crashes - 1, ..state.clone() };
+            let crashed = State {
+                crashes: state.crashes - 1,
+                ..state.clone()
+            };
             out.push(world(crashed.clone(), at, is, name));
-            if state.servers.iter().any(|server| server.condition.is_pending()) {
-                let admitter = State { admitter_is_gone: true, ..crashed };
-                out.push(world(admitter, at, is, "the voter whose agent added the pending server crashes"));
+            if state
+                .servers
+                .iter()
+                .any(|server| server.condition.is_pending())
+            {
+                let admitter = State {
+                    admitter_is_gone: true,
+                    ..crashed
+                };
+                out.push(world(
+                    admitter,
+                    at,
+                    is,
+                    "the voter whose agent added the pending server crashes",
+                ));
             }
         }
     }
@@ -117,22 +151,36 @@ impl<'a> AdmissionModel<'a> {
             ModelServerCondition::Down | ModelServerCondition::ServerDown => {
                 world(ModelServerCondition::Voter, "it comes back with its data")
             }
-            ModelServerCondition::DownLong if self.instance.upholds(CallerGuarantee::FreshObservation) => {
+            ModelServerCondition::DownLong
+                if self.instance.upholds(CallerGuarantee::FreshObservation) =>
+            {
                 world(ModelServerCondition::Voter, "it comes back with its data");
             }
             ModelServerCondition::DownLong => {
                 world(ModelServerCondition::UpAgain, "it comes back with its data")
             }
-            ModelServerCondition::Removed => {
-                world(ModelServerCondition::RemovedBack, "the removed one comes back")
-            }
+            ModelServerCondition::Removed => world(
+                ModelServerCondition::RemovedBack,
+                "the removed one comes back",
+            ),
             ModelServerCondition::Voter if state.leaves > 0 => {
-                let leaving = State { leaves: state.leaves - 1, ..state.clone() };
-                out.push(self::world(leaving, at, ModelServerCondition::Leaving, "leave --for-good is said"));
+                let leaving = State {
+                    leaves: state.leaves - 1,
+                    ..state.clone()
+                };
+                out.push(self::world(
+                    leaving,
+                    at,
+                    ModelServerCondition::Leaving,
+                    "leave --for-good is said",
+                ));
             }
             _ => {}
         }
-        if matches!(is, ModelServerCondition::Down | ModelServerCondition::DownLong) {
+        if matches!(
+            is,
+            ModelServerCondition::Down | ModelServerCondition::DownLong
+        ) {
             out.push(self::world(
                 state.clone(),
                 at,
@@ -141,7 +189,10 @@ impl<'a> AdmissionModel<'a> {
             ));
         }
         if state.joiner_crashes > 0 {
-            let crashed = State { joiner_crashes: state.joiner_crashes - 1, ..state.clone() };
+            let crashed = State {
+                joiner_crashes: state.joiner_crashes - 1,
+                ..state.clone()
+            };
             let dead = match is {
                 ModelServerCondition::Joiner => Some(ModelServerCondition::Ended),
                 ModelServerCondition::Learner if !self.instance.is_fine_grained => {
@@ -156,17 +207,24 @@ impl<'a> AdmissionModel<'a> {
             out.extend(dead.map(|dead| self::world(crashed, at, dead, "a joining server crashes")));
         }
         let mut automatic = |is, name| {
-            out.push(AdmissionTransition { is_automatic: true, ..self::world(state.clone(), at, is, name) });
+            out.push(AdmissionTransition {
+                is_automatic: true,
+                ..self::world(state.clone(), at, is, name)
+            });
         };
         match is {
-            ModelServerCondition::Absent => automatic(ModelServerCondition::Joiner, "a joiner appears"),
+            ModelServerCondition::Absent => {
+                automatic(ModelServerCondition::Joiner, "a joiner appears")
+            }
             ModelServerCondition::Down if !self.instance.never_replaced => {
                 automatic(ModelServerCondition::DownLong, "--replace-failed passes")
             }
             ModelServerCondition::Lost if !self.instance.never_replaced => {
                 automatic(ModelServerCondition::LostLong, "--replace-failed passes")
             }
-            ModelServerCondition::Pending => automatic(ModelServerCondition::Voter, "the added voter starts"),
+            ModelServerCondition::Pending => {
+                automatic(ModelServerCondition::Voter, "the added voter starts")
+            }
             ModelServerCondition::Stopping => {
                 automatic(ModelServerCondition::Lost, "the leaving voter stops")
             }
@@ -185,9 +243,14 @@ impl<'a> AdmissionModel<'a> {
     fn add_agent_changes(&mut self, state: &State, out: &mut Vec<AdmissionTransition>) {
         let conditions = state.conditions();
         let mut views = vec![(conditions.clone(), VERSION, "")];
-        if let Some(last) = state.servers.iter().position(|server| server.was_changed_last) {
+        if let Some(last) = state
+            .servers
+            .iter()
+            .position(|server| server.was_changed_last)
+        {
             let mut before = conditions.clone();
-            let was_removed = before[last].is_removed() || before[last] == ModelServerCondition::Ended;
+            let was_removed =
+                before[last].is_removed() || before[last] == ModelServerCondition::Ended;
             before[last] = match self.instance.has_learners {
                 _ if was_removed => ModelServerCondition::LostLong,
                 true => ModelServerCondition::Learner,
@@ -203,7 +266,8 @@ impl<'a> AdmissionModel<'a> {
             });
             views.push((before.collect(), VERSION, " using a stale observation"));
         }
-        let is_fresh = state.admitter_is_gone && !self.instance.upholds(CallerGuarantee::AllAgentsObserve);
+        let is_fresh =
+            state.admitter_is_gone && !self.instance.upholds(CallerGuarantee::AllAgentsObserve);
         for (view, version, tag) in views {
             for step in self.allowed_steps(&view, version, is_fresh) {
                 // The server rejects a change whose version precondition fails.
@@ -215,7 +279,12 @@ impl<'a> AdmissionModel<'a> {
     }
 
     /// Returns the changes that the rules allow for this view of the cluster, using the cache.
-    fn allowed_steps(&mut self, view: &[ModelServerCondition], version: u64, is_fresh: bool) -> Vec<Step> {
+    fn allowed_steps(
+        &mut self,
+        view: &[ModelServerCondition],
+        version: u64,
+        is_fresh: bool,
+    ) -> Vec<Step> {
         let key = (view.to_vec(), version, is_fresh);
         if let Some(steps) = self.step_cache.get(&key) {
             return steps.clone();
@@ -226,37 +295,61 @@ impl<'a> AdmissionModel<'a> {
             (true, true) => 1,
         };
         let swaps: &[bool] = match self.instance.steps {
-            ExploredChanges::All { one: true } | ExploredChanges::First { can_swap: true } => &[true],
+            ExploredChanges::All { one: true } | ExploredChanges::First { can_swap: true } => {
+                &[true]
+            }
             ExploredChanges::All { one: false } => &[false, true],
             ExploredChanges::First { can_swap: false } => &[false],
         };
         let mut steps = Vec::new();
         for can_swap in swaps {
             let admits_beside_the_dead = !self.instance.is_strict;
-            let kind =
-                ReconfigCapabilities { learner_room: capacity, can_swap: *can_swap, admits_beside_the_dead };
+            let kind = ReconfigCapabilities {
+                learner_room: capacity,
+                can_swap: *can_swap,
+                admits_beside_the_dead,
+            };
             let observation = policy_adapter::build_observation(view, self.instance, kind, version);
-            let (timers, now) = policy_adapter::build_timers(view, self.instance, kind, self.start, is_fresh);
+            let (timers, now) =
+                policy_adapter::build_timers(view, self.instance, kind, self.start, is_fresh);
             let policy = PolicyEvaluator::new(&observation, &timers, now, self.instance.rules());
             match self.instance.steps {
                 ExploredChanges::All { .. } => steps.extend(policy.allowed_steps()),
-                ExploredChanges::First { .. } => steps.extend(policy.allowed_steps().into_iter().next()),
+                ExploredChanges::First { .. } => {
+                    steps.extend(policy.allowed_steps().into_iter().next())
+                }
             }
             if self.instance.repairs && policy.allowed_steps().is_empty() {
                 // The cloud may report any instance as terminated, even one whose volume later returns.
                 let terminated = policy.observation.agents.keys().copied().collect();
-                for inputs in
-                    [RepairInputs::default(), RepairInputs { terminated, ..RepairInputs::default() }]
-                {
+                for inputs in [
+                    RepairInputs::default(),
+                    RepairInputs {
+                        terminated,
+                        ..RepairInputs::default()
+                    },
+                ] {
                     let rebuildable = if self.instance.outlasts_rollout {
                         inputs.terminated.clone()
                     } else {
                         Default::default()
                     };
-                    let facts = Facts { repair: inputs, rebuildable, ..Facts::default() };
-                    let mut allowed = PolicyEvaluator { facts: &facts, ..policy }.candidates();
-                    allowed.retain(|it| self.instance.outlasts_rollout || it.wait != Timeout::Extended);
-                    let allowed = allowed.into_iter().map(|it| policy.conditional_step(it.change));
+                    let facts = Facts {
+                        repair: inputs,
+                        rebuildable,
+                        ..Facts::default()
+                    };
+                    let mut allowed = PolicyEvaluator {
+                        facts: &facts,
+                        ..policy
+                    }
+                    .candidates();
+                    allowed.retain(|it| {
+                        self.instance.outlasts_rollout || it.wait != Timeout::Extended
+                    });
+                    let allowed = allowed
+                        .into_iter()
+                        .map(|it| policy.conditional_step(it.change));
                     let new: Vec<_> = allowed.filter(|step| !steps.contains(step)).collect();
                     steps.extend(new);
                 }
@@ -297,7 +390,10 @@ impl<'a> AdmissionModel<'a> {
             }
             Change::AdmitVoter(joiner) => {
                 let at = node(joiner.node)?;
-                (vec![(at, after_admission(is[at], ModelServerCondition::Pending)?)], Some(at))
+                (
+                    vec![(at, after_admission(is[at], ModelServerCondition::Pending)?)],
+                    Some(at),
+                )
             }
             Change::Promote(learner) => {
                 let at = server(learner.id.clone())?;
@@ -315,7 +411,13 @@ impl<'a> AdmissionModel<'a> {
             }
             Change::RemoveAndPromote { voter, learner } => {
                 let (at, with) = (server(voter.id.clone())?, server(learner.id.clone())?);
-                (vec![(at, self.after_member_removal(is[at])?), (with, after_promotion(is[with])?)], Some(at))
+                (
+                    vec![
+                        (at, self.after_member_removal(is[at])?),
+                        (with, after_promotion(is[with])?),
+                    ],
+                    Some(at),
+                )
             }
             Change::UpdateAddress { .. } => return None,
         };
@@ -337,7 +439,10 @@ fn world(state: State, at: usize, is: ModelServerCondition, name: &str) -> Admis
 }
 
 /// Returns a server's condition after it is added. A removed server that still has data then votes with that data.
-fn after_admission(is: ModelServerCondition, added: ModelServerCondition) -> Option<ModelServerCondition> {
+fn after_admission(
+    is: ModelServerCondition,
+    added: ModelServerCondition,
+) -> Option<ModelServerCondition> {
     match is {
         ModelServerCondition::Joiner => Some(added),
         ModelServerCondition::RemovedBack => Some(ModelServerCondition::RemovedVotes),

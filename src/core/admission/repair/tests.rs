@@ -19,15 +19,30 @@ struct Poller {
 impl Poller {
     fn new() -> Self {
         let (admission, inputs, safeguards) = Default::default();
-        Self { admission, inputs, safeguards, now: fixture::start() }
+        Self {
+            admission,
+            inputs,
+            safeguards,
+            now: fixture::start(),
+        }
     }
 
     /// Polls for up to `seconds`. Returns the second in which a repair became due, with its cause and change.
-    fn run(&mut self, observation: &ClusterObservation, seconds: u64) -> Option<(u64, RepairCause, String)> {
+    fn run(
+        &mut self,
+        observation: &ClusterObservation,
+        seconds: u64,
+    ) -> Option<(u64, RepairCause, String)> {
         (0..seconds).find_map(|second| {
             self.now += Duration::from_secs(1);
-            self.admission.reconcile(observation, &self.safeguards, self.now);
-            let repair = self.admission.plan_repair(observation, &self.safeguards, &self.inputs, self.now)?;
+            self.admission
+                .reconcile(observation, &self.safeguards, self.now);
+            let repair = self.admission.plan_repair(
+                observation,
+                &self.safeguards,
+                &self.inputs,
+                self.now,
+            )?;
             (repair.due <= self.now).then(|| (second, repair.cause, repair.step.change.to_string()))
         })
     }
@@ -40,7 +55,10 @@ impl Poller {
 /// Returns three voters and the caught-up learner `d`.
 fn with_spare() -> ClusterObservation {
     let mut observation = fixture::look(ETCD, 4, 0);
-    observation.list.members.insert(member(3), member_entry(3, false, ObservedHealth::CaughtUp));
+    observation
+        .list
+        .members
+        .insert(member(3), member_entry(3, false, ObservedHealth::CaughtUp));
     observation.settings.voters = Some(3.try_into().unwrap());
     observation
 }
@@ -58,7 +76,11 @@ fn with_c_down(
 }
 
 fn absent(observation: ClusterObservation, reason: AbsenceReason) -> ClusterObservation {
-    with_c_down(observation, AgentLiveness::AwayForAll(reason), AgentServerState::Unknown)
+    with_c_down(
+        observation,
+        AgentLiveness::AwayForAll(reason),
+        AgentServerState::Unknown,
+    )
 }
 
 fn crashed(observation: ClusterObservation) -> ClusterObservation {
@@ -74,13 +96,37 @@ fn each_cause_has_its_default_timeout() {
     let mut four = fixture::look(ETCD, 4, 0);
     four.settings.voters = Some(3.try_into().unwrap());
     for (observation, seconds, cause) in [
-        (absent(with_spare(), AbsenceReason::Failed), 12, RepairCause::HostFailed),
-        (absent(with_spare(), AbsenceReason::Left), 600, RepairCause::HostStopped),
+        (
+            absent(with_spare(), AbsenceReason::Failed),
+            12,
+            RepairCause::HostFailed,
+        ),
+        (
+            absent(with_spare(), AbsenceReason::Left),
+            600,
+            RepairCause::HostStopped,
+        ),
         (crashed(with_spare()), 60, RepairCause::ServerDown),
-        (crashed(fixture::look(ETCD, 3, 1)), 600, RepairCause::ServerDown),
-        (emptied(fixture::look(ETCD, 3, 0)), 30, RepairCause::DataLost),
-        (emptied(fixture::look(CHRONIK, 3, 0)), 30, RepairCause::DataLost),
-        (absent(four, AbsenceReason::Left), 60, RepairCause::AboveTarget),
+        (
+            crashed(fixture::look(ETCD, 3, 1)),
+            600,
+            RepairCause::ServerDown,
+        ),
+        (
+            emptied(fixture::look(ETCD, 3, 0)),
+            30,
+            RepairCause::DataLost,
+        ),
+        (
+            emptied(fixture::look(CHRONIK, 3, 0)),
+            30,
+            RepairCause::DataLost,
+        ),
+        (
+            absent(four, AbsenceReason::Left),
+            60,
+            RepairCause::AboveTarget,
+        ),
     ] {
         let expected = (seconds, cause, "remove c, which is gone".to_owned());
         assert_eq!(Poller::new().run(&observation, 700), Some(expected));
@@ -92,13 +138,26 @@ fn terminated_voter_is_replaced_at_once_but_only_if_it_is_down_and_a_host_waits(
     let run = |observation: ClusterObservation| {
         let mut poller = Poller::new();
         poller.inputs.terminated.insert(id(2));
-        poller.run(&observation, 100).map(|(seconds, cause, _)| (seconds, cause))
+        poller
+            .run(&observation, 100)
+            .map(|(seconds, cause, _)| (seconds, cause))
     };
     for reason in [AbsenceReason::Failed, AbsenceReason::Left] {
-        for observation in [with_spare(), fixture::look(ETCD, 3, 1), fixture::look(CHRONIK, 3, 1)] {
-            assert_eq!(run(absent(observation, reason)), Some((5, RepairCause::InstanceTerminated)));
+        for observation in [
+            with_spare(),
+            fixture::look(ETCD, 3, 1),
+            fixture::look(CHRONIK, 3, 1),
+        ] {
+            assert_eq!(
+                run(absent(observation, reason)),
+                Some((5, RepairCause::InstanceTerminated))
+            );
         }
-        assert_eq!(run(absent(fixture::look(ETCD, 3, 0), reason)), None, "its volume may return");
+        assert_eq!(
+            run(absent(fixture::look(ETCD, 3, 0), reason)),
+            None,
+            "its volume may return"
+        );
     }
     assert_eq!(run(crashed(fixture::look(ETCD, 3, 1))), None);
 }
@@ -110,9 +169,15 @@ fn unhealthy_instance_shortens_the_wait_only_for_a_single_fault_with_a_successor
         poller.inputs.unhealthy.insert(id(2));
         poller.seconds(&observation, 100)
     };
-    assert_eq!(seconds(absent(fixture::look(ETCD, 3, 1), AbsenceReason::Failed)), Some(30));
+    assert_eq!(
+        seconds(absent(fixture::look(ETCD, 3, 1), AbsenceReason::Failed)),
+        Some(30)
+    );
     assert_eq!(seconds(absent(with_spare(), AbsenceReason::Left)), Some(30));
-    assert_eq!(seconds(absent(fixture::look(ETCD, 3, 0), AbsenceReason::Failed)), None);
+    assert_eq!(
+        seconds(absent(fixture::look(ETCD, 3, 0), AbsenceReason::Failed)),
+        None
+    );
     assert_eq!(seconds(with_spare()), None);
     let mut two_down = absent(fixture::look(ETCD, 5, 1), AbsenceReason::Failed);
     mark_down(&mut two_down, 3, false);
@@ -133,14 +198,19 @@ fn voter_in_an_unreachable_datacenter_waits_for_the_long_timeout() {
 fn spare_is_swapped_in_atomically_if_the_server_supports_it() {
     let mut observation = absent(with_spare(), AbsenceReason::Failed);
     observation.list.kind = ZOOKEEPER;
-    assert_eq!(Poller::new().run(&observation, 20).unwrap().2, "remove c and promote d, in one change");
+    assert_eq!(
+        Poller::new().run(&observation, 20).unwrap().2,
+        "remove c and promote d, in one change"
+    );
 }
 
 #[test]
 fn explicit_timeout_applies_to_every_cause() {
-    for mut observation in
-        [absent(with_spare(), AbsenceReason::Failed), crashed(with_spare()), emptied(with_spare())]
-    {
+    for mut observation in [
+        absent(with_spare(), AbsenceReason::Failed),
+        crashed(with_spare()),
+        emptied(with_spare()),
+    ] {
         observation.settings.replace_failed = Some(Duration::from_secs(90));
         let mut poller = Poller::new();
         poller.inputs.is_timeout_explicit = true;
@@ -159,18 +229,36 @@ fn nothing_is_repaired_without_a_key_with_never_or_while_a_member_is_unknown() {
     assert_eq!(Poller::new().seconds(&keyless, 700), None);
     let mut poller = Poller::new();
     assert_eq!(poller.seconds(&never, 700), None);
-    poller.safeguards.unknown.insert(member(2), "permission denied".to_owned());
+    poller
+        .safeguards
+        .unknown
+        .insert(member(2), "permission denied".to_owned());
     assert_eq!(poller.seconds(&lost, 700), None);
     poller.safeguards.unknown.clear();
-    assert_eq!(poller.seconds(&lost, 700), Some(30), "the timer starts only now");
+    assert_eq!(
+        poller.seconds(&lost, 700),
+        Some(30),
+        "the timer starts only now"
+    );
 }
 
 #[test]
 fn planned_reboot_causes_no_repair() {
     let mut poller = Poller::new();
-    assert_eq!(poller.seconds(&crashed(with_spare()), 30), None, "the server stops first");
-    assert_eq!(poller.seconds(&absent(with_spare(), AbsenceReason::Left), 500), None);
-    assert_eq!(poller.seconds(&crashed(with_spare()), 50), None, "the agent starts first");
+    assert_eq!(
+        poller.seconds(&crashed(with_spare()), 30),
+        None,
+        "the server stops first"
+    );
+    assert_eq!(
+        poller.seconds(&absent(with_spare(), AbsenceReason::Left), 500),
+        None
+    );
+    assert_eq!(
+        poller.seconds(&crashed(with_spare()), 50),
+        None,
+        "the agent starts first"
+    );
 }
 
 #[test]
@@ -185,7 +273,11 @@ fn volume_that_is_mounted_late_causes_no_repair() {
 #[test]
 fn missed_status_reports_neither_restart_the_timer_nor_allow_a_repair() {
     let lost = emptied(fixture::look(ETCD, 3, 0));
-    let mut unanswered = with_c_down(lost.clone(), AgentLiveness::Alive, AgentServerState::Unknown);
+    let mut unanswered = with_c_down(
+        lost.clone(),
+        AgentLiveness::Alive,
+        AgentServerState::Unknown,
+    );
     unanswered.agents.get_mut(&id(2)).unwrap().is_proven = false;
     let mut poller = Poller::new();
     assert_eq!(poller.seconds(&lost, 28), None);
@@ -209,13 +301,21 @@ fn crash_loop_is_repaired_but_separate_restarts_are_not() {
 fn new_agent_at_a_dead_voters_address_counts_as_data_loss_only_if_it_is_empty() {
     let mut observation = absent(fixture::look(ETCD, 3, 1), AbsenceReason::Failed);
     let address = Some("10.0.0.3:2380".to_owned());
-    observation.list.members.get_mut(&member(2)).unwrap().address.clone_from(&address);
+    observation
+        .list
+        .members
+        .get_mut(&member(2))
+        .unwrap()
+        .address
+        .clone_from(&address);
     observation.agents.get_mut(&id(3)).unwrap().address = address;
     let mut poller = Poller::new();
     assert_eq!(poller.seconds(&observation, 500), None);
     poller.inputs.empty_servers.insert(id(3));
     assert_eq!(
-        poller.run(&observation, 500).map(|(seconds, cause, _)| (seconds, cause)),
+        poller
+            .run(&observation, 500)
+            .map(|(seconds, cause, _)| (seconds, cause)),
         Some((30, RepairCause::DataLost))
     );
 }
@@ -236,11 +336,19 @@ fn repairs_are_rate_limited() {
 #[test]
 fn learner_in_a_crash_loop_is_removed_but_not_one_that_recovers() {
     let removed_after = |seconds_up: u64| {
-        let (mut admission, start, mut down) = (Admission::default(), fixture::start(), with_spare());
+        let (mut admission, start, mut down) =
+            (Admission::default(), fixture::start(), with_spare());
         mark_down(&mut down, 3, false);
         (0..600).find(|second| {
-            let observation = if second % (seconds_up + 3) < 3 { down.clone() } else { with_spare() };
-            admission.handle_look(&observation, start + Duration::from_secs(*second)).step.is_some()
+            let observation = if second % (seconds_up + 3) < 3 {
+                down.clone()
+            } else {
+                with_spare()
+            };
+            admission
+                .handle_look(&observation, start + Duration::from_secs(*second))
+                .step
+                .is_some()
         })
     };
     assert_eq!([removed_after(1), removed_after(15)], [Some(120), None]);

@@ -34,14 +34,20 @@ pub struct NamedFounders(BTreeSet<NodeId>);
 
 /// The error for a list of initial cluster members that is empty or too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a list of initial cluster members must name at least one server and at most {MOST_FOUNDERS}")]
+#[error(
+    "a list of initial cluster members must name at least one server and at most {MOST_FOUNDERS}"
+)]
 pub struct InvalidFounderCount;
 
 impl TryFrom<BTreeSet<NodeId>> for NamedFounders {
     type Error = InvalidFounderCount;
     fn try_from(ids: BTreeSet<NodeId>) -> Result<Self, InvalidFounderCount> {
         let fits = (1..=MOST_FOUNDERS).contains(&ids.len());
-        if fits { Ok(Self(ids)) } else { Err(InvalidFounderCount) }
+        if fits {
+            Ok(Self(ids))
+        } else {
+            Err(InvalidFounderCount)
+        }
     }
 }
 
@@ -103,7 +109,9 @@ impl FounderExpectation {
     /// Returns a digest of the named initial cluster members, for comparing lists between nodes, or `None` if only
     /// their number is set.
     pub fn named_digest(&self) -> Option<u64> {
-        let Self::Named(NamedFounders(ids)) = self else { return None };
+        let Self::Named(NamedFounders(ids)) = self else {
+            return None;
+        };
         let mut hash = Sha256::new();
         ids.iter().for_each(|id| hash.update(id.as_bytes()));
         Some(u64::from_be_bytes(id_hash::truncate_digest(hash)))
@@ -131,7 +139,10 @@ impl<C> Encode<C> for FounderExpectation {
             Self::Count(count) => e.u8(0)?.u16(count.get())?.ok(),
             Self::Named(founders) => {
                 e.u8(1)?.array(founders.0.len() as u64)?;
-                founders.0.iter().try_for_each(|id| cbor::node_id::encode(id, e, context))
+                founders
+                    .0
+                    .iter()
+                    .try_for_each(|id| cbor::node_id::encode(id, e, context))
             }
         }
     }
@@ -148,11 +159,12 @@ impl<'b, C> Decode<'b, C> for FounderExpectation {
         match d.u8()? {
             0 => Ok(Self::Count(d.decode_with(context)?)),
             1 => {
-                let length = d
-                    .array()?
-                    .ok_or_else(|| decode::Error::message("indefinite-length lists are not supported"))?;
-                let ids: BTreeSet<NodeId> =
-                    (0..length).map(|_| cbor::node_id::decode(d, context)).collect::<Result<_, _>>()?;
+                let length = d.array()?.ok_or_else(|| {
+                    decode::Error::message("indefinite-length lists are not supported")
+                })?;
+                let ids: BTreeSet<NodeId> = (0..length)
+                    .map(|_| cbor::node_id::decode(d, context))
+                    .collect::<Result<_, _>>()?;
                 Ok(Self::Named(ids.try_into().map_err(decode::Error::custom)?))
             }
             _ => Err(decode::Error::message(

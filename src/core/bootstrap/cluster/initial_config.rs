@@ -97,13 +97,18 @@ impl<C> Encode<C> for ClusterId {
 
 impl<'b, C> Decode<'b, C> for ClusterId {
     fn decode(d: &mut minicbor::Decoder<'b>, _: &mut C) -> Result<Self, minicbor::decode::Error> {
-        let bytes: [u8; 16] = d.bytes()?.try_into().map_err(minicbor::decode::Error::custom)?;
+        let bytes: [u8; 16] = d
+            .bytes()?
+            .try_into()
+            .map_err(minicbor::decode::Error::custom)?;
         Ok(bytes.into())
     }
 }
 
 /// A server's entry in an initial configuration, taken from its Paxos promise.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Founder {
@@ -123,7 +128,9 @@ pub struct Founder {
 
 /// The initial configuration of a cluster: an immutable set of initial members. Two configurations with the same id are
 /// identical.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct InitialConfig {
@@ -141,7 +148,18 @@ pub struct InitialConfig {
 /// The details of an operator override, in which an operator names the initial cluster members regardless of any
 /// earlier bootstrap.
 #[derive(
-    Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+    Debug,
+    Clone,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Encode,
+    Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
@@ -167,7 +185,12 @@ impl InitialConfig {
         operator: Option<Override>,
     ) -> Self {
         founders.sort();
-        let mut initial_config = Self { id: [0; 16].into(), ballot, founders, operator };
+        let mut initial_config = Self {
+            id: [0; 16].into(),
+            ballot,
+            founders,
+            operator,
+        };
         initial_config.id = id_hash::truncate_digest(initial_config.hash(name)).into();
         initial_config
     }
@@ -179,7 +202,12 @@ impl InitialConfig {
         founders: Vec<Founder>,
         operator: Option<Override>,
     ) -> Self {
-        Self { id, ballot, founders, operator }
+        Self {
+            id,
+            ballot,
+            founders,
+            operator,
+        }
     }
 
     /// Returns true if this configuration was created by an old agent version, in which node ids were not yet derived
@@ -191,7 +219,9 @@ impl InitialConfig {
     /// Replaces each initial cluster member's node id with the result of `rename`. The cluster id and the initial
     /// members' member numbers stay the same, so the cluster id is no longer the hash of the returned configuration.
     pub(crate) fn map_founder_ids(mut self, rename: impl Fn(NodeId) -> NodeId) -> Self {
-        self.founders.iter_mut().for_each(|founder| founder.id = rename(founder.id));
+        self.founders
+            .iter_mut()
+            .for_each(|founder| founder.id = rename(founder.id));
         self
     }
 
@@ -203,7 +233,8 @@ impl InitialConfig {
     /// Returns true if the id matches the content, and the initial cluster members are sorted, distinct and within the
     /// size limit. A configuration from a peer must pass this check.
     pub fn is_genuine(&self, name: &ClusterName) -> bool {
-        self.founders.is_sorted_by(|earlier, later| earlier.id < later.id)
+        self.founders
+            .is_sorted_by(|earlier, later| earlier.id < later.id)
             && (1..=MOST_FOUNDERS).contains(&self.founders.len())
             && self.id == id_hash::truncate_digest(self.hash(name)).into()
     }
@@ -255,7 +286,12 @@ impl InitialConfig {
     /// Hashes the configuration. Each field is length-prefixed, so different configurations never produce the same
     /// input.
     fn hash(&self, name: &ClusterName) -> Sha256 {
-        let Self { ballot, founders, operator, .. } = self;
+        let Self {
+            ballot,
+            founders,
+            operator,
+            ..
+        } = self;
         let mut hash = Sha256::new();
         let mut field = |bytes: &[u8]| {
             hash.update((bytes.len() as u64).to_be_bytes());
@@ -278,7 +314,11 @@ impl InitialConfig {
             }
         }
         if let Some(operator) = operator {
-            field(if operator.forced { b"operator, forced" } else { b"operator" });
+            field(if operator.forced {
+                b"operator, forced"
+            } else {
+                b"operator"
+            });
             for overridden in &operator.overrides {
                 field(overridden.0.as_bytes());
             }
@@ -298,25 +338,45 @@ mod tests {
 
     #[test]
     fn rejects_config_that_is_malformed_altered_or_for_other_cluster() {
-        let ballot = Ballot { round: 3, node: id(1) };
+        let ballot = Ballot {
+            round: 3,
+            node: id(1),
+        };
         assert_eq!(ballot.to_string(), format!("3 of {}", id(1)));
         let of = |founders: &[usize]| {
-            InitialConfig::new(&name(), ballot, founders.iter().copied().map(founder).collect(), None)
+            InitialConfig::new(
+                &name(),
+                ballot,
+                founders.iter().copied().map(founder).collect(),
+                None,
+            )
         };
         let whole = of(&[2, 0, 1]);
         assert!(whole.is_genuine(&name()));
         assert!(!whole.is_genuine(&"other".parse().unwrap()));
         assert!(!of(&[]).is_genuine(&name()), "no founders");
         assert!(!of(&[0, 0, 1]).is_genuine(&name()), "duplicate founder");
-        assert!(!InitialConfig { ballot: Ballot { round: 4, ..ballot }, ..whole }.is_genuine(&name()));
+        assert!(
+            !InitialConfig {
+                ballot: Ballot { round: 4, ..ballot },
+                ..whole
+            }
+            .is_genuine(&name())
+        );
     }
 
     /// The operator's name and the time are part of an override's id, so they cannot be altered afterwards.
     #[test]
     fn override_author_is_part_of_cluster_id() {
-        let ballot = Ballot { round: 3, node: id(1) };
+        let ballot = Ballot {
+            round: 3,
+            node: id(1),
+        };
         let by = |at_ms: u64| {
-            let operator = Override { by: Author { by: None, at_ms }, ..Override::default() };
+            let operator = Override {
+                by: Author { by: None, at_ms },
+                ..Override::default()
+            };
             InitialConfig::new(&name(), ballot, vec![founder(0)], Some(operator)).id()
         };
         assert_ne!(by(1), by(2));

@@ -64,7 +64,12 @@ impl AdmissionStatus {
     /// Creates the status of a voter whose lost data an operator has given up, and which keeps its ordinal. It says that
     /// the server was removed and yet is listed, which no other status does.
     pub(crate) fn readmission(cluster_id: ClusterId, members: Vec<Voter>) -> Self {
-        Self { cluster_id, is_listed: true, wait: Some(AdmissionDelay::Removed), members }
+        Self {
+            cluster_id,
+            is_listed: true,
+            wait: Some(AdmissionDelay::Removed),
+            members,
+        }
     }
 
     pub(crate) fn is_readmission(&self) -> bool {
@@ -74,11 +79,14 @@ impl AdmissionStatus {
     /// Returns true if the status is within the size limits and has no characters that could be misread on a command
     /// line.
     pub(crate) fn is_valid(&self) -> bool {
-        let plain = |text: &str| text.len() <= MAX_TEXT_BYTES && !text.chars().any(char::is_control);
+        let plain =
+            |text: &str| text.len() <= MAX_TEXT_BYTES && !text.chars().any(char::is_control);
         let is_address = |address: &String| plain(address) && !address.contains([',', ' ', '=']);
         let has_addresses = |member: &Voter| member.endpoints.values().all(is_address);
         let is_plain = match &self.wait {
-            Some(AdmissionDelay::VoterToReplace(name) | AdmissionDelay::VoterDown(name)) => plain(name),
+            Some(AdmissionDelay::VoterToReplace(name) | AdmissionDelay::VoterDown(name)) => {
+                plain(name)
+            }
             Some(AdmissionDelay::Other(message, remedy)) => plain(message) && plain(remedy),
             Some(AdmissionDelay::EnoughVoters(..) | AdmissionDelay::Removed) | None => true,
         };
@@ -95,9 +103,10 @@ impl AdmissionDelay {
             Self::VoterDown(voter) => Reason::VoterDown { voter },
             Self::EnoughVoters(voters, max) => Reason::EnoughVoters { voters, most: max },
             Self::Removed => Reason::RemovedVoter { cluster_id },
-            Self::Other(why, remedy) => {
-                Reason::NotAdmitted { why: format!("the server is not among the members yet: {why}"), remedy }
-            }
+            Self::Other(why, remedy) => Reason::NotAdmitted {
+                why: format!("the server is not among the members yet: {why}"),
+                remedy,
+            },
         }
     }
 }
@@ -125,7 +134,10 @@ impl AdmissionStatusCache {
 
     /// Returns the stored status if it is about this cluster.
     pub(crate) fn for_cluster(&self, cluster_id: ClusterId) -> Option<&AdmissionStatus> {
-        self.0.as_ref().map(|(status, _)| status).filter(|status| status.cluster_id == cluster_id)
+        self.0
+            .as_ref()
+            .map(|(status, _)| status)
+            .filter(|status| status.cluster_id == cluster_id)
     }
 }
 
@@ -135,7 +147,10 @@ mod tests {
 
     #[test]
     fn status_expires_and_rejects_text_unsafe_on_command_line() {
-        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "only differences between instants matter"
+        )]
         let now = Instant::now();
         let id: ClusterId = [1; 16].into();
         let member = |address: &str| Voter {
@@ -156,7 +171,13 @@ mod tests {
                 && !status(None, "a:1\n--force-new-cluster").is_valid()
         );
         assert!(!status(Some(AdmissionDelay::VoterDown("a\u{1b}".to_owned())), "a:1").is_valid());
-        assert!(!status(Some(AdmissionDelay::Other("x".repeat(513), String::new())), "a:1").is_valid());
+        assert!(
+            !status(
+                Some(AdmissionDelay::Other("x".repeat(513), String::new())),
+                "a:1"
+            )
+            .is_valid()
+        );
         let mut cache = AdmissionStatusCache::default();
         let from = [7; 16].try_into().unwrap();
         cache.store(from, status(None, "a:1"), now);

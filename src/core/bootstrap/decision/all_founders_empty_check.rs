@@ -60,14 +60,22 @@ impl EmptyDataCheck {
         if self.target != target {
             // The low bits leave room to number all rounds of this check.
             let number = u64::from(draw()) << 31;
-            *self = Self { target, number, peer_check_at: self.peer_check_at, ..Self::default() };
+            *self = Self {
+                target,
+                number,
+                peer_check_at: self.peer_check_at,
+                ..Self::default()
+            };
             self.end_round();
         }
     }
 
     /// Ends the check and discards its results.
     pub(crate) fn reset(&mut self) {
-        *self = Self { peer_check_at: self.peer_check_at, ..Self::default() };
+        *self = Self {
+            peer_check_at: self.peer_check_at,
+            ..Self::default()
+        };
     }
 
     /// Returns true if all initial cluster members had no data at the same moment during this check.
@@ -78,31 +86,49 @@ impl EmptyDataCheck {
     /// Returns the initial cluster members that have not confirmed in this round that they have no data.
     pub(crate) fn unconfirmed(&self) -> Vec<NodeId> {
         let founders = self.target.iter().flat_map(|(_, founders)| founders);
-        founders.filter(|id| !self.confirmed.contains(id)).copied().collect()
+        founders
+            .filter(|id| !self.confirmed.contains(id))
+            .copied()
+            .collect()
     }
 
     /// Returns the requests that are due now, if any.
     pub(crate) fn poll_requests(&mut self, now: Instant) -> Option<EmptyDataRequests> {
-        let is_due = self.requested_at.is_none_or(|asked| asked + REQUEST_INTERVAL <= now);
+        let is_due = self
+            .requested_at
+            .is_none_or(|asked| asked + REQUEST_INTERVAL <= now);
         if !self.is_running() || !is_due {
             return None;
         }
         self.requested_at = Some(now);
-        Some(EmptyDataRequests { number: self.number, holds: self.rounds > 0, to: self.unconfirmed() })
+        Some(EmptyDataRequests {
+            number: self.number,
+            holds: self.rounds > 0,
+            to: self.unconfirmed(),
+        })
     }
 
     /// Returns the next time at which this check needs attention: when a request must be resent, or when the local
     /// server's start stops being delayed for another initial cluster member's check.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let next = self.requested_at.filter(|_| self.is_running()).map(|asked| asked + REQUEST_INTERVAL);
-        let free = self.peer_check_at.map(|at| at + START_HOLD_DURATION).filter(|free| *free > now);
+        let next = self
+            .requested_at
+            .filter(|_| self.is_running())
+            .map(|asked| asked + REQUEST_INTERVAL);
+        let free = self
+            .peer_check_at
+            .map(|at| at + START_HOLD_DURATION)
+            .filter(|free| *free > now);
         [next, free].into_iter().flatten().min()
     }
 
     /// Records an initial cluster member's answer to whether its server has no data. If `is_empty` is false, all
     /// earlier answers are discarded and the check starts over.
     pub(crate) fn record_response(&mut self, from: NodeId, number: u64, is_empty: bool) {
-        let is_asked = self.target.as_ref().is_some_and(|(_, founders)| founders.contains(&from));
+        let is_asked = self
+            .target
+            .as_ref()
+            .is_some_and(|(_, founders)| founders.contains(&from));
         if number != self.number || !is_asked || self.has_passed() {
             return;
         }
@@ -124,7 +150,11 @@ impl EmptyDataCheck {
             if !self.has_passed() {
                 self.confirmed.clear();
             }
-            if self.target.as_ref().is_some_and(|(_, founders)| !founders.is_empty()) {
+            if self
+                .target
+                .as_ref()
+                .is_some_and(|(_, founders)| !founders.is_empty())
+            {
                 break;
             }
         }
@@ -144,7 +174,8 @@ impl EmptyDataCheck {
     /// Returns true while the local server's start is delayed because another initial cluster member is checking that
     /// all initial members have no data.
     pub(crate) fn is_start_held(&self, now: Instant) -> bool {
-        self.peer_check_at.is_some_and(|at| now < at + START_HOLD_DURATION)
+        self.peer_check_at
+            .is_some_and(|at| now < at + START_HOLD_DURATION)
     }
 }
 
@@ -157,7 +188,12 @@ impl EmptyDataCheck {
         seen: BTreeSet<NodeId>,
         rounds: u8,
     ) -> Self {
-        Self { target: Some((cluster_id, founders)), confirmed: seen, rounds, ..Self::default() }
+        Self {
+            target: Some((cluster_id, founders)),
+            confirmed: seen,
+            rounds,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn progress(&self) -> Option<(u8, &BTreeSet<NodeId>)> {
@@ -175,7 +211,10 @@ mod tests {
     use crate::bootstrap::fixture::id;
 
     fn started_check() -> (EmptyDataCheck, Instant) {
-        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "only differences between instants matter"
+        )]
         let now = Instant::now();
         let mut check = EmptyDataCheck::default();
         check.start([1; 16].into(), [id(1), id(2)].into(), || 7);
@@ -197,7 +236,10 @@ mod tests {
             (vec![id(1), id(2)], 2),
             "a response to an earlier round is ignored"
         );
-        assert!(again.holds, "others are not started while this node is about to pass");
+        assert!(
+            again.holds,
+            "others are not started while this node is about to pass"
+        );
         check.record_response(id(1), again.number, true);
         check.record_response(id(2), again.number, true);
         assert!(check.has_passed());
@@ -219,7 +261,11 @@ mod tests {
         );
         let EmptyDataRequests { number, .. } = check.poll_requests(now + REQUEST_INTERVAL).unwrap();
         check.record_response(id(9), number, true);
-        assert_eq!(check.unconfirmed().len(), 2, "a non-founder's response is ignored");
+        assert_eq!(
+            check.unconfirmed().len(),
+            2,
+            "a non-founder's response is ignored"
+        );
     }
 
     #[test]
@@ -234,7 +280,10 @@ mod tests {
     fn late_responses_are_ignored_after_negative_response() {
         let (mut check, now) = started_check();
         let first = check.poll_requests(now).unwrap().number;
-        assert!(first >= 1 << 31, "request numbers are far from those of an earlier check");
+        assert!(
+            first >= 1 << 31,
+            "request numbers are far from those of an earlier check"
+        );
         let answer = |check: &mut EmptyDataCheck, number| {
             check.record_response(id(1), number, true);
             check.record_response(id(2), number, true);
@@ -258,7 +307,10 @@ mod tests {
         check.reset();
         assert!(check.is_start_held(now) && !check.is_start_held(now + START_HOLD_DURATION));
         assert_eq!(
-            (check.next_deadline(now), check.next_deadline(now + START_HOLD_DURATION)),
+            (
+                check.next_deadline(now),
+                check.next_deadline(now + START_HOLD_DURATION)
+            ),
             (Some(now + START_HOLD_DURATION), None)
         );
     }

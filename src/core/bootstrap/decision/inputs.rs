@@ -87,8 +87,12 @@ pub(crate) struct EmptyDataCheckStatus {
 
 impl DecisionInputs {
     pub(crate) fn new(config: Config, id: NodeId) -> Self {
-        let founder =
-            Founder { id, name: config.name.clone(), addr: config.addr, endpoints: config.endpoints.clone() };
+        let founder = Founder {
+            id,
+            name: config.name.clone(),
+            addr: config.addr,
+            endpoints: config.endpoints.clone(),
+        };
         let mut inputs = Self {
             config,
             own_entry: founder,
@@ -156,7 +160,9 @@ impl DecisionInputs {
         self.peer_view = peer_view;
         self.peer_view.nodes.remove(&self.own_entry.id);
         self.electorate.clone_from(&self.peer_view.counted);
-        self.electorate.ids.insert(self.own_entry.id, self.own_entry.addr);
+        self.electorate
+            .ids
+            .insert(self.own_entry.id, self.own_entry.addr);
     }
 
     /// Applies operator commands to the set of servers that may vote in a bootstrap. Nodes removed with `forget` stay
@@ -183,7 +189,9 @@ impl DecisionInputs {
         if id == self.own_entry.id {
             return true;
         }
-        let Some(node) = self.peer_view.nodes.get(&id).filter(|node| node.is_alive()) else { return false };
+        let Some(node) = self.peer_view.nodes.get(&id).filter(|node| node.is_alive()) else {
+            return false;
+        };
         let addr = node.founder.addr;
         let is_successor = |(other, successor): (&NodeId, &PeerViewEntry)| {
             *other > id && successor.is_alive() && successor.founder.addr == addr
@@ -196,15 +204,20 @@ impl DecisionInputs {
     pub(crate) fn is_responding(&self, gone: GoneTarget) -> bool {
         match gone {
             GoneTarget::Id(id) => self.is_in_view(id),
-            GoneTarget::Addr(addr) => {
-                self.peer_view.nodes.values().any(|node| node.is_alive() && node.founder.addr == addr)
-            }
+            GoneTarget::Addr(addr) => self
+                .peer_view
+                .nodes
+                .values()
+                .any(|node| node.is_alive() && node.founder.addr == addr),
         }
     }
 
     /// Returns true if gossip shows the peer `id` as alive.
     pub(crate) fn is_in_view(&self, id: NodeId) -> bool {
-        self.peer_view.nodes.get(&id).is_some_and(PeerViewEntry::is_alive)
+        self.peer_view
+            .nodes
+            .get(&id)
+            .is_some_and(PeerViewEntry::is_alive)
     }
 
     /// Returns a node's currently advertised name and addresses, or `None` for a peer that has advertised no endpoints.
@@ -221,7 +234,10 @@ impl DecisionInputs {
         if id == self.own_entry.id {
             return self.own_entry.name.to_string();
         }
-        self.peer_view.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.founder.name.to_string())
+        self.peer_view
+            .nodes
+            .get(&id)
+            .map_or_else(|| id.to_string(), |node| node.founder.name.to_string())
     }
 
     /// Returns the cluster that the local server last claimed to belong to, if it differs from this agent's cluster.
@@ -251,7 +267,12 @@ impl DecisionInputs {
     }
 
     /// Stores an admission status received from the leader's agent.
-    pub(crate) fn set_admission_status(&mut self, from: NodeId, status: AdmissionStatus, now: Instant) {
+    pub(crate) fn set_admission_status(
+        &mut self,
+        from: NodeId,
+        status: AdmissionStatus,
+        now: Instant,
+    ) {
         self.admission_status.store(from, status, now);
     }
 
@@ -264,9 +285,9 @@ impl DecisionInputs {
     /// voter list alone may be wrong, and the leader alone may have missed a start.
     pub(crate) fn is_added_again(&self, id: ClusterId) -> bool {
         self.config.entry == ServerJoinMethod::Admitted
-            && self
-                .admission_status(id)
-                .is_some_and(|it| it.is_readmission() || it.is_listed && self.is_empty_since_removal)
+            && self.admission_status(id).is_some_and(|it| {
+                it.is_readmission() || it.is_listed && self.is_empty_since_removal
+            })
     }
 
     /// Discards the stored admission status.
@@ -309,8 +330,11 @@ impl DecisionInputs {
         if self.server_holds_data() && !report.has_state && !self.is_starting {
             self.clear_admission_status();
         }
-        self.is_empty_since_removal &=
-            !report.has_state && self.server.as_ref().is_some_and(|it| it.server_id == report.server_id);
+        self.is_empty_since_removal &= !report.has_state
+            && self
+                .server
+                .as_ref()
+                .is_some_and(|it| it.server_id == report.server_id);
         self.server = Some(report);
     }
 
@@ -322,8 +346,12 @@ impl DecisionInputs {
     /// server id and start counter as in `history`. This means that the first response was lost and the server never
     /// started.
     pub(crate) fn is_repeated_start_request(&self, history: &StartHistory) -> bool {
-        let start = self.server.as_ref().and_then(|server| Some((&server.server_id, server.starts?)));
-        self.is_starting && start.is_some_and(|(server, number)| history.progress_of(server) == Some(number))
+        let start = self
+            .server
+            .as_ref()
+            .and_then(|server| Some((&server.server_id, server.starts?)));
+        self.is_starting
+            && start.is_some_and(|(server, number)| history.progress_of(server) == Some(number))
     }
 
     /// Records that the local server has just shown that it is waiting to start.
@@ -338,7 +366,9 @@ impl DecisionInputs {
 
     /// Returns true if the local server has no data and has recently shown that it is waiting to start.
     pub(crate) fn is_empty_and_waiting(&self, now: Instant) -> bool {
-        let waits = self.last_waiting_at.is_some_and(|since| now < since + SERVER_WAITING_TTL);
+        let waits = self
+            .last_waiting_at
+            .is_some_and(|since| now < since + SERVER_WAITING_TTL);
         waits && self.server.as_ref().is_some_and(|server| !server.has_state)
     }
 
@@ -376,24 +406,40 @@ impl DecisionInputs {
 
     /// Returns the fault, unless the agent carries on from memory.
     pub(crate) fn blocking_fault(&self) -> Option<&Reason> {
-        if self.storage.is_in_memory { None } else { self.fault() }
+        if self.storage.is_in_memory {
+            None
+        } else {
+            self.fault()
+        }
     }
 
     /// Records that the persistent state is unreadable. A later successful write does not clear this fault.
     pub(crate) fn set_fault(&mut self, fault: Reason) {
-        self.storage = StorageHealth { fault: Some(fault), is_in_memory: false };
+        self.storage = StorageHealth {
+            fault: Some(fault),
+            is_in_memory: false,
+        };
     }
 
     /// Records a write failure, unless the more serious fault of an unreadable record is already set.
     pub(crate) fn set_save_failed(&mut self, why: String, is_in_memory: bool) {
-        if !matches!(self.storage.fault, Some(Reason::Fault { .. } | Reason::OldRecord)) {
-            self.storage = StorageHealth { fault: Some(Reason::SaveFailed { why }), is_in_memory };
+        if !matches!(
+            self.storage.fault,
+            Some(Reason::Fault { .. } | Reason::OldRecord)
+        ) {
+            self.storage = StorageHealth {
+                fault: Some(Reason::SaveFailed { why }),
+                is_in_memory,
+            };
         }
     }
 
     /// Clears a write failure. Returns true if there was one.
     pub(crate) fn clear_save_failed(&mut self) -> bool {
-        self.storage.fault.take_if(|fault| matches!(fault, Reason::SaveFailed { .. })).is_some()
+        self.storage
+            .fault
+            .take_if(|fault| matches!(fault, Reason::SaveFailed { .. }))
+            .is_some()
     }
 
     /// Returns the settings and state with which this node currently takes part in ballots.
@@ -416,7 +462,9 @@ impl DecisionInputs {
     fn refusal(&self) -> Option<Refusal> {
         if self.storage.fault.is_some() || self.peer_view.duplicate.is_some() {
             Some(Refusal::Fault)
-        } else if self.config.role == Role::Observer || self.config.admission != BootstrapPolicy::Found {
+        } else if self.config.role == Role::Observer
+            || self.config.admission != BootstrapPolicy::Found
+        {
             Some(Refusal::NotTakingPart)
         } else if self.server_holds_data() {
             Some(Refusal::ServerHoldsData)
@@ -464,7 +512,8 @@ impl DecisionInputs {
     /// Returns the limit on servers in the bootstrap vote if it is exceeded, and `None` otherwise. Above that limit,
     /// two disjoint quorums could each bootstrap a cluster.
     pub(crate) fn exceeded_server_limit(&self) -> Option<usize> {
-        self.server_limit().filter(|max| self.electorate.len() > *max)
+        self.server_limit()
+            .filter(|max| self.electorate.len() > *max)
     }
 
     /// Returns the servers that may cast a Paxos vote, including this one.
@@ -474,7 +523,10 @@ impl DecisionInputs {
 
     /// Returns the live peers that have the server role.
     pub(crate) fn alive_servers(&self) -> impl Iterator<Item = &PeerViewEntry> {
-        self.peer_view.nodes.values().filter(|node| node.role == Role::Server && node.is_alive())
+        self.peer_view
+            .nodes
+            .values()
+            .filter(|node| node.role == Role::Server && node.is_alive())
     }
 
     /// Returns the id, name and addresses of every node known to gossip, including this one.
@@ -485,7 +537,12 @@ impl DecisionInputs {
 
     /// Returns the ids of the peers that are sent changes in the replicated state, alive or not.
     pub(crate) fn replica_ids(&self) -> Vec<NodeId> {
-        self.peer_view.nodes.iter().filter(|(_, node)| !node.only_pulls()).map(|(id, _)| *id).collect()
+        self.peer_view
+            .nodes
+            .iter()
+            .filter(|(_, node)| !node.only_pulls())
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Returns the ids of all known peers, alive or not.

@@ -8,7 +8,9 @@ use std::{fmt, net::SocketAddr};
 
 pub use self::table_macro::ReasonEntry;
 use self::{
-    list_format::{DisplayList, ElectorateSummary, Founders, OtherExpect, SilentAddr, UnmatchedVoters},
+    list_format::{
+        DisplayList, ElectorateSummary, Founders, OtherExpect, SilentAddr, UnmatchedVoters,
+    },
     table_macro::reasons,
 };
 use crate::{
@@ -491,11 +493,21 @@ mod tests {
             let snake_case = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
             assert!(entry.code.bytes().all(snake_case), "{entry:?}");
             for text in [entry.sentence, entry.remedy] {
-                assert!(!text.is_empty() && !text.ends_with(['.', ':', ' ']), "{entry:?}");
+                assert!(
+                    !text.is_empty() && !text.ends_with(['.', ':', ' ']),
+                    "{entry:?}"
+                );
             }
         }
-        let texts: BTreeSet<_> = Reason::TABLE.iter().map(|entry| (entry.sentence, entry.remedy)).collect();
-        assert_eq!(texts.len(), Reason::TABLE.len(), "no two reasons have the same texts");
+        let texts: BTreeSet<_> = Reason::TABLE
+            .iter()
+            .map(|entry| (entry.sentence, entry.remedy))
+            .collect();
+        assert_eq!(
+            texts.len(),
+            Reason::TABLE.len(),
+            "no two reasons have the same texts"
+        );
     }
 
     #[test]

@@ -63,7 +63,8 @@ impl RecoveryRequest {
         let groups = cluster_reports(record, self.cluster_id);
         let mut heard = groups.iter().filter_map(|group| group.heard);
         reported_index(record, self.cluster_id) > self.reported_index
-            || heard.any(|heard| heard.reporter == self.node_id && heard.number >= self.report_number)
+            || heard
+                .any(|heard| heard.reporter == self.node_id && heard.number >= self.report_number)
     }
 
     /// Returns the latest voters that another server has reported, which this request has given up.
@@ -71,7 +72,9 @@ impl RecoveryRequest {
         let mut groups = cluster_reports(record, self.cluster_id);
         groups.retain(|group| group.generation.number < self.generation);
 
-        let latest = groups.into_iter().max_by_key(|group| (group.generation.number, group.index.value));
+        let latest = groups
+            .into_iter()
+            .max_by_key(|group| (group.generation.number, group.index.value));
         latest.map(|group| group.voters.clone()).unwrap_or_default()
     }
 
@@ -103,29 +106,52 @@ pub(crate) fn dropped_by(
     if own.cluster_id != cluster.id {
         let is_given_up = matches!(decision.reasons(), [Reason::ClusterGivenUp { .. }]);
         let mut directives = summarize_directives(&record.knowledge.words);
-        let kept = directives.find(|it| is_given_up && it.replaced_cluster() == Some(own.cluster_id))?.node;
+        let kept = directives
+            .find(|it| is_given_up && it.replaced_cluster() == Some(own.cluster_id))?
+            .node;
         return Some((kept, lists(kept)));
     }
     let newest = record.authority().newest_generation(cluster.id);
     let is_kept = |id: &&NodeId| {
-        let voter = Voter { id: Some(**id), ordinal: None, name: None, endpoints: Endpoints::new() };
+        let voter = Voter {
+            id: Some(**id),
+            ordinal: None,
+            name: None,
+            endpoints: Endpoints::new(),
+        };
         own.generation != newest && own.generation.next(&[voter]).named == newest.named
     };
-    record.knowledge.reports.keys().find(is_kept).map(|kept| (*kept, lists(*kept)))
+    record
+        .knowledge
+        .reports
+        .keys()
+        .find(is_kept)
+        .map(|kept| (*kept, lists(*kept)))
 }
 
 /// Returns the highest log index at which a server has published the cluster's voter list. Servers publish it only
 /// while they have a leader.
 pub(crate) fn reported_index(record: &BootstrapRecord, id: ClusterId) -> u64 {
-    let indexes = cluster_reports(record, id).into_iter().map(|group| group.index);
-    indexes.filter(|index| index.is_given).map(|index| index.value).max().unwrap_or(0)
+    let indexes = cluster_reports(record, id)
+        .into_iter()
+        .map(|group| group.index);
+    indexes
+        .filter(|index| index.is_given)
+        .map(|index| index.value)
+        .max()
+        .unwrap_or(0)
 }
 
 /// Returns the voter lists that trusted nodes have published for the cluster, including those that an operator's list
 /// has superseded.
 fn cluster_reports(record: &BootstrapRecord, id: ClusterId) -> Vec<&GroupReport> {
     let active = record.active_clusters();
-    let initial_config = active.clusters.get(&id).and_then(|evidence| evidence.initial_config.as_deref());
-    let reports = active.authority.authoritative_reports(id, initial_config, &|_| true);
+    let initial_config = active
+        .clusters
+        .get(&id)
+        .and_then(|evidence| evidence.initial_config.as_deref());
+    let reports = active
+        .authority
+        .authoritative_reports(id, initial_config, &|_| true);
     reports.into_iter().map(|report| report.group).collect()
 }

@@ -32,16 +32,24 @@ pub(super) fn wait_reason(
     let occupant = |voters: &[Voter]| {
         me.endpoints.iter().find_map(|(name, address)| {
             // An endpoint that the servers share, such as a load balancer's, identifies none of them.
-            let mut owners = voters.iter().filter(|voter| voter.endpoints.get(name) == Some(address));
+            let mut owners = voters
+                .iter()
+                .filter(|voter| voter.endpoints.get(name) == Some(address));
             let voter = owners.next().filter(|_| owners.next().is_none())?;
             // Gossip may not supply the endpoints of an agent that failed before this one started.
             let ran_here = |agent: &KnownAgent<'_>| {
-                agent.ran_unlisted() && agent.entry.endpoints.get(name).is_none_or(|it| it == address)
+                agent.ran_unlisted()
+                    && agent
+                        .entry
+                        .endpoints
+                        .get(name)
+                        .is_none_or(|it| it == address)
             };
             let may_have_run = match voter.id {
                 Some(id) => voters.len() > 1 || !inputs.is_alive(id),
                 None => {
-                    cluster.founding.is_none() || known_agents(cluster, record, inputs).iter().any(ran_here)
+                    cluster.founding.is_none()
+                        || known_agents(cluster, record, inputs).iter().any(ran_here)
                 }
             };
             may_have_run.then(|| format!("{name}={address} belongs to voter {voter}"))
@@ -63,7 +71,9 @@ pub(super) fn needs_current_voters(
         && inputs.server().is_some_and(|server| !server.has_state)
         && !inputs.own_entry().endpoints.is_empty()
         && !cluster.has_say(record.node_id())
-        && record.start_history(cluster.id).is_none_or(|history| !history.named && !history.begun)
+        && record
+            .start_history(cluster.id)
+            .is_none_or(|history| !history.named && !history.begun)
 }
 
 /// Returns the agents to which a voter list can refer: those that gossip knows, and the remaining founders.
@@ -73,8 +83,14 @@ pub(crate) fn known_agents<'a>(
     inputs: &'a DecisionInputs,
 ) -> Vec<KnownAgent<'a>> {
     let reports = &record.knowledge.reports;
-    let lists = reports.values().filter_map(|it| it.group.as_ref()).filter(|it| it.cluster_id == cluster.id);
-    let listed: Vec<NodeId> = lists.flat_map(|list| &list.voters).filter_map(|voter| voter.id).collect();
+    let lists = reports
+        .values()
+        .filter_map(|it| it.group.as_ref())
+        .filter(|it| it.cluster_id == cluster.id);
+    let listed: Vec<NodeId> = lists
+        .flat_map(|list| &list.voters)
+        .filter_map(|voter| voter.id)
+        .collect();
     // Gossip comes first: it knows the address of a founder that has moved since.
     let known = inputs.known_nodes();
     let founders = cluster.founding.iter().flat_map(InitialConfig::founders);

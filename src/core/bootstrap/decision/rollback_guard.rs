@@ -130,16 +130,20 @@ impl RollbackGuard {
         now: Instant,
     ) -> Vec<NodeId> {
         let retry_at = self.retry_at.take().filter(|at| now < *at);
-        let search_until =
-            *self.search_until.get_or_insert(now + SEARCH_FACTOR * inputs.config().timing.patience);
+        let search_until = *self
+            .search_until
+            .get_or_insert(now + SEARCH_FACTOR * inputs.config().timing.patience);
         let Some(cluster) = cluster.filter(|cluster| !self.checked.contains(&cluster.id)) else {
             return Vec::new();
         };
         // A cluster that this process voted to create has no history from before the process started.
-        let is_new = record.accepted_id() == Some(cluster.id) && self.accepted_at_start != Some(cluster.id);
+        let is_new =
+            record.accepted_id() == Some(cluster.id) && self.accepted_at_start != Some(cluster.id);
         let missing = self.missing(cluster, record, inputs);
-        let is_returning =
-            !is_new && self.is_cluster_down && cluster.established && cluster.has_voter(record.node_id());
+        let is_returning = !is_new
+            && self.is_cluster_down
+            && cluster.established
+            && cluster.has_voter(record.node_id());
         if is_returning && missing.need == 0 && !missing.silent.is_empty() && now < search_until {
             self.retry_at = Some(search_until.min(now + inputs.config().timing.retry));
             return Vec::new();
@@ -148,8 +152,12 @@ impl RollbackGuard {
             self.checked.insert(cluster.id);
             return Vec::new();
         }
-        let is_needed = cluster.has_voter(record.node_id()) || guard_applies(cluster, record, inputs);
-        let agents = missing.voters.iter().filter_map(|voter| agent_of(voter, cluster, inputs));
+        let is_needed =
+            cluster.has_voter(record.node_id()) || guard_applies(cluster, record, inputs);
+        let agents = missing
+            .voters
+            .iter()
+            .filter_map(|voter| agent_of(voter, cluster, inputs));
         let agents: Vec<NodeId> = agents.filter(|id| inputs.is_in_view(*id)).collect();
         if !is_needed || agents.is_empty() || inputs.blocking_fault().is_some() {
             return Vec::new();
@@ -171,14 +179,24 @@ impl RollbackGuard {
         saved: &BootstrapRecord,
         inputs: &DecisionInputs,
     ) {
-        let cluster = outcome.cluster.as_ref().filter(|_| outcome.decision.group().is_some());
+        let cluster = outcome
+            .cluster
+            .as_ref()
+            .filter(|_| outcome.decision.group().is_some());
         if let Some(reason) = cluster.and_then(|cluster| self.reason(cluster, saved, inputs)) {
-            outcome.decision = Decision::Wait { reasons: vec![reason] };
+            outcome.decision = Decision::Wait {
+                reasons: vec![reason],
+            };
             outcome.warnings.clear();
         }
     }
 
-    fn reason(&self, cluster: &Cluster, saved: &BootstrapRecord, inputs: &DecisionInputs) -> Option<Reason> {
+    fn reason(
+        &self,
+        cluster: &Cluster,
+        saved: &BootstrapRecord,
+        inputs: &DecisionInputs,
+    ) -> Option<Reason> {
         if inputs.server().is_none() && recorded_progress(saved) > self.progress_at_start {
             return Some(WaitCause::AGENT_ROLLED_BACK.reason(
                 "",
@@ -191,17 +209,27 @@ impl RollbackGuard {
         if let Some(fault) = inputs.blocking_fault() {
             return Some(fault.clone());
         }
-        let UnansweredVoters { voters, need, silent } = self.missing(cluster, saved, inputs);
+        let UnansweredVoters {
+            voters,
+            need,
+            silent,
+        } = self.missing(cluster, saved, inputs);
         if need == 0 && !silent.is_empty() && !self.checked.contains(&cluster.id) {
             let limit = (SEARCH_FACTOR * inputs.config().timing.patience).as_secs();
             let remedy = format!("nothing to do, the server starts within {limit} s");
-            return Some(WaitCause::RECOVERY_CHECK.reason(&DisplayList(silent).to_string(), &remedy));
+            return Some(
+                WaitCause::RECOVERY_CHECK.reason(&DisplayList(silent).to_string(), &remedy),
+            );
         }
         if need == 0 {
             return Some(Reason::Saving);
         }
         let is_new = needs_current_voters(cluster, saved, inputs);
-        let cause = if is_new { WaitCause::VOTER_LIST_CHECK } else { WaitCause::ROLLBACK_CHECK };
+        let cause = if is_new {
+            WaitCause::VOTER_LIST_CHECK
+        } else {
+            WaitCause::ROLLBACK_CHECK
+        };
         Some(cause.reason(
             &format!("{need} more of these voters' agents ({})", DisplayList(voters)),
             "start those agents, or check the network and --retry-join; if they are permanently lost, see \
@@ -220,9 +248,13 @@ impl RollbackGuard {
         record: &BootstrapRecord,
         inputs: &DecisionInputs,
     ) -> UnansweredVoters<'a> {
-        let agents =
-            cluster.voters.iter().filter_map(|voter| Some((voter, agent_of(voter, cluster, inputs)?)));
-        let mut agents: Vec<_> = agents.filter(|(_, id)| !record.knowledge.is_gone(*id)).collect();
+        let agents = cluster
+            .voters
+            .iter()
+            .filter_map(|voter| Some((voter, agent_of(voter, cluster, inputs)?)));
+        let mut agents: Vec<_> = agents
+            .filter(|(_, id)| !record.knowledge.is_gone(*id))
+            .collect();
         let minority = agents.len().saturating_sub(1) / 2;
         agents.retain(|(_, id)| *id != record.node_id() && !self.answered.contains(id));
         let silent = agents.iter().map(|(voter, _)| *voter).collect();
@@ -231,13 +263,21 @@ impl RollbackGuard {
             agents.retain(|(_, id)| inputs.is_alive(*id));
             need = agents.len();
         }
-        UnansweredVoters { voters: agents.into_iter().map(|(voter, _)| voter).collect(), need, silent }
+        UnansweredVoters {
+            voters: agents.into_iter().map(|(voter, _)| voter).collect(),
+            need,
+            silent,
+        }
     }
 }
 
 /// Returns the agent to ask about a voter. This is the voter's own agent or, if that one is not alive, a live agent
 /// that now advertises the voter's endpoints. Returns `None` if the voter has no agent.
-pub(crate) fn agent_of(voter: &Voter, cluster: &Cluster, inputs: &DecisionInputs) -> Option<NodeId> {
+pub(crate) fn agent_of(
+    voter: &Voter,
+    cluster: &Cluster,
+    inputs: &DecisionInputs,
+) -> Option<NodeId> {
     // An agent that is a voter itself cannot answer for a second one, even if the two have swapped addresses.
     let successor = || {
         let mut agents = inputs.known_nodes().into_iter().filter(|agent| {
@@ -246,10 +286,16 @@ pub(crate) fn agent_of(voter: &Voter, cluster: &Cluster, inputs: &DecisionInputs
                 && voter.endpoints.iter().all(is_announced)
                 && inputs.is_alive(agent.id)
         });
-        agents.find(|agent| !cluster.has_voter(agent.id)).map(|agent| agent.id)
+        agents
+            .find(|agent| !cluster.has_voter(agent.id))
+            .map(|agent| agent.id)
     };
     // An agent that is known only by its former id has not migrated, so it has no reports to remember.
-    voter.id.filter(|id| inputs.is_alive(*id)).or_else(successor).or(voter.id.filter(|id| !id.is_legacy()))
+    voter
+        .id
+        .filter(|id| inputs.is_alive(*id))
+        .or_else(successor)
+        .or(voter.id.filter(|id| !id.is_legacy()))
 }
 
 /// Returns true if the local server must wait for peers to confirm that its data was not rolled back. Returns false if
@@ -264,7 +310,8 @@ fn guard_applies(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionI
             let is_retry = record
                 .start_history(cluster.id)
                 .is_some_and(|history| inputs.is_repeated_start_request(history));
-            cluster.has_voter(record.node_id()) && !is_retry || needs_current_voters(cluster, record, inputs)
+            cluster.has_voter(record.node_id()) && !is_retry
+                || needs_current_voters(cluster, record, inputs)
         }
     }
 }

@@ -17,7 +17,10 @@ use crate::bootstrap::{
 /// Returns true if the local server's log has only the entries that a restore writes, one for each member. A member
 /// that has ever had a leader has more, and one whose join was interrupted has none.
 fn is_freshly_restored(cluster: &Cluster, inputs: &DecisionInputs) -> bool {
-    let founders = cluster.founding.as_ref().map_or(0, |initial_config| initial_config.founders().len());
+    let founders = cluster
+        .founding
+        .as_ref()
+        .map_or(0, |initial_config| initial_config.founders().len());
     let members = founders.max(cluster.voters.len()) as u64;
     let last_index = inputs.server().and_then(|server| server.starts);
     data_identity::derived_id(inputs).is_some()
@@ -38,7 +41,11 @@ pub(super) fn unconfirmed_reason(cluster: &Cluster, inputs: &DecisionInputs) -> 
 
 /// Returns true if the local server's data is freshly restored, and an operator has named it as a voter since it last
 /// ran.
-pub(crate) fn is_confirmed(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionInputs) -> bool {
+pub(crate) fn is_confirmed(
+    cluster: &Cluster,
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+) -> bool {
     is_freshly_restored(cluster, inputs) && open_confirmation(cluster, record, inputs).is_some()
 }
 
@@ -53,13 +60,22 @@ pub(crate) fn report_ending_confirmation(
     inputs: &DecisionInputs,
 ) -> Option<GroupReport> {
     let index = inputs.server().filter(|server| !server.once)?.starts?;
-    let has_run = data_identity::proves(inputs, cluster.id) && !is_freshly_restored(cluster, inputs);
+    let has_run =
+        data_identity::proves(inputs, cluster.id) && !is_freshly_restored(cluster, inputs);
     if !has_run || inputs.recovery().is_some() || inputs.fault().is_some() {
         return None;
     }
     let (own, generation) = open_confirmation(cluster, record, inputs)?;
-    let index = ListIndex { is_given: true, value: index };
-    let report = GroupReport { voters: cluster.voters.clone(), generation, index, ..own.clone() };
+    let index = ListIndex {
+        is_given: true,
+        value: index,
+    };
+    let report = GroupReport {
+        voters: cluster.voters.clone(),
+        generation,
+        index,
+        ..own.clone()
+    };
     report.has_same_voters(own).then_some(report)
 }
 
@@ -70,10 +86,16 @@ fn open_confirmation<'a>(
     record: &'a BootstrapRecord,
     inputs: &DecisionInputs,
 ) -> Option<(&'a GroupReport, VoterListGeneration)> {
-    let own = record.own_report()?.group.as_ref().filter(|own| own.cluster_id == cluster.id)?;
-    let current =
-        record.active_clusters().generation(cluster.id, record.node_id(), &|id| inputs.is_alive(id))?;
+    let own = record
+        .own_report()?
+        .group
+        .as_ref()
+        .filter(|own| own.cluster_id == cluster.id)?;
+    let current = record
+        .active_clusters()
+        .generation(cluster.id, record.node_id(), &|id| inputs.is_alive(id))?;
     // A running etcd always supplies an index, so an own list without one is the operator's.
-    let is_open = current.number > 0 && (own.generation.number < current.number || !own.index.is_given);
+    let is_open =
+        current.number > 0 && (own.generation.number < current.number || !own.index.is_given);
     is_open.then_some((own, current))
 }

@@ -39,8 +39,11 @@ impl<'a> FormerIds<'a> {
     /// Without gossip encryption any host can claim an old id, so the result is `None` once an operator has run
     /// `forget` on that old id.
     pub(crate) fn former(self, id: NodeId) -> Option<NodeId> {
-        let former =
-            if id.is_legacy() { id } else { MigrationOrigin::of(self.state.reports.get(&id)?)?.former_id };
+        let former = if id.is_legacy() {
+            id
+        } else {
+            MigrationOrigin::of(self.state.reports.get(&id)?)?.former_id
+        };
         let is_withdrawn =
             self.scope == DirectiveScope::Here && id != self.me && self.state.is_forgotten(former);
         (!is_withdrawn).then_some(former)
@@ -49,7 +52,11 @@ impl<'a> FormerIds<'a> {
     /// Returns the nodes that claim to have had the id `former` before their upgrade to key-based ids. There are
     /// several if a state directory was copied, or was restored and upgraded again.
     pub(crate) fn claimants(self, former: NodeId) -> impl Iterator<Item = NodeId> + 'a {
-        self.state.reports.keys().copied().filter(move |id| self.former(*id) == Some(former))
+        self.state
+            .reports
+            .keys()
+            .copied()
+            .filter(move |id| self.former(*id) == Some(former))
     }
 
     /// Translates a node id from before the upgrade to key-based ids into that node's current id. `id` is returned
@@ -72,7 +79,9 @@ impl<'a> FormerIds<'a> {
     /// Translates an id in a voter list, which may predate the upgrade to key-based ids, into a current node id. This
     /// node's own old id always maps to this node, even if another node claims it too.
     pub(crate) fn voter(self, id: NodeId) -> NodeId {
-        let is_mine = self.own().is_some_and(|own| self.former(id) == Some(own.former_id));
+        let is_mine = self
+            .own()
+            .is_some_and(|own| self.former(id) == Some(own.former_id));
         if is_mine { self.me } else { self.successor(id) }
     }
 
@@ -83,15 +92,25 @@ impl<'a> FormerIds<'a> {
                 id: voter.id.map(|id| self.former(id).unwrap_or(id)),
                 ..voter.clone()
             };
-            GroupReport { voters: group.voters.iter().map(rename).collect(), ..*group }
+            GroupReport {
+                voters: group.voters.iter().map(rename).collect(),
+                ..*group
+            }
         };
         one.has_same_voters(other) || by_former_id(one).has_same_voters(&by_former_id(other))
     }
 
     /// Returns an initial configuration with its initial members' pre-migration node ids replaced by their new ones.
-    pub(crate) fn with_current_ids(self, initial_config: &'a InitialConfig) -> Cow<'a, InitialConfig> {
+    pub(crate) fn with_current_ids(
+        self,
+        initial_config: &'a InitialConfig,
+    ) -> Cow<'a, InitialConfig> {
         if initial_config.is_legacy() {
-            Cow::Owned(initial_config.clone().map_founder_ids(|id| self.successor(id)))
+            Cow::Owned(
+                initial_config
+                    .clone()
+                    .map_founder_ids(|id| self.successor(id)),
+            )
         } else {
             Cow::Borrowed(initial_config)
         }
@@ -101,12 +120,16 @@ impl<'a> FormerIds<'a> {
     /// ids translated to current ones. They have no certificate, because old versions did not sign votes. Each stays in
     /// effect even after the node that published it is gone.
     pub(crate) fn uncertified_configs(self) -> BTreeMap<ClusterId, InitialConfig> {
-        let ReplicatedState { reports, foundings: certified, .. } = self.state;
+        let ReplicatedState {
+            reports,
+            foundings: certified,
+            ..
+        } = self.state;
         let (mut found, mut budget) = (BTreeMap::new(), MAX_INITIAL_CONFIGS);
         for report in reports.get(&self.me).into_iter().chain(reports.values()) {
             let id = MigrationOrigin::of(report).and_then(|origin| origin.cluster_id);
-            let Some(id) =
-                id.filter(|id| budget > 0 && !certified.contains_key(id) && !found.contains_key(id))
+            let Some(id) = id
+                .filter(|id| budget > 0 && !certified.contains_key(id) && !found.contains_key(id))
             else {
                 continue;
             };
@@ -118,7 +141,9 @@ impl<'a> FormerIds<'a> {
                     && initial_config.ids().all(NodeId::is_legacy)
                     && (report.signer() == self.me || initial_config.is_genuine(report.cluster()))
             };
-            if let Some(initial_config) = report_fields::embedded_initial_config(report).filter(is_valid) {
+            if let Some(initial_config) =
+                report_fields::embedded_initial_config(report).filter(is_valid)
+            {
                 found.insert(id, initial_config.map_founder_ids(|id| self.successor(id)));
             }
         }

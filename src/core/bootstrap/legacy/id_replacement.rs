@@ -23,7 +23,9 @@ use crate::{
 /// This cannot cause a second bootstrap. A new ballot needs every named initial member, so it waits until all have
 /// published their new ids, and those messages also reveal any cluster that they created earlier.
 pub(in crate::bootstrap) fn rename_founders(inputs: &mut DecisionInputs, record: &BootstrapRecord) {
-    let Some(FounderExpectation::Named(named)) = &inputs.config().terms else { return };
+    let Some(FounderExpectation::Named(named)) = &inputs.config().terms else {
+        return;
+    };
     let ids = record.authority().former_ids();
     let renamed: BTreeSet<NodeId> = named.ids().iter().map(|id| ids.successor(*id)).collect();
     // A list that names one node twice must not turn into a shorter one with a smaller quorum.
@@ -40,16 +42,28 @@ pub(in crate::bootstrap) fn explain_unmigrated_founders(
     inputs: &DecisionInputs,
     record: &BootstrapRecord,
 ) -> BallotPreconditions {
-    let Some(FounderExpectation::Named(named)) = &inputs.config().terms else { return preconditions };
-    let missing: Vec<NodeId> = named.ids().iter().copied().filter(|id| id.is_legacy()).collect();
+    let Some(FounderExpectation::Named(named)) = &inputs.config().terms else {
+        return preconditions;
+    };
+    let missing: Vec<NodeId> = named
+        .ids()
+        .iter()
+        .copied()
+        .filter(|id| id.is_legacy())
+        .collect();
     if !missing.is_empty() && record.former_id().is_some() {
+        preconditions.reasons.retain(|reason| {
+            !matches!(
+                reason,
+                Reason::TermsChanged { .. } | Reason::FoundersDiffer { .. }
+            )
+        });
         preconditions
             .reasons
-            .retain(|reason| !matches!(reason, Reason::TermsChanged { .. } | Reason::FoundersDiffer { .. }));
-        preconditions.reasons.push(WaitCause::FOUNDERS_NOT_UPGRADED.reason(
-            &DisplayList(missing).to_string(),
-            "upgrade and start those agents, each with its own state directory",
-        ));
+            .push(WaitCause::FOUNDERS_NOT_UPGRADED.reason(
+                &DisplayList(missing).to_string(),
+                "upgrade and start those agents, each with its own state directory",
+            ));
     }
     preconditions
 }
@@ -70,12 +84,19 @@ pub(in crate::bootstrap) fn rename_voters(
 
 /// Returns `group`, but with the previous voter list if the server's new list is empty. This applies only to nodes
 /// upgraded from the old state format, where the previous list may be the only copy.
-pub(in crate::bootstrap) fn keep_voters(group: GroupReport, record: &BootstrapRecord) -> GroupReport {
+pub(in crate::bootstrap) fn keep_voters(
+    group: GroupReport,
+    record: &BootstrapRecord,
+) -> GroupReport {
     let before = record.own_report().and_then(|own| own.group.as_ref());
-    match before.filter(|before| before.cluster_id == group.cluster_id && record.former_id().is_some()) {
-        Some(before) if group.voters.is_empty() => {
-            GroupReport { voters: before.voters.clone(), index: before.index, ..group }
-        }
+    match before
+        .filter(|before| before.cluster_id == group.cluster_id && record.former_id().is_some())
+    {
+        Some(before) if group.voters.is_empty() => GroupReport {
+            voters: before.voters.clone(),
+            index: before.index,
+            ..group
+        },
         _ => group,
     }
 }
@@ -85,10 +106,15 @@ pub(in crate::bootstrap) fn keep_voters(group: GroupReport, record: &BootstrapRe
 ///
 /// Old ids in the list are replaced with new ones, for agents that cannot translate them. An upgraded observer keeps
 /// its list locally, where no peer can correct it, so it drops that list once another node has published one.
-pub(in crate::bootstrap) fn update_report(paxos: &mut PaxosInstance, inputs: &DecisionInputs) -> bool {
+pub(in crate::bootstrap) fn update_report(
+    paxos: &mut PaxosInstance,
+    inputs: &DecisionInputs,
+) -> bool {
     let record = paxos.record();
     let ids = record.authority().former_ids();
-    let Some(own) = record.own_report().filter(|_| inputs.fault().is_none()) else { return false };
+    let Some(own) = record.own_report().filter(|_| inputs.fault().is_none()) else {
+        return false;
+    };
     let was_local = ids.own().is_some_and(|origin| origin.is_local);
     let is_local = was_local && inputs.config().role == Role::Observer;
     let group = match &own.group {
@@ -100,7 +126,11 @@ pub(in crate::bootstrap) fn update_report(paxos: &mut PaxosInstance, inputs: &De
         return false;
     }
     let group = group.unwrap_or_else(|| own.group.clone());
-    let report = Report { number: own.number + 1, group, ..own.clone() };
+    let report = Report {
+        number: own.number + 1,
+        group,
+        ..own.clone()
+    };
     paxos.store_report(report, |origin| origin.is_local = is_local);
     true
 }
@@ -108,14 +138,28 @@ pub(in crate::bootstrap) fn update_report(paxos: &mut PaxosInstance, inputs: &De
 /// Stops announcing a competing cluster of the same name that this node carried over from the old state format.
 pub(in crate::bootstrap) fn retract_rival(paxos: &mut PaxosInstance) {
     let record = paxos.record();
-    let has_rival = record.authority().former_ids().own().is_some_and(|origin| origin.rival.is_some());
+    let has_rival = record
+        .authority()
+        .former_ids()
+        .own()
+        .is_some_and(|origin| origin.rival.is_some());
     if let Some(own) = record.own_report().filter(|_| has_rival) {
-        paxos.store_report(Report { number: own.number + 1, ..own.clone() }, |origin| origin.rival = None);
+        paxos.store_report(
+            Report {
+                number: own.number + 1,
+                ..own.clone()
+            },
+            |origin| origin.rival = None,
+        );
     }
 }
 
 fn is_listed_elsewhere(group: &GroupReport, ids: FormerIds<'_>) -> bool {
-    let others = ids.state.reports.iter().filter(|(reporter, _)| **reporter != ids.me);
+    let others = ids
+        .state
+        .reports
+        .iter()
+        .filter(|(reporter, _)| **reporter != ids.me);
     let mut lists = others.filter_map(|(_, report)| report.group.as_ref());
     lists.any(|other| other.cluster_id == group.cluster_id && !other.voters.is_empty())
 }
@@ -123,9 +167,16 @@ fn is_listed_elsewhere(group: &GroupReport, ids: FormerIds<'_>) -> bool {
 /// Returns the voter list with pre-migration node ids replaced by new ones, or `None` if nothing changes.
 fn with_current_ids(group: &GroupReport, ids: FormerIds<'_>) -> Option<GroupReport> {
     let has_successor = |id: NodeId| ids.successor(id) != id;
-    group.voters.iter().any(|voter| voter.id.is_some_and(has_successor)).then(|| {
-        let mut group = group.clone();
-        group.voters.iter_mut().for_each(|voter| voter.id = voter.id.map(|id| ids.successor(id)));
-        group
-    })
+    group
+        .voters
+        .iter()
+        .any(|voter| voter.id.is_some_and(has_successor))
+        .then(|| {
+            let mut group = group.clone();
+            group
+                .voters
+                .iter_mut()
+                .for_each(|voter| voter.id = voter.id.map(|id| ids.successor(id)));
+            group
+        })
 }

@@ -86,15 +86,36 @@ impl LegacyRecord {
 
     /// Converts this old-format state to the current format, giving the node the new, random signing `key`. The other
     /// arguments come from the node's configuration, because the old format did not store them.
-    pub fn migrate(self, key: NodeKey, name: &ClusterName, role: Role, endpoints: &Endpoints) -> NodeRecord {
-        let State { node_id: former_id, promised, accepted, cluster, rival, claim } = self.founding;
+    pub fn migrate(
+        self,
+        key: NodeKey,
+        name: &ClusterName,
+        role: Role,
+        endpoints: &Endpoints,
+    ) -> NodeRecord {
+        let State {
+            node_id: former_id,
+            promised,
+            accepted,
+            cluster,
+            rival,
+            claim,
+        } = self.founding;
         let cluster = cluster.map(Cluster::from);
-        let is_voter = cluster.iter().flat_map(|it| &it.voters).any(|voter| voter.is(former_id, endpoints));
-        let has_seat = is_voter || cluster.as_ref().is_some_and(|cluster| cluster.has_founder(former_id));
+        let is_voter = cluster
+            .iter()
+            .flat_map(|it| &it.voters)
+            .any(|voter| voter.is(former_id, endpoints));
+        let has_seat = is_voter
+            || cluster
+                .as_ref()
+                .is_some_and(|cluster| cluster.has_founder(former_id));
         // A list would make this cluster the node's own, and so end a conflict in which a non-member has to wait.
         let is_listed = |cluster: &&Cluster| cluster.established && (has_seat || rival.is_none());
         let group = cluster.as_ref().filter(is_listed).map(to_group_report);
-        let initial_config = cluster.as_ref().and_then(|cluster| cluster.founding.as_ref());
+        let initial_config = cluster
+            .as_ref()
+            .and_then(|cluster| cluster.founding.as_ref());
         let origin = MigrationOrigin {
             former_id,
             cluster_id: cluster
@@ -104,27 +125,64 @@ impl LegacyRecord {
             rival,
             is_local: role == Role::Observer && !has_seat,
         };
-        let report =
-            origin.sign(initial_config, &key, name, Report { number: 1, group, ..Report::default() });
+        let report = origin.sign(
+            initial_config,
+            &key,
+            name,
+            Report {
+                number: 1,
+                group,
+                ..Report::default()
+            },
+        );
         let mut record = BootstrapRecord {
             cluster_name: Some(name.clone()),
             promised,
             accepted,
-            notes: cluster.as_ref().map(|cluster| to_start_history(cluster, claim, is_voter, has_seat)),
+            notes: cluster
+                .as_ref()
+                .map(|cluster| to_start_history(cluster, claim, is_voter, has_seat)),
             ..BootstrapRecord::blank(key)
         };
         record.knowledge.reports.insert(record.node_id(), report);
-        NodeRecord { epoch: self.epoch, founding: record }
+        NodeRecord {
+            epoch: self.epoch,
+            founding: record,
+        }
     }
 }
 
 impl From<StoredCluster> for Cluster {
-    fn from(StoredCluster { id, founding, voters, config_index, established }: StoredCluster) -> Self {
-        let initial_config = founding.map(|StoredFounding { id, ballot, founders, operator }| {
-            let operator = operator.map(|it| Override { overrides: it.overrides, ..Override::default() });
-            InitialConfig::from_legacy_parts(id, ballot, founders, operator)
-        });
-        Self { id, founding: initial_config, voters, config_index, established }
+    fn from(
+        StoredCluster {
+            id,
+            founding,
+            voters,
+            config_index,
+            established,
+        }: StoredCluster,
+    ) -> Self {
+        let initial_config = founding.map(
+            |StoredFounding {
+                 id,
+                 ballot,
+                 founders,
+                 operator,
+             }| {
+                let operator = operator.map(|it| Override {
+                    overrides: it.overrides,
+                    ..Override::default()
+                });
+                InitialConfig::from_legacy_parts(id, ballot, founders, operator)
+            },
+        );
+        Self {
+            id,
+            founding: initial_config,
+            voters,
+            config_index,
+            established,
+        }
     }
 }
 
@@ -132,14 +190,26 @@ impl From<StoredCluster> for Cluster {
 fn to_group_report(cluster: &Cluster) -> GroupReport {
     // At index 0 the list is usually just the founders, and any list that a server reports must take precedence over
     // that.
-    let founders = cluster.founding.clone().map(Cluster::founded).map(|it| it.voters).unwrap_or_default();
+    let founders = cluster
+        .founding
+        .clone()
+        .map(Cluster::founded)
+        .map(|it| it.voters)
+        .unwrap_or_default();
     let is_given = cluster.config_index > 0 || cluster.voters != founders;
     let mut voters = cluster.voters.clone();
     // Reported endpoints were not validated, and a report with an invalid one cannot be decoded.
-    voters.iter_mut().for_each(|voter| voter.endpoints.retain(|_, addr| check_endpoint(addr).is_ok()));
+    voters.iter_mut().for_each(|voter| {
+        voter
+            .endpoints
+            .retain(|_, addr| check_endpoint(addr).is_ok())
+    });
     GroupReport {
         cluster_id: cluster.id,
-        index: ListIndex { is_given, value: cluster.config_index },
+        index: ListIndex {
+            is_given,
+            value: cluster.config_index,
+        },
         voters,
         heard: None,
         generation: VoterListGeneration::default(),
@@ -149,10 +219,19 @@ fn to_group_report(cluster: &Cluster) -> GroupReport {
 
 /// Builds the local server's start history from old-format state, which did not record whether the server was started.
 /// The server counts as started if `exec` launched it, or if it is a voter of a running cluster.
-fn to_start_history(cluster: &Cluster, claim: Option<Claim>, is_voter: bool, has_seat: bool) -> StartHistory {
-    let server_id = claim.filter(|claim| claim.cluster_id == cluster.id).map(|claim| claim.server_id);
+fn to_start_history(
+    cluster: &Cluster,
+    claim: Option<Claim>,
+    is_voter: bool,
+    has_seat: bool,
+) -> StartHistory {
+    let server_id = claim
+        .filter(|claim| claim.cluster_id == cluster.id)
+        .map(|claim| claim.server_id);
     // `exec` named servers by a UUID in a hidden file, which survives `rm -r DIR/*`. Other ids are lost with the data.
-    let was_launched = server_id.as_ref().is_some_and(|id| Uuid::parse_str(&id.to_string()).is_ok());
+    let was_launched = server_id
+        .as_ref()
+        .is_some_and(|id| Uuid::parse_str(&id.to_string()).is_ok());
     StartHistory {
         told: server_id.map_or(BootstrapRecipient::Nobody, BootstrapRecipient::Server),
         begun: was_launched || cluster.established && is_voter,

@@ -67,12 +67,20 @@ impl MigrationOrigin {
     ) -> Signed<Report> {
         let plain = minicbor::to_vec(&report).expect("writing to a vector cannot fail");
         let mut fields = Decoder::new(&plain);
-        let count = fields.map().ok().flatten().expect("a report is a map with a length");
+        let count = fields
+            .map()
+            .ok()
+            .flatten()
+            .expect("a report is a map with a length");
         let mut bytes = Vec::new();
         Encoder::new(&mut bytes)
             .map(count + 2)
             .and_then(|map| {
-                map.u8(ORIGIN_KEY)?.encode(self)?.u8(INITIAL_CONFIG_KEY)?.encode(initial_config)?.ok()
+                map.u8(ORIGIN_KEY)?
+                    .encode(self)?
+                    .u8(INITIAL_CONFIG_KEY)?
+                    .encode(initial_config)?
+                    .ok()
             })
             .expect("writing to a vector cannot fail");
         bytes.extend(&plain[fields.position()..]);

@@ -94,12 +94,19 @@ impl Message {
         can_ask: bool,
         is_awaited: impl FnOnce(u64) -> bool,
     ) -> Result<Self, Error> {
-        let RawBootstrapMessage { cluster_name, body: RawCborItem(body) } = minicbor::decode(bytes)?;
+        let RawBootstrapMessage {
+            cluster_name,
+            body: RawCborItem(body),
+        } = minicbor::decode(bytes)?;
         let body = match minicbor::decode(body) {
-            Ok(RawStateBody::Known(known)) if can_ask => {
-                Body::Known(Box::new(verify_new_entries(&known, record, MAX_VERIFIED_PER_PUSH)?))
-            }
-            Ok(RawStateBody::Answer(RawStateResponse { number, knowledge })) if is_awaited(number) => {
+            Ok(RawStateBody::Known(known)) if can_ask => Body::Known(Box::new(verify_new_entries(
+                &known,
+                record,
+                MAX_VERIFIED_PER_PUSH,
+            )?)),
+            Ok(RawStateBody::Answer(RawStateResponse { number, knowledge }))
+                if is_awaited(number) =>
+            {
                 Body::Answer(Box::new(ReplicatedStateResponse {
                     number,
                     knowledge: verify_new_entries(&knowledge, record, MAX_VERIFIED_PER_RESPONSE)?,
@@ -129,7 +136,10 @@ fn verify_new_entries(
             0 => {
                 for certificate in Decoder::new(list).array_iter()? {
                     let RawCborItem(bytes) = certificate?;
-                    let RawCertificate { founding: initial_config, acceptances } = minicbor::decode(bytes)?;
+                    let RawCertificate {
+                        founding: initial_config,
+                        acceptances,
+                    } = minicbor::decode(bytes)?;
                     let count = Decoder::new(acceptances.0).array()?;
                     let is_sound = count.is_some_and(|count| count <= 2 * MOST_FOUNDERS as u64);
                     if record.wants_initial_config(initial_config.id()) && is_sound && left > 0 {
@@ -140,27 +150,38 @@ fn verify_new_entries(
                 }
             }
             1 => {
-                let is_lost =
-                    |from, report: &Report| from == record.node_id() && record.is_behind_own_report(report);
-                let wanted =
-                    |from, report: &Report| known.wants_report(from, report.number) || is_lost(from, report);
+                let is_lost = |from, report: &Report| {
+                    from == record.node_id() && record.is_behind_own_report(report)
+                };
+                let wanted = |from, report: &Report| {
+                    known.wants_report(from, report.number) || is_lost(from, report)
+                };
                 let mut reports = verify_statements(list, &mut left, wanted)?;
                 if left == 0 && reserved > 0 {
                     // The rollback guard relies on a response including this node's own report.
                     reports.extend(verify_statements(list, &mut reserved, is_lost)?);
                 }
-                unseen.reports = reports.into_iter().map(|report| (report.signer(), report)).collect();
+                unseen.reports = reports
+                    .into_iter()
+                    .map(|report| (report.signer(), report))
+                    .collect();
             }
             2 => {
                 let wanted = |from, _: &Retirement| known.wants_retirement(from);
                 let retired = verify_statements(list, &mut left, wanted)?;
-                unseen.retired = retired.into_iter().map(|retired| (retired.signer(), retired)).collect();
+                unseen.retired = retired
+                    .into_iter()
+                    .map(|retired| (retired.signer(), retired))
+                    .collect();
             }
             3 if record.words == DirectiveScope::Everywhere => {
                 let directives = verify_statements(list, &mut left, |_, directive: &Directive| {
                     known.wants_directive(directive.id())
                 })?;
-                unseen.words = directives.into_iter().map(|directive| (directive.id(), directive)).collect();
+                unseen.words = directives
+                    .into_iter()
+                    .map(|directive| (directive.id(), directive))
+                    .collect();
             }
             _ => {}
         }
@@ -206,7 +227,12 @@ mod tests {
     }
 
     fn founding(round: u64) -> InitialConfig {
-        InitialConfig::new(&name(), Ballot { round, node: id(1) }, vec![founder(1)], None)
+        InitialConfig::new(
+            &name(),
+            Ballot { round, node: id(1) },
+            vec![founder(1)],
+            None,
+        )
     }
 
     /// Returns replicated state with one entry of each kind, plus a second report.
@@ -220,7 +246,10 @@ mod tests {
             seen: [].into(),
             by: by.clone(),
         };
-        let report = |number| Report { number, ..Report::default() };
+        let report = |number| Report {
+            number,
+            ..Report::default()
+        };
         ReplicatedState {
             foundings: [(initial_config.id(), certify(&initial_config))].into(),
             reports: [1, 2].map(|by| (id(by), signed(by, report(7)))).into(),
@@ -230,31 +259,47 @@ mod tests {
     }
 
     fn decode_state(body: Body, record: &BootstrapRecord, can_ask: bool) -> ReplicatedState {
-        let bytes = minicbor::to_vec(Message { cluster_name: name(), body }).unwrap();
-        let message = Message::decode_and_verify(&bytes, record, can_ask, |number| number == 5).unwrap();
+        let bytes = minicbor::to_vec(Message {
+            cluster_name: name(),
+            body,
+        })
+        .unwrap();
+        let message =
+            Message::decode_and_verify(&bytes, record, can_ask, |number| number == 5).unwrap();
         assert_eq!(message.cluster_name, name());
         if let Body::Answer(response) = message.body {
             return response.knowledge;
         }
-        let Body::Known(known) = message.body else { panic!("{message:?}") };
+        let Body::Known(known) = message.body else {
+            panic!("{message:?}")
+        };
         *known
     }
 
     fn state_response(number: u64, state: ReplicatedState) -> Body {
-        Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge: state }))
+        Body::Answer(Box::new(ReplicatedStateResponse {
+            number,
+            knowledge: state,
+        }))
     }
 
     #[test]
     fn decodes_only_new_entries_of_requested_state() {
         let mut record = record();
-        assert_eq!(decode_state(state_response(5, sample_state()), &record, true), sample_state());
+        assert_eq!(
+            decode_state(state_response(5, sample_state()), &record, true),
+            sample_state()
+        );
         assert_eq!(
             decode_state(state_response(6, sample_state()), &record, true),
             ReplicatedState::default(),
             "an unsolicited response is skipped"
         );
         let push = Body::state_push(&sample_state());
-        assert_ne!(decode_state(push.clone(), &record, true), ReplicatedState::default());
+        assert_ne!(
+            decode_state(push.clone(), &record, true),
+            ReplicatedState::default()
+        );
         assert_eq!(
             decode_state(push, &record, false),
             ReplicatedState::default(),
@@ -266,25 +311,46 @@ mod tests {
             ReplicatedState::default()
         );
         let mut later = sample_state();
-        later.reports.insert(id(2), signed(2, Report { number: 8, ..Report::default() }));
+        later.reports.insert(
+            id(2),
+            signed(
+                2,
+                Report {
+                    number: 8,
+                    ..Report::default()
+                },
+            ),
+        );
         assert_eq!(
-            decode_state(state_response(5, later), &record, true).reports.into_keys().collect::<Vec<_>>(),
+            decode_state(state_response(5, later), &record, true)
+                .reports
+                .into_keys()
+                .collect::<Vec<_>>(),
             [id(2)]
         );
         record.knowledge = ReplicatedState::default();
         record.words = DirectiveScope::Here;
         assert_eq!(
             decode_state(state_response(5, sample_state()), &record, true),
-            ReplicatedState { words: [].into(), ..sample_state() }
+            ReplicatedState {
+                words: [].into(),
+                ..sample_state()
+            }
         );
     }
 
     /// A message without replicated state is decoded unchanged, and malformed bytes are rejected.
     #[test]
     fn state_request_round_trips_and_malformed_bytes_are_rejected() {
-        let message = Message { cluster_name: name(), body: Body::Ask(7) };
+        let message = Message {
+            cluster_name: name(),
+            body: Body::Ask(7),
+        };
         let bytes = minicbor::to_vec(&message).unwrap();
-        assert_eq!(Message::decode_and_verify(&bytes, &record(), true, |_| true).unwrap(), message);
+        assert_eq!(
+            Message::decode_and_verify(&bytes, &record(), true, |_| true).unwrap(),
+            message
+        );
         for bytes in [&bytes[..bytes.len() - 1], &[0xa0], &[]] {
             assert!(Message::decode_and_verify(bytes, &record(), true, |_| true).is_err());
         }
@@ -292,12 +358,33 @@ mod tests {
 
     #[test]
     fn limits_signatures_verified_per_message() {
-        let report = |by: usize| (id(by), signed(by, Report { number: 1, ..Report::default() }));
-        let many = ReplicatedState { reports: (0..200).map(report).collect(), ..ReplicatedState::default() };
+        let report = |by: usize| {
+            (
+                id(by),
+                signed(
+                    by,
+                    Report {
+                        number: 1,
+                        ..Report::default()
+                    },
+                ),
+            )
+        };
+        let many = ReplicatedState {
+            reports: (0..200).map(report).collect(),
+            ..ReplicatedState::default()
+        };
         let record = record();
-        assert_eq!(decode_state(Body::state_push(&many), &record, true).reports.len(), MAX_VERIFIED_PER_PUSH);
         assert_eq!(
-            decode_state(state_response(5, many), &record, true).reports.len(),
+            decode_state(Body::state_push(&many), &record, true)
+                .reports
+                .len(),
+            MAX_VERIFIED_PER_PUSH
+        );
+        assert_eq!(
+            decode_state(state_response(5, many), &record, true)
+                .reports
+                .len(),
             MAX_VERIFIED_PER_RESPONSE
         );
         let initial_config = founding(1);
@@ -307,17 +394,33 @@ mod tests {
         let certificate = Certificate::new(initial_config.clone(), accepted).unwrap();
         let certificates = [(initial_config.id(), certificate)].into();
         let state = decode_state(
-            state_response(5, ReplicatedState { foundings: certificates, ..ReplicatedState::default() }),
+            state_response(
+                5,
+                ReplicatedState {
+                    foundings: certificates,
+                    ..ReplicatedState::default()
+                },
+            ),
             &record,
             true,
         );
-        assert_eq!(state, ReplicatedState::default(), "the certificate has too many acceptances");
+        assert_eq!(
+            state,
+            ReplicatedState::default(),
+            "the certificate has too many acceptances"
+        );
         let accepted = (0..2 * MOST_FOUNDERS)
             .map(|by| acceptance(by, initial_config.ballot(), &expectation, &initial_config));
         let certificate = Certificate::new(initial_config.clone(), accepted).unwrap();
         let certificates = [(initial_config.id(), certificate)].into();
         let state = decode_state(
-            state_response(5, ReplicatedState { foundings: certificates, ..ReplicatedState::default() }),
+            state_response(
+                5,
+                ReplicatedState {
+                    foundings: certificates,
+                    ..ReplicatedState::default()
+                },
+            ),
             &record,
             true,
         );
@@ -326,9 +429,14 @@ mod tests {
             .map(founding)
             .map(|initial_config| (initial_config.id(), certify(&initial_config)))
             .collect();
-        let many = ReplicatedState { foundings: certificates, ..ReplicatedState::default() };
+        let many = ReplicatedState {
+            foundings: certificates,
+            ..ReplicatedState::default()
+        };
         assert_eq!(
-            decode_state(Body::state_push(&many), &record, true).foundings.len(),
+            decode_state(Body::state_push(&many), &record, true)
+                .foundings
+                .len(),
             MAX_VERIFIED_PER_PUSH
         );
     }
@@ -338,12 +446,37 @@ mod tests {
     fn unsolicited_response_is_skipped_regardless_of_field_order() {
         let mut bytes = Vec::new();
         let mut e = minicbor::Encoder::new(&mut bytes);
-        e.map(2).unwrap().u8(0).unwrap().str("test").unwrap().u8(1).unwrap();
-        e.array(2).unwrap().u8(12).unwrap().array(1).unwrap().map(2).unwrap();
-        e.u8(1).unwrap().encode(sample_state()).unwrap().u8(0).unwrap().u8(6).unwrap();
+        e.map(2)
+            .unwrap()
+            .u8(0)
+            .unwrap()
+            .str("test")
+            .unwrap()
+            .u8(1)
+            .unwrap();
+        e.array(2)
+            .unwrap()
+            .u8(12)
+            .unwrap()
+            .array(1)
+            .unwrap()
+            .map(2)
+            .unwrap();
+        e.u8(1)
+            .unwrap()
+            .encode(sample_state())
+            .unwrap()
+            .u8(0)
+            .unwrap()
+            .u8(6)
+            .unwrap();
         let Message { body, .. } =
             Message::decode_and_verify(&bytes, &record(), true, |number| number == 5).unwrap();
-        assert_eq!(body, Body::Known(Box::default()), "an unsolicited response is skipped");
+        assert_eq!(
+            body,
+            Body::Known(Box::default()),
+            "an unsolicited response is skipped"
+        );
     }
 
     #[test]
@@ -353,14 +486,32 @@ mod tests {
             .map(founding)
             .map(|initial_config| (initial_config.id(), certify(&initial_config)))
             .collect();
-        let (ballot, expectation) = (founding(1).ballot(), FounderExpectation::Count(NonZeroU16::MIN));
-        assert_eq!(decode_state(state_response(5, sample_state()), &record, true).foundings.len(), 0);
-        record.accepted = Some(AcceptedProposal { ballot, terms: expectation, founding: founding(1) });
+        let (ballot, expectation) = (
+            founding(1).ballot(),
+            FounderExpectation::Count(NonZeroU16::MIN),
+        );
+        assert_eq!(
+            decode_state(state_response(5, sample_state()), &record, true)
+                .foundings
+                .len(),
+            0
+        );
+        record.accepted = Some(AcceptedProposal {
+            ballot,
+            terms: expectation,
+            founding: founding(1),
+        });
         let state = decode_state(state_response(5, sample_state()), &record, true);
         assert_eq!(
-            record.missing_certificate(&state, &name()).map(|certificate| certificate.id()),
+            record
+                .missing_certificate(&state, &name())
+                .map(|certificate| certificate.id()),
             Some(founding(1).id())
         );
-        assert!(record.missing_certificate(&state, &"other".parse().unwrap()).is_none());
+        assert!(
+            record
+                .missing_certificate(&state, &"other".parse().unwrap())
+                .is_none()
+        );
     }
 }

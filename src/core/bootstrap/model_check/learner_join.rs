@@ -10,8 +10,9 @@ use rand::{SeedableRng, rngs::StdRng};
 
 use crate::{
     bootstrap::{
-        AdmissionDelay, AdmissionStatus, Attestation, Ballot, Bootstrap, BootstrapRecord, ClusterId, Config,
-        InitialConfig, PeerView, Reason, ServerId, ServerJoinMethod, ServerReport,
+        AdmissionDelay, AdmissionStatus, Attestation, Ballot, Bootstrap, BootstrapRecord,
+        ClusterId, Config, InitialConfig, PeerView, Reason, ServerId, ServerJoinMethod,
+        ServerReport,
         fixture::{certify, config, founder, id, key, name, peer_entry},
     },
     membership_rpc::{MembershipRpc, ReportedServerState, RpcContext, RpcDispatch},
@@ -43,7 +44,16 @@ enum Step {
 
 const STEPS: [Step; 8] = {
     use Step::{CatchUp, Crash, Exec, ExecWithOutdatedList, LeaderPoll, Remove, Survey, Wipe};
-    [Survey, LeaderPoll, Exec, ExecWithOutdatedList, CatchUp, Crash, Wipe, Remove]
+    [
+        Survey,
+        LeaderPoll,
+        Exec,
+        ExecWithOutdatedList,
+        CatchUp,
+        Crash,
+        Wipe,
+        Remove,
+    ]
 };
 
 /// An injected bug.
@@ -94,13 +104,31 @@ struct World {
 
 impl World {
     /// Returns a cluster with a learner that has caught up.
-    fn new(initial_config: &InitialConfig, record: BootstrapRecord, mutant: Option<Mutant>) -> Self {
-        #[expect(clippy::disallowed_methods, reason = "the model needs one fixed instant")]
+    fn new(
+        initial_config: &InitialConfig,
+        record: BootstrapRecord,
+        mutant: Option<Mutant>,
+    ) -> Self {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the model needs one fixed instant"
+        )]
         let now = Instant::now();
-        let config = Config { entry: ServerJoinMethod::Admitted, ..config(VOTERS) };
+        let config = Config {
+            entry: ServerJoinMethod::Admitted,
+            ..config(VOTERS)
+        };
         let mut agent = Bootstrap::new(config, record, now, StdRng::seed_from_u64(7));
-        let nodes = (0..VOTERS).map(|voter| (id(voter), peer_entry(voter))).collect();
-        agent.handle_sightings(PeerView { nodes, ..PeerView::default() }, now);
+        let nodes = (0..VOTERS)
+            .map(|voter| (id(voter), peer_entry(voter)))
+            .collect();
+        agent.handle_sightings(
+            PeerView {
+                nodes,
+                ..PeerView::default()
+            },
+            now,
+        );
         (0..VOTERS).for_each(|voter| agent.rollback_guard.record_response(id(voter)));
         let mut world = Self {
             agent,
@@ -117,7 +145,11 @@ impl World {
             now,
         };
         for step in [Step::Exec, Step::LeaderPoll, Step::Exec, Step::CatchUp] {
-            assert!(world.allows(step), "the learner could not join: {:?}", world.agent.decision());
+            assert!(
+                world.allows(step),
+                "the learner could not join: {:?}",
+                world.agent.decision()
+            );
             world.apply(step).unwrap();
         }
         world
@@ -141,16 +173,30 @@ impl World {
             Step::Survey => self.unsent_status = Some(self.survey()),
             Step::LeaderPoll => self.send_status(),
             Step::Exec => self.exec(self.member)?,
-            Step::ExecWithOutdatedList => self.exec(self.removed.map(|id| Member { id, has_run: false }))?,
+            Step::ExecWithOutdatedList => {
+                self.exec(self.removed.map(|id| Member { id, has_run: false }))?
+            }
             Step::CatchUp => {
-                self.member = self.member.map(|member| Member { has_run: true, ..member });
-                self.log = self.log.map(|log| Log { last_index: LEADER_INDEX, ..log });
+                self.member = self.member.map(|member| Member {
+                    has_run: true,
+                    ..member
+                });
+                self.log = self.log.map(|log| Log {
+                    last_index: LEADER_INDEX,
+                    ..log
+                });
                 let cluster_id = Some(self.cluster_id);
-                self.attest(ServerReport { once: false, cluster_id, ..self.data_report() });
+                self.attest(ServerReport {
+                    once: false,
+                    cluster_id,
+                    ..self.data_report()
+                });
             }
             Step::Crash => self.is_running = false,
             Step::Wipe => (self.is_running, self.log) = (false, None),
-            Step::Remove => (self.is_running, self.removed) = (false, self.member.take().map(|it| it.id)),
+            Step::Remove => {
+                (self.is_running, self.removed) = (false, self.member.take().map(|it| it.id))
+            }
         }
         let is_restore = |reason: &Reason| reason.to_string().contains("restored from a snapshot");
         if self.agent.decision().reasons().iter().any(is_restore) {
@@ -162,14 +208,25 @@ impl World {
     /// Follows the reconciler, which lists a member that has run only while its agent reports data.
     fn survey(&mut self) -> AdmissionStatus {
         let has_data = self.has_data();
-        self.leader_rpc.survey([id(VOTERS)].into(), &BTreeSet::new(), self.now);
+        self.leader_rpc
+            .survey([id(VOTERS)].into(), &BTreeSet::new(), self.now);
         self.deliver(has_data);
         if self.member.is_none() && !has_data {
-            self.member = Some(Member { id: self.removed.map_or(0, |id| id + 1), has_run: false });
+            self.member = Some(Member {
+                id: self.removed.map_or(0, |id| id + 1),
+                has_run: false,
+            });
         }
-        let is_listed = self.member.is_some_and(|member| has_data || !member.has_run);
+        let is_listed = self
+            .member
+            .is_some_and(|member| has_data || !member.has_run);
         let wait = self.member.is_none().then_some(AdmissionDelay::Removed);
-        AdmissionStatus { cluster_id: self.cluster_id, is_listed, wait, members: Vec::new() }
+        AdmissionStatus {
+            cluster_id: self.cluster_id,
+            is_listed,
+            wait,
+            members: Vec::new(),
+        }
     }
 
     fn send_status(&mut self) {
@@ -177,7 +234,8 @@ impl World {
         self.leader_rpc.tell(id(VOTERS), status);
         let has_data = self.has_data() || self.mutant == Some(Mutant::AcceptsOutdatedStatus);
         if let RpcDispatch::Word(status) = self.deliver(has_data) {
-            self.agent.hear_admittance(id(0), (*status).clone(), self.now);
+            self.agent
+                .hear_admittance(id(0), (*status).clone(), self.now);
             self.last_status = Some(*status);
         }
     }
@@ -188,9 +246,18 @@ impl World {
 
     /// Passes the leader's next message to the learner's agent.
     fn deliver(&mut self, has_data: bool) -> RpcDispatch {
-        let server = if has_data { ReportedServerState::Begun } else { ReportedServerState::Waiting };
-        let context =
-            RpcContext { server, number: None, is_active: &|_| true, way: &|_| None, may_wish: &|_| true };
+        let server = if has_data {
+            ReportedServerState::Begun
+        } else {
+            ReportedServerState::Waiting
+        };
+        let context = RpcContext {
+            server,
+            number: None,
+            is_active: &|_| true,
+            way: &|_| None,
+            may_wish: &|_| true,
+        };
         let (_, message) = self.leader_rpc.poll_talk().unwrap();
         self.agent_rpc.handle(id(0), &message, &context, self.now)
     }
@@ -199,7 +266,10 @@ impl World {
     fn exec(&mut self, listed: Option<Member>) -> Result<(), Violation> {
         let report = self.data_report();
         self.attest(report.clone());
-        if let Some(status) = self.last_status.clone().filter(|_| self.mutant == Some(Mutant::KeepsAdmission))
+        if let Some(status) = self
+            .last_status
+            .clone()
+            .filter(|_| self.mutant == Some(Mutant::KeepsAdmission))
         {
             self.agent.hear_admittance(id(0), status, self.now);
         }
@@ -212,8 +282,14 @@ impl World {
         if self.log.is_none() && listed.is_some_and(|member| member.has_run) {
             return Err(Violation::StartedEmptyAsOldMember);
         }
-        self.log = self.log.or(listed.map(|member| Log { member: member.id, last_index: 0 }));
-        self.is_running = self.log.zip(self.member).is_some_and(|(log, member)| log.member == member.id);
+        self.log = self.log.or(listed.map(|member| Log {
+            member: member.id,
+            last_index: 0,
+        }));
+        self.is_running = self
+            .log
+            .zip(self.member)
+            .is_some_and(|(log, member)| log.member == member.id);
         Ok(())
     }
 
@@ -225,10 +301,17 @@ impl World {
             |log| {
                 let shortest = u64::from(self.mutant == Some(Mutant::TakesEmptyLogForRestore));
                 let last_index = Some(log.last_index.max(shortest));
-                ServerReport::running(server_id(format!("etcd:a/{}", log.member)), None, last_index)
+                ServerReport::running(
+                    server_id(format!("etcd:a/{}", log.member)),
+                    None,
+                    last_index,
+                )
             },
         );
-        ServerReport { once: true, ..report }
+        ServerReport {
+            once: true,
+            ..report
+        }
     }
 
     fn attest(&mut self, report: ServerReport) {
@@ -246,17 +329,26 @@ impl World {
 /// Returns the first violation and the steps that lead to it. A state machine cannot be cloned, so each sequence is
 /// replayed from the start.
 fn check(mutant: Option<Mutant>) -> Option<(Violation, Vec<Step>)> {
-    let ballot = Ballot { round: 1, node: id(0) };
-    let initial_config = InitialConfig::new(&name(), ballot, (0..VOTERS).map(founder).collect(), None);
+    let ballot = Ballot {
+        round: 1,
+        node: id(0),
+    };
+    let initial_config =
+        InitialConfig::new(&name(), ballot, (0..VOTERS).map(founder).collect(), None);
     let mut record = BootstrapRecord::blank(key(VOTERS));
-    record.knowledge.foundings.insert(initial_config.id(), certify(&initial_config));
+    record
+        .knowledge
+        .foundings
+        .insert(initial_config.id(), certify(&initial_config));
     let mut pending = vec![Vec::new()];
     while let Some(steps) = pending.pop() {
         let mut world = World::new(&initial_config, record.clone(), mutant);
         if let Err(violation) = steps.iter().try_for_each(|step| world.apply(*step)) {
             return Some((violation, steps));
         }
-        let next = STEPS.into_iter().filter(|step| steps.len() < DEPTH && world.allows(*step));
+        let next = STEPS
+            .into_iter()
+            .filter(|step| steps.len() < DEPTH && world.allows(*step));
         pending.extend(next.map(|step| [&steps[..], &[step]].concat()));
     }
     None
@@ -272,9 +364,19 @@ fn learner_neither_starts_empty_as_an_old_member_nor_waits_for_an_operator() {
 fn each_mutant_is_caught() {
     for (mutant, expected) in [
         (Mutant::KeepsAdmission, Violation::StartedEmptyAsOldMember),
-        (Mutant::AcceptsOutdatedStatus, Violation::StartedEmptyAsOldMember),
-        (Mutant::TakesEmptyLogForRestore, Violation::ReportedAsRestored),
+        (
+            Mutant::AcceptsOutdatedStatus,
+            Violation::StartedEmptyAsOldMember,
+        ),
+        (
+            Mutant::TakesEmptyLogForRestore,
+            Violation::ReportedAsRestored,
+        ),
     ] {
-        assert_eq!(check(Some(mutant)).map(|(violation, _)| violation), Some(expected), "{mutant:?}");
+        assert_eq!(
+            check(Some(mutant)).map(|(violation, _)| violation),
+            Some(expected),
+            "{mutant:?}"
+        );
     }
 }

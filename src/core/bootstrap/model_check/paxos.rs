@@ -12,7 +12,10 @@
 //!   `tests::ballots` checks this.
 //! - Ballots are assigned to proposers only up to renaming, so AAB also covers BBA. Node ids affect only the order of
 //!   ballots, and rounds are assigned explicitly so that every order is tried.
-#![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "hash order is irrelevant: states are visited in queue order"
+)]
 
 mod cases;
 mod copied_state;
@@ -35,7 +38,9 @@ use crate::{
         cluster::founder_expectation::FounderExpectation,
         fixture::{acceptance, electorate_of, founder, id, key, name},
         message::{Body, Promise},
-        paxos::{acceptor::Participation, instance::PaxosInstance, proposer_ballot_state::PaxosRound},
+        paxos::{
+            acceptor::Participation, instance::PaxosInstance, proposer_ballot_state::PaxosRound,
+        },
         replicated::state::DirectiveScope,
         storage::{distrust_reasons::UntrustedRecord, record::BootstrapRecord},
     },
@@ -43,7 +48,9 @@ use crate::{
     state_search::StateSearch,
 };
 use invariants::PhaseTwoIndex;
-use model::{Action, BIT_SET_WORDS, Envelope, Instance, MessageBitSet, Mutant, PaxosModelState, Step};
+use model::{
+    Action, BIT_SET_WORDS, Envelope, Instance, MessageBitSet, Mutant, PaxosModelState, Step,
+};
 
 /// Result of exploring one model instance.
 struct PaxosCheckResult {
@@ -59,7 +66,10 @@ struct Interner<T> {
 
 impl<T: Clone + Eq + Hash> Interner<T> {
     fn new() -> Self {
-        Self { values: Vec::new(), numbers: HashMap::new() }
+        Self {
+            values: Vec::new(),
+            numbers: HashMap::new(),
+        }
     }
 
     fn intern(&mut self, thing: T) -> u16 {
@@ -112,10 +122,14 @@ fn explore(instance: &Instance) -> PaxosCheckResult {
 
 impl PaxosExplorer<'_> {
     fn search(&mut self) -> PaxosCheckResult {
-        let mut start = PaxosModelState { servers: [0; 6], sent: [0; BIT_SET_WORDS] };
+        let mut start = PaxosModelState {
+            servers: [0; 6],
+            sent: [0; BIT_SET_WORDS],
+        };
         for server in 0..self.instance.servers {
-            start.servers[server] =
-                self.states.intern(PaxosInstance::new(BootstrapRecord::blank(key(server))));
+            start.servers[server] = self
+                .states
+                .intern(PaxosInstance::new(BootstrapRecord::blank(key(server))));
         }
         let mut search = StateSearch::new(start);
         while let Some(world) = search.pop() {
@@ -135,7 +149,10 @@ impl PaxosExplorer<'_> {
                 }
             }
         }
-        PaxosCheckResult { states: search.states().len(), violation: None }
+        PaxosCheckResult {
+            states: search.states().len(),
+            violation: None,
+        }
     }
 
     /// Returns every transition that `server` can make in `world`.
@@ -145,15 +162,21 @@ impl PaxosExplorer<'_> {
         for message in world.sent_of(&self.inboxes[server].others) {
             let step = self.deliver(state, server, message);
             if self.instance.mutant == Some(Mutant::ReplyBeforeFsync) {
-                let crashed = PaxosInstance::new(self.states.values[usize::from(state)].record().clone());
-                let crashed = Step { state: self.states.intern(crashed), sent: step.sent.clone() };
+                let crashed =
+                    PaxosInstance::new(self.states.values[usize::from(state)].record().clone());
+                let crashed = Step {
+                    state: self.states.intern(crashed),
+                    sent: step.sent.clone(),
+                };
                 steps.push((Action::Mutate, Rc::new(crashed)));
             }
             steps.push((Action::Deliver(message), step));
         }
         let promises = world.sent_of(&self.inboxes[server].promises);
         steps.extend(
-            self.propose(state, server, promises).iter().map(|step| (Action::Propose, Rc::clone(step))),
+            self.propose(state, server, promises)
+                .iter()
+                .map(|step| (Action::Propose, Rc::clone(step))),
         );
         if self.instance.learning {
             let accepts = world.sent_of(&self.inboxes[server].accepts);
@@ -168,7 +191,8 @@ impl PaxosExplorer<'_> {
         let known = self.messages.values.len();
         let number = self.messages.intern(Envelope { from, to, body });
         if usize::from(number) == known {
-            self.votes.index_message(known, &self.messages.values[known]);
+            self.votes
+                .index_message(known, &self.messages.values[known]);
             let inbox = &mut self.inboxes[to];
             let kind = match &self.messages.values[known].body {
                 Body::Promise(_) => &mut inbox.promises,
@@ -222,12 +246,25 @@ impl PaxosExplorer<'_> {
         }
         let mut steps = Vec::new();
         let paxos = self.states.values[usize::from(state)].clone();
-        let crashed = self.states.intern(PaxosInstance::new(paxos.record().clone()));
+        let crashed = self
+            .states
+            .intern(PaxosInstance::new(paxos.record().clone()));
         if crashed != state {
-            steps.push((Action::Crash, Rc::new(Step { state: crashed, sent: Vec::new() })));
+            steps.push((
+                Action::Crash,
+                Rc::new(Step {
+                    state: crashed,
+                    sent: Vec::new(),
+                }),
+            ));
         }
-        for (round, _) in (1_u64..).zip(self.instance.proposers).filter(|(_, owner)| **owner == server) {
-            let (begun, ballot) = self.run(state, server, |paxos, part| paxos.start_round(round - 1, part));
+        for (round, _) in (1_u64..)
+            .zip(self.instance.proposers)
+            .filter(|(_, owner)| **owner == server)
+        {
+            let (begun, ballot) = self.run(state, server, |paxos, part| {
+                paxos.start_round(round - 1, part)
+            });
             if ballot.is_none_or(|ballot| ballot.round != round) {
                 continue;
             }
@@ -237,10 +274,19 @@ impl PaxosExplorer<'_> {
             if self.instance.mutant == Some(Mutant::PrepareBeforeFsync) {
                 let mut unwritten = begun.clone();
                 *unwritten.record_mut() = paxos.record().clone();
-                let unwritten = Step { state: self.states.intern(unwritten), sent: sent.clone() };
+                let unwritten = Step {
+                    state: self.states.intern(unwritten),
+                    sent: sent.clone(),
+                };
                 steps.push((Action::Mutate, Rc::new(unwritten)));
             }
-            steps.push((Action::Begin, Rc::new(Step { state: self.states.intern(begun), sent })));
+            steps.push((
+                Action::Begin,
+                Rc::new(Step {
+                    state: self.states.intern(begun),
+                    sent,
+                }),
+            ));
         }
         if self.instance.relaxed && paxos.round().is_some_and(is_accepting) {
             let (relaxed, ()) = self.run(state, server, |paxos, part| paxos.relax(part));
@@ -250,13 +296,25 @@ impl PaxosExplorer<'_> {
         let wiped = || PaxosInstance::new(BootstrapRecord::blank(key(server)));
         if self.instance.mutant == Some(Mutant::WipedDisk) {
             let wiped = self.states.intern(wiped());
-            steps.push((Action::Mutate, Rc::new(Step { state: wiped, sent: Vec::new() })));
+            steps.push((
+                Action::Mutate,
+                Rc::new(Step {
+                    state: wiped,
+                    sent: Vec::new(),
+                }),
+            ));
         }
         if self.instance.loses_votes {
             let mut doubted = wiped();
             doubted.distrust_record(UntrustedRecord::Copied);
             let doubted = self.states.intern(doubted);
-            steps.push((Action::Forget, Rc::new(Step { state: doubted, sent: Vec::new() })));
+            steps.push((
+                Action::Forget,
+                Rc::new(Step {
+                    state: doubted,
+                    sent: Vec::new(),
+                }),
+            ));
         }
         let steps = Rc::new(steps);
         self.spontaneous_cache.insert(state, Rc::clone(&steps));
@@ -275,8 +333,9 @@ impl PaxosExplorer<'_> {
             let promised = forgetful.record().promised;
             forgetful.record_mut().promised = promised.min(Some(accept.ballot));
             let forgetful = self.states.intern(forgetful);
-            let (mut paxos, answer) = self
-                .run(forgetful, server, |paxos, part| paxos.receive(id(envelope.from), &envelope.body, part));
+            let (mut paxos, answer) = self.run(forgetful, server, |paxos, part| {
+                paxos.receive(id(envelope.from), &envelope.body, part)
+            });
             let record = paxos.record_mut();
             record.promised = record.promised.max(promised);
             (paxos, answer)
@@ -288,11 +347,19 @@ impl PaxosExplorer<'_> {
                 paxos.receive(id(envelope.from), &envelope.body, part)
             })
         };
-        let answer =
-            answer.filter(|body| !matches!(body, Body::Nack(_))).map(|body| self.corrupt(server, body));
-        let sent = answer.map(|body| self.post(server, envelope.from, body)).into_iter().collect();
-        let step = Rc::new(Step { state: self.states.intern(paxos), sent });
-        self.delivery_cache.insert((state, message), Rc::clone(&step));
+        let answer = answer
+            .filter(|body| !matches!(body, Body::Nack(_)))
+            .map(|body| self.corrupt(server, body));
+        let sent = answer
+            .map(|body| self.post(server, envelope.from, body))
+            .into_iter()
+            .collect();
+        let step = Rc::new(Step {
+            state: self.states.intern(paxos),
+            sent,
+        });
+        self.delivery_cache
+            .insert((state, message), Rc::clone(&step));
         step
     }
 
@@ -308,7 +375,10 @@ impl PaxosExplorer<'_> {
     /// Returns a transition for every initial configuration that `server` can propose from some subset of the promises
     /// sent to it.
     fn propose(&mut self, state: u16, server: usize, promises: Vec<u16>) -> Proposals {
-        if !self.states.values[usize::from(state)].round().is_some_and(PaxosRound::is_preparing) {
+        if !self.states.values[usize::from(state)]
+            .round()
+            .is_some_and(PaxosRound::is_preparing)
+        {
             return Rc::default();
         }
         if let Some(steps) = self.proposal_cache.get(&(state, promises.clone())) {
@@ -316,8 +386,11 @@ impl PaxosExplorer<'_> {
         }
         let mut steps = Vec::new();
         for subset in 0..1_u32 << promises.len() {
-            let counted: Vec<u16> =
-                (0..).zip(&promises).filter(|(bit, _)| subset & (1 << bit) != 0).map(|(_, &m)| m).collect();
+            let counted: Vec<u16> = (0..)
+                .zip(&promises)
+                .filter(|(bit, _)| subset & (1 << bit) != 0)
+                .map(|(_, &m)| m)
+                .collect();
             for forged in self.forgeries() {
                 for relaxed in [false, true] {
                     if relaxed && !self.instance.relaxed {
@@ -328,7 +401,8 @@ impl PaxosExplorer<'_> {
             }
         }
         let steps = Rc::new(steps);
-        self.proposal_cache.insert((state, promises), Rc::clone(&steps));
+        self.proposal_cache
+            .insert((state, promises), Rc::clone(&steps));
         steps
     }
 
@@ -336,7 +410,10 @@ impl PaxosExplorer<'_> {
     fn forgeries(&self) -> Vec<Vec<usize>> {
         let everyone = 0..self.instance.servers;
         match self.instance.mutant {
-            Some(Mutant::SmallQuorum) => everyone.map(|server| vec![server]).chain([vec![]]).collect(),
+            Some(Mutant::SmallQuorum) => everyone
+                .map(|server| vec![server])
+                .chain([vec![]])
+                .collect(),
             Some(Mutant::FoundersFromOutside) => vec![vec![], everyone.collect()],
             _ => vec![vec![]],
         }
@@ -371,7 +448,9 @@ impl PaxosExplorer<'_> {
             return;
         };
         if mutant == Some(Mutant::OwnValue) {
-            promises.values_mut().for_each(|promise| promise.accepted = None);
+            promises
+                .values_mut()
+                .for_each(|promise| promise.accepted = None);
         }
         if mutant == Some(Mutant::FoundersFromOutside) && !forged.is_empty() {
             let taken_over = promises.values().any(|promise| promise.accepted.is_some());
@@ -397,7 +476,12 @@ impl PaxosExplorer<'_> {
             let (mut proposed, done) = self.run(gathered, server, |paxos, part| {
                 paxos.propose(part, |_| {
                     asked = true;
-                    Some(choice.iter().map(|id| (0..6).map(founder).find(|f| f.id == *id).unwrap()).collect())
+                    Some(
+                        choice
+                            .iter()
+                            .map(|id| (0..6).map(founder).find(|f| f.id == *id).unwrap())
+                            .collect(),
+                    )
                 })
             });
             if done {
@@ -431,7 +515,10 @@ impl PaxosExplorer<'_> {
         if !relaxes && !self.instance.learning {
             paxos.abandon_round();
         }
-        Step { state: self.states.intern(paxos), sent }
+        Step {
+            state: self.states.intern(paxos),
+            sent,
+        }
     }
 
     fn conclude(&mut self, state: u16, server: usize, accepts: &[u16]) -> Option<Step> {
@@ -443,7 +530,10 @@ impl PaxosExplorer<'_> {
             paxos.conclude(part).cloned()
         });
         let sent = self.send_all(server, |_| true, &Body::Known(Box::new(known?)));
-        Some(Step { state: self.states.intern(paxos), sent })
+        Some(Step {
+            state: self.states.intern(paxos),
+            sent,
+        })
     }
 
     fn send_all(&mut self, from: usize, wanted: impl Fn(NodeId) -> bool, body: &Body) -> Vec<u16> {
@@ -462,11 +552,18 @@ fn is_accepting(round: &PaxosRound) -> bool {
 fn assert_record_is_monotonic(before: &BootstrapRecord, after: &BootstrapRecord) {
     assert_eq!(before.node_id(), after.node_id());
     assert!(before.promised <= after.promised, "a promise was lost");
-    let ballot = |record: &BootstrapRecord| record.accepted.as_ref().map(|accepted| accepted.ballot);
+    let ballot =
+        |record: &BootstrapRecord| record.accepted.as_ref().map(|accepted| accepted.ballot);
     assert!(ballot(before) <= ballot(after), "an acceptance was lost");
-    assert!(ballot(after) <= after.promised, "accepted without a promise");
+    assert!(
+        ballot(after) <= after.promised,
+        "accepted without a promise"
+    );
     let knows = |id| after.knowledge.foundings.contains_key(id);
-    assert!(before.knowledge.foundings.keys().all(knows), "a certificate was lost");
+    assert!(
+        before.knowledge.foundings.keys().all(knows),
+        "a certificate was lost"
+    );
 }
 
 /// Returns every subset of `from` with `count` elements.
@@ -474,7 +571,11 @@ fn subsets_of_size(from: &[NodeId], count: usize) -> Vec<Vec<NodeId>> {
     (0..1_u32 << from.len())
         .filter(|subset| subset.count_ones() as usize == count)
         .map(|subset| {
-            (0..).zip(from).filter(|(bit, _)| subset & (1 << bit) != 0).map(|(_, id)| *id).collect()
+            (0..)
+                .zip(from)
+                .filter(|(bit, _)| subset & (1 << bit) != 0)
+                .map(|(_, id)| *id)
+                .collect()
         })
         .collect()
 }

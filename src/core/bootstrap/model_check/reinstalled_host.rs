@@ -15,8 +15,9 @@ use std::{
 use rand::{SeedableRng, rngs::StdRng};
 
 use crate::bootstrap::{
-    Ballot, Bootstrap, BootstrapRecord, Certificate, Config, Contact, DirectiveScope, EstablishedReport,
-    Founder, InitialConfig, PeerView, PeerViewEntry, ServerReport, VoterRef, VoterReport,
+    Ballot, Bootstrap, BootstrapRecord, Certificate, Config, Contact, DirectiveScope,
+    EstablishedReport, Founder, InitialConfig, PeerView, PeerViewEntry, ServerReport, VoterRef,
+    VoterReport,
     fixture::{certify, config, founder, id, key, name, peer_entry},
 };
 
@@ -25,7 +26,15 @@ const NEW_AGENTS: usize = 2;
 
 static CERTIFICATE: LazyLock<Certificate> = LazyLock::new(|| {
     let founders = (0..FOUNDERS).map(founder).collect();
-    certify(&InitialConfig::new(&name(), Ballot { round: 1, node: id(0) }, founders, None))
+    certify(&InitialConfig::new(
+        &name(),
+        Ballot {
+            round: 1,
+            node: id(0),
+        },
+        founders,
+        None,
+    ))
 });
 
 #[derive(Debug, Clone, Copy)]
@@ -44,8 +53,20 @@ enum Step {
 }
 
 const STEPS: [Step; 9] = {
-    use Step::{Add, Destroy, HearFollowers, HearLeader, Install, Reap, Remove, ReportAgain, Start};
-    [Add, Remove, ReportAgain, Destroy, Install, Reap, HearLeader, HearFollowers, Start]
+    use Step::{
+        Add, Destroy, HearFollowers, HearLeader, Install, Reap, Remove, ReportAgain, Start,
+    };
+    [
+        Add,
+        Remove,
+        ReportAgain,
+        Destroy,
+        Install,
+        Reap,
+        HearLeader,
+        HearFollowers,
+        Start,
+    ]
 };
 
 /// How the leader refers to the host's member.
@@ -116,13 +137,29 @@ struct World {
 impl World {
     /// Returns a cluster in which the host is a destroyed founder, or has never existed.
     fn new(case: Case) -> Self {
-        #[expect(clippy::disallowed_methods, reason = "the model needs one fixed instant")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the model needs one fixed instant"
+        )]
         let now = Instant::now();
         let former = Some(case.address).filter(|address| *address < FOUNDERS);
-        let member = former.map(|_| Member { agent: former, has_run: true });
-        let truth = Truth { member, failed: former.into_iter().collect(), ..Truth::default() };
-        let mut world =
-            Self { case, truth, leader: agent(0, config(0), now), agent: None, config_index: 0, now };
+        let member = former.map(|_| Member {
+            agent: former,
+            has_run: true,
+        });
+        let truth = Truth {
+            member,
+            failed: former.into_iter().collect(),
+            ..Truth::default()
+        };
+        let mut world = Self {
+            case,
+            truth,
+            leader: agent(0, config(0), now),
+            agent: None,
+            config_index: 0,
+            now,
+        };
         world.gossip();
         world
     }
@@ -152,30 +189,52 @@ impl World {
     }
 
     fn allows(&self, step: Step) -> bool {
-        let Truth { member, installs, failed, is_running, .. } = &self.truth;
+        let Truth {
+            member,
+            installs,
+            failed,
+            is_running,
+            ..
+        } = &self.truth;
         match step {
-            Step::Add => member.is_none() && (self.agent.is_some() || self.case.naming != Naming::Id),
+            Step::Add => {
+                member.is_none() && (self.agent.is_some() || self.case.naming != Naming::Id)
+            }
             Step::Remove | Step::ReportAgain => member.is_some(),
             Step::Destroy => self.agent.is_some() && *installs < NEW_AGENTS,
             Step::Install => self.agent.is_none(),
             Step::Reap => {
-                let clusters = self.agent.iter().chain([&self.leader]).filter_map(Bootstrap::cluster);
-                !failed.is_empty() && clusters.flat_map(|it| &it.voters).all(|voter| voter.id.is_some())
+                let clusters = self
+                    .agent
+                    .iter()
+                    .chain([&self.leader])
+                    .filter_map(Bootstrap::cluster);
+                !failed.is_empty()
+                    && clusters
+                        .flat_map(|it| &it.voters)
+                        .all(|voter| voter.id.is_some())
             }
-            Step::HearLeader | Step::HearFollowers | Step::Start => self.agent.is_some() && !is_running,
+            Step::HearLeader | Step::HearFollowers | Step::Start => {
+                self.agent.is_some() && !is_running
+            }
         }
     }
 
     fn apply(&mut self, step: Step) -> Result<(), Violation> {
         match step {
-            Step::Add => {
-                self.report(Some(Member { agent: self.live_agent(), has_run: self.truth.is_running }))
-            }
+            Step::Add => self.report(Some(Member {
+                agent: self.live_agent(),
+                has_run: self.truth.is_running,
+            })),
             Step::Remove => self.report(None),
             Step::ReportAgain => self.report(self.truth.member),
             Step::Destroy => {
                 self.truth.failed.extend(self.live_agent());
-                (self.agent, self.truth.is_running, self.truth.is_list_current) = (None, false, false);
+                (
+                    self.agent,
+                    self.truth.is_running,
+                    self.truth.is_list_current,
+                ) = (None, false, false);
                 self.truth.has_heard.clear();
             }
             Step::Install => self.install(),
@@ -195,7 +254,9 @@ impl World {
     fn install(&mut self) {
         self.truth.installs += 1;
         let mut config = config(self.case.address);
-        config.endpoints.retain(|_, _| self.case.mutant != Some(Mutant::IgnoresEndpoints));
+        config
+            .endpoints
+            .retain(|_, _| self.case.mutant != Some(Mutant::IgnoresEndpoints));
         let mut agent = agent(FOUNDERS + self.truth.installs, config, self.now);
         if self.case.mutant == Some(Mutant::TrustsOutdatedList) {
             agent.rollback_guard.waive(CERTIFICATE.id());
@@ -205,7 +266,9 @@ impl World {
 
     fn start(&mut self) -> Result<(), Violation> {
         let (live, truth) = (self.live_agent(), &mut self.truth);
-        let Some(agent) = &mut self.agent else { return Ok(()) };
+        let Some(agent) = &mut self.agent else {
+            return Ok(());
+        };
         let report = empty_server(truth.installs);
         truth.is_running = agent.server_begins(report, self.now).group().is_some();
         if !truth.is_running {
@@ -218,12 +281,23 @@ impl World {
             };
         }
         learn(&mut self.leader, agent);
-        let had_run = truth.member.as_mut().is_some_and(|it| std::mem::replace(&mut it.has_run, true));
-        if had_run { Err(Violation::StartedEmptyAsOldMember) } else { Ok(()) }
+        let had_run = truth
+            .member
+            .as_mut()
+            .is_some_and(|it| std::mem::replace(&mut it.has_run, true));
+        if had_run {
+            Err(Violation::StartedEmptyAsOldMember)
+        } else {
+            Ok(())
+        }
     }
 
     fn report(&mut self, member: Option<Member>) {
-        let Case { address, naming, mutant } = self.case;
+        let Case {
+            address,
+            naming,
+            mutant,
+        } = self.case;
         let is_added = std::mem::replace(&mut self.truth.member, member).is_none();
         let number = u16::try_from(address + 1).unwrap();
         let (name, endpoint) = founder(address).endpoints.pop_first().unwrap();
@@ -235,13 +309,19 @@ impl World {
                 (Naming::Number, ..) if !is_added => VoterRef::Ordinal(number),
                 (Naming::Number | Naming::Endpoint, ..) => VoterRef::Endpoint(name, endpoint),
             };
-            VoterReport { voter, number: (naming == Naming::Number).then_some(number) }
+            VoterReport {
+                voter,
+                number: (naming == Naming::Number).then_some(number),
+            }
         });
         (self.config_index, self.truth.is_list_current) = (self.config_index + 1, false);
         let report = EstablishedReport {
             cluster_id: CERTIFICATE.id(),
             config_index: Some(self.config_index),
-            voters: (0..address).map(|voter| VoterRef::Id(id(voter)).into()).chain(host).collect(),
+            voters: (0..address)
+                .map(|voter| VoterRef::Id(id(voter)).into())
+                .chain(host)
+                .collect(),
             highest_number: None,
             adopt: false,
         };
@@ -250,19 +330,40 @@ impl World {
 
     /// Gives both agents the current members, and completes their writes.
     fn gossip(&mut self) {
-        let Case { address, mutant, .. } = self.case;
+        let Case {
+            address, mutant, ..
+        } = self.case;
         let on_host = |agent, contact| PeerViewEntry {
-            founder: Founder { id: id(agent), ..founder(address) },
+            founder: Founder {
+                id: id(agent),
+                ..founder(address)
+            },
             contact,
             ..peer_entry(address)
         };
-        let failed = self.truth.failed.iter().filter(|_| mutant != Some(Mutant::IgnoresEarlierAgents));
+        let failed = self
+            .truth
+            .failed
+            .iter()
+            .filter(|_| mutant != Some(Mutant::IgnoresEarlierAgents));
         let failed = failed.map(|agent| on_host(*agent, Contact::Remembered));
-        let live = self.live_agent().map(|agent| on_host(agent, Contact::Direct));
-        let nodes = (0..address).map(peer_entry).chain(failed).chain(live).map(|it| (it.founder.id, it));
-        let view = PeerView { nodes: nodes.collect(), ..PeerView::default() };
+        let live = self
+            .live_agent()
+            .map(|agent| on_host(agent, Contact::Direct));
+        let nodes = (0..address)
+            .map(peer_entry)
+            .chain(failed)
+            .chain(live)
+            .map(|it| (it.founder.id, it));
+        let view = PeerView {
+            nodes: nodes.collect(),
+            ..PeerView::default()
+        };
         for agent in self.agent.iter_mut().chain([&mut self.leader]) {
-            self.truth.has_heard.iter().for_each(|voter| agent.rollback_guard.record_response(id(*voter)));
+            self.truth
+                .has_heard
+                .iter()
+                .for_each(|voter| agent.rollback_guard.record_response(id(*voter)));
             agent.handle_sightings(view.clone(), self.now);
             while let Some(unsaved) = agent.poll_save() {
                 agent.saved(unsaved, self.now);
@@ -273,17 +374,31 @@ impl World {
     /// Describes the state without its sequence numbers, which grow forever.
     fn fingerprint(&self) -> String {
         let describe = |agent: &Bootstrap| {
-            let BootstrapRecord { knowledge, notes, .. } = agent.paxos.record();
+            let BootstrapRecord {
+                knowledge, notes, ..
+            } = agent.paxos.record();
             let voters = &agent.cluster().unwrap().voters;
-            format!("{voters:?} {:?} {notes:?} {:?}", knowledge.reports.keys(), agent.decision())
+            format!(
+                "{voters:?} {:?} {notes:?} {:?}",
+                knowledge.reports.keys(),
+                agent.decision()
+            )
         };
-        format!("{:?} {} {:?}", self.truth, describe(&self.leader), self.agent.as_ref().map(describe))
+        format!(
+            "{:?} {} {:?}",
+            self.truth,
+            describe(&self.leader),
+            self.agent.as_ref().map(describe)
+        )
     }
 }
 
 fn agent(number: usize, config: Config, now: Instant) -> Bootstrap {
     let mut record = BootstrapRecord::blank(key(number));
-    record.knowledge.foundings.insert(CERTIFICATE.id(), CERTIFICATE.clone());
+    record
+        .knowledge
+        .foundings
+        .insert(CERTIFICATE.id(), CERTIFICATE.clone());
     Bootstrap::new(config, record, now, StdRng::seed_from_u64(7))
 }
 
@@ -292,12 +407,19 @@ fn empty_server(number: usize) -> ServerReport {
 }
 
 fn learn(agent: &mut Bootstrap, from: &Bootstrap) {
-    agent.paxos.learn(from.paxos.replicated_state(), &name(), DirectiveScope::Everywhere);
+    agent.paxos.learn(
+        from.paxos.replicated_state(),
+        &name(),
+        DirectiveScope::Everywhere,
+    );
 }
 
 /// Returns the first violation and the steps that lead to it.
 fn check(case: Case) -> Option<(Violation, Vec<Step>)> {
-    let (mut pending, mut seen) = (VecDeque::from([(World::new(case), Vec::new())]), BTreeSet::new());
+    let (mut pending, mut seen) = (
+        VecDeque::from([(World::new(case), Vec::new())]),
+        BTreeSet::new(),
+    );
     while let Some((world, steps)) = pending.pop_front() {
         for step in STEPS.into_iter().filter(|step| world.allows(*step)) {
             let (mut next, steps) = (world.fork(), [&steps[..], &[step]].concat());
@@ -316,7 +438,11 @@ fn check(case: Case) -> Option<(Violation, Vec<Step>)> {
 fn empty_server_never_takes_an_old_vote_and_new_member_starts() {
     for address in [FOUNDERS - 1, FOUNDERS] {
         for naming in [Naming::Id, Naming::Endpoint, Naming::Number] {
-            let case = Case { address, naming, mutant: None };
+            let case = Case {
+                address,
+                naming,
+                mutant: None,
+            };
             let found = check(case);
             assert!(found.is_none(), "{case:?}: {found:?}");
         }
@@ -326,13 +452,41 @@ fn empty_server_never_takes_an_old_vote_and_new_member_starts() {
 #[test]
 fn each_mutant_is_caught() {
     for (mutant, address, expected) in [
-        (Mutant::IgnoresEndpoints, FOUNDERS - 1, Violation::StartedEmptyAsOldMember),
-        (Mutant::TrustsOutdatedList, FOUNDERS, Violation::StartedEmptyAsOldMember),
-        (Mutant::PrefersLiveAgent, FOUNDERS - 1, Violation::StartedEmptyAsOldMember),
-        (Mutant::IgnoresEarlierAgents, FOUNDERS, Violation::StartedEmptyAsOldMember),
-        (Mutant::PrefersRemovedAgent, FOUNDERS - 1, Violation::NewServerWaits),
+        (
+            Mutant::IgnoresEndpoints,
+            FOUNDERS - 1,
+            Violation::StartedEmptyAsOldMember,
+        ),
+        (
+            Mutant::TrustsOutdatedList,
+            FOUNDERS,
+            Violation::StartedEmptyAsOldMember,
+        ),
+        (
+            Mutant::PrefersLiveAgent,
+            FOUNDERS - 1,
+            Violation::StartedEmptyAsOldMember,
+        ),
+        (
+            Mutant::IgnoresEarlierAgents,
+            FOUNDERS,
+            Violation::StartedEmptyAsOldMember,
+        ),
+        (
+            Mutant::PrefersRemovedAgent,
+            FOUNDERS - 1,
+            Violation::NewServerWaits,
+        ),
     ] {
-        let found = check(Case { address, naming: Naming::Endpoint, mutant: Some(mutant) });
-        assert_eq!(found.map(|(violation, _)| violation), Some(expected), "{mutant:?}");
+        let found = check(Case {
+            address,
+            naming: Naming::Endpoint,
+            mutant: Some(mutant),
+        });
+        assert_eq!(
+            found.map(|(violation, _)| violation),
+            Some(expected),
+            "{mutant:?}"
+        );
     }
 }

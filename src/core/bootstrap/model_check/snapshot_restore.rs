@@ -38,13 +38,35 @@ struct Case {
     adopts: bool,
 }
 
-const DOCUMENTED: Case = Case { restored: HOSTS, others_run: false, adopts: true };
+const DOCUMENTED: Case = Case {
+    restored: HOSTS,
+    others_run: false,
+    adopts: true,
+};
 const DEVIATIONS: [Case; 5] = [
-    Case { adopts: false, ..DOCUMENTED },
-    Case { restored: 1, others_run: true, adopts: false },
-    Case { restored: 1, others_run: true, adopts: true },
-    Case { restored: 2, others_run: true, adopts: true },
-    Case { restored: 2, ..DOCUMENTED },
+    Case {
+        adopts: false,
+        ..DOCUMENTED
+    },
+    Case {
+        restored: 1,
+        others_run: true,
+        adopts: false,
+    },
+    Case {
+        restored: 1,
+        others_run: true,
+        adopts: true,
+    },
+    Case {
+        restored: 2,
+        others_run: true,
+        adopts: true,
+    },
+    Case {
+        restored: 2,
+        ..DOCUMENTED
+    },
 ];
 
 /// The steps after the restore: all servers wait before the command, one comes after the others have elected a leader,
@@ -69,17 +91,36 @@ impl Schedule {
     fn variations(script: [Step; 5], positions: &[usize]) -> Vec<Self> {
         let with_restart =
             |at: usize, host| [&script[..=at], &[Step::Restart(host)], &script[at + 1..]].concat();
-        let restarts = positions.iter().flat_map(|at| (0..HOSTS).map(|host| with_restart(*at, host)));
+        let restarts = positions
+            .iter()
+            .flat_map(|at| (0..HOSTS).map(|host| with_restart(*at, host)));
         let networks = [Network::Prompt, Network::Reordering, Network::Isolating(2)];
-        let on_each_network =
-            |steps: Vec<Step>| networks.map(|network| Self { steps: steps.clone(), network });
-        [script.to_vec()].into_iter().chain(restarts).flat_map(on_each_network).collect()
+        let on_each_network = |steps: Vec<Step>| {
+            networks.map(|network| Self {
+                steps: steps.clone(),
+                network,
+            })
+        };
+        [script.to_vec()]
+            .into_iter()
+            .chain(restarts)
+            .flat_map(on_each_network)
+            .collect()
     }
 }
 
-fn run(world: &mut World, identity: Identity, case: Case, schedule: &Schedule) -> Result<(), Violation> {
+fn run(
+    world: &mut World,
+    identity: Identity,
+    case: Case,
+    schedule: &Schedule,
+) -> Result<(), Violation> {
     world.restore(identity, case.restored, case.others_run);
-    for step in schedule.steps.iter().filter(|step| case.adopts || !matches!(step, Step::Adopt(_))) {
+    for step in schedule
+        .steps
+        .iter()
+        .filter(|step| case.adopts || !matches!(step, Step::Adopt(_)))
+    {
         world.apply(*step, schedule.network)?;
     }
     world.settle()?;
@@ -96,12 +137,19 @@ fn run(world: &mut World, identity: Identity, case: Case, schedule: &Schedule) -
     world.start_stopped_servers()
 }
 
-fn world_after(past: &[Past], scope: DirectiveScope, mutant: Option<Mutant>) -> Result<World, Violation> {
+fn world_after(
+    past: &[Past],
+    scope: DirectiveScope,
+    mutant: Option<Mutant>,
+) -> Result<World, Violation> {
     let mut world = World::bootstrapped(scope, mutant)?;
     for event in past {
         match event {
             Past::Restore(identity) => {
-                let schedule = Schedule { steps: SCRIPTS[0].into(), network: Network::Prompt };
+                let schedule = Schedule {
+                    steps: SCRIPTS[0].into(),
+                    network: Network::Prompt,
+                };
                 run(&mut world, identity, DOCUMENTED, &schedule)?;
             }
             Past::VotersSet => world.apply(Step::Adopt(0), Network::Prompt)?,
@@ -117,15 +165,19 @@ fn check(scope: DirectiveScope, mutant: Option<Mutant>) -> Result<(), (Violation
     let documented = SCRIPTS.map(|script| (DOCUMENTED, Schedule::variations(script, &[1, 3])));
     for (case, schedules) in deviations.iter().chain(&documented) {
         for (past, identity) in HISTORIES {
-            let start =
-                world_after(past, scope, mutant).map_err(|found| (found, format!("during {past:?}")))?;
+            let start = world_after(past, scope, mutant)
+                .map_err(|found| (found, format!("during {past:?}")))?;
             // If the identity is unchanged, the command also sets the voters of a running cluster and is not refused.
             if case.adopts && case.others_run && start.identity() == identity {
                 continue;
             }
             for schedule in schedules {
-                run(&mut start.duplicate(), identity, *case, schedule)
-                    .map_err(|found| (found, format!("{past:?}, then {identity}: {case:?} {schedule:?}")))?;
+                run(&mut start.duplicate(), identity, *case, schedule).map_err(|found| {
+                    (
+                        found,
+                        format!("{past:?}, then {identity}: {case:?} {schedule:?}"),
+                    )
+                })?;
             }
         }
     }
@@ -146,11 +198,31 @@ fn restore_takes_a_command_on_each_host_without_a_gossip_key() {
 fn each_mutant_is_caught() {
     use DirectiveScope::{Everywhere, Here};
     for (mutant, scope, expected) in [
-        (Mutant::IgnoresLogIndex, Everywhere, Violation::StartedWithoutCommand),
-        (Mutant::KeepsConfirmation, Everywhere, Violation::StartedWithoutCommand),
-        (Mutant::TakesRestoreForBackup, Everywhere, Violation::DataMayBeMoved),
-        (Mutant::IgnoresRunningVoters, Everywhere, Violation::ClusterReplaced),
-        (Mutant::KeepsKnownCluster, Everywhere, Violation::NotConverged),
+        (
+            Mutant::IgnoresLogIndex,
+            Everywhere,
+            Violation::StartedWithoutCommand,
+        ),
+        (
+            Mutant::KeepsConfirmation,
+            Everywhere,
+            Violation::StartedWithoutCommand,
+        ),
+        (
+            Mutant::TakesRestoreForBackup,
+            Everywhere,
+            Violation::DataMayBeMoved,
+        ),
+        (
+            Mutant::IgnoresRunningVoters,
+            Everywhere,
+            Violation::ClusterReplaced,
+        ),
+        (
+            Mutant::KeepsKnownCluster,
+            Everywhere,
+            Violation::NotConverged,
+        ),
         (Mutant::CountsRestoredVoters, Here, Violation::NotConverged),
     ] {
         let found = check(scope, Some(mutant)).expect_err(&format!("{mutant:?} was not caught"));

@@ -7,7 +7,18 @@ use crate::{bootstrap::cbor, node::PersonName};
 
 /// The person who issued an administrative command, such as `forget`, and when.
 #[derive(
-    Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+    Debug,
+    Clone,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Encode,
+    Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
@@ -21,7 +32,9 @@ pub struct Author {
 }
 
 /// The name of the person who issued an administrative command, such as `forget`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(transparent)]
 #[cbor(transparent)]
 pub struct AuthorName(#[cbor(n(0), with = "cbor::text")] pub PersonName);

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::{
     bootstrap::{
-        decision::inputs::DecisionInputs, paxos::instance::PaxosInstance, replicated::state::DirectiveScope,
-        storage::record::BootstrapRecord,
+        decision::inputs::DecisionInputs, paxos::instance::PaxosInstance,
+        replicated::state::DirectiveScope, storage::record::BootstrapRecord,
     },
     node::NodeId,
 };
@@ -25,9 +25,15 @@ pub(crate) fn build_gone_directive(
     inputs: &DecisionInputs,
 ) -> Result<DirectiveAction, VouchRefused> {
     let electorate = inputs.electorate();
-    let is_target =
-        |(id, at): &(&NodeId, &SocketAddr)| gone == GoneTarget::Id(**id) || gone == GoneTarget::Addr(**at);
-    let mut ids = electorate.ids.iter().filter(is_target).map(|(id, _)| *id).peekable();
+    let is_target = |(id, at): &(&NodeId, &SocketAddr)| {
+        gone == GoneTarget::Id(**id) || gone == GoneTarget::Addr(**at)
+    };
+    let mut ids = electorate
+        .ids
+        .iter()
+        .filter(is_target)
+        .map(|(id, _)| *id)
+        .peekable();
     let is_silent = matches!(gone, GoneTarget::Addr(addr) if electorate.silent.contains(&addr));
     if ids.peek().is_none() && !is_silent {
         return Err(VouchRefused::NotCounted(gone));
@@ -56,13 +62,21 @@ pub(crate) fn build_tombstone(
     if inputs.is_in_view(id) {
         return Err(ForgetRefused::Alive(inputs.name_of(id)));
     }
-    let is_founder =
-        || ids.uncertified_configs().values().any(|initial_config| initial_config.founder(id).is_some());
+    let is_founder = || {
+        ids.uncertified_configs()
+            .values()
+            .any(|initial_config| initial_config.founder(id).is_some())
+    };
     if last.is_none() && !record.knowledge.mentions(id) && !is_founder() {
         return Err(ForgetRefused::Unknown(id));
     }
     let counts = inputs.electorate().ids.contains_key(&id);
-    Ok(NodeTombstone { id, last, report: record.knowledge.last_report_number(id), counts })
+    Ok(NodeTombstone {
+        id,
+        last,
+        report: record.knowledge.last_report_number(id),
+        counts,
+    })
 }
 
 /// Undoes an operator's `forget` command for nodes that are alive again. This is needed only without gossip encryption,
@@ -71,6 +85,9 @@ pub(crate) fn build_tombstone(
 pub(crate) fn remove_tombstones_of_live_nodes(paxos: &mut PaxosInstance, inputs: &DecisionInputs) {
     if inputs.config().words == DirectiveScope::Here {
         let forgotten = paxos.replicated_state().tombstones_by_node();
-        forgotten.into_keys().filter(|id| inputs.is_in_view(*id)).for_each(|id| paxos.remove_tombstones(id));
+        forgotten
+            .into_keys()
+            .filter(|id| inputs.is_in_view(*id))
+            .for_each(|id| paxos.remove_tombstones(id));
     }
 }

@@ -52,7 +52,9 @@ impl<'de> Deserialize<'de> for DirectiveId {
 }
 
 /// A stored order from an operator, such as to forget a node or abandon a cluster, with its origin and causal history.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct Directive {
@@ -87,12 +89,18 @@ pub struct DirectiveSummary {
 impl DirectiveSummary {
     /// Returns the cluster that this directive ends, if a recovery has issued it.
     pub(crate) fn replaced_cluster(&self) -> Option<ClusterId> {
-        if let DirectiveAction::Over(id) = self.said { self.by.is_recovery().then_some(id) } else { None }
+        if let DirectiveAction::Over(id) = self.said {
+            self.by.is_recovery().then_some(id)
+        } else {
+            None
+        }
     }
 }
 
 /// An action that an operator can order the agents to take.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum DirectiveAction {
     /// Resolves a split brain by keeping one cluster and giving up the others.
@@ -128,12 +136,21 @@ impl fmt::Display for DirectiveAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Keep { kept, .. } => {
-                write!(f, "cluster {kept} is kept, and other clusters with the same name are abandoned")
+                write!(
+                    f,
+                    "cluster {kept} is kept, and other clusters with the same name are abandoned"
+                )
             }
             Self::Over(id) => write!(f, "cluster {id} is abandoned"),
-            Self::GoneId(id) => write!(f, "{id} is permanently gone and no longer counts for bootstrap"),
+            Self::GoneId(id) => write!(
+                f,
+                "{id} is permanently gone and no longer counts for bootstrap"
+            ),
             Self::GoneAddr(addr) => {
-                write!(f, "{addr} is permanently gone and no longer counts for bootstrap")
+                write!(
+                    f,
+                    "{addr} is permanently gone and no longer counts for bootstrap"
+                )
             }
             Self::Forgotten(forgotten) => write!(f, "{} is forgotten", forgotten.id),
         }
@@ -186,8 +203,9 @@ impl fmt::Display for GoneTarget {
 pub(crate) fn summarize_directives(
     directives: &BTreeMap<DirectiveId, Signed<Directive>>,
 ) -> impl Iterator<Item = DirectiveSummary> {
-    let shown =
-        directives.values().filter(|directive| !matches!(directive.said, DirectiveAction::Forgotten(_)));
+    let shown = directives
+        .values()
+        .filter(|directive| !matches!(directive.said, DirectiveAction::Forgotten(_)));
     shown.map(|directive| DirectiveSummary {
         said: directive.said.clone(),
         node: directive.node,
@@ -217,10 +235,11 @@ impl DirectiveEffects {
                     && later.said.is_about_clusters() == directive.said.is_about_clusters()
             })
         };
-        let in_effect = directives
-            .iter()
-            .filter(|(id, directive)| !directive.said.is_about_clusters() || !is_overruled(id, directive));
-        let (mut kept, mut ended, mut effects) = (BTreeSet::new(), BTreeSet::new(), Self::default());
+        let in_effect = directives.iter().filter(|(id, directive)| {
+            !directive.said.is_about_clusters() || !is_overruled(id, directive)
+        });
+        let (mut kept, mut ended, mut effects) =
+            (BTreeSet::new(), BTreeSet::new(), Self::default());
         for (_, directive) in in_effect {
             match &directive.said {
                 DirectiveAction::Keep { kept: id, given_up } => {
@@ -234,13 +253,15 @@ impl DirectiveEffects {
             }
         }
         // A retired cluster stays retired after a later directive, unless that directive keeps this very cluster.
-        let all = directives.values().filter_map(|directive| match &directive.said {
-            DirectiveAction::Over(id) => Some(*id),
-            DirectiveAction::Keep { .. }
-            | DirectiveAction::GoneId(_)
-            | DirectiveAction::GoneAddr(_)
-            | DirectiveAction::Forgotten(_) => None,
-        });
+        let all = directives
+            .values()
+            .filter_map(|directive| match &directive.said {
+                DirectiveAction::Over(id) => Some(*id),
+                DirectiveAction::Keep { .. }
+                | DirectiveAction::GoneId(_)
+                | DirectiveAction::GoneAddr(_)
+                | DirectiveAction::Forgotten(_) => None,
+            });
         ended.extend(all.filter(|id| !kept.contains(id)));
         effects.disputed_clusters = kept.intersection(&ended).copied().collect();
         effects.retired_clusters = ended;
@@ -269,9 +290,18 @@ mod tests {
     use crate::bootstrap::fixture::{id, signed};
 
     fn keep(kept: u8, other: u8, node: usize, seen: &[&Directive]) -> Directive {
-        let action = DirectiveAction::Keep { kept: [kept; 16].into(), given_up: [[other; 16].into()].into() };
+        let action = DirectiveAction::Keep {
+            kept: [kept; 16].into(),
+            given_up: [[other; 16].into()].into(),
+        };
         let seen = seen.iter().map(|directive| directive.id()).collect();
-        Directive { said: action, node: id(node), number: 1, seen, by: Author::default() }
+        Directive {
+            said: action,
+            node: id(node),
+            number: 1,
+            seen,
+            by: Author::default(),
+        }
     }
 
     fn weigh(directives: &[&Directive]) -> DirectiveEffects {
@@ -290,10 +320,16 @@ mod tests {
         assert_eq!(weigh(&[&first, &unseen]).disputed_clusters, [k, l].into());
         let later = keep(2, 1, 1, &[&first]);
         let effects = weigh(&[&first, &later]);
-        assert_eq!((effects.retired_clusters, effects.disputed_clusters), ([k].into(), BTreeSet::new()));
+        assert_eq!(
+            (effects.retired_clusters, effects.disputed_clusters),
+            ([k].into(), BTreeSet::new())
+        );
         let third = keep(1, 2, 2, &[&first, &unseen]);
         let effects = weigh(&[&first, &unseen, &third]);
-        assert_eq!((effects.retired_clusters, effects.disputed_clusters), ([l].into(), BTreeSet::new()));
+        assert_eq!(
+            (effects.retired_clusters, effects.disputed_clusters),
+            ([l].into(), BTreeSet::new())
+        );
     }
 
     /// A directive that declares a node gone is not superseded by later directives about other nodes or about clusters.
@@ -301,13 +337,20 @@ mod tests {
     fn gone_directive_is_never_superseded() {
         let directive = |action, number, seen: &[&Directive]| {
             let seen = seen.iter().map(|directive| directive.id()).collect();
-            Directive { said: action, node: id(1), number, seen, by: Author::default() }
+            Directive {
+                said: action,
+                node: id(1),
+                number,
+                seen,
+                by: Author::default(),
+            }
         };
         let first = directive(DirectiveAction::GoneId(id(2)), 1, &[]);
         let second = directive(DirectiveAction::GoneId(id(3)), 2, &[&first]);
         let third = directive(DirectiveAction::Over([1; 16].into()), 3, &[&first, &second]);
-        let directives =
-            [first, second, third].map(|directive| (directive.id(), signed(1, directive))).into();
+        let directives = [first, second, third]
+            .map(|directive| (directive.id(), signed(1, directive)))
+            .into();
         let effects = DirectiveEffects::compute(&directives);
         assert_eq!(effects.gone_nodes, [id(2), id(3)].into());
         assert_eq!(effects.retired_clusters, [[1; 16].into()].into());
@@ -315,13 +358,23 @@ mod tests {
 
     #[test]
     fn retired_cluster_stays_retired_unless_explicitly_kept() {
-        let over = Directive { said: DirectiveAction::Over([1; 16].into()), ..keep(0, 0, 1, &[]) };
-        for (kept, ended) in [(1, vec![[2; 16].into()]), (3, vec![[1; 16].into(), [2; 16].into()])] {
+        let over = Directive {
+            said: DirectiveAction::Over([1; 16].into()),
+            ..keep(0, 0, 1, &[])
+        };
+        for (kept, ended) in [
+            (1, vec![[2; 16].into()]),
+            (3, vec![[1; 16].into(), [2; 16].into()]),
+        ] {
             let later = keep(kept, 2, 1, &[&over]);
-            let directives =
-                [over.clone(), later].map(|directive| (directive.id(), signed(1, directive))).into();
+            let directives = [over.clone(), later]
+                .map(|directive| (directive.id(), signed(1, directive)))
+                .into();
             assert_eq!(
-                DirectiveEffects::compute(&directives).retired_clusters.into_iter().collect::<Vec<_>>(),
+                DirectiveEffects::compute(&directives)
+                    .retired_clusters
+                    .into_iter()
+                    .collect::<Vec<_>>(),
                 ended
             );
         }

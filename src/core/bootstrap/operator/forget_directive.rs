@@ -56,7 +56,9 @@ pub struct LastNodeGeneration {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ForgetRefused {
     /// The node is alive.
-    #[error("{0} is alive: stop its agent first, with `chronik-agent leave` on its host, and then retry")]
+    #[error(
+        "{0} is alive: stop its agent first, with `chronik-agent leave` on its host, and then retry"
+    )]
     Alive(String),
     /// The node is this agent.
     #[error(

@@ -29,11 +29,18 @@ fn reply_of<'a>(
     initial_config: &InitialConfig,
     id: NodeId,
 ) -> Option<&'a OverrideReply> {
-    state.reports.get(&id).and_then(|report| report.consents.get(&initial_config.id()))
+    state
+        .reports
+        .get(&id)
+        .and_then(|report| report.consents.get(&initial_config.id()))
 }
 
 /// Returns true if the initial cluster member `id` has accepted this operator override.
-pub(crate) fn has_accepted(state: &ReplicatedState, initial_config: &InitialConfig, id: NodeId) -> bool {
+pub(crate) fn has_accepted(
+    state: &ReplicatedState,
+    initial_config: &InitialConfig,
+    id: NodeId,
+) -> bool {
     reply_of(state, initial_config, id) == Some(&OverrideReply::Accepted)
 }
 
@@ -41,16 +48,28 @@ pub(crate) fn has_accepted(state: &ReplicatedState, initial_config: &InitialConf
 /// initial members have accepted.
 pub(crate) fn is_complete(state: &ReplicatedState, initial_config: &InitialConfig) -> bool {
     initial_config.operator().is_none()
-        || initial_config.ids().all(|id| has_accepted(state, initial_config, id))
+        || initial_config
+            .ids()
+            .all(|id| has_accepted(state, initial_config, id))
 }
 
 /// Returns all known operator overrides, whether or not their initial cluster members have accepted them.
 pub(crate) fn list_proposals(state: &ReplicatedState) -> impl Iterator<Item = OverrideProposal> {
-    let all = state.foundings.values().filter(|founding| founding.operator().is_some());
+    let all = state
+        .foundings
+        .values()
+        .filter(|founding| founding.operator().is_some());
     all.map(|founding| {
-        let missing = founding.ids().filter(|id| !has_accepted(state, founding, *id));
-        let missing = missing.map(|id| (id, reply_of(state, founding, id).cloned())).collect();
-        OverrideProposal { founding: founding.founding().clone(), missing }
+        let missing = founding
+            .ids()
+            .filter(|id| !has_accepted(state, founding, *id));
+        let missing = missing
+            .map(|id| (id, reply_of(state, founding, id).cloned()))
+            .collect();
+        OverrideProposal {
+            founding: founding.founding().clone(),
+            missing,
+        }
     })
 }
 
@@ -69,18 +88,27 @@ pub(crate) fn accepted_overrides<'a>(
             && !effects.disputed_clusters.contains(&initial_config.id())
     };
     let operators = || {
-        state.foundings.values().map(Certificate::founding).filter(|initial_config| !is_ended(initial_config))
+        state
+            .foundings
+            .values()
+            .map(Certificate::founding)
+            .filter(|initial_config| !is_ended(initial_config))
     };
     let names = |other: &InitialConfig, id: ClusterId| {
-        other.operator().is_some_and(|operator| operator.overrides.contains(&id))
+        other
+            .operator()
+            .is_some_and(|operator| operator.overrides.contains(&id))
     };
     let is_named = |initial_config: &InitialConfig| {
         operators().any(|other| {
-            names(other, initial_config.id()) && (has_accepted(state, other, me) || is_complete(state, other))
+            names(other, initial_config.id())
+                && (has_accepted(state, other, me) || is_complete(state, other))
         })
     };
     operators()
-        .filter(|initial_config| has_accepted(state, initial_config, me) && !is_named(initial_config))
+        .filter(|initial_config| {
+            has_accepted(state, initial_config, me) && !is_named(initial_config)
+        })
         .collect()
 }
 

@@ -5,10 +5,14 @@ use std::{collections::BTreeSet, fmt};
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::bootstrap::{cluster::initial_config::ClusterId, decision::reason::list_format::DisplayList};
+use crate::bootstrap::{
+    cluster::initial_config::ClusterId, decision::reason::list_format::DisplayList,
+};
 
 /// An initial cluster member's reply to an operator override: acceptance, or the reason for refusing.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum OverrideReply {
     /// The initial cluster member has accepted the override. This is irrevocable.

@@ -40,7 +40,9 @@ impl BootstrapRecord {
         if self.knows_cluster() {
             return Body::state_push(&self.knowledge);
         }
-        if let Err(refusal) = self.check_ballot(prepare.ballot, &prepare.terms, &prepare.counted, part) {
+        if let Err(refusal) =
+            self.check_ballot(prepare.ballot, &prepare.terms, &prepare.counted, part)
+        {
             return self.nack(prepare.ballot, refusal, part);
         }
         self.promised = Some(prepare.ballot);
@@ -77,9 +79,21 @@ impl BootstrapRecord {
             terms: accept.terms.clone(),
             founding: accept.founding.clone(),
         });
-        let Accept { ballot, terms: expectation, founding: initial_config, .. } = accept;
+        let Accept {
+            ballot,
+            terms: expectation,
+            founding: initial_config,
+            ..
+        } = accept;
         Body::Accepted(
-            Acceptance::sign(&self.key, part.cluster_name, *ballot, expectation, initial_config).into(),
+            Acceptance::sign(
+                &self.key,
+                part.cluster_name,
+                *ballot,
+                expectation,
+                initial_config,
+            )
+            .into(),
         )
     }
 
@@ -89,7 +103,11 @@ impl BootstrapRecord {
     /// Call this only while no cluster is active. It assumes that any configuration with a certificate belongs to an
     /// abandoned cluster.
     pub(crate) fn binding_accept(&self) -> Option<&AcceptedProposal> {
-        let ReplicatedState { foundings: certificates, retired, .. } = &self.knowledge;
+        let ReplicatedState {
+            foundings: certificates,
+            retired,
+            ..
+        } = &self.knowledge;
         let is_retired = |initial_config: &InitialConfig| {
             certificates.contains_key(&initial_config.id())
                 || initial_config.ids().all(|id| retired.contains_key(&id))
@@ -106,10 +124,18 @@ impl BootstrapRecord {
     /// then never complete, and any initial member that had seen it succeed would have reported the cluster.
     fn is_superseded(
         &self,
-        AcceptedProposal { terms: expectation, founding: initial_config, .. }: &AcceptedProposal,
+        AcceptedProposal {
+            terms: expectation,
+            founding: initial_config,
+            ..
+        }: &AcceptedProposal,
     ) -> bool {
         let ids = self.authority().former_ids();
-        let have_migrated = || initial_config.ids().all(|id| ids.claimants(id).next().is_some());
+        let have_migrated = || {
+            initial_config
+                .ids()
+                .all(|id| ids.claimants(id).next().is_some())
+        };
         initial_config.is_legacy()
             && (ids.uncertified_configs().contains_key(&initial_config.id())
                 || matches!(expectation, FounderExpectation::Named(_)) && have_migrated())
@@ -134,7 +160,9 @@ impl BootstrapRecord {
         if self.pending_override().is_some() {
             return Err(Refusal::NotTakingPart);
         }
-        let accepted_on_others = self.binding_accept().is_some_and(|accepted| accepted.terms != *mine);
+        let accepted_on_others = self
+            .binding_accept()
+            .is_some_and(|accepted| accepted.terms != *mine);
         if mine != expectation || accepted_on_others {
             return Err(Refusal::OtherTerms);
         }
@@ -147,7 +175,9 @@ impl BootstrapRecord {
         if !ballot.is_within_round_limit(self.promised) {
             return Err(Refusal::TooFar);
         }
-        let Some(max) = part.server_limit else { return Ok(()) };
+        let Some(max) = part.server_limit else {
+            return Ok(());
+        };
         let both = electorate.union(part.electorate);
         if both.len() > max {
             return Err(Refusal::TooManyServers);
@@ -163,7 +193,12 @@ impl BootstrapRecord {
     fn nack(&self, ballot: Ballot, refusal: Refusal, part: &Participation<'_>) -> Body {
         let is_about_number = matches!(refusal, Refusal::TooManyServers | Refusal::NotCounted);
         let electorate = is_about_number.then(|| part.electorate.clone());
-        Body::Nack(Nack { ballot, promised: self.promised, refusal, counted: electorate })
+        Body::Nack(Nack {
+            ballot,
+            promised: self.promised,
+            refusal,
+            counted: electorate,
+        })
     }
 }
 

@@ -31,7 +31,9 @@ const MAX_ROUNDS_AHEAD: u64 = 1 << 32;
 impl Ballot {
     /// Returns true if this ballot's round is at most `MAX_ROUNDS_AHEAD` rounds above the last promised ballot.
     pub(crate) fn is_within_round_limit(&self, promised: Option<Self>) -> bool {
-        self.round.saturating_sub(promised.map_or(0, |promised| promised.round)) <= MAX_ROUNDS_AHEAD
+        self.round
+            .saturating_sub(promised.map_or(0, |promised| promised.round))
+            <= MAX_ROUNDS_AHEAD
     }
 }
 

@@ -44,7 +44,11 @@ impl Acceptance {
         Signed::new(
             key,
             name,
-            Self { ballot, terms: expectation.clone(), digest: initial_config.digest(name) },
+            Self {
+                ballot,
+                terms: expectation.clone(),
+                digest: initial_config.digest(name),
+            },
         )
     }
 }
@@ -56,7 +60,9 @@ impl Acceptance {
 pub struct Certificate(UnvalidatedCertificate);
 
 /// The content of a certificate before validation.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 struct UnvalidatedCertificate {
@@ -73,7 +79,9 @@ pub enum InvalidConfigCertificate {
     #[error("it has no signed acceptances")]
     Nobody,
     /// The acceptances are not all for this configuration, with the same ballot and settings.
-    #[error("its signed bootstrap votes differ in voting round, bootstrap settings or initial member list")]
+    #[error(
+        "its signed bootstrap votes differ in voting round, bootstrap settings or initial member list"
+    )]
     Mixed,
     /// The configuration does not match its id or its bootstrap settings.
     #[error(
@@ -95,8 +103,11 @@ impl Certificate {
         initial_config: InitialConfig,
         acceptances: impl IntoIterator<Item = Signed<Acceptance>>,
     ) -> Result<Self, InvalidConfigCertificate> {
-        UnvalidatedCertificate { founding: initial_config, acceptances: acceptances.into_iter().collect() }
-            .try_into()
+        UnvalidatedCertificate {
+            founding: initial_config,
+            acceptances: acceptances.into_iter().collect(),
+        }
+        .try_into()
     }
 
     /// Returns the signed acceptances.
@@ -133,8 +144,13 @@ impl TryFrom<UnvalidatedCertificate> for Certificate {
     type Error = InvalidConfigCertificate;
 
     fn try_from(claimed: UnvalidatedCertificate) -> Result<Self, InvalidConfigCertificate> {
-        let UnvalidatedCertificate { founding: initial_config, acceptances } = &claimed;
-        let first = acceptances.first().ok_or(InvalidConfigCertificate::Nobody)?;
+        let UnvalidatedCertificate {
+            founding: initial_config,
+            acceptances,
+        } = &claimed;
+        let first = acceptances
+            .first()
+            .ok_or(InvalidConfigCertificate::Nobody)?;
         let name = first.cluster();
         let is_alike = |other: &Signed<Acceptance>| other.cluster() == name && **other == **first;
         if !acceptances.iter().all(is_alike) || first.digest != initial_config.digest(name) {
@@ -148,10 +164,17 @@ impl TryFrom<UnvalidatedCertificate> for Certificate {
         let counted = signers.iter().filter(|id| first.terms.counts(**id)).count();
         // An override needs only the signature of the node where the operator issued it.
         let (count, enough) = match initial_config.operator() {
-            Some(_) => (usize::from(signers.contains(&initial_config.ballot().node)), 1),
+            Some(_) => (
+                usize::from(signers.contains(&initial_config.ballot().node)),
+                1,
+            ),
             None => (counted, first.terms.quorum()),
         };
-        if count < enough { Err(InvalidConfigCertificate::TooFew(count, enough)) } else { Ok(Self(claimed)) }
+        if count < enough {
+            Err(InvalidConfigCertificate::TooFew(count, enough))
+        } else {
+            Ok(Self(claimed))
+        }
     }
 }
 
@@ -172,7 +195,10 @@ impl<C> Encode<C> for Certificate {
 }
 
 impl<'b, C> Decode<'b, C> for Certificate {
-    fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
+    fn decode(
+        d: &mut minicbor::Decoder<'b>,
+        context: &mut C,
+    ) -> Result<Self, minicbor::decode::Error> {
         let claimed: UnvalidatedCertificate = d.decode_with(context)?;
         claimed.try_into().map_err(minicbor::decode::Error::custom)
     }
@@ -194,7 +220,12 @@ mod tests {
     }
 
     fn founding(founders: usize) -> InitialConfig {
-        InitialConfig::new(&name(), ballot(1), (0..founders).map(founder).collect(), None)
+        InitialConfig::new(
+            &name(),
+            ballot(1),
+            (0..founders).map(founder).collect(),
+            None,
+        )
     }
 
     fn accepted(server: usize, round: u64, of: &InitialConfig) -> Signed<Acceptance> {
@@ -206,11 +237,20 @@ mod tests {
         let initial_config = founding(3);
         let acceptances = [0, 1, 4].map(|server| accepted(server, 2, &initial_config));
         let certificate = Certificate::new(initial_config.clone(), acceptances).unwrap();
-        assert_eq!((certificate.id(), certificate.terms()), (initial_config.id(), (ballot(2), &terms(3))));
+        assert_eq!(
+            (certificate.id(), certificate.terms()),
+            (initial_config.id(), (ballot(2), &terms(3)))
+        );
         let bytes = minicbor::to_vec(&certificate).unwrap();
-        assert_eq!(minicbor::decode::<Certificate>(&bytes).unwrap(), certificate);
+        assert_eq!(
+            minicbor::decode::<Certificate>(&bytes).unwrap(),
+            certificate
+        );
         let json = serde_json::to_string(&certificate).unwrap();
-        assert_eq!(serde_json::from_str::<Certificate>(&json).unwrap(), certificate);
+        assert_eq!(
+            serde_json::from_str::<Certificate>(&json).unwrap(),
+            certificate
+        );
     }
 
     /// This includes acceptances from different ballots: the model checker shows that two configurations can each
@@ -223,7 +263,10 @@ mod tests {
         };
         let [a, b, c] = [0, 1, 2].map(|server| accepted(server, 2, &initial_config));
         assert_eq!(prove(&[]), Err(InvalidConfigCertificate::Nobody));
-        assert_eq!(prove(&[a.clone(), b.clone()]), Err(InvalidConfigCertificate::TooFew(2, 3)));
+        assert_eq!(
+            prove(&[a.clone(), b.clone()]),
+            Err(InvalidConfigCertificate::TooFew(2, 3))
+        );
         assert_eq!(
             prove(&[a.clone(), a.clone(), a.clone()]),
             Err(InvalidConfigCertificate::TooFew(1, 3)),
@@ -238,8 +281,15 @@ mod tests {
             Err(InvalidConfigCertificate::Mixed)
         );
         let early = [0, 1, 2].map(|server| accepted(server, 0, &initial_config));
-        assert_eq!(prove(&early), Err(InvalidConfigCertificate::NotGenuine), "before it was proposed");
-        let few = Certificate::new(other.clone(), [0, 1, 2].map(|server| accepted(server, 2, &other)));
+        assert_eq!(
+            prove(&early),
+            Err(InvalidConfigCertificate::NotGenuine),
+            "before it was proposed"
+        );
+        let few = Certificate::new(
+            other.clone(),
+            [0, 1, 2].map(|server| accepted(server, 2, &other)),
+        );
         assert_eq!(
             few.map(|_| ()),
             Err(InvalidConfigCertificate::NotGenuine),

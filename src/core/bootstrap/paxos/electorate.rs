@@ -28,7 +28,12 @@ impl Electorate {
     /// twice.
     pub fn len(&self) -> usize {
         let known: BTreeSet<&SocketAddr> = self.ids.values().collect();
-        self.ids.len() + self.silent.iter().filter(|addr| !known.contains(addr)).count()
+        self.ids.len()
+            + self
+                .silent
+                .iter()
+                .filter(|addr| !known.contains(addr))
+                .count()
     }
 
     /// Returns true if no server is counted.
@@ -38,7 +43,10 @@ impl Electorate {
 
     /// Adds the servers in `other` to this set.
     pub(crate) fn merge(&mut self, other: &Self) {
-        other.ids.iter().for_each(|(id, addr)| _ = self.ids.entry(*id).or_insert(*addr));
+        other
+            .ids
+            .iter()
+            .for_each(|(id, addr)| _ = self.ids.entry(*id).or_insert(*addr));
         self.silent.extend(&other.silent);
     }
 
@@ -63,19 +71,30 @@ impl<C> Encode<C> for Electorate {
             cbor::text::encode(addr, e, context)?;
         }
         e.array(self.silent.len() as u64)?;
-        self.silent.iter().try_for_each(|addr| cbor::text::encode(addr, e, context))
+        self.silent
+            .iter()
+            .try_for_each(|addr| cbor::text::encode(addr, e, context))
     }
 }
 
 impl<'b, C> Decode<'b, C> for Electorate {
-    fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
+    fn decode(
+        d: &mut minicbor::Decoder<'b>,
+        context: &mut C,
+    ) -> Result<Self, minicbor::decode::Error> {
         let bounded = |length: Option<u64>| {
-            length.filter(|length| *length <= MAX_ENTRIES).ok_or_else(|| {
-                minicbor::decode::Error::message("bootstrap node list is too long or has no length")
-            })
+            length
+                .filter(|length| *length <= MAX_ENTRIES)
+                .ok_or_else(|| {
+                    minicbor::decode::Error::message(
+                        "bootstrap node list is too long or has no length",
+                    )
+                })
         };
         if d.array()? != Some(2) {
-            return Err(minicbor::decode::Error::message("the list of bootstrap participants is malformed"));
+            return Err(minicbor::decode::Error::message(
+                "the list of bootstrap participants is malformed",
+            ));
         }
         let mut electorate = Self::default();
         for _ in 0..bounded(d.map()?)? {
@@ -97,9 +116,18 @@ mod tests {
     #[test]
     fn seed_address_of_known_server_is_counted_once() {
         let addr = |last: u8| SocketAddr::from(([10, 0, 0, last], 7946));
-        let ours = Electorate { ids: [(id(0), addr(1))].into(), silent: [addr(2)].into() };
-        let theirs = Electorate { ids: [(id(1), addr(2))].into(), silent: [addr(1), addr(3)].into() };
-        assert_eq!((ours.len(), theirs.len(), ours.union(&theirs).len()), (2, 3, 3));
+        let ours = Electorate {
+            ids: [(id(0), addr(1))].into(),
+            silent: [addr(2)].into(),
+        };
+        let theirs = Electorate {
+            ids: [(id(1), addr(2))].into(),
+            silent: [addr(1), addr(3)].into(),
+        };
+        assert_eq!(
+            (ours.len(), theirs.len(), ours.union(&theirs).len()),
+            (2, 3, 3)
+        );
         let bytes = minicbor::to_vec(&theirs).unwrap();
         assert_eq!(minicbor::decode::<Electorate>(&bytes).unwrap(), theirs);
     }

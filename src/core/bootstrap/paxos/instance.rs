@@ -33,7 +33,9 @@ use crate::{
             signed_server_report::Report,
             state::{DirectiveScope, ReplicatedState},
         },
-        storage::{distrust_reasons::UntrustedRecord, record::BootstrapRecord, start_history::StartHistory},
+        storage::{
+            distrust_reasons::UntrustedRecord, record::BootstrapRecord, start_history::StartHistory,
+        },
     },
     node::{ClusterName, NodeId},
     signing::Signed,
@@ -52,7 +54,11 @@ pub(crate) struct PaxosInstance {
 impl PaxosInstance {
     /// Creates the Paxos state from a record, which is all that survives a restart.
     pub(crate) fn new(record: BootstrapRecord) -> Self {
-        Self { record, round: None, oversized_electorate: None }
+        Self {
+            record,
+            round: None,
+            oversized_electorate: None,
+        }
     }
 
     /// Returns this node's id.
@@ -84,16 +90,27 @@ impl PaxosInstance {
     /// Allows a new ballot after one was abandoned because too many servers could vote. Addresses in `seeds` that this
     /// node no longer counts as possible servers are subtracted, and the block is lifted if the rest are within the
     /// limit.
-    pub(crate) fn recheck_server_limit(&mut self, seeds: &BTreeSet<SocketAddr>, part: &Participation<'_>) {
+    pub(crate) fn recheck_server_limit(
+        &mut self,
+        seeds: &BTreeSet<SocketAddr>,
+        part: &Participation<'_>,
+    ) {
         self.oversized_electorate.take_if(|refused| {
-            refused.silent.retain(|addr| !seeds.contains(addr) || part.electorate.silent.contains(addr));
+            refused
+                .silent
+                .retain(|addr| !seeds.contains(addr) || part.electorate.silent.contains(addr));
             refused.merge(part.electorate);
             part.server_limit.is_some_and(|max| refused.len() <= max)
         });
     }
 
     /// Handles a Paxos message or a state request, and returns the response if one is needed.
-    pub(crate) fn receive(&mut self, from: NodeId, body: &Body, part: &Participation<'_>) -> Option<Body> {
+    pub(crate) fn receive(
+        &mut self,
+        from: NodeId,
+        body: &Body,
+        part: &Participation<'_>,
+    ) -> Option<Body> {
         let answer = match body {
             Body::Prepare(prepare) if prepare.ballot.node == from => {
                 Some(self.record.handle_prepare(prepare, part))
@@ -118,12 +135,17 @@ impl PaxosInstance {
             Body::Nack(nack) => {
                 let refused = nack.refusal == Refusal::Promised;
                 let higher = nack.promised.is_some_and(|promised| promised > nack.ballot);
-                self.round.take_if(|round| round.ballot() == nack.ballot && refused && higher);
+                self.round
+                    .take_if(|round| round.ballot() == nack.ballot && refused && higher);
                 self.extend_electorate_from_nack(nack, part);
                 None
             }
             // [`Self::learn`] handles replicated state, and the no-data check is not part of Paxos.
-            Body::Known(_) | Body::Answer(_) | Body::Look(_) | Body::Blank(_) | Body::NotBlank(_) => None,
+            Body::Known(_)
+            | Body::Answer(_)
+            | Body::Look(_)
+            | Body::Blank(_)
+            | Body::NotBlank(_) => None,
             Body::Ask(number) => Some(Body::Answer(Box::new(ReplicatedStateResponse {
                 number: *number,
                 knowledge: self.replicated_state().clone(),
@@ -148,7 +170,10 @@ impl PaxosInstance {
     /// possible participants. If there are now too many for quorums to overlap, the ballot is abandoned. Otherwise the
     /// request is retried with the larger set.
     fn extend_electorate_from_nack(&mut self, nack: &Nack, part: &Participation<'_>) {
-        let is_of_it = self.round.as_ref().is_some_and(|round| round.ballot() == nack.ballot);
+        let is_of_it = self
+            .round
+            .as_ref()
+            .is_some_and(|round| round.ballot() == nack.ballot);
         if let Some(electorate) = nack.counted.as_ref().filter(|_| is_of_it) {
             self.extend_electorate(electorate, part);
         }
@@ -181,10 +206,17 @@ impl PaxosInstance {
         name: &ClusterName,
         scope: DirectiveScope,
     ) -> bool {
-        let is_later =
-            theirs.reports.get(&self.me()).is_some_and(|mine| self.record.is_behind_own_report(mine));
+        let is_later = theirs
+            .reports
+            .get(&self.me())
+            .is_some_and(|mine| self.record.is_behind_own_report(mine));
         let is_missed = self.record.missing_certificate(theirs, name).is_some();
-        is_later || is_missed || self.record.knowledge.would_merge(theirs, name, self.me(), scope)
+        is_later
+            || is_missed
+            || self
+                .record
+                .knowledge
+                .would_merge(theirs, name, self.me(), scope)
     }
 
     /// Merges a peer's replicated state, and returns true if it contained anything new.
@@ -197,29 +229,52 @@ impl PaxosInstance {
         let me = self.me();
         let mut has_changed = self.record.knowledge.merge(theirs, name, me, scope);
         if let Some(certificate) = self.record.missing_certificate(theirs, name) {
-            self.record.knowledge.foundings.insert(certificate.id(), certificate.clone());
+            self.record
+                .knowledge
+                .foundings
+                .insert(certificate.id(), certificate.clone());
             has_changed = true;
         }
         // The peer has a report from this node that the record lacks, so the record was rolled back or copied.
-        if let Some(mine) = theirs.reports.get(&me).filter(|report| report.is_within_limits())
+        if let Some(mine) = theirs
+            .reports
+            .get(&me)
+            .filter(|report| report.is_within_limits())
             && self.record.is_behind_own_report(mine)
         {
             let mut content = self.record.own_report().cloned().unwrap_or_default();
             // Accepting an override is irrevocable, so restore those acceptances.
-            let accepted = mine.consents.iter().filter(|(_, reply)| **reply == OverrideReply::Accepted);
-            content.consents.extend(accepted.map(|(id, reply)| (*id, reply.clone())));
-            if let Some(remembered) = mine.holds.as_ref().filter(|it| !self.record.is_claim_of_copy(it)) {
+            let accepted = mine
+                .consents
+                .iter()
+                .filter(|(_, reply)| **reply == OverrideReply::Accepted);
+            content
+                .consents
+                .extend(accepted.map(|(id, reply)| (*id, reply.clone())));
+            if let Some(remembered) = mine
+                .holds
+                .as_ref()
+                .filter(|it| !self.record.is_claim_of_copy(it))
+            {
                 content.holds = Some(self.record.restore_progress(remembered));
             }
-            let report = Report { number: mine.number + 1, ..content };
-            self.record.store_report(name, report, |origin| origin.is_local = false);
+            let report = Report {
+                number: mine.number + 1,
+                ..content
+            };
+            self.record
+                .store_report(name, report, |origin| origin.is_local = false);
             has_changed = true;
         }
         // An operator has forgotten this node. A report with a new sequence number shows that it is alive.
         if self.replicated_state().is_forgotten(me) {
             let report = self.record.own_report().cloned().unwrap_or_default();
-            let report = Report { number: report.number + 1, ..report };
-            self.record.store_report(name, report, |origin| origin.is_local = false);
+            let report = Report {
+                number: report.number + 1,
+                ..report
+            };
+            self.record
+                .store_report(name, report, |origin| origin.is_local = false);
         }
         self.drop_round_if_preempted();
         has_changed
@@ -238,7 +293,11 @@ impl PaxosInstance {
 
     /// Signs and stores the status that this node gossips about its server. If the node was upgraded from the old state
     /// format, `change` can edit the details about its old identity that the status carries.
-    pub(crate) fn store_report(&mut self, report: Report, change: impl FnOnce(&mut MigrationOrigin)) {
+    pub(crate) fn store_report(
+        &mut self,
+        report: Report,
+        change: impl FnOnce(&mut MigrationOrigin),
+    ) {
         if let Some(name) = self.record.cluster_name.clone() {
             self.record.store_report(&name, report, change);
         }
@@ -271,8 +330,14 @@ impl PaxosInstance {
         let offers: Vec<OverrideProposal> =
             override_proposal::list_proposals(self.replicated_state()).collect();
         let mut has_changed = false;
-        for OverrideProposal { founding: initial_config, missing } in offers {
-            let Some(previous) = missing.get(&self.me()) else { continue };
+        for OverrideProposal {
+            founding: initial_config,
+            missing,
+        } in offers
+        {
+            let Some(previous) = missing.get(&self.me()) else {
+                continue;
+            };
             let reply = operator::reply_to_override(&self.record, &initial_config, server);
             if previous.as_ref() != Some(&reply) {
                 self.update_report(|own| _ = own.consents.insert(initial_config.id(), reply));
@@ -284,14 +349,26 @@ impl PaxosInstance {
 
     /// Signs and stores an operator's command, such as `forget`, issued at this node.
     pub(crate) fn issue_directive(&mut self, action: DirectiveAction, by: Author) {
-        let Some(name) = &self.record.cluster_name else { return };
+        let Some(name) = &self.record.cluster_name else {
+            return;
+        };
         let (key, me) = (&self.record.key, self.record.key.id());
-        let ReplicatedState { words: directives, .. } = &mut self.record.knowledge;
+        let ReplicatedState {
+            words: directives, ..
+        } = &mut self.record.knowledge;
         let seen: BTreeSet<DirectiveId> = directives.keys().copied().collect();
-        let own =
-            directives.values().filter(|directive| directive.node == me).map(|directive| directive.number);
+        let own = directives
+            .values()
+            .filter(|directive| directive.node == me)
+            .map(|directive| directive.number);
         let number = own.max().unwrap_or(0) + 1;
-        let directive = Directive { said: action, node: me, number, seen, by };
+        let directive = Directive {
+            said: action,
+            node: me,
+            number,
+            seen,
+            by,
+        };
         directive.log();
         directives.insert(directive.id(), Signed::new(key, name, directive));
         self.drop_round_if_preempted();
@@ -301,16 +378,21 @@ impl PaxosInstance {
     /// override.
     fn drop_round_if_preempted(&mut self) {
         let promised = self.record.promised;
-        let known =
-            self.round.is_some() && (self.record.knows_cluster() || self.record.pending_override().is_some());
-        self.round.take_if(|round| known || promised > Some(round.ballot()));
+        let known = self.round.is_some()
+            && (self.record.knows_cluster() || self.record.pending_override().is_some());
+        self.round
+            .take_if(|round| known || promised > Some(round.ballot()));
     }
 
     /// Marks the persistent state as copied or rolled back, which stops this node from voting until it gets a new key.
     /// Has no effect if an active cluster's initial configuration is already known.
     pub(crate) fn distrust_record(&mut self, distrust: UntrustedRecord) {
-        let is_founded =
-            self.record.active_clusters().clusters.values().any(|evidence| evidence.initial_config.is_some());
+        let is_founded = self
+            .record
+            .active_clusters()
+            .clusters
+            .values()
+            .any(|evidence| evidence.initial_config.is_some());
         if !is_founded {
             self.record.doubt = self.record.doubt.max(Some(distrust));
             self.round = None;
@@ -328,10 +410,15 @@ impl PaxosInstance {
         let expectation = part.terms.ok()?;
         let promised = self.record.promised.map_or(0, |promised| promised.round);
         let round = promised.max(seen).checked_add(1)?;
-        let ballot = Ballot { round, node: self.me() };
+        let ballot = Ballot {
+            round,
+            node: self.me(),
+        };
         let mut paxos_round = PaxosRound::new(ballot, part.electorate.clone());
         self.oversized_electorate = None;
-        let answer = self.record.handle_prepare(&paxos_round.prepare(expectation), part);
+        let answer = self
+            .record
+            .handle_prepare(&paxos_round.prepare(expectation), part);
         let Body::Promise(promise) = answer else {
             return None;
         };
@@ -394,7 +481,10 @@ impl PaxosInstance {
 
     /// Stores a certified initial configuration and ends the current ballot.
     pub(crate) fn store_certificate(&mut self, certificate: Certificate) {
-        self.record.knowledge.foundings.insert(certificate.id(), certificate);
+        self.record
+            .knowledge
+            .foundings
+            .insert(certificate.id(), certificate);
         self.round = None;
     }
 }

@@ -55,7 +55,11 @@ impl BallotPreconditions {
         let alive = peer_view.nodes.values().filter(|node| node.is_alive());
         // If a peer advertises a cluster, wait to learn about it, unless it is already known here as retired.
         let is_news = |id: &ClusterId| !record.knowledge.foundings.contains_key(id);
-        if let Some(cluster_id) = alive.clone().filter_map(|node| node.cluster_id).find(is_news) {
+        if let Some(cluster_id) = alive
+            .clone()
+            .filter_map(|node| node.cluster_id)
+            .find(is_news)
+        {
             reasons.push(Reason::Learning { cluster_id });
         }
         let incompatible = inputs.protocols().reason(inputs.electorate());
@@ -78,11 +82,22 @@ impl BallotPreconditions {
         } else {
             reasons.push(Reason::ExpectNotSet);
         }
-        let needs_others = config.terms.as_ref().is_none_or(|expectation| expectation.expect() > 1);
+        let needs_others = config
+            .terms
+            .as_ref()
+            .is_none_or(|expectation| expectation.expect() > 1);
         if alive.count() == 0 && needs_others && !is_blocked {
-            reasons.push(if peer_view.seeds == 0 { Reason::NoSeeds } else { Reason::Alone });
+            reasons.push(if peer_view.seeds == 0 {
+                Reason::NoSeeds
+            } else {
+                Reason::Alone
+            });
         }
-        Self { reasons, eligible, next_deadline: wake }
+        Self {
+            reasons,
+            eligible,
+            next_deadline: wake,
+        }
     }
 }
 
@@ -92,7 +107,9 @@ fn eligible_servers(
     me: NodeId,
 ) -> BTreeSet<NodeId> {
     // Among many servers, probes take long to reach each one, and every new contact would restart the settle timer.
-    let is_large = expectation.large_quorum(inputs.electorate().len()).is_some();
+    let is_large = expectation
+        .large_quorum(inputs.electorate().len())
+        .is_some();
     let fits = |node: &&PeerViewEntry| {
         (node.contact == Contact::Direct || is_large)
             && node.cluster_id.is_none()
@@ -100,8 +117,14 @@ fn eligible_servers(
             && node.expect.map(usize::from) == Some(expectation.expect())
             && node.named == expectation.named_digest()
     };
-    let others = inputs.alive_servers().filter(fits).map(|node| node.founder.id);
-    others.chain([me]).filter(|id| expectation.counts(*id)).collect()
+    let others = inputs
+        .alive_servers()
+        .filter(fits)
+        .map(|node| node.founder.id);
+    others
+        .chain([me])
+        .filter(|id| expectation.counts(*id))
+        .collect()
 }
 
 fn check_servers(
@@ -113,32 +136,56 @@ fn check_servers(
 ) {
     let record = paxos.record();
     let expect = expectation.expect();
-    if let Some(accepted) = record.binding_accept().filter(|accepted| accepted.terms != *expectation) {
-        reasons.push(Reason::TermsChanged { accepted: accepted.terms.expect(), expect });
+    if let Some(accepted) = record
+        .binding_accept()
+        .filter(|accepted| accepted.terms != *expectation)
+    {
+        reasons.push(Reason::TermsChanged {
+            accepted: accepted.terms.expect(),
+            expect,
+        });
     }
     if !expectation.counts(record.node_id()) {
         reasons.push(Reason::NotNamed);
     }
     // With `--founders`, a majority is enough to complete a configuration that was already accepted.
-    let need = if record.binding_accept().is_some() { expectation.quorum() } else { expect };
+    let need = if record.binding_accept().is_some() {
+        expectation.quorum()
+    } else {
+        expect
+    };
     if have < need {
         reasons.push(Reason::TooFewServers { have, need });
     }
     let differs = |node: &PeerViewEntry| {
-        let theirs = node.expect.filter(|theirs| usize::from(*theirs) != expect)?;
-        node.cluster_id.is_none().then(|| OtherExpect { name: node.founder.name.clone(), expect: theirs })
+        let theirs = node
+            .expect
+            .filter(|theirs| usize::from(*theirs) != expect)?;
+        node.cluster_id.is_none().then(|| OtherExpect {
+            name: node.founder.name.clone(),
+            expect: theirs,
+        })
     };
     let others: Vec<_> = inputs.alive_servers().filter_map(differs).collect();
     if !others.is_empty() {
-        reasons.push(Reason::ExpectMismatch { expect, others: DisplayList(others) });
+        reasons.push(Reason::ExpectMismatch {
+            expect,
+            others: DisplayList(others),
+        });
     }
     let named = expectation.named_digest();
-    let is_other =
-        |node: &&PeerViewEntry| node.cluster_id.is_none() && node.expect.is_some() && node.named != named;
-    let others: Vec<_> =
-        inputs.alive_servers().filter(is_other).map(|node| node.founder.name.clone()).collect();
+    let is_other = |node: &&PeerViewEntry| {
+        node.cluster_id.is_none() && node.expect.is_some() && node.named != named
+    };
+    let others: Vec<_> = inputs
+        .alive_servers()
+        .filter(is_other)
+        .map(|node| node.founder.name.clone())
+        .collect();
     if !others.is_empty() {
-        reasons.push(Reason::FoundersDiffer { others: DisplayList(others) });
+        reasons.push(Reason::FoundersDiffer {
+            others: DisplayList(others),
+        });
     }
 }
 
@@ -151,13 +198,21 @@ fn check_server_limit(
     now: Instant,
     reasons: &mut Vec<Reason>,
 ) {
-    let (Some(limit), Some(small_limit)) = (expectation.server_limit(), expectation.most_servers()) else {
+    let (Some(limit), Some(small_limit)) = (expectation.server_limit(), expectation.most_servers())
+    else {
         return;
     };
     let counted = inputs.electorate();
-    let voting = eligible.iter().filter(|id| counted.ids.contains_key(id)).count();
+    let voting = eligible
+        .iter()
+        .filter(|id| counted.ids.contains_key(id))
+        .count();
     // See `PaxosRound::can_propose`.
-    let may_be_absent = if paxos.record().binding_accept().is_some() { 0 } else { expectation.expect() - 1 };
+    let may_be_absent = if paxos.record().binding_accept().is_some() {
+        0
+    } else {
+        expectation.expect() - 1
+    };
     let max = (voting + may_be_absent).clamp(small_limit, limit);
     if counted.len() > max {
         reasons.push(too_many_servers_reason(inputs, counted, max, now));
@@ -172,7 +227,9 @@ fn describe_unanswered_seed(inputs: &DecisionInputs, addr: SocketAddr, now: Inst
         .peer_view()
         .unanswered_seeds
         .get(&addr)
-        .map(|SeedListing { since, by }| (now.saturating_duration_since(*since).into(), by.clone()));
+        .map(|SeedListing { since, by }| {
+            (now.saturating_duration_since(*since).into(), by.clone())
+        });
     SilentAddr { addr, listed }
 }
 
@@ -186,19 +243,38 @@ pub(super) fn too_many_servers_reason(
     let name = |(id, addr): (&NodeId, &SocketAddr)| {
         let name = inputs.name_of(*id);
         let id = id.to_string();
-        (if name == id { id } else { format!("{name} ({id})") }, *addr)
+        (
+            if name == id {
+                id
+            } else {
+                format!("{name} ({id})")
+            },
+            *addr,
+        )
     };
     // A long list is truncated for display, so the servers that are down come first.
     let mut servers: Vec<_> = electorate.ids.iter().collect();
     servers.sort_by_cached_key(|(id, _)| inputs.is_alive(**id));
     let who = ElectorateSummary {
         servers: servers.into_iter().map(name).collect(),
-        silent: electorate.silent.iter().map(|addr| describe_unanswered_seed(inputs, *addr, now)).collect(),
+        silent: electorate
+            .silent
+            .iter()
+            .map(|addr| describe_unanswered_seed(inputs, *addr, now))
+            .collect(),
     };
-    Reason::TooManyServers { known: electorate.len(), most: max, who }
+    Reason::TooManyServers {
+        known: electorate.len(),
+        most: max,
+        who,
+    }
 }
 
-fn check_seeds(inputs: &DecisionInputs, now: Instant, reasons: &mut Vec<Reason>) -> Option<Instant> {
+fn check_seeds(
+    inputs: &DecisionInputs,
+    now: Instant,
+    reasons: &mut Vec<Reason>,
+) -> Option<Instant> {
     let config = inputs.config();
     let timeout = config.timing.patience;
     let counts = |addr: &SocketAddr| inputs.electorate().silent.contains(addr);
@@ -214,20 +290,28 @@ fn check_seeds(inputs: &DecisionInputs, now: Instant, reasons: &mut Vec<Reason>)
     let holds = unanswered
         .iter()
         .filter(|(addr, since)| strict || now < *since + timeout || unchecked.contains(addr));
-    let addrs: Vec<_> = holds.map(|(addr, _)| describe_unanswered_seed(inputs, **addr, now)).collect();
+    let addrs: Vec<_> = holds
+        .map(|(addr, _)| describe_unanswered_seed(inputs, **addr, now))
+        .collect();
 
     let coverage = inputs.seed_coverage();
     if coverage.is_partial {
-        reasons.push(
-            WaitCause::PARTIAL_SEEDS
-                .reason("", "wait until it ends; the provider's warning in the log has details"),
-        );
+        reasons.push(WaitCause::PARTIAL_SEEDS.reason(
+            "",
+            "wait until it ends; the provider's warning in the log has details",
+        ));
     }
     if coverage.is_first_poll_running || strict && inputs.peer_view().unheard_providers {
         reasons.push(Reason::UnheardProviders);
     }
     if !addrs.is_empty() {
-        reasons.push(Reason::UnheardSeeds { addrs: DisplayList(addrs) });
+        reasons.push(Reason::UnheardSeeds {
+            addrs: DisplayList(addrs),
+        });
     }
-    unanswered.iter().map(|(_, since)| *since + timeout).filter(|end| !strict && *end > now).min()
+    unanswered
+        .iter()
+        .map(|(_, since)| *since + timeout)
+        .filter(|end| !strict && *end > now)
+        .min()
 }

@@ -45,8 +45,12 @@ impl Proposer<'_> {
     pub(crate) fn drive(mut self, preconditions: BallotPreconditions) -> Vec<Reason> {
         let mut reasons = preconditions.reasons;
         self.track_absent_founders();
-        let mismatch =
-            |reason: &Reason| matches!(reason, Reason::ExpectMismatch { .. } | Reason::FoundersDiffer { .. });
+        let mismatch = |reason: &Reason| {
+            matches!(
+                reason,
+                Reason::ExpectMismatch { .. } | Reason::FoundersDiffer { .. }
+            )
+        };
         let takes_part = self.inputs.participation().terms.is_ok();
         if self.paxos.round().is_some() && (!takes_part || reasons.iter().any(mismatch)) {
             self.paxos.abandon_round();
@@ -71,16 +75,21 @@ impl Proposer<'_> {
             }
         }
         self.advance();
-        let missing = self.paxos.round().map(|round| self.pending_acceptors(round)).unwrap_or_default();
+        let missing = self
+            .paxos
+            .round()
+            .map(|round| self.pending_acceptors(round))
+            .unwrap_or_default();
         if reasons.is_empty() && missing.is_empty() {
             reasons.extend(self.too_few_promises_reason());
         }
         reasons.push(match self.paxos.record().promised {
             None => Reason::AboutToAgree,
             Some(ballot) if missing.is_empty() => Reason::Agreeing { ballot },
-            Some(ballot) => {
-                Reason::Unanswered { ballot, missing: DisplayList(missing.into_iter().collect()) }
-            }
+            Some(ballot) => Reason::Unanswered {
+                ballot,
+                missing: DisplayList(missing.into_iter().collect()),
+            },
         });
         reasons
     }
@@ -88,18 +97,33 @@ impl Proposer<'_> {
     /// Returns the reason to wait if a large ballot lacks promises. The missing servers may be known only to acceptors.
     fn too_few_promises_reason(&self) -> Option<Reason> {
         let (round, expectation) = (self.paxos.round()?, self.inputs.config().terms.as_ref()?);
-        let max = round.insufficient_promises(expectation)?.max(expectation.most_servers()?);
-        Some(preconditions::too_many_servers_reason(self.inputs, round.electorate(), max, self.now))
+        let max = round
+            .insufficient_promises(expectation)?
+            .max(expectation.most_servers()?);
+        Some(preconditions::too_many_servers_reason(
+            self.inputs,
+            round.electorate(),
+            max,
+            self.now,
+        ))
     }
 
     /// Starts a timeout for each initial cluster member that this node has voted for but has not recently heard from
     /// directly. When such a timeout expires, a ballot stops requiring that initial member's vote and needs only a
     /// quorum.
     fn track_absent_founders(&mut self) {
-        let listed =
-            self.paxos.record().binding_accept().into_iter().flat_map(|accepted| accepted.founding.ids());
+        let listed = self
+            .paxos
+            .record()
+            .binding_accept()
+            .into_iter()
+            .flat_map(|accepted| accepted.founding.ids());
         let known = &self.inputs.peer_view().nodes;
-        let here = |id: &NodeId| known.get(id).is_some_and(|node| node.contact == Contact::Direct);
+        let here = |id: &NodeId| {
+            known
+                .get(id)
+                .is_some_and(|node| node.contact == Contact::Direct)
+        };
         let me = self.paxos.me();
         let absent = listed.filter(|id| *id != me && !here(id)).collect();
         self.timers.set_absent_founders(&absent, self.now);
@@ -121,7 +145,8 @@ impl Proposer<'_> {
             self.try_propose();
         }
         if let Some(state) = self.paxos.conclude(&self.inputs.participation()) {
-            self.outbox.push_to_all(self.inputs.replica_ids(), &Body::state_push(state));
+            self.outbox
+                .push_to_all(self.inputs.replica_ids(), &Body::state_push(state));
             return;
         }
         self.send_pending_requests();
@@ -129,14 +154,19 @@ impl Proposer<'_> {
 
     /// Enters phase 2 once a quorum has promised and the other servers have either responded or timed out.
     fn try_propose(&mut self) {
-        let (Some(expectation), Some(round)) = (&self.inputs.config().terms, self.paxos.round()) else {
+        let (Some(expectation), Some(round)) = (&self.inputs.config().terms, self.paxos.round())
+        else {
             return;
         };
         if !round.can_propose(expectation) {
             return;
         }
         let all_answered = self.pending_acceptors(round).is_empty();
-        let extra_retries = if self.lacks_a_zone(round) { MISSING_ZONE_RETRIES } else { 0 };
+        let extra_retries = if self.lacks_a_zone(round) {
+            MISSING_ZONE_RETRIES
+        } else {
+            0
+        };
         let until = self.timers.gather_until(extra_retries, self.now);
         if !all_answered && self.now < until {
             self.timers.wake_at(until);
@@ -144,7 +174,9 @@ impl Proposer<'_> {
         }
         let known = &self.inputs.peer_view().nodes;
         let part = self.inputs.participation();
-        if self.paxos.propose(&part, |promises| choose_founders(expectation, promises, known)) {
+        if self.paxos.propose(&part, |promises| {
+            choose_founders(expectation, promises, known)
+        }) {
             self.timers.reset_resend_timer();
         }
     }
@@ -153,30 +185,43 @@ impl Proposer<'_> {
     fn lacks_a_zone(&self, round: &PaxosRound) -> bool {
         let known = &self.inputs.peer_view().nodes;
         let zone = |id: &NodeId| known.get(id)?.zone.as_deref();
-        let promised = known.keys().filter(|id| round.has_responded(**id)).filter_map(zone);
+        let promised = known
+            .keys()
+            .filter(|id| round.has_responded(**id))
+            .filter_map(zone);
         let covered: BTreeSet<_> = promised.chain(self.inputs.participation().zone).collect();
-        self.pending_acceptors(round).iter().filter_map(zone).any(|zone| !covered.contains(zone))
+        self.pending_acceptors(round)
+            .iter()
+            .filter_map(zone)
+            .any(|zone| !covered.contains(zone))
     }
 
     /// Returns true if the ballot has waited too long (`BallotTiming::patience`) for the vote of a proposed initial
     /// cluster member. The caller then lets any quorum complete the ballot.
     fn has_founder_timed_out(&mut self) -> bool {
-        let (Some(round), Some(expectation)) = (self.paxos.round(), &self.inputs.config().terms) else {
+        let (Some(round), Some(expectation)) = (self.paxos.round(), &self.inputs.config().terms)
+        else {
             return false;
         };
         if round.is_relaxed() {
             return false;
         }
         let missing = round.missing_founders(expectation);
-        missing.iter().for_each(|id| self.timers.start_response_timeout(*id, self.now));
-        let first = missing.iter().filter_map(|id| self.timers.response_deadline(*id)).min();
+        missing
+            .iter()
+            .for_each(|id| self.timers.start_response_timeout(*id, self.now));
+        let first = missing
+            .iter()
+            .filter_map(|id| self.timers.response_deadline(*id))
+            .min();
         self.timers.wake_at(first.filter(|first| *first > self.now));
         first.is_some_and(|first| first <= self.now)
     }
 
     /// Sends the current request to the servers that have not responded, at most once per `retry` interval.
     fn send_pending_requests(&mut self) {
-        let (Some(round), Some(expectation)) = (self.paxos.round(), &self.inputs.config().terms) else {
+        let (Some(round), Some(expectation)) = (self.paxos.round(), &self.inputs.config().terms)
+        else {
             return;
         };
         if self.timers.poll_resend(self.now) {
@@ -192,7 +237,9 @@ impl Proposer<'_> {
     fn pending_acceptors(&self, round: &PaxosRound) -> BTreeSet<NodeId> {
         let alive = self.inputs.alive_servers().map(|node| node.founder.id);
         let expectation = self.inputs.config().terms.as_ref();
-        expectation.map(|expectation| round.pending_acceptors(expectation, alive)).unwrap_or_default()
+        expectation
+            .map(|expectation| round.pending_acceptors(expectation, alive))
+            .unwrap_or_default()
     }
 }
 
@@ -231,5 +278,9 @@ fn pick_across_zones(promises: &Promises, count: usize) -> Vec<Founder> {
         })
         .collect();
     rounds.sort_by_key(|(round, founder)| (*round, founder.id));
-    rounds.into_iter().take(count).map(|(_, founder)| founder.clone()).collect()
+    rounds
+        .into_iter()
+        .take(count)
+        .map(|(_, founder)| founder.clone())
+        .collect()
 }

@@ -47,7 +47,10 @@ enum BallotPhase {
     /// Phase 1: collecting promises.
     Preparing(Promises),
     /// Phase 2: collecting accepts for a configuration, which can no longer change in this ballot.
-    Accepting { founding: InitialConfig, accepted: BTreeMap<NodeId, Signed<Acceptance>> },
+    Accepting {
+        founding: InitialConfig,
+        accepted: BTreeMap<NodeId, Signed<Acceptance>>,
+    },
 }
 
 impl PaxosRound {
@@ -84,7 +87,9 @@ impl PaxosRound {
 
     /// Returns the number of promises received, if this is a large ballot that needs more.
     pub(crate) fn insufficient_promises(&self, expectation: &FounderExpectation) -> Option<usize> {
-        let BallotPhase::Preparing(promises) = &self.phase else { return None };
+        let BallotPhase::Preparing(promises) = &self.phase else {
+            return None;
+        };
         (self.large_quorum.is_some() && !self.can_propose(expectation)).then_some(promises.len())
     }
 
@@ -104,16 +109,26 @@ impl PaxosRound {
 
     /// Builds the phase 1 request.
     pub(crate) fn prepare(&self, expectation: &FounderExpectation) -> Prepare {
-        Prepare { ballot: self.ballot, terms: expectation.clone(), counted: self.electorate.clone() }
+        Prepare {
+            ballot: self.ballot,
+            terms: expectation.clone(),
+            counted: self.electorate.clone(),
+        }
     }
 
     /// Builds the phase 2 request, or returns `None` during phase 1.
     pub(crate) fn accept(&self, expectation: &FounderExpectation) -> Option<Accept> {
         match &self.phase {
             BallotPhase::Preparing(_) => None,
-            BallotPhase::Accepting { founding: initial_config, .. } => {
-                let (expectation, initial_config, electorate) =
-                    (expectation.clone(), initial_config.clone(), self.electorate.clone());
+            BallotPhase::Accepting {
+                founding: initial_config,
+                ..
+            } => {
+                let (expectation, initial_config, electorate) = (
+                    expectation.clone(),
+                    initial_config.clone(),
+                    self.electorate.clone(),
+                );
                 Some(Accept {
                     ballot: self.ballot,
                     terms: expectation,
@@ -133,7 +148,12 @@ impl PaxosRound {
     }
 
     /// Records a valid promise for this ballot. Promises that arrive after phase 1 are ignored.
-    pub(crate) fn add_promise(&mut self, from: NodeId, promise: Promise, expectation: &FounderExpectation) {
+    pub(crate) fn add_promise(
+        &mut self,
+        from: NodeId,
+        promise: Promise,
+        expectation: &FounderExpectation,
+    ) {
         if let BallotPhase::Preparing(promises) = &mut self.phase
             && promise.ballot == self.ballot
             && promise.founder.id == from
@@ -151,7 +171,10 @@ impl PaxosRound {
         expectation: &FounderExpectation,
     ) {
         let from = acceptance.signer();
-        if let BallotPhase::Accepting { accepted, founding: initial_config } = &mut self.phase
+        if let BallotPhase::Accepting {
+            accepted,
+            founding: initial_config,
+        } = &mut self.phase
             && acceptance.cluster() == cluster_name
             && acceptance.ballot == self.ballot
             && acceptance.terms == *expectation
@@ -183,7 +206,9 @@ impl PaxosRound {
         };
         let founders = self.missing_founders(expectation);
         let targets = alive.filter(asked).chain(founders);
-        targets.filter(|id| *id != self.ballot.node && !self.has_responded(*id)).collect()
+        targets
+            .filter(|id| *id != self.ballot.node && !self.has_responded(*id))
+            .collect()
     }
 
     /// Returns the proposed initial cluster members that have not responded in the current Paxos phase. A ballot waits
@@ -199,9 +224,15 @@ impl PaxosRound {
                 (None, FounderExpectation::Named(named)) => named.ids().clone(),
                 (None, FounderExpectation::Count(_)) => BTreeSet::new(),
             },
-            BallotPhase::Accepting { founding: initial_config, .. } => initial_config.ids().collect(),
+            BallotPhase::Accepting {
+                founding: initial_config,
+                ..
+            } => initial_config.ids().collect(),
         };
-        needed.into_iter().filter(|id| !self.has_responded(*id)).collect()
+        needed
+            .into_iter()
+            .filter(|id| !self.has_responded(*id))
+            .collect()
     }
 
     /// Returns true if the ballot is in phase 1 and a quorum has promised.
@@ -210,7 +241,9 @@ impl PaxosRound {
     /// know of each other may have accepted different configurations, so the one with the highest ballot need not be
     /// the chosen one. A promise from every server proves that no proposer has concluded, or still can.
     pub(crate) fn can_propose(&self, expectation: &FounderExpectation) -> bool {
-        let BallotPhase::Preparing(promises) = &self.phase else { return false };
+        let BallotPhase::Preparing(promises) = &self.phase else {
+            return false;
+        };
         let needed = match self.large_quorum {
             None => expectation.quorum(),
             Some(_) if highest_accepted(promises).is_some() => self.electorate.len(),
@@ -237,16 +270,20 @@ impl PaxosRound {
         }
         let initial_config = match highest_accepted(promises) {
             Some(accepted) => Some(accepted.founding.clone()),
-            None => {
-                choose(promises).map(|founders| InitialConfig::new(cluster_name, self.ballot, founders, None))
-            }
+            None => choose(promises)
+                .map(|founders| InitialConfig::new(cluster_name, self.ballot, founders, None)),
         };
-        let Some(initial_config) = initial_config else { return false };
+        let Some(initial_config) = initial_config else {
+            return false;
+        };
         let all_promised = initial_config.ids().all(|id| promises.contains_key(&id));
         if !(self.is_relaxed || all_promised) || !initial_config.matches_expectation(expectation) {
             return false;
         }
-        self.phase = BallotPhase::Accepting { founding: initial_config, accepted: BTreeMap::new() };
+        self.phase = BallotPhase::Accepting {
+            founding: initial_config,
+            accepted: BTreeMap::new(),
+        };
         true
     }
 
@@ -255,26 +292,40 @@ impl PaxosRound {
     pub(crate) fn should_send_accept(&self, id: NodeId) -> bool {
         match &self.phase {
             BallotPhase::Preparing(_) => false,
-            BallotPhase::Accepting { founding: initial_config, .. } => {
-                self.is_relaxed || self.large_quorum.is_some() || initial_config.founder(id).is_some()
+            BallotPhase::Accepting {
+                founding: initial_config,
+                ..
+            } => {
+                self.is_relaxed
+                    || self.large_quorum.is_some()
+                    || initial_config.founder(id).is_some()
             }
         }
     }
 
     /// Returns the certificate for the configuration once enough servers have accepted it.
     pub(crate) fn chosen(&self, expectation: &FounderExpectation) -> Option<Certificate> {
-        let BallotPhase::Accepting { founding: initial_config, accepted } = &self.phase else {
+        let BallotPhase::Accepting {
+            founding: initial_config,
+            accepted,
+        } = &self.phase
+        else {
             return None;
         };
         let all = initial_config.ids().all(|id| accepted.contains_key(&id));
         let quorum = self.is_relaxed && accepted.len() >= expectation.quorum();
-        if !(all || quorum) || self.large_quorum.is_some_and(|needed| accepted.len() < needed) {
+        if !(all || quorum)
+            || self
+                .large_quorum
+                .is_some_and(|needed| accepted.len() < needed)
+        {
             return None;
         }
         let mut acceptances: Vec<_> = accepted.values().cloned().collect();
         if self.large_quorum.is_some() {
             // Every agent stores, forwards and verifies the certificate, which is valid with N acceptances.
-            acceptances.sort_by_key(|acceptance| initial_config.founder(acceptance.signer()).is_none());
+            acceptances
+                .sort_by_key(|acceptance| initial_config.founder(acceptance.signer()).is_none());
             acceptances.truncate(expectation.quorum());
         }
         Certificate::new(initial_config.clone(), acceptances)
@@ -302,7 +353,10 @@ impl PaxosRound {
             electorate: counted,
             large_quorum: None,
             is_relaxed,
-            phase: BallotPhase::Accepting { founding: initial_config, accepted },
+            phase: BallotPhase::Accepting {
+                founding: initial_config,
+                accepted,
+            },
         }
     }
 
@@ -324,13 +378,21 @@ impl PaxosRound {
 
 /// Returns true if a vote from `from` is valid: it is named in `--founders` or, with `--bootstrap-expect`, is a counted
 /// participant.
-fn is_eligible_acceptor(expectation: &FounderExpectation, electorate: &Electorate, from: NodeId) -> bool {
-    expectation.counts(from) && (expectation.most_servers().is_none() || electorate.ids.contains_key(&from))
+fn is_eligible_acceptor(
+    expectation: &FounderExpectation,
+    electorate: &Electorate,
+    from: NodeId,
+) -> bool {
+    expectation.counts(from)
+        && (expectation.most_servers().is_none() || electorate.ids.contains_key(&from))
 }
 
 /// Returns the previously accepted configuration with the highest ballot among the promises.
 fn highest_accepted(promises: &Promises) -> Option<&AcceptedBefore> {
-    promises.values().filter_map(|promise| promise.accepted.as_ref()).max_by_key(|accepted| accepted.ballot)
+    promises
+        .values()
+        .filter_map(|promise| promise.accepted.as_ref())
+        .max_by_key(|accepted| accepted.ballot)
 }
 
 #[cfg(test)]
@@ -344,24 +406,48 @@ mod tests {
 
     #[test]
     fn strict_ballot_needs_all_founders_and_relaxed_ballot_needs_quorum() {
-        let ballot = Ballot { round: 1, node: id(0) };
-        let initial_config = InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None);
-        let accepted = |server| (id(server), acceptance(server, ballot, &named(), &initial_config));
-        for (is_relaxed, servers, is_chosen) in
-            [(false, 2, false), (false, 3, true), (true, 1, false), (true, 2, true)]
-        {
+        let ballot = Ballot {
+            round: 1,
+            node: id(0),
+        };
+        let initial_config =
+            InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None);
+        let accepted = |server| {
+            (
+                id(server),
+                acceptance(server, ballot, &named(), &initial_config),
+            )
+        };
+        for (is_relaxed, servers, is_chosen) in [
+            (false, 2, false),
+            (false, 3, true),
+            (true, 1, false),
+            (true, 2, true),
+        ] {
             let accepted = (0..servers).map(accepted).collect();
             let round = PaxosRound::accepting(ballot, is_relaxed, initial_config.clone(), accepted);
-            assert_eq!(round.chosen(&named()).is_some(), is_chosen, "relaxed: {is_relaxed}, {servers}");
+            assert_eq!(
+                round.chosen(&named()).is_some(),
+                is_chosen,
+                "relaxed: {is_relaxed}, {servers}"
+            );
         }
     }
 
     #[test]
     fn named_founder_is_reported_missing_only_after_quorum_promises() {
-        let ballot = Ballot { round: 1, node: id(0) };
+        let ballot = Ballot {
+            round: 1,
+            node: id(0),
+        };
         let mut round = PaxosRound::new(ballot, electorate_of(3));
         for (server, missing) in [(0, BTreeSet::new()), (1, [id(2)].into())] {
-            let promise = Promise { ballot, accepted: None, founder: founder(server), zone: None };
+            let promise = Promise {
+                ballot,
+                accepted: None,
+                founder: founder(server),
+                zone: None,
+            };
             round.add_promise(id(server), promise, &named());
             assert_eq!(round.missing_founders(&named()), missing);
             assert_eq!(round.can_propose(&named()), server == 1);

@@ -54,7 +54,8 @@ impl ReplicatedState {
     /// since.
     pub(crate) fn is_forgotten(&self, id: NodeId) -> bool {
         let number = self.last_report_number(id);
-        self.tombstones().any(|forgotten| forgotten.id == id && forgotten.report == number)
+        self.tombstones()
+            .any(|forgotten| forgotten.id == id && forgotten.report == number)
     }
 
     /// Returns true if the node has given up its id or was removed with `forget`, so that the server status and voter
@@ -70,9 +71,17 @@ impl ReplicatedState {
 
     /// Returns true if the node has gossiped a server status, or is listed as an initial cluster member or a voter.
     pub(crate) fn mentions(&self, id: NodeId) -> bool {
-        let groups = self.reports.values().filter_map(|report| report.group.as_ref());
-        let mut voters = groups.flat_map(|group| &group.voters).filter_map(|voter| voter.id);
-        let is_founder = self.foundings.values().any(|certificate| certificate.founder(id).is_some());
+        let groups = self
+            .reports
+            .values()
+            .filter_map(|report| report.group.as_ref());
+        let mut voters = groups
+            .flat_map(|group| &group.voters)
+            .filter_map(|voter| voter.id);
+        let is_founder = self
+            .foundings
+            .values()
+            .any(|certificate| certificate.founder(id).is_some());
         self.reports.contains_key(&id) || is_founder || voters.any(|voter| voter == id)
     }
 
@@ -94,13 +103,15 @@ impl ReplicatedState {
     }
 
     fn tombstones(&self) -> impl Iterator<Item = &NodeTombstone> {
-        self.words.values().filter_map(|directive| match &directive.said {
-            DirectiveAction::Forgotten(forgotten) => Some(forgotten),
-            DirectiveAction::Keep { .. }
-            | DirectiveAction::Over(_)
-            | DirectiveAction::GoneId(_)
-            | DirectiveAction::GoneAddr(_) => None,
-        })
+        self.words
+            .values()
+            .filter_map(|directive| match &directive.said {
+                DirectiveAction::Forgotten(forgotten) => Some(forgotten),
+                DirectiveAction::Keep { .. }
+                | DirectiveAction::Over(_)
+                | DirectiveAction::GoneId(_)
+                | DirectiveAction::GoneAddr(_) => None,
+            })
     }
 }
 
@@ -112,7 +123,8 @@ impl<'a> ActiveClusters<'a> {
         let state = authority.state;
         let effects = DirectiveEffects::compute(&state.words);
         let mut clusters: BTreeMap<ClusterId, ClusterEvidence<'_>> = BTreeMap::new();
-        let complete = |certificate: &&Certificate| override_proposal::is_complete(state, certificate);
+        let complete =
+            |certificate: &&Certificate| override_proposal::is_complete(state, certificate);
         for certificate in state.foundings.values().filter(complete) {
             clusters.entry(certificate.id()).or_default().initial_config =
                 Some(authority.former_ids().with_current_ids(certificate));
@@ -120,26 +132,36 @@ impl<'a> ActiveClusters<'a> {
         for (id, initial_config) in authority.former_ids().uncertified_configs() {
             clusters.entry(id).or_default().initial_config = Some(Cow::Owned(initial_config));
         }
-        for (reporter, report) in state.reports.iter().filter(|(reporter, _)| !state.is_gone(**reporter)) {
-            for id in report
-                .claimed_clusters()
-                .chain(MigrationOrigin::of(report).into_iter().flat_map(MigrationOrigin::claimed_clusters))
-            {
+        for (reporter, report) in state
+            .reports
+            .iter()
+            .filter(|(reporter, _)| !state.is_gone(**reporter))
+        {
+            for id in report.claimed_clusters().chain(
+                MigrationOrigin::of(report)
+                    .into_iter()
+                    .flat_map(MigrationOrigin::claimed_clusters),
+            ) {
                 clusters.entry(id).or_default().reporters.insert(*reporter);
             }
         }
         // A cluster stays active if the directive that gives it up is contradicted by another.
-        let is_ended =
-            |id: &ClusterId| effects.retired_clusters.contains(id) && !effects.disputed_clusters.contains(id);
+        let is_ended = |id: &ClusterId| {
+            effects.retired_clusters.contains(id) && !effects.disputed_clusters.contains(id)
+        };
         clusters.retain(|id, evidence| {
             let initial_config = evidence.initial_config.as_deref();
-            let is_retired =
-                initial_config.is_some_and(|initial_config| are_all_voters_gone(authority, initial_config));
+            let is_retired = initial_config
+                .is_some_and(|initial_config| are_all_voters_gone(authority, initial_config));
             !is_ended(id)
                 && !is_retired
                 && (held == Some(*id) || !is_overridden(authority, *id, initial_config))
         });
-        Self { authority, clusters, directives: effects }
+        Self {
+            authority,
+            clusters,
+            directives: effects,
+        }
     }
 
     /// Returns the nodes that no longer need to be counted as possible participants in a bootstrap vote. These are the
@@ -147,7 +169,8 @@ impl<'a> ActiveClusters<'a> {
     /// Any other node could vote again and must still be counted.
     pub(crate) fn settled_ids(&self) -> BTreeSet<NodeId> {
         let certificates = self.authority.state.foundings.values();
-        let over = certificates.filter(|certificate| !self.clusters.contains_key(&certificate.id()));
+        let over =
+            certificates.filter(|certificate| !self.clusters.contains_key(&certificate.id()));
         over.flat_map(|certificate| certificate.ids())
             .filter(|id| self.authority.state.is_gone(*id))
             .collect()
@@ -156,7 +179,9 @@ impl<'a> ActiveClusters<'a> {
     /// Returns the current state of the cluster `id`, or `None` if it is not active.
     pub(crate) fn cluster(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<Cluster> {
         let initial_config = self.clusters.get(&id)?.initial_config.as_deref();
-        let voting = self.authority.select_voter_list(id, initial_config, is_alive);
+        let voting = self
+            .authority
+            .select_voter_list(id, initial_config, is_alive);
         let mut voters = match (voting.list, initial_config) {
             (Some(list), _) => list.group.voters.clone(),
             (None, Some(initial_config)) => Cluster::founded(initial_config.clone()).voters,
@@ -164,7 +189,11 @@ impl<'a> ActiveClusters<'a> {
         };
         for voter in &mut voters {
             voter.id = voter.id.map(|voter| {
-                self.authority.current_agent_of(self.authority.former_ids().voter(voter), id, is_alive)
+                self.authority.current_agent_of(
+                    self.authority.former_ids().voter(voter),
+                    id,
+                    is_alive,
+                )
             });
         }
         let index = voting.list.map_or(0, |list| list.group.index.value);
@@ -178,9 +207,16 @@ impl<'a> ActiveClusters<'a> {
     }
 
     /// Returns two conflicting voter lists if servers have reported different lists with the same version.
-    pub(crate) fn differing_lists(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<[Vec<Voter>; 2]> {
-        let voting =
-            self.authority.select_voter_list(id, self.clusters.get(&id)?.initial_config.as_deref(), is_alive);
+    pub(crate) fn differing_lists(
+        &self,
+        id: ClusterId,
+        is_alive: IsAlive<'_>,
+    ) -> Option<[Vec<Voter>; 2]> {
+        let voting = self.authority.select_voter_list(
+            id,
+            self.clusters.get(&id)?.initial_config.as_deref(),
+            is_alive,
+        );
         let (list, differs) = (voting.list?, voting.conflicting?);
         Some([list.group.voters.clone(), differs.group.voters.clone()])
     }
@@ -195,21 +231,30 @@ impl<'a> ActiveClusters<'a> {
     ) -> Option<VoterListGeneration> {
         let list = self
             .authority
-            .select_voter_list(id, self.clusters.get(&id)?.initial_config.as_deref(), is_alive)
+            .select_voter_list(
+                id,
+                self.clusters.get(&id)?.initial_config.as_deref(),
+                is_alive,
+            )
             .list?;
-        let is_named = list
-            .group
-            .voters
-            .iter()
-            .any(|voter| voter.id.map(|id| self.authority.former_ids().successor(id)) == Some(node));
+        let is_named = list.group.voters.iter().any(|voter| {
+            voter.id.map(|id| self.authority.former_ids().successor(id)) == Some(node)
+        });
         is_named.then_some(list.group.generation)
     }
 
     /// Returns the author and sequence number of the gossiped server status from which the cluster's current voter list
     /// was taken.
-    pub(crate) fn voter_list_source(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<ReportRef> {
+    pub(crate) fn voter_list_source(
+        &self,
+        id: ClusterId,
+        is_alive: IsAlive<'_>,
+    ) -> Option<ReportRef> {
         let initial_config = self.clusters.get(&id)?.initial_config.as_deref();
-        self.authority.select_voter_list(id, initial_config, is_alive).list.map(|list| list.source)
+        self.authority
+            .select_voter_list(id, initial_config, is_alive)
+            .list
+            .map(|list| list.source)
     }
 
     /// Maps each server that holds data of this cluster to its agent.
@@ -217,14 +262,31 @@ impl<'a> ActiveClusters<'a> {
     /// If several agents claim the same server id, a live agent is preferred, then one that is trusted to report the
     /// cluster's voters, then this node. If there is still a tie and gossip is not encrypted, the server is omitted,
     /// because a claim could be forged.
-    pub(crate) fn holders(&self, id: ClusterId, is_alive: IsAlive<'_>) -> BTreeMap<ServerId, NodeId> {
+    pub(crate) fn holders(
+        &self,
+        id: ClusterId,
+        is_alive: IsAlive<'_>,
+    ) -> BTreeMap<ServerId, NodeId> {
         let ReportAuthority { state, me, scope } = self.authority;
-        let initial_config = self.clusters.get(&id).and_then(|evidence| evidence.initial_config.as_deref());
-        let named = self.authority.authoritative_nodes(id, initial_config, is_alive).unwrap_or_default();
+        let initial_config = self
+            .clusters
+            .get(&id)
+            .and_then(|evidence| evidence.initial_config.as_deref());
+        let named = self
+            .authority
+            .authoritative_nodes(id, initial_config, is_alive)
+            .unwrap_or_default();
         let mut claimants: BTreeMap<&ServerId, Vec<NodeId>> = BTreeMap::new();
         for (reporter, report) in state.reports.iter().filter(|(id, _)| !state.is_gone(**id)) {
-            if let Some(holding) = report.holds.as_ref().filter(|holding| holding.cluster_id == id) {
-                claimants.entry(&holding.server_id).or_default().push(*reporter);
+            if let Some(holding) = report
+                .holds
+                .as_ref()
+                .filter(|holding| holding.cluster_id == id)
+            {
+                claimants
+                    .entry(&holding.server_id)
+                    .or_default()
+                    .push(*reporter);
             }
         }
         let rank = |id: &NodeId| (is_alive(*id), named.contains(id), *id == me);
@@ -234,7 +296,10 @@ impl<'a> ActiveClusters<'a> {
             let first = best.next().copied();
             first.filter(|_| scope == DirectiveScope::Everywhere || best.next().is_none())
         };
-        claimants.into_iter().filter_map(|(server, agents)| Some((server.clone(), holder(agents)?))).collect()
+        claimants
+            .into_iter()
+            .filter_map(|(server, agents)| Some((server.clone(), holder(agents)?)))
+            .collect()
     }
 
     /// Returns the initial member whose place `node` holds in the cluster. That is `node` itself if it is an initial
@@ -246,18 +311,31 @@ impl<'a> ActiveClusters<'a> {
         is_alive: IsAlive<'_>,
     ) -> Option<NodeId> {
         let initial_config = self.clusters.get(&id)?.initial_config.as_deref()?;
-        initial_config.ids().find(|founder| self.authority.current_agent_of(*founder, id, is_alive) == node)
+        initial_config
+            .ids()
+            .find(|founder| self.authority.current_agent_of(*founder, id, is_alive) == node)
     }
 }
 
 /// Returns true if every voter in the cluster's latest voter list has been reset or removed with `forget`, which means
 /// that the cluster no longer exists. The latest list is used even if the node that reported it is itself gone.
 fn are_all_voters_gone(authority: ReportAuthority<'_>, initial_config: &InitialConfig) -> bool {
-    let named = authority.authoritative_reports(initial_config.id(), Some(initial_config), &|_| true);
-    let lists = named.iter().filter(|report| !report.group.voters.is_empty());
-    let is_gone = |id: NodeId| authority.state.is_gone(authority.former_ids().successor(id));
+    let named =
+        authority.authoritative_reports(initial_config.id(), Some(initial_config), &|_| true);
+    let lists = named
+        .iter()
+        .filter(|report| !report.group.voters.is_empty());
+    let is_gone = |id: NodeId| {
+        authority
+            .state
+            .is_gone(authority.former_ids().successor(id))
+    };
     match lists.max_by_key(|report| (report.group.generation, report.group.index)) {
-        Some(last) => last.group.voters.iter().all(|voter| voter.id.is_some_and(is_gone)),
+        Some(last) => last
+            .group
+            .voters
+            .iter()
+            .all(|voter| voter.id.is_some_and(is_gone)),
         None => initial_config.ids().all(is_gone),
     }
 }
@@ -275,23 +353,36 @@ fn is_overridden(
 ) -> bool {
     let is_weaker = || {
         let agreed = initial_config.filter(|initial_config| initial_config.operator().is_none());
-        agreed.is_some() && !authority.select_voter_list(id, initial_config, &|_| true).established
+        agreed.is_some()
+            && !authority
+                .select_voter_list(id, initial_config, &|_| true)
+                .established
     };
     let has_accepted =
         |other: &InitialConfig, node| override_proposal::has_accepted(authority.state, other, node);
     let have_left = |other: &InitialConfig| {
-        let left =
-            initial_config.into_iter().flat_map(InitialConfig::ids).filter(|id| has_accepted(other, *id));
-        initial_config.is_some_and(|initial_config| left.count() > initial_config.founders().len() / 2)
+        let left = initial_config
+            .into_iter()
+            .flat_map(InitialConfig::ids)
+            .filter(|id| has_accepted(other, *id));
+        initial_config
+            .is_some_and(|initial_config| left.count() > initial_config.founders().len() / 2)
     };
     let counts = |other: &InitialConfig| {
-        authority.scope == DirectiveScope::Everywhere || has_accepted(other, authority.me) || have_left(other)
+        authority.scope == DirectiveScope::Everywhere
+            || has_accepted(other, authority.me)
+            || have_left(other)
     };
     let is_stronger = |other: &InitialConfig| {
-        let is_other =
-            other.id() != id && counts(other) && override_proposal::is_complete(authority.state, other);
+        let is_other = other.id() != id
+            && counts(other)
+            && override_proposal::is_complete(authority.state, other);
         let operator = other.operator().filter(|_| is_other);
         operator.is_some_and(|operator| operator.overrides.contains(&id) || is_weaker())
     };
-    authority.state.foundings.values().any(|other| is_stronger(other))
+    authority
+        .state
+        .foundings
+        .values()
+        .any(|other| is_stronger(other))
 }

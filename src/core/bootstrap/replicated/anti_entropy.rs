@@ -23,9 +23,13 @@ impl StateSyncAction {
         ours: Option<u64>,
         nodes: &BTreeMap<NodeId, PeerViewEntry>,
     ) -> BTreeMap<NodeId, Self> {
-        let alive = nodes.iter().filter(|(_, node)| node.is_alive() && !node.only_pulls());
+        let alive = nodes
+            .iter()
+            .filter(|(_, node)| node.is_alive() && !node.only_pulls());
         let compared = alive.map(|(id, node)| (*id, Self::between(ours, node.knowledge)));
-        compared.filter(|(_, difference)| *difference != Self::None).collect()
+        compared
+            .filter(|(_, difference)| *difference != Self::None)
+            .collect()
     }
 
     /// Chooses the action by comparing this node's state digest with the one that a peer advertises.
@@ -63,7 +67,10 @@ mod tests {
             (Some(1), Some(2), true, true),
         ] {
             let difference = StateSyncAction::between(ours, theirs);
-            assert_eq!((difference.should_push(), difference.should_pull()), (should_push, should_pull));
+            assert_eq!(
+                (difference.should_push(), difference.should_pull()),
+                (should_push, should_pull)
+            );
             assert_eq!(difference == StateSyncAction::None, ours == theirs);
         }
     }

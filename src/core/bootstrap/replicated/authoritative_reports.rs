@@ -55,7 +55,11 @@ pub(crate) struct VoterListSelection<'a> {
 
 impl<'a> ReportAuthority<'a> {
     pub(crate) fn former_ids(self) -> FormerIds<'a> {
-        FormerIds { state: self.state, me: self.me, scope: self.scope }
+        FormerIds {
+            state: self.state,
+            me: self.me,
+            scope: self.scope,
+        }
     }
 
     /// Returns a cluster's initial configuration, either from its certificate or as carried over from an old agent
@@ -63,7 +67,11 @@ impl<'a> ReportAuthority<'a> {
     fn initial_config(self, id: ClusterId) -> Option<Cow<'a, InitialConfig>> {
         match self.state.foundings.get(&id) {
             Some(certificate) => Some(self.former_ids().with_current_ids(certificate)),
-            None => self.former_ids().uncertified_configs().remove(&id).map(Cow::Owned),
+            None => self
+                .former_ids()
+                .uncertified_configs()
+                .remove(&id)
+                .map(Cow::Owned),
         }
     }
 
@@ -84,8 +92,15 @@ impl<'a> ReportAuthority<'a> {
         is_alive: IsAlive<'_>,
     ) -> Option<BTreeSet<NodeId>> {
         let lists = |reporter: &NodeId| {
-            let group = self.state.reports.get(reporter).and_then(|report| report.group.as_ref());
-            group.filter(|group| group.cluster_id == id).into_iter().flat_map(|group| &group.voters)
+            let group = self
+                .state
+                .reports
+                .get(reporter)
+                .and_then(|report| report.group.as_ref());
+            group
+                .filter(|group| group.cluster_id == id)
+                .into_iter()
+                .flat_map(|group| &group.voters)
         };
         let first: BTreeSet<NodeId> = match initial_config {
             Some(initial_config) if !initial_config.is_legacy() => initial_config.ids().collect(),
@@ -98,14 +113,23 @@ impl<'a> ReportAuthority<'a> {
         };
         let spread = |mut named: BTreeSet<NodeId>, inherits: bool| loop {
             let before = named.len();
-            let listed: BTreeSet<NodeId> =
-                named.iter().flat_map(lists).filter_map(|voter| voter.id).collect();
+            let listed: BTreeSet<NodeId> = named
+                .iter()
+                .flat_map(lists)
+                .filter_map(|voter| voter.id)
+                .collect();
             // Iterating over reporters bounds the work, however many former ids the lists contain.
             let (ids, reporters) = (self.former_ids(), self.state.reports.keys());
-            let formers = reporters.filter_map(|id| ids.former(*id)).filter(|former| listed.contains(former));
-            let voters = formers.map(|former| ids.successor(former)).chain(listed.iter().copied());
-            let seats =
-                named.iter().filter(|_| inherits).flat_map(|seat| self.agents_of_same_server(*seat, id));
+            let formers = reporters
+                .filter_map(|id| ids.former(*id))
+                .filter(|former| listed.contains(former));
+            let voters = formers
+                .map(|former| ids.successor(former))
+                .chain(listed.iter().copied());
+            let seats = named
+                .iter()
+                .filter(|_| inherits)
+                .flat_map(|seat| self.agents_of_same_server(*seat, id));
             let more: Vec<NodeId> = voters.chain(seats).collect();
             named.extend(more);
             if named.len() == before {
@@ -123,7 +147,10 @@ impl<'a> ReportAuthority<'a> {
         named: Option<BTreeSet<NodeId>>,
     ) -> impl Iterator<Item = (&'a NodeId, &'a Signed<Report>)> {
         let is_named = move |id: &NodeId| named.as_ref().is_none_or(|named| named.contains(id));
-        self.state.reports.iter().filter(move |(reporter, _)| is_named(reporter))
+        self.state
+            .reports
+            .iter()
+            .filter(move |(reporter, _)| is_named(reporter))
     }
 
     /// Returns the voter lists that trusted nodes, such as the cluster's initial members and voters, have published for
@@ -136,9 +163,15 @@ impl<'a> ReportAuthority<'a> {
     ) -> Vec<AuthoritativeReport<'a>> {
         let reports = self.reports_by(self.authoritative_nodes(id, initial_config, is_alive));
         let of_it = reports.filter_map(|(reporter, report)| {
-            let group = report.group.as_ref().filter(|group| group.cluster_id == id)?;
+            let group = report
+                .group
+                .as_ref()
+                .filter(|group| group.cluster_id == id)?;
             Some(AuthoritativeReport {
-                source: ReportRef { reporter: *reporter, number: report.number },
+                source: ReportRef {
+                    reporter: *reporter,
+                    number: report.number,
+                },
                 group,
             })
         });
@@ -156,21 +189,33 @@ impl<'a> ReportAuthority<'a> {
     ) -> Vec<AuthoritativeReport<'a>> {
         let mut reports = self.authoritative_reports(id, initial_config, is_alive);
         reports.retain(|report| !self.state.is_gone(report.source.reporter));
-        let newest = reports.iter().map(|report| report.group.generation.number).max();
+        let newest = reports
+            .iter()
+            .map(|report| report.group.generation.number)
+            .max();
         reports.retain(|report| Some(report.group.generation.number) == newest);
         reports
     }
 
     /// Returns the other agents that appear to run the same server as `node`. Either they report the same server id in
     /// this cluster, or they claim the same node id from before the upgrade to key-based ids.
-    fn agents_of_same_server(self, node: NodeId, cluster_id: ClusterId) -> impl Iterator<Item = NodeId> {
+    fn agents_of_same_server(
+        self,
+        node: NodeId,
+        cluster_id: ClusterId,
+    ) -> impl Iterator<Item = NodeId> {
         let reports = &self.state.reports;
-        let holding =
-            move |report: &Report| report.holds.clone().filter(|holding| holding.cluster_id == cluster_id);
+        let holding = move |report: &Report| {
+            report
+                .holds
+                .clone()
+                .filter(|holding| holding.cluster_id == cluster_id)
+        };
         let held = reports.get(&node).and_then(|report| holding(report));
         let former = self.former_ids().former(node);
         let others = reports.iter().filter(move |(other, report)| {
-            let same = |held: &ServerDataClaim| holding(report).is_some_and(|it| it.is_same_server(held));
+            let same =
+                |held: &ServerDataClaim| holding(report).is_some_and(|it| it.is_same_server(held));
             let is_namesake = former.is_some() && self.former_ids().former(**other) == former;
             **other != node && (held.as_ref().is_some_and(same) || is_namesake)
         });
@@ -201,18 +246,32 @@ impl<'a> ReportAuthority<'a> {
             };
             lists.iter().find(rival).copied()
         });
-        VoterListSelection { list, conflicting: differs, established }
+        VoterListSelection {
+            list,
+            conflicting: differs,
+            established,
+        }
     }
 
     /// Returns the latest voter list that one of `trusted`, or a voter that they list, has published for the cluster.
-    pub(crate) fn latest_list_by(self, id: ClusterId, trusted: &BTreeSet<NodeId>) -> Option<&'a GroupReport> {
+    pub(crate) fn latest_list_by(
+        self,
+        id: ClusterId,
+        trusted: &BTreeSet<NodeId>,
+    ) -> Option<&'a GroupReport> {
         let mut trusted = trusted.clone();
         let mut unread: Vec<NodeId> = trusted.iter().copied().collect();
         let mut lists = Vec::new();
 
         while let Some(reporter) = unread.pop() {
-            let group = self.state.reports.get(&reporter).and_then(|report| report.group.as_ref());
-            let Some(group) = group.filter(|group| group.cluster_id == id && !group.voters.is_empty()) else {
+            let group = self
+                .state
+                .reports
+                .get(&reporter)
+                .and_then(|report| report.group.as_ref());
+            let Some(group) =
+                group.filter(|group| group.cluster_id == id && !group.voters.is_empty())
+            else {
                 continue;
             };
 
@@ -224,7 +283,9 @@ impl<'a> ReportAuthority<'a> {
             lists.push((reporter, group));
         }
 
-        let latest = lists.into_iter().max_by_key(|(reporter, group)| (group.index, *reporter));
+        let latest = lists
+            .into_iter()
+            .max_by_key(|(reporter, group)| (group.index, *reporter));
         latest.map(|(_, group)| group)
     }
 
@@ -236,7 +297,9 @@ impl<'a> ReportAuthority<'a> {
         cluster_id: ClusterId,
         is_alive: IsAlive<'_>,
     ) -> NodeId {
-        let successor = self.agents_of_same_server(voter, cluster_id).find(|other| is_alive(*other));
+        let successor = self
+            .agents_of_same_server(voter, cluster_id)
+            .find(|other| is_alive(*other));
         successor.filter(|_| !is_alive(voter)).unwrap_or(voter)
     }
 
@@ -246,7 +309,11 @@ impl<'a> ReportAuthority<'a> {
     /// value.
     fn counter_reports(self, id: ClusterId) -> impl Iterator<Item = &'a Signed<Report>> {
         let named = || self.authoritative_nodes(id, self.initial_config(id).as_deref(), &|_| true);
-        let named = if self.scope == DirectiveScope::Here { named() } else { None };
+        let named = if self.scope == DirectiveScope::Here {
+            named()
+        } else {
+            None
+        };
         self.reports_by(named).map(|(_, report)| report)
     }
 
@@ -257,9 +324,16 @@ impl<'a> ReportAuthority<'a> {
     }
 
     /// Returns the highest progress counter (start count or log index) that any agent has reported for this server.
-    pub(crate) fn highest_progress(self, server_id: &ServerId, cluster_id: ClusterId) -> Option<u64> {
-        let holdings = self.counter_reports(cluster_id).filter_map(|report| report.holds.as_ref());
-        let same = holdings.filter(|held| held.server_id == *server_id && held.cluster_id == cluster_id);
+    pub(crate) fn highest_progress(
+        self,
+        server_id: &ServerId,
+        cluster_id: ClusterId,
+    ) -> Option<u64> {
+        let holdings = self
+            .counter_reports(cluster_id)
+            .filter_map(|report| report.holds.as_ref());
+        let same =
+            holdings.filter(|held| held.server_id == *server_id && held.cluster_id == cluster_id);
         same.filter_map(|held| held.starts).max()
     }
 
@@ -267,34 +341,56 @@ impl<'a> ReportAuthority<'a> {
     /// An earlier or later agent of this node's own server does not count, because the two are never listed together.
     pub(crate) fn is_claimed_by_other_voter(self, claim: &ServerDataClaim) -> bool {
         let initial_config = self.initial_config(claim.cluster_id);
-        let founders = initial_config.iter().map(|initial_config| initial_config.ids().collect());
+        let founders = initial_config
+            .iter()
+            .map(|initial_config| initial_config.ids().collect());
         let lists = self.cluster_reports(claim.cluster_id);
         let lists = lists.map(|group| group.voters.iter().filter_map(|voter| voter.id).collect());
         let claims_it = |id: &NodeId| {
-            let held = self.state.reports.get(id).and_then(|report| report.holds.as_ref());
+            let held = self
+                .state
+                .reports
+                .get(id)
+                .and_then(|report| report.holds.as_ref());
             *id != self.me && held.is_some_and(|held| held.is_same_server(claim))
         };
-        founders.chain(lists).any(|ids: Vec<NodeId>| ids.contains(&self.me) && ids.iter().any(claims_it))
+        founders
+            .chain(lists)
+            .any(|ids: Vec<NodeId>| ids.contains(&self.me) && ids.iter().any(claims_it))
     }
 
     /// Returns the highest ordinal (integer member id) ever assigned to a member of this cluster.
     pub(crate) fn highest_ordinal(self, id: ClusterId) -> u16 {
-        let founders = self.initial_config(id).map_or(0, |initial_config| initial_config.founders().len());
+        let founders = self
+            .initial_config(id)
+            .map_or(0, |initial_config| initial_config.founders().len());
         let shown = self.cluster_reports(id).flat_map(|group| {
-            group.voters.iter().filter_map(|voter| voter.ordinal).chain(group.highest_number)
+            group
+                .voters
+                .iter()
+                .filter_map(|voter| voter.ordinal)
+                .chain(group.highest_number)
         });
-        shown.max().unwrap_or(0).max(u16::try_from(founders).unwrap_or(u16::MAX))
+        shown
+            .max()
+            .unwrap_or(0)
+            .max(u16::try_from(founders).unwrap_or(u16::MAX))
     }
 
     /// Returns the latest voter list generation, which advances each time an operator sets the cluster's voters.
     pub(crate) fn newest_generation(self, id: ClusterId) -> VoterListGeneration {
-        self.cluster_reports(id).map(|group| group.generation).max().unwrap_or_default()
+        self.cluster_reports(id)
+            .map(|group| group.generation)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Returns a version number for a new voter list, for servers that do not version their membership themselves. It
     /// is one above the highest version that any agent has assigned.
     pub(crate) fn next_agent_assigned_index(self, id: ClusterId) -> u64 {
-        let own = self.cluster_reports(id).filter(|group| !group.index.is_given);
+        let own = self
+            .cluster_reports(id)
+            .filter(|group| !group.index.is_given);
         own.map(|group| group.index.value).max().unwrap_or(0) + 1
     }
 
@@ -325,11 +421,17 @@ impl AuthoritativeReport<'_> {
                 && !other.group.voters.is_empty()
                 && !ids.same_voters(other.group, self.group)
         };
-        let deniers = reports.iter().filter(is_denial).map(|other| other.source.reporter);
+        let deniers = reports
+            .iter()
+            .filter(is_denial)
+            .map(|other| other.source.reporter);
         let deniers: Vec<_> = deniers.map(|id| (id, ids.former(id))).collect();
         let denies = |voter: &&Voter| {
-            let is_voter = |id, former: Option<_>| voter.id.is_some_and(|it| it == id || Some(it) == former);
-            deniers.iter().any(|(id, former)| is_voter(*id, *former) && is_alive(*id))
+            let is_voter =
+                |id, former: Option<_>| voter.id.is_some_and(|it| it == id || Some(it) == former);
+            deniers
+                .iter()
+                .any(|(id, former)| is_voter(*id, *former) && is_alive(*id))
         };
         self.group.voters.iter().filter(denies).count() > self.group.voters.len() / 2
     }

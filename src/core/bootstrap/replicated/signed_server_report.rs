@@ -27,7 +27,18 @@ const MAX_VOTERS: usize = 64;
 /// The status that an agent gossips about its local server: its id, its data, and its cluster's voter list. Each
 /// version replaces that agent's earlier ones.
 #[derive(
-    Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+    Debug,
+    Clone,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Encode,
+    Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
@@ -48,7 +59,9 @@ pub struct Report {
 }
 
 /// A statement that a server holds data of a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct ServerDataClaim {
@@ -72,7 +85,9 @@ impl ServerDataClaim {
 }
 
 /// The id and voter list of a server's running cluster, in the form in which agents gossip them.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+)]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
 pub struct GroupReport {
@@ -103,7 +118,19 @@ pub struct GroupReport {
 /// The generation of a voter list, which advances each time an operator sets the voters. Reports from earlier
 /// generations are ignored.
 #[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Encode,
+    Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
@@ -121,17 +148,36 @@ impl VoterListGeneration {
     pub(crate) fn next(self, voters: &[Voter]) -> Self {
         let mut names: Vec<String> = voters
             .iter()
-            .map(|voter| voter.id.map_or_else(|| format!("{:?}", voter.endpoints), |id| id.to_string()))
+            .map(|voter| {
+                voter
+                    .id
+                    .map_or_else(|| format!("{:?}", voter.endpoints), |id| id.to_string())
+            })
             .collect();
         names.sort();
         let hash = Sha256::new_with_prefix(names.join("\n"));
-        Self { number: self.number + 1, named: Some(id_hash::truncate_digest(hash).into()) }
+        Self {
+            number: self.number + 1,
+            named: Some(id_hash::truncate_digest(hash).into()),
+        }
     }
 }
 
 /// Version of a voter list. Any version supplied by a server outranks all versions assigned by agents.
 #[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Encode,
+    Decode,
 )]
 #[serde(deny_unknown_fields)]
 #[cbor(map)]
@@ -169,7 +215,8 @@ impl Report {
     pub(crate) fn is_within_limits(&self) -> bool {
         let fits = |group: &GroupReport| {
             let own = group.index.is_given || group.index.value < SEQUENCE_NUMBER_LIMIT;
-            own && group.voters.len() <= MAX_VOTERS && group.generation.number < SEQUENCE_NUMBER_LIMIT
+            own && group.voters.len() <= MAX_VOTERS
+                && group.generation.number < SEQUENCE_NUMBER_LIMIT
         };
         let starts = self.holds.as_ref().and_then(|holding| holding.starts);
         let is_counted = starts.is_none_or(|starts| starts <= Epoch::LAST.0);
@@ -191,7 +238,9 @@ impl Report {
 impl GroupReport {
     /// True if both lists name the same voters, in any order.
     pub(crate) fn has_same_voters(&self, other: &Self) -> bool {
-        let is_in = |voter: &Voter, list: &[Voter]| list.iter().any(|other| other.is_same_voter(voter));
-        self.voters.len() == other.voters.len() && self.voters.iter().all(|voter| is_in(voter, &other.voters))
+        let is_in =
+            |voter: &Voter, list: &[Voter]| list.iter().any(|other| other.is_same_voter(voter));
+        self.voters.len() == other.voters.len()
+            && self.voters.iter().all(|voter| is_in(voter, &other.voters))
     }
 }

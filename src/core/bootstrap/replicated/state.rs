@@ -85,7 +85,11 @@ impl ReplicatedState {
     ) -> bool {
         let before = self.clone();
         self.insert_missing(theirs, name, me, scope);
-        for (id, retirement) in self.retired.iter().filter(|(id, _)| !before.retired.contains_key(id)) {
+        for (id, retirement) in self
+            .retired
+            .iter()
+            .filter(|(id, _)| !before.retired.contains_key(id))
+        {
             tracing::info!(by = %retirement.by, "operator command: node {id} is reset and gets a new id");
         }
         self.words
@@ -108,9 +112,18 @@ impl ReplicatedState {
         merged != *self
     }
 
-    fn insert_missing(&mut self, theirs: &Self, name: &ClusterName, me: NodeId, scope: DirectiveScope) {
+    fn insert_missing(
+        &mut self,
+        theirs: &Self,
+        name: &ClusterName,
+        me: NodeId,
+        scope: DirectiveScope,
+    ) {
         for (id, certificate) in &theirs.foundings {
-            if *id == certificate.id() && certificate.cluster() == name && self.wants_initial_config(*id) {
+            if *id == certificate.id()
+                && certificate.cluster() == name
+                && self.wants_initial_config(*id)
+            {
                 self.foundings.insert(*id, certificate.clone());
             }
         }
@@ -121,14 +134,16 @@ impl ReplicatedState {
             }
         }
         for (reporter, report) in &theirs.reports {
-            let is_wanted = self.wants_report(*reporter, report.number) && report.is_within_limits();
+            let is_wanted =
+                self.wants_report(*reporter, report.number) && report.is_within_limits();
             if *reporter != me && report.cluster() == name && is_wanted {
                 self.reports.insert(*reporter, report.clone());
             }
         }
         if scope == DirectiveScope::Everywhere {
             for (id, directive) in &theirs.words {
-                let is_of_its_node = directive.cluster() == name && directive.node == directive.signer();
+                let is_of_its_node =
+                    directive.cluster() == name && directive.node == directive.signer();
                 if is_of_its_node && self.wants_directive(*id) {
                     self.words.insert(*id, directive.clone());
                 }
@@ -145,12 +160,15 @@ impl ReplicatedState {
     /// size limit allows storing it.
     pub(crate) fn wants_report(&self, reporter: NodeId, number: u64) -> bool {
         let has_room = || self.reports.len() < MAX_REPORTS || self.is_founder_or_voter(reporter);
-        self.reports.get(&reporter).map_or_else(has_room, |known| number > known.number)
+        self.reports
+            .get(&reporter)
+            .map_or_else(has_room, |known| number > known.number)
     }
 
     /// Returns true if the retirement of this id is new and the size limit allows storing it.
     pub(crate) fn wants_retirement(&self, id: NodeId) -> bool {
-        !self.retired.contains_key(&id) && (self.retired.len() < MAX_RETIRED || self.is_founder_or_voter(id))
+        !self.retired.contains_key(&id)
+            && (self.retired.len() < MAX_RETIRED || self.is_founder_or_voter(id))
     }
 
     /// Returns true if this operator's command is new and the size limit allows storing it.
@@ -162,22 +180,35 @@ impl ReplicatedState {
     /// Entries from such nodes are stored even when the replicated state is full, so that other peers cannot crowd them
     /// out.
     fn is_founder_or_voter(&self, id: NodeId) -> bool {
-        let group = |founder| self.reports.get(&founder).and_then(|report| report.group.as_ref());
-        let mut founders = self.foundings.values().flat_map(|certificate| certificate.ids());
+        let group = |founder| {
+            self.reports
+                .get(&founder)
+                .and_then(|report| report.group.as_ref())
+        };
+        let mut founders = self
+            .foundings
+            .values()
+            .flat_map(|certificate| certificate.ids());
         founders.any(|founder| {
-            let listed = group(founder).is_some_and(|group| group.voters.iter().any(|it| it.id == Some(id)));
+            let listed =
+                group(founder).is_some_and(|group| group.voters.iter().any(|it| it.id == Some(id)));
             founder == id || listed
         })
     }
 
     fn replicated_reports(&self) -> impl Iterator<Item = (&NodeId, &Signed<Report>)> {
-        self.reports.iter().filter(|(_, report)| report_fields::is_replicated(report))
+        self.reports
+            .iter()
+            .filter(|(_, report)| report_fields::is_replicated(report))
     }
 
     /// Returns a digest for detecting that two nodes' states differ, or `None` if the state is empty. Operator commands
     /// are excluded if they apply only locally.
     pub(crate) fn digest(&self, scope: DirectiveScope) -> Option<u64> {
-        let directive_ids = self.words.keys().filter(|_| scope == DirectiveScope::Everywhere);
+        let directive_ids = self
+            .words
+            .keys()
+            .filter(|_| scope == DirectiveScope::Everywhere);
         let mut hash = Sha256::new();
         let mut any = false;
         let mut add = |tag: u8, bytes: &[u8]| {
@@ -205,19 +236,30 @@ impl<C> Encode<C> for ReplicatedState {
         context: &mut C,
     ) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.map(4)?.u8(0)?.array(self.foundings.len() as u64)?;
-        self.foundings.values().try_for_each(|certificate| certificate.encode(e, context))?;
+        self.foundings
+            .values()
+            .try_for_each(|certificate| certificate.encode(e, context))?;
         e.u8(1)?.array(self.replicated_reports().count() as u64)?;
-        self.replicated_reports().try_for_each(|(_, report)| report.encode(e, context))?;
+        self.replicated_reports()
+            .try_for_each(|(_, report)| report.encode(e, context))?;
         e.u8(2)?.array(self.retired.len() as u64)?;
-        self.retired.values().try_for_each(|retirement| retirement.encode(e, context))?;
+        self.retired
+            .values()
+            .try_for_each(|retirement| retirement.encode(e, context))?;
         e.u8(3)?.array(self.words.len() as u64)?;
-        self.words.values().try_for_each(|directive| directive.encode(e, context))
+        self.words
+            .values()
+            .try_for_each(|directive| directive.encode(e, context))
     }
 }
 
 impl<'b, C> Decode<'b, C> for ReplicatedState {
-    fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
-        let indefinite = || minicbor::decode::Error::message("indefinite-length lists are not supported");
+    fn decode(
+        d: &mut minicbor::Decoder<'b>,
+        context: &mut C,
+    ) -> Result<Self, minicbor::decode::Error> {
+        let indefinite =
+            || minicbor::decode::Error::message("indefinite-length lists are not supported");
         let mut state = Self::default();
         for _ in 0..d.map()?.ok_or_else(indefinite)? {
             match d.u8()? {
@@ -267,7 +309,10 @@ mod tests {
     }
 
     fn retirement(id: NodeId) -> Retirement {
-        Retirement { id, by: Author::default() }
+        Retirement {
+            id,
+            by: Author::default(),
+        }
     }
 
     fn sample_directive(node: usize) -> Directive {
@@ -293,7 +338,17 @@ mod tests {
         let (certificate, directive) = (sample_certificate(1), sample_directive(1));
         ReplicatedState {
             foundings: [(certificate.id(), certificate)].into(),
-            reports: [(id(1), signed(1, Report { number: 1, ..Report::default() }))].into(),
+            reports: [(
+                id(1),
+                signed(
+                    1,
+                    Report {
+                        number: 1,
+                        ..Report::default()
+                    },
+                ),
+            )]
+            .into(),
             retired: [(id(2), signed(2, retirement(id(2))))].into(),
             words: [(directive.id(), signed(1, directive))].into(),
         }
@@ -302,7 +357,10 @@ mod tests {
     #[test]
     fn every_entry_kind_round_trips_and_affects_digest() {
         let all = sample_state();
-        assert_eq!(minicbor::decode::<ReplicatedState>(&minicbor::to_vec(&all).unwrap()).unwrap(), all);
+        assert_eq!(
+            minicbor::decode::<ReplicatedState>(&minicbor::to_vec(&all).unwrap()).unwrap(),
+            all
+        );
         assert_eq!(merged(&all), all);
         let without = |change: fn(&mut ReplicatedState)| {
             let mut less = all.clone();
@@ -324,8 +382,11 @@ mod tests {
         );
         let other = sample_directive(2);
         digests.push(without(|less| less.words.clear()).and_then(|_| {
-            ReplicatedState { words: [(other.id(), signed(2, other))].into(), ..all.clone() }
-                .digest(DirectiveScope::Everywhere)
+            ReplicatedState {
+                words: [(other.id(), signed(2, other))].into(),
+                ..all.clone()
+            }
+            .digest(DirectiveScope::Everywhere)
         }));
         digests.sort_unstable();
         digests.dedup();
@@ -340,8 +401,22 @@ mod tests {
         let lie = sample_directive(2);
         let lies = ReplicatedState {
             foundings: [([7; 16].into(), sample_certificate(1))].into(),
-            reports: [(id(0), signed(0, Report { number: 1, ..Report::default() }))].into(),
-            retired: [(id(3), signed(2, retirement(id(2)))), (id(0), signed(0, retirement(id(0))))].into(),
+            reports: [(
+                id(0),
+                signed(
+                    0,
+                    Report {
+                        number: 1,
+                        ..Report::default()
+                    },
+                ),
+            )]
+            .into(),
+            retired: [
+                (id(3), signed(2, retirement(id(2)))),
+                (id(0), signed(0, retirement(id(0)))),
+            ]
+            .into(),
             words: [(lie.id(), Signed::new(&key(1), &name(), lie))].into(),
         };
         assert_eq!(merged(&lies), ReplicatedState::default());
@@ -355,13 +430,32 @@ mod tests {
                 cluster_id: [1; 16].into(),
                 starts: Some(starts),
             });
-            let reports = [(id(1), signed(1, Report { number, holds, ..Report::default() }))].into();
-            ReplicatedState { reports, ..ReplicatedState::default() }
+            let reports = [(
+                id(1),
+                signed(
+                    1,
+                    Report {
+                        number,
+                        holds,
+                        ..Report::default()
+                    },
+                ),
+            )]
+            .into();
+            ReplicatedState {
+                reports,
+                ..ReplicatedState::default()
+            }
         };
         let mut ours = state_with(2, 1);
         for (number, starts, is_news) in [(1, 2, false), (2, 2, false), (3, 2, true)] {
             assert_eq!(
-                ours.merge(&state_with(number, starts), &name(), id(0), DirectiveScope::Everywhere),
+                ours.merge(
+                    &state_with(number, starts),
+                    &name(),
+                    id(0),
+                    DirectiveScope::Everywhere
+                ),
                 is_news
             );
         }
@@ -372,28 +466,68 @@ mod tests {
     #[test]
     fn merge_enforces_size_limits_except_for_founders_and_voters() {
         let ids = || (1..=2_000_u128).map(|number| NodeId::try_from(number.to_be_bytes()).unwrap());
-        let certificates =
-            (1..=20).map(sample_certificate).map(|certificate| (certificate.id(), certificate)).collect();
-        let report = signed(1, Report { number: 1, ..Report::default() });
-        let directives = (0..2_000).map(|number| Directive { number, ..sample_directive(1) });
+        let certificates = (1..=20)
+            .map(sample_certificate)
+            .map(|certificate| (certificate.id(), certificate))
+            .collect();
+        let report = signed(
+            1,
+            Report {
+                number: 1,
+                ..Report::default()
+            },
+        );
+        let directives = (0..2_000).map(|number| Directive {
+            number,
+            ..sample_directive(1)
+        });
         let all = merged(&ReplicatedState {
             foundings: certificates,
             reports: ids().map(|id| (id, report.clone())).collect(),
             retired: ids().map(|id| (id, signed(1, retirement(id)))).collect(),
-            words: directives.map(|directive| (directive.id(), signed(1, directive))).collect(),
+            words: directives
+                .map(|directive| (directive.id(), signed(1, directive)))
+                .collect(),
         });
-        let kept = [all.foundings.len(), all.reports.len(), all.retired.len(), all.words.len()];
-        assert_eq!(kept, [MAX_INITIAL_CONFIGS, MAX_REPORTS, MAX_RETIRED, MAX_DIRECTIVES]);
+        let kept = [
+            all.foundings.len(),
+            all.reports.len(),
+            all.retired.len(),
+            all.words.len(),
+        ];
+        assert_eq!(
+            kept,
+            [
+                MAX_INITIAL_CONFIGS,
+                MAX_REPORTS,
+                MAX_RETIRED,
+                MAX_DIRECTIVES
+            ]
+        );
         let newer = ReplicatedState {
             reports: all
                 .reports
                 .keys()
-                .map(|id| (*id, signed(1, Report { number: 2, ..Report::default() })))
+                .map(|id| {
+                    (
+                        *id,
+                        signed(
+                            1,
+                            Report {
+                                number: 2,
+                                ..Report::default()
+                            },
+                        ),
+                    )
+                })
                 .collect(),
             ..ReplicatedState::default()
         };
         // Founders, and the voters that they list, are exempt from the limits.
-        let voter = Voter { ordinal: None, ..Voter::founder(1, &founder(8)) };
+        let voter = Voter {
+            ordinal: None,
+            ..Voter::founder(1, &founder(8))
+        };
         let group = GroupReport {
             cluster_id: [1; 16].into(),
             index: ListIndex::default(),
@@ -407,7 +541,17 @@ mod tests {
             [1, 8, 9].map(|by| [full.wants_report(id(by), 1), full.wants_retirement(id(by))])
         };
         assert_eq!(wants(&full), [[true; 2], [false; 2], [false; 2]]);
-        full.reports.insert(id(1), signed(1, Report { number: 1, group: Some(group), ..Report::default() }));
+        full.reports.insert(
+            id(1),
+            signed(
+                1,
+                Report {
+                    number: 1,
+                    group: Some(group),
+                    ..Report::default()
+                },
+            ),
+        );
         assert_eq!(wants(&full), [[false, true], [true; 2], [false; 2]]);
         assert!(
             full.merge(&newer, &name(), id(0), DirectiveScope::Everywhere),

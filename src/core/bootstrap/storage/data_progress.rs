@@ -16,7 +16,9 @@ pub(crate) fn infer_cluster_id(
     inputs: &DecisionInputs,
     decision: &Decision,
 ) -> ServerReport {
-    let was_empty = inputs.server().is_some_and(|last| !last.has_state && last.server_id == report.server_id);
+    let was_empty = inputs
+        .server()
+        .is_some_and(|last| !last.has_state && last.server_id == report.server_id);
     if let Decision::Join(group) = decision
         && was_empty
         && report.has_state
@@ -42,7 +44,8 @@ pub(crate) fn record_server_data(
     // Data of an earlier cluster must not be attributed to the current one.
     let is_empty = inputs.server().is_some_and(|server| !server.has_state);
     let is_of_other = |history: &StartHistory| {
-        history.may_have_started() && selected.is_some_and(|selected| selected != history.cluster_id)
+        history.may_have_started()
+            && selected.is_some_and(|selected| selected != history.cluster_id)
     };
     let is_proven = selected.is_some_and(|id| data_identity::proves(inputs, id));
     if !is_empty && !is_proven && record.notes.as_ref().is_some_and(is_of_other) {
@@ -51,13 +54,19 @@ pub(crate) fn record_server_data(
     let me = record.node_id();
     let named = cluster.filter(|cluster| cluster.has_voter(me));
     let is_here = |id: &ClusterId| {
-        named.is_some() || record.start_history(*id).is_some_and(StartHistory::may_have_started)
+        named.is_some()
+            || record
+                .start_history(*id)
+                .is_some_and(StartHistory::may_have_started)
     };
     let Some(server) = inputs.server().cloned() else {
         paxos.record_listed_as_voter(named);
         return false;
     };
-    let of = server.cluster_id.or(selected.filter(is_here)).filter(|_| server.has_state);
+    let of = server
+        .cluster_id
+        .or(selected.filter(is_here))
+        .filter(|_| server.has_state);
     let held = of.filter(|of| match selected {
         Some(selected) => *of == selected,
         None => {
@@ -72,7 +81,11 @@ pub(crate) fn record_server_data(
         inputs.clear_admission_status();
     }
     if let (Some(id), Some(cluster)) = (held, cluster) {
-        let number = cluster.voters.iter().find(|voter| voter.id == Some(me)).and_then(|voter| voter.ordinal);
+        let number = cluster
+            .voters
+            .iter()
+            .find(|voter| voter.id == Some(me))
+            .and_then(|voter| voter.ordinal);
         paxos.update_start_history(id, |history| history.record_started(number, false));
     }
     if let (Some(id), Some(starts)) = (held, server.starts) {
@@ -82,18 +95,31 @@ pub(crate) fn record_server_data(
         if is_old && inputs.recovering_cluster() != Some(id) && !is_restored() {
             return false; // Restored data is published only if an operator has chosen to continue with it.
         }
-        paxos.update_start_history(id, |history| history.record_progress(&server.server_id, starts, is_old));
+        paxos.update_start_history(id, |history| {
+            history.record_progress(&server.server_id, starts, is_old)
+        });
     }
-    let before = paxos.record().own_report().and_then(|own| own.holds.as_ref());
+    let before = paxos
+        .record()
+        .own_report()
+        .and_then(|own| own.holds.as_ref());
     let holds = held.map(|cluster_id| {
         // Some drivers report a running server without the counter that `exec` gave. Peers must not lose it.
-        let kept = before.filter(|before| before.cluster_id == cluster_id).and_then(|before| before.starts);
-        ServerDataClaim { server_id: server.server_id, cluster_id, starts: server.starts.or(kept) }
+        let kept = before
+            .filter(|before| before.cluster_id == cluster_id)
+            .and_then(|before| before.starts);
+        ServerDataClaim {
+            server_id: server.server_id,
+            cluster_id,
+            starts: server.starts.or(kept),
+        }
     });
     // Peers may have the only record of the progress since the last successful write.
     let is_only_record = inputs.is_in_memory() && holds.is_none();
-    let is_frozen =
-        is_open || is_only_record || inputs.blocking_fault().is_some() || is_guarded && before.is_some();
+    let is_frozen = is_open
+        || is_only_record
+        || inputs.blocking_fault().is_some()
+        || is_guarded && before.is_some();
     let changes = !is_frozen && before != holds.as_ref();
     if changes {
         paxos.update_report(|own| own.holds = holds);

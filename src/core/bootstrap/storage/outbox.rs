@@ -74,7 +74,10 @@ impl Outbox {
 
     /// Queues a message to the node `to`. It is sent only after the current state has been committed and saved.
     pub(crate) fn push(&mut self, to: NodeId, body: Body) {
-        let message = Message { cluster_name: self.cluster_name.clone(), body };
+        let message = Message {
+            cluster_name: self.cluster_name.clone(),
+            body,
+        };
         self.uncommitted.push(Outgoing { to, message });
     }
 
@@ -87,9 +90,13 @@ impl Outbox {
     pub(crate) fn commit(&mut self, record: &BootstrapRecord) {
         self.has_changed |= *record != *self.submitted;
         let version = self.submitted_version + u64::from(self.has_changed);
+        self.held.extend(
+            self.uncommitted
+                .drain(..)
+                .map(|outgoing| HeldBootstrapMessage { version, outgoing }),
+        );
         self.held
-            .extend(self.uncommitted.drain(..).map(|outgoing| HeldBootstrapMessage { version, outgoing }));
-        self.held.drain(..self.held.len().saturating_sub(MAX_HELD_MESSAGES));
+            .drain(..self.held.len().saturating_sub(MAX_HELD_MESSAGES));
     }
 
     /// Returns the persistent state to write to disk, or `None` if it has not changed since it was last handed out.
@@ -104,7 +111,10 @@ impl Outbox {
 
     /// Returns once more the version of the persistent state that was last handed out for saving.
     pub(crate) fn repeat_save(&self) -> UnsavedRecord {
-        UnsavedRecord { version: self.submitted_version, record: Arc::clone(&self.submitted) }
+        UnsavedRecord {
+            version: self.submitted_version,
+            record: Arc::clone(&self.submitted),
+        }
     }
 
     /// Records that a version of the persistent state has been written to disk.
@@ -125,7 +135,10 @@ impl Outbox {
 
     /// Removes the first held message that matches, without waiting for the disk.
     pub(super) fn take(&mut self, matches: fn(&Body) -> bool) -> Option<Outgoing> {
-        let position = self.held.iter().position(|held| matches(&held.outgoing.message.body))?;
+        let position = self
+            .held
+            .iter()
+            .position(|held| matches(&held.outgoing.message.body))?;
         self.held.remove(position).map(|held| held.outgoing)
     }
 
@@ -143,7 +156,10 @@ mod tests {
     #[test]
     fn message_is_released_after_one_save_if_record_changed_back() {
         let blank = BootstrapRecord::blank(key(0));
-        let changed = BootstrapRecord { cluster_name: Some(name()), ..blank.clone() };
+        let changed = BootstrapRecord {
+            cluster_name: Some(name()),
+            ..blank.clone()
+        };
         let mut outbox = Outbox::new(name(), blank.clone());
         outbox.push(id(1), Body::Ask(7));
         outbox.commit(&changed);

@@ -75,15 +75,31 @@ impl PerClusterNameState {
     /// Returns true if the node `me` has not voted, has let no server start, has gossiped no server status, and is
     /// not listed as an initial cluster member or voter.
     fn has_no_trace_of(&self, me: NodeId) -> bool {
-        let Self { promised, accepted, knowledge: state, notes: history } = self;
+        let Self {
+            promised,
+            accepted,
+            knowledge: state,
+            notes: history,
+        } = self;
         let is_silent = state.reports.get(&me).is_none_or(|report| {
-            let knew_cluster =
-                MigrationOrigin::of(report).is_some_and(|origin| origin.claimed_clusters().next().is_some());
-            report.holds.is_none() && report.group.is_none() && report.consents.is_empty() && !knew_cluster
+            let knew_cluster = MigrationOrigin::of(report)
+                .is_some_and(|origin| origin.claimed_clusters().next().is_some());
+            report.holds.is_none()
+                && report.group.is_none()
+                && report.consents.is_empty()
+                && !knew_cluster
         });
-        let founders = state.foundings.values().flat_map(|certificate| certificate.ids());
-        let lists = state.reports.values().filter_map(|report| report.group.as_ref());
-        let voters = lists.flat_map(|group| &group.voters).filter_map(|voter| voter.id);
+        let founders = state
+            .foundings
+            .values()
+            .flat_map(|certificate| certificate.ids());
+        let lists = state
+            .reports
+            .values()
+            .filter_map(|report| report.group.as_ref());
+        let voters = lists
+            .flat_map(|group| &group.voters)
+            .filter_map(|voter| voter.id);
         let is_named = founders.chain(voters).any(|id| id == me);
         promised.is_none() && accepted.is_none() && history.is_none() && is_silent && !is_named
     }
@@ -132,10 +148,20 @@ impl BootstrapRecord {
     /// operator, the state includes a signed statement that the old node id is permanently retired. Callers pass `None`
     /// if another process is using the old id, which must then stay valid.
     pub(crate) fn after_reset(&self, key: NodeKey, by: Option<Author>) -> Self {
-        let mut next = Self { cluster_name: self.cluster_name.clone(), ..Self::blank(key) };
+        let mut next = Self {
+            cluster_name: self.cluster_name.clone(),
+            ..Self::blank(key)
+        };
         next.knowledge.retired.clone_from(&self.knowledge.retired);
         if let (Some(name), Some(by)) = (&self.cluster_name, by) {
-            let retirement = Signed::new(&self.key, name, Retirement { id: self.node_id(), by });
+            let retirement = Signed::new(
+                &self.key,
+                name,
+                Retirement {
+                    id: self.node_id(),
+                    by,
+                },
+            );
             next.knowledge.retired.insert(self.node_id(), retirement);
         }
         next.knowledge.words.clone_from(&self.knowledge.words);
@@ -153,11 +179,24 @@ impl BootstrapRecord {
             knowledge: self.knowledge.clone(),
             notes: self.notes.clone(),
         };
-        if !self.shelved.values().chain([&shelf]).all(|shelf| shelf.has_no_trace_of(me)) {
+        if !self
+            .shelved
+            .values()
+            .chain([&shelf])
+            .all(|shelf| shelf.has_no_trace_of(me))
+        {
             return None;
         }
-        let mut next = Self { key, doubt: None, ..self.clone() };
-        for state in next.shelved.values_mut().map(|shelf| &mut shelf.knowledge).chain([&mut next.knowledge])
+        let mut next = Self {
+            key,
+            doubt: None,
+            ..self.clone()
+        };
+        for state in next
+            .shelved
+            .values_mut()
+            .map(|shelf| &mut shelf.knowledge)
+            .chain([&mut next.knowledge])
         {
             state.reports.remove(&me);
         }
@@ -200,7 +239,9 @@ impl BootstrapRecord {
     pub(crate) fn with_cluster_name(mut self, name: &ClusterName, scope: DirectiveScope) -> Self {
         self.words = scope;
         let before = self.cluster_name.replace(name.clone());
-        let Some(before) = before.filter(|before| before != name) else { return self };
+        let Some(before) = before.filter(|before| before != name) else {
+            return self;
+        };
         let shelf = PerClusterNameState {
             promised: self.promised.take(),
             accepted: self.accepted.take(),
@@ -210,9 +251,19 @@ impl BootstrapRecord {
         if shelf != PerClusterNameState::default() {
             self.shelved.insert(before, shelf);
         }
-        let PerClusterNameState { promised, accepted, knowledge: state, notes: history } =
-            self.shelved.remove(name).unwrap_or_default();
-        Self { promised, accepted, knowledge: state, notes: history, ..self }
+        let PerClusterNameState {
+            promised,
+            accepted,
+            knowledge: state,
+            notes: history,
+        } = self.shelved.remove(name).unwrap_or_default();
+        Self {
+            promised,
+            accepted,
+            knowledge: state,
+            notes: history,
+            ..self
+        }
     }
 
     /// Returns true if this node has made a Paxos promise or accept under the current cluster name.
@@ -222,20 +273,28 @@ impl BootstrapRecord {
 
     /// Returns the local server's start history, if it belongs to this cluster.
     pub(crate) fn start_history(&self, cluster_id: ClusterId) -> Option<&StartHistory> {
-        self.notes.as_ref().filter(|history| history.cluster_id == cluster_id)
+        self.notes
+            .as_ref()
+            .filter(|history| history.cluster_id == cluster_id)
     }
 
     /// Returns the saved record of whether the local server was told to bootstrap, or has started, in this cluster for
     /// updating, creating it if needed. Any history for another cluster is discarded.
     pub(crate) fn start_history_mut(&mut self, cluster_id: ClusterId) -> &mut StartHistory {
-        self.notes.take_if(|history| history.cluster_id != cluster_id);
-        self.notes.get_or_insert_with(|| StartHistory::new(cluster_id))
+        self.notes
+            .take_if(|history| history.cluster_id != cluster_id);
+        self.notes
+            .get_or_insert_with(|| StartHistory::new(cluster_id))
     }
 
     /// Returns a view of the replicated state that decides which nodes are trusted to list a cluster's voters, and
     /// derives the current voter list from theirs.
     pub(crate) fn authority(&self) -> ReportAuthority<'_> {
-        ReportAuthority { state: &self.knowledge, me: self.node_id(), scope: self.words }
+        ReportAuthority {
+            state: &self.knowledge,
+            me: self.node_id(),
+            scope: self.words,
+        }
     }
 
     /// Computes the clusters that are active from this node's perspective.
@@ -251,13 +310,25 @@ impl BootstrapRecord {
 
     /// For each agent that reports data of an active cluster, returns the id derived from that data and the cluster's id.
     pub(crate) fn published_ids(&self, active: &ActiveClusters<'_>) -> Vec<(ClusterId, ClusterId)> {
-        let Some(name) = &self.cluster_name else { return Vec::new() };
-        let claims = self.knowledge.reports.values().filter_map(|report| report.holds.as_ref());
+        let Some(name) = &self.cluster_name else {
+            return Vec::new();
+        };
+        let claims = self
+            .knowledge
+            .reports
+            .values()
+            .filter_map(|report| report.holds.as_ref());
         let claims = claims.map(|claim| (&claim.server_id, claim.cluster_id));
-        let own =
-            self.notes.iter().filter_map(|it| Some((&it.last_start.as_ref()?.server_id, it.cluster_id)));
-        let known = claims.chain(own).filter(|(_, id)| active.clusters.contains_key(id));
-        known.filter_map(|(server, id)| Some((ClusterId::of_server_data(name, server)?, id))).collect()
+        let own = self
+            .notes
+            .iter()
+            .filter_map(|it| Some((&it.last_start.as_ref()?.server_id, it.cluster_id)));
+        let known = claims
+            .chain(own)
+            .filter(|(_, id)| active.clusters.contains_key(id));
+        known
+            .filter_map(|(server, id)| Some((ClusterId::of_server_data(name, server)?, id)))
+            .collect()
     }
 
     /// Maps the derived id of each cluster that the agents bootstrapped to its original id. Empty without a gossip key,
@@ -266,14 +337,18 @@ impl BootstrapRecord {
         let is_alias = |(_, id): &(ClusterId, ClusterId)| {
             self.words == DirectiveScope::Everywhere && self.knowledge.foundings.contains_key(id)
         };
-        self.published_ids(active).into_iter().filter(is_alias).collect()
+        self.published_ids(active)
+            .into_iter()
+            .filter(is_alias)
+            .collect()
     }
 
     /// Returns true if the initial configuration `id` is not stored yet and there is room for it. The configuration
     /// that this node voted for is always stored, even beyond the limit on their number.
     pub(crate) fn wants_initial_config(&self, id: ClusterId) -> bool {
         let is_accepted = self.accepted_id() == Some(id);
-        self.knowledge.wants_initial_config(id) || is_accepted && !self.knowledge.foundings.contains_key(&id)
+        self.knowledge.wants_initial_config(id)
+            || is_accepted && !self.knowledge.foundings.contains_key(&id)
     }
 
     /// Returns a peer's certificate for the configuration that this node accepted, if this node does not have it yet.
@@ -283,21 +358,29 @@ impl BootstrapRecord {
         name: &ClusterName,
     ) -> Option<&'a Certificate> {
         let accepted = self.accepted_id()?;
-        let proven = theirs.foundings.get(&accepted).filter(|_| self.wants_initial_config(accepted))?;
+        let proven = theirs
+            .foundings
+            .get(&accepted)
+            .filter(|_| self.wants_initial_config(accepted))?;
         (proven.id() == accepted && proven.cluster() == name).then_some(proven)
     }
 
     /// Returns true if this node itself accepted the initial configuration `id`.
     pub(crate) fn has_accepted(&self, id: ClusterId) -> bool {
         let is_signed = |certificate: &Certificate| {
-            certificate.acceptances().iter().any(|acceptance| acceptance.signer() == self.node_id())
+            certificate
+                .acceptances()
+                .iter()
+                .any(|acceptance| acceptance.signer() == self.node_id())
         };
         self.accepted_id() == Some(id) || self.knowledge.foundings.get(&id).is_some_and(is_signed)
     }
 
     /// Returns the id of the cluster that this node last voted to create.
     pub(crate) fn accepted_id(&self) -> Option<ClusterId> {
-        self.accepted.as_ref().map(|accepted| accepted.founding.id())
+        self.accepted
+            .as_ref()
+            .map(|accepted| accepted.founding.id())
     }
 
     /// Returns true if this node knows a cluster that has not been abandoned or replaced.
@@ -316,17 +399,30 @@ impl BootstrapRecord {
         let group = self.own_report().and_then(|report| report.group.as_ref());
         let held = recorded.or(group.map(|group| group.cluster_id))?;
         let ends = |initial_config: &InitialConfig| {
-            initial_config.operator().is_some_and(|operator| operator.overrides.contains(&held))
+            initial_config
+                .operator()
+                .is_some_and(|operator| operator.overrides.contains(&held))
                 && override_proposal::has_accepted(&self.knowledge, initial_config, self.node_id())
                 && override_proposal::is_complete(&self.knowledge, initial_config)
         };
-        (!self.knowledge.foundings.values().any(|certificate| ends(certificate))).then_some(held)
+        (!self
+            .knowledge
+            .foundings
+            .values()
+            .any(|certificate| ends(certificate)))
+        .then_some(held)
     }
 
     /// Returns the highest progress counter known for a server in this cluster, from the local start history or what
     /// any agent has gossiped about it.
-    pub(crate) fn highest_progress(&self, server_id: &ServerId, cluster_id: ClusterId) -> Option<u64> {
-        let recorded = self.start_history(cluster_id).and_then(|history| history.progress_of(server_id));
+    pub(crate) fn highest_progress(
+        &self,
+        server_id: &ServerId,
+        cluster_id: ClusterId,
+    ) -> Option<u64> {
+        let recorded = self
+            .start_history(cluster_id)
+            .and_then(|history| history.progress_of(server_id));
         recorded.max(self.authority().highest_progress(server_id, cluster_id))
     }
 
@@ -342,14 +438,18 @@ impl BootstrapRecord {
 
     /// Returns the status that this node gossips about its local server.
     pub(crate) fn own_report(&self) -> Option<&Report> {
-        self.knowledge.reports.get(&self.node_id()).map(Deref::deref)
+        self.knowledge
+            .reports
+            .get(&self.node_id())
+            .map(Deref::deref)
     }
 
     /// Returns true if a server status that this node once gossiped, and that a peer has sent back, proves that the
     /// local state was rolled back. That is the case if it differs from the stored status and its sequence number is at
     /// least as high. Equal numbers count because a rolled-back agent reuses them.
     pub(crate) fn is_behind_own_report(&self, report: &Report) -> bool {
-        self.own_report().is_none_or(|own| own.number <= report.number && own != report)
+        self.own_report()
+            .is_none_or(|own| own.number <= report.number && own != report)
     }
 
     /// Returns true if `remembered`, a claim signed with this node's key, was made by a copy of this agent that ran
@@ -357,7 +457,8 @@ impl BootstrapRecord {
     pub(crate) fn is_claim_of_copy(&self, remembered: &ServerDataClaim) -> bool {
         let history = self.start_history(remembered.cluster_id);
         let own = self.own_report().and_then(|own| own.holds.as_ref());
-        let is_local = history.is_some_and(|history| history.progress_of(&remembered.server_id).is_some())
+        let is_local = history
+            .is_some_and(|history| history.progress_of(&remembered.server_id).is_some())
             || own.is_some_and(|own| own.is_same_server(remembered));
         // A record from before the first start does not show which server is the local one.
         own.is_some() && !is_local && self.authority().is_claimed_by_other_voter(remembered)
@@ -373,8 +474,16 @@ impl BootstrapRecord {
             // A driver may publish the counter under its own id for the server, but `exec` compares it under the id in
             // the data directory. An id recorded at the first start is not kept, because it may be that of an empty
             // directory.
-            let local = history.last_start.clone().filter(|last| last.number > 1).map(|last| last.server_id);
-            history.record_progress(local.as_ref().unwrap_or(&remembered.server_id), starts, false);
+            let local = history
+                .last_start
+                .clone()
+                .filter(|last| last.number > 1)
+                .map(|last| last.server_id);
+            history.record_progress(
+                local.as_ref().unwrap_or(&remembered.server_id),
+                starts,
+                false,
+            );
         }
         let own = self.own_report().and_then(|own| own.holds.as_ref());
         let is_ahead = |own: &&ServerDataClaim| {
@@ -386,7 +495,9 @@ impl BootstrapRecord {
     /// Applies `change` to the status that this node gossips about its server. If the content changes, increments the
     /// sequence number and signs it again.
     pub(crate) fn update_report(&mut self, change: impl FnOnce(&mut Report)) {
-        let Some(name) = self.cluster_name.clone() else { return };
+        let Some(name) = self.cluster_name.clone() else {
+            return;
+        };
         let before = self.own_report().cloned().unwrap_or_default();
         let mut report = before.clone();
         change(&mut report);
@@ -409,7 +520,9 @@ impl BootstrapRecord {
             Some(mut origin) => {
                 change(&mut origin);
                 origin.sign(
-                    before.and_then(report_fields::embedded_initial_config).as_ref(),
+                    before
+                        .and_then(report_fields::embedded_initial_config)
+                        .as_ref(),
                     &self.key,
                     name,
                     report,
@@ -431,16 +544,27 @@ mod tests {
 
     #[test]
     fn new_identity_clears_distrust_and_is_refused_for_founder() {
-        let ballot = Ballot { round: 1, node: id(1) };
+        let ballot = Ballot {
+            round: 1,
+            node: id(1),
+        };
         for (founders, is_missed) in [([1, 2, 3], false), ([0, 1, 2], true)] {
-            let initial_config = InitialConfig::new(&name(), ballot, founders.map(founder).into(), None);
-            let mut record =
-                BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+            let initial_config =
+                InitialConfig::new(&name(), ballot, founders.map(founder).into(), None);
+            let mut record = BootstrapRecord::blank(key(0))
+                .with_cluster_name(&name(), DirectiveScope::Everywhere);
             record.doubt = Some(UntrustedRecord::Copied);
-            record.knowledge.foundings.insert(initial_config.id(), certify(&initial_config));
+            record
+                .knowledge
+                .foundings
+                .insert(initial_config.id(), certify(&initial_config));
             let next = record.afresh(key(9));
             assert_eq!(next.is_none(), is_missed);
-            let kept = BootstrapRecord { key: key(9), doubt: None, ..record };
+            let kept = BootstrapRecord {
+                key: key(9),
+                doubt: None,
+                ..record
+            };
             assert!(next.is_none_or(|next| next == kept));
         }
     }
@@ -463,12 +587,30 @@ mod tests {
         let replies = [([1; 16].into(), OverrideReply::Accepted)].into();
         for (report, is_missed) in [
             (Report::default(), false),
-            (Report { holds: Some(holds), ..Report::default() }, true),
-            (Report { group: Some(group), ..Report::default() }, true),
-            (Report { consents: replies, ..Report::default() }, true),
+            (
+                Report {
+                    holds: Some(holds),
+                    ..Report::default()
+                },
+                true,
+            ),
+            (
+                Report {
+                    group: Some(group),
+                    ..Report::default()
+                },
+                true,
+            ),
+            (
+                Report {
+                    consents: replies,
+                    ..Report::default()
+                },
+                true,
+            ),
         ] {
-            let mut record =
-                BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+            let mut record = BootstrapRecord::blank(key(0))
+                .with_cluster_name(&name(), DirectiveScope::Everywhere);
             record.knowledge.reports.insert(id(0), signed(0, report));
             assert_eq!(record.afresh(key(9)).is_none(), is_missed);
         }
@@ -478,7 +620,10 @@ mod tests {
     fn promise_counts_as_having_voted() {
         let mut record = BootstrapRecord::blank(key(0));
         assert!(!record.has_voted());
-        record.promised = Some(Ballot { round: 1, node: id(1) });
+        record.promised = Some(Ballot {
+            round: 1,
+            node: id(1),
+        });
         assert!(record.has_voted());
     }
 }

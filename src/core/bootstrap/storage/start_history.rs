@@ -68,7 +68,12 @@ impl BootstrapRecipient {
     /// Returns the value that records a `bootstrap` decision given to a caller of unknown identity: the request had no
     /// server id, and no server had sent one before.
     pub(crate) fn anonymous() -> Self {
-        Self::Server(ANONYMOUS.to_owned().try_into().expect("the constant is a valid server id"))
+        Self::Server(
+            ANONYMOUS
+                .to_owned()
+                .try_into()
+                .expect("the constant is a valid server id"),
+        )
     }
 
     /// Returns true if no server with a known id has been told to initialise the cluster. An API client that gave no
@@ -139,20 +144,29 @@ impl StartHistory {
 
     /// Records a server's progress counter. For the same server the counter never decreases, unless `goes_back` is set.
     pub(crate) fn record_progress(&mut self, server_id: &ServerId, number: u64, goes_back: bool) {
-        let before = self.progress_of(server_id).filter(|_| !goes_back).unwrap_or(0);
-        self.last_start = Some(LastStart { server_id: server_id.clone(), number: number.max(before) });
+        let before = self
+            .progress_of(server_id)
+            .filter(|_| !goes_back)
+            .unwrap_or(0);
+        self.last_start = Some(LastStart {
+            server_id: server_id.clone(),
+            number: number.max(before),
+        });
     }
 
     /// Returns the progress counter recorded for this server, if any.
     pub(crate) fn progress_of(&self, server_id: &ServerId) -> Option<u64> {
-        self.last_start.as_ref().filter(|last| last.server_id == *server_id).map(|last| last.number)
+        self.last_start
+            .as_ref()
+            .filter(|last| last.server_id == *server_id)
+            .map(|last| last.number)
     }
 
     /// Decides whether a server without data is new or may have lost its data.
     pub(crate) fn classify_empty_server(&self, server: &ServerReport) -> EmptyServerClass {
         let id = &server.server_id;
-        let is_told =
-            self.told.is_unclaimed() || matches!(&self.told, BootstrapRecipient::Server(told) if told == id);
+        let is_told = self.told.is_unclaimed()
+            || matches!(&self.told, BootstrapRecipient::Server(told) if told == id);
         // A first start may have failed before anything was written, for example because a port was in use.
         let is_unwritten = server.unwritten && self.progress_of(id).is_some();
         if is_told && (is_unwritten || !self.begun) {
@@ -178,25 +192,38 @@ mod tests {
     #[test]
     fn sole_recipient_of_bootstrap_decision_is_new_until_started() {
         let mut history = StartHistory::new([1; 16].into());
-        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::New);
+        assert_eq!(
+            history.classify_empty_server(&empty_server("a")),
+            EmptyServerClass::New
+        );
         history.record_recipient(Some(&server("a")));
-        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::New);
+        assert_eq!(
+            history.classify_empty_server(&empty_server("a")),
+            EmptyServerClass::New
+        );
         assert_eq!(
             history.classify_empty_server(&empty_server("b")),
             EmptyServerClass::PossibleDataLoss,
             "the id may have been lost with the data"
         );
         history.begun = true;
-        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::PossibleDataLoss);
+        assert_eq!(
+            history.classify_empty_server(&empty_server("a")),
+            EmptyServerClass::PossibleDataLoss
+        );
     }
 
     /// The server id alone cannot show this, because it may be kept in a file that survives the loss of the data.
     #[test]
     fn started_server_that_wrote_nothing_is_new() {
-        let unwritten = ServerReport { unwritten: true, ..empty_server("a") };
-        for (server, class) in
-            [(unwritten, EmptyServerClass::New), (empty_server("a"), EmptyServerClass::PossibleDataLoss)]
-        {
+        let unwritten = ServerReport {
+            unwritten: true,
+            ..empty_server("a")
+        };
+        for (server, class) in [
+            (unwritten, EmptyServerClass::New),
+            (empty_server("a"), EmptyServerClass::PossibleDataLoss),
+        ] {
             let mut history = StartHistory::new([1; 16].into());
             history.record_recipient(Some(&server.server_id));
             history.record_started(None, false);
@@ -220,12 +247,21 @@ mod tests {
     fn anonymous_request_neither_claims_nor_releases_first_start() {
         let mut history = StartHistory::new([1; 16].into());
         history.record_recipient(None);
-        assert!(history.may_have_started(), "a server that never reports itself may have started");
-        assert_eq!(history.classify_empty_server(&empty_server("a")), EmptyServerClass::New);
+        assert!(
+            history.may_have_started(),
+            "a server that never reports itself may have started"
+        );
+        assert_eq!(
+            history.classify_empty_server(&empty_server("a")),
+            EmptyServerClass::New
+        );
         history.record_recipient(Some(&server("a")));
         history.record_recipient(None);
         assert_eq!(history.told, BootstrapRecipient::Server(server("a")));
-        assert_eq!(history.classify_empty_server(&empty_server("b")), EmptyServerClass::PossibleDataLoss);
+        assert_eq!(
+            history.classify_empty_server(&empty_server("b")),
+            EmptyServerClass::PossibleDataLoss
+        );
     }
 
     #[test]

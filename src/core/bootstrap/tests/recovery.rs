@@ -39,7 +39,9 @@ fn holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
             Step::Restart | Step::RestartAfterExpiry => {
                 host = Host::restarted(config(3), host.disk);
                 match mutant {
-                    None => host.machine.restore_recovery(request, step != Step::Restart, host.now),
+                    None => host
+                        .machine
+                        .restore_recovery(request, step != Step::Restart, host.now),
                     Some(Mutant::Reissues) => host.machine.recover(cluster, host.now).unwrap(),
                     Some(Mutant::Forgets) => {}
                 }
@@ -51,14 +53,31 @@ fn holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
             }
             Step::Recovered if !is_open => {}
             Step::Recovered => {
-                host.machine.established(&report(cluster, 8, &[VoterRef::Id(id(0))]), host.now).unwrap();
+                host.machine
+                    .established(&report(cluster, 8, &[VoterRef::Id(id(0))]), host.now)
+                    .unwrap();
                 is_open = false;
             }
             Step::MajorityReturnsAtSameIndex => {
-                let heard = Some(ReportRef { reporter: id(0), number: request.report_number });
-                host.receive(2, group_report_push(2, 1, GroupReport { heard, ..group(cluster, 5, 0..3) }));
+                let heard = Some(ReportRef {
+                    reporter: id(0),
+                    number: request.report_number,
+                });
+                host.receive(
+                    2,
+                    group_report_push(
+                        2,
+                        1,
+                        GroupReport {
+                            heard,
+                            ..group(cluster, 5, 0..3)
+                        },
+                    ),
+                );
             }
-            Step::MajorityReturns => _ = host.receive(2, group_report_push(2, 1, group(cluster, 7, 0..3))),
+            Step::MajorityReturns => {
+                _ = host.receive(2, group_report_push(2, 1, group(cluster, 7, 0..3)))
+            }
         }
         host.drain();
         if is_open
@@ -69,8 +88,14 @@ fn holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
         {
             (is_open, voters) = (false, 3);
         }
-        let recovers = host.machine.decision().group().is_some_and(|group| group.recovers);
-        if recovers != (is_open && !is_held) || host.machine.cluster().unwrap().voters.len() != voters {
+        let recovers = host
+            .machine
+            .decision()
+            .group()
+            .is_some_and(|group| group.recovers);
+        if recovers != (is_open && !is_held)
+            || host.machine.cluster().unwrap().voters.len() != voters
+        {
             return false;
         }
     }
@@ -87,7 +112,12 @@ fn find_violation(mutant: Option<Mutant>) -> Option<[Step; 3]> {
         Step::MajorityReturnsAtSameIndex,
     ];
     let traces = steps.map(|first| steps.map(|second| steps.map(|third| [first, second, third])));
-    traces.as_flattened().as_flattened().iter().copied().find(|trace| !holds(*trace, mutant))
+    traces
+        .as_flattened()
+        .as_flattened()
+        .iter()
+        .copied()
+        .find(|trace| !holds(*trace, mutant))
 }
 
 #[test]

@@ -59,25 +59,34 @@ fn model_check_catches_each_mutant() {
         (Rule::IgnoresFailure, "an unsaved recovery takes effect"),
         (Rule::DecidesFromDisk, "lost or old data starts"),
     ] {
-        assert_eq!(counterexample(mutant).map(|(found, ..)| found), Some(violation));
+        assert_eq!(
+            counterexample(mutant).map(|(found, ..)| found),
+            Some(violation)
+        );
     }
 }
 
 fn counterexample(rule: Rule) -> Option<(&'static str, bool, [Event; 3])> {
     let cluster = initial_config_of(0..3, 1);
     let disks = [0, 1].map(|number| {
-        let mut host = Host::restarted(fixture::config(number), BootstrapRecord::blank(key(number)));
+        let mut host =
+            Host::restarted(fixture::config(number), BootstrapRecord::blank(key(number)));
         host.receive(2, config_push(&cluster));
-        host.machine.server_begins(launched(number, Some(SAVED_STARTS)), host.now);
-        host.machine.established(&report(cluster.id(), 1, &[]), host.now).unwrap();
+        host.machine
+            .server_begins(launched(number, Some(SAVED_STARTS)), host.now);
+        host.machine
+            .established(&report(cluster.id(), 1, &[]), host.now)
+            .unwrap();
         host.drain();
         host.disk
     });
     (0..2 * EVENTS.len().pow(3)).find_map(|run| {
-        let events = [2, 1, 0].map(|place| EVENTS[run / 2 / EVENTS.len().pow(place) % EVENTS.len()]);
+        let events =
+            [2, 1, 0].map(|place| EVENTS[run / 2 / EVENTS.len().pow(place) % EVENTS.len()]);
         let mut world = World {
             rule,
-            hosts: [0, 1].map(|number| Host::restarted(fixture::config(number), disks[number].clone())),
+            hosts: [0, 1]
+                .map(|number| Host::restarted(fixture::config(number), disks[number].clone())),
             is_failing: [true, run % 2 == 0],
             unsaved: [None, None],
             data: Some(SAVED_STARTS),
@@ -87,13 +96,20 @@ fn counterexample(rule: Rule) -> Option<(&'static str, bool, [Event; 3])> {
         };
         world.restart(1);
         let mut steps = [Event::RestartAgent(0)].into_iter().chain(events);
-        let violation = steps.try_for_each(|event| world.step(event, &disks[0], cluster.id())).err()?;
+        let violation = steps
+            .try_for_each(|event| world.step(event, &disks[0], cluster.id()))
+            .err()?;
         Some((violation, world.is_failing[1], events))
     })
 }
 
 fn launched(host: usize, starts: Option<u64>) -> ServerReport {
-    ServerReport { starts, once: true, has_state: starts.is_some(), ..empty_server(&format!("s{host}")) }
+    ServerReport {
+        starts,
+        once: true,
+        has_state: starts.is_some(),
+        ..empty_server(&format!("s{host}"))
+    }
 }
 
 impl World {
@@ -104,7 +120,9 @@ impl World {
             Event::StartServer => {
                 let next = self.data.unwrap() + 1;
                 (self.data, self.latest, self.witnessed) = (Some(next), next, next);
-                self.hosts[0].machine.server_begins(launched(0, self.data), now);
+                self.hosts[0]
+                    .machine
+                    .server_begins(launched(0, self.data), now);
             }
             Event::RestartAgent(host) => self.restart(host),
             Event::RollBackHost => {
@@ -119,7 +137,10 @@ impl World {
             Event::RequestRecovery if self.data.is_none() => {}
             Event::RequestRecovery => {
                 self.is_recovery_requested = true;
-                self.hosts[0].machine.recover(cluster, now).map_err(|_| "the recovery is refused")?;
+                self.hosts[0]
+                    .machine
+                    .recover(cluster, now)
+                    .map_err(|_| "the recovery is refused")?;
             }
             Event::RepairDisk => self.is_failing[0] = false,
         }
@@ -135,8 +156,17 @@ impl World {
     fn restart(&mut self, number: usize) {
         let mut host = Host::restarted(fixture::config(number), self.hosts[number].disk.clone());
         let nodes = [(id(1 - number), peer_entry(1 - number))].into();
-        host.machine.server_attests(launched(number, [self.data, Some(SAVED_STARTS)][number]), host.now);
-        host.machine.handle_sightings(PeerView { nodes, ..view_with_peers(2) }, host.now);
+        host.machine.server_attests(
+            launched(number, [self.data, Some(SAVED_STARTS)][number]),
+            host.now,
+        );
+        host.machine.handle_sightings(
+            PeerView {
+                nodes,
+                ..view_with_peers(2)
+            },
+            host.now,
+        );
         self.unsaved[number] = Some(host.machine.repeat_save());
         self.hosts[number] = host;
         if number == 1 && self.is_failing[1] {
@@ -146,7 +176,10 @@ impl World {
 
     /// Attempts a host's writes, and delivers its next message. Returns false if it has none.
     fn deliver(&mut self, from: usize) -> Result<bool, &'static str> {
-        while let Some(unsaved) = self.unsaved[from].take().or_else(|| self.hosts[from].machine.poll_save()) {
+        while let Some(unsaved) = self.unsaved[from]
+            .take()
+            .or_else(|| self.hosts[from].machine.poll_save())
+        {
             let host = &mut self.hosts[from];
             if !self.is_failing[from] {
                 host.disk = unsaved.record().clone();
@@ -172,21 +205,42 @@ impl World {
         let decision = match self.rule {
             Rule::AlwaysNeedsWrite if !machine.is_durable() => return None,
             Rule::DecidesFromDisk => DecisionOutcome::decide(disk, &machine.inputs, &[]).decision,
-            Rule::Shipped | Rule::AlwaysNeedsWrite | Rule::IgnoresFailure => machine.decision().clone(),
+            Rule::Shipped | Rule::AlwaysNeedsWrite | Rule::IgnoresFailure => {
+                machine.decision().clone()
+            }
         };
         let is_released = machine.is_durable() || machine.needs_no_write(&decision);
-        if is_released { decision.group().cloned() } else { None }
+        if is_released {
+            decision.group().cloned()
+        } else {
+            None
+        }
     }
 
     fn check_safety(&self) -> Checked {
         let start = self.start();
-        let seen = self.hosts[1].machine.paxos.replicated_state().reports.get(&id(0));
-        let is_recovering = seen.and_then(|it| it.group.as_ref()).is_some_and(|it| it.generation.number > 0)
+        let seen = self.hosts[1]
+            .machine
+            .paxos
+            .replicated_state()
+            .reports
+            .get(&id(0));
+        let is_recovering = seen
+            .and_then(|it| it.group.as_ref())
+            .is_some_and(|it| it.generation.number > 0)
             || start.as_ref().is_some_and(|group| group.recovers);
         if is_recovering && self.is_failing[0] {
             return Err("an unsaved recovery takes effect");
         }
-        let required = if self.is_recovery_requested && !self.is_failing[0] { 0 } else { self.witnessed };
-        if start.is_some() && self.data < Some(required) { Err("lost or old data starts") } else { Ok(()) }
+        let required = if self.is_recovery_requested && !self.is_failing[0] {
+            0
+        } else {
+            self.witnessed
+        };
+        if start.is_some() && self.data < Some(required) {
+            Err("lost or old data starts")
+        } else {
+            Ok(())
+        }
     }
 }

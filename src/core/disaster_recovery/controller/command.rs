@@ -59,7 +59,15 @@ impl Command {
     pub(super) fn new(request: Option<Request>, records: &mut Records, out: &mut Outbox) -> Self {
         records.read_again();
         let (token, phase) = (out.token(), Phase::Reading);
-        Self { request, token, phase, cluster_id: None, checked: None, undo_backup: None, question: None }
+        Self {
+            request,
+            token,
+            phase,
+            cluster_id: None,
+            checked: None,
+            undo_backup: None,
+            question: None,
+        }
     }
 
     pub(super) fn is_cancellation(&self) -> bool {
@@ -113,7 +121,12 @@ impl Command {
         if !records.is_settled() {
             return Ok(None);
         }
-        let store_error = || records.request_error().cloned().unwrap_or_else(|| RECORD_CHANGED.to_owned());
+        let store_error = || {
+            records
+                .request_error()
+                .cloned()
+                .unwrap_or_else(|| RECORD_CHANGED.to_owned())
+        };
         if let Some(other) = records.conflict(view) {
             return Err(describe_conflict(other));
         }
@@ -122,7 +135,9 @@ impl Command {
             _ if records.access() != StoreAccess::Read => Err(store_error()),
             Phase::Reading => self.begin_survey(records, view, out),
             Phase::Surveying(survey) => match survey.result().transpose()? {
-                Some(it) if it.record.token != records.token().unwrap_or(0) => Ok(Some(Phase::Reading)),
+                Some(it) if it.record.token != records.token().unwrap_or(0) => {
+                    Ok(Some(Phase::Reading))
+                }
                 Some(evidence) if records.can_write(view) => {
                     self.judge(evidence, records, view, out).map(Some)
                 }
@@ -133,7 +148,8 @@ impl Command {
                 Ok(Some(Phase::Reading))
             }
             Phase::Writing(plan)
-                if records.token() == Some(self.token) || plan.is_none() && records.known().is_none() =>
+                if records.token() == Some(self.token)
+                    || plan.is_none() && records.known().is_none() =>
             {
                 Ok(Some(Phase::Done(plan.clone())))
             }
@@ -150,22 +166,34 @@ impl Command {
     ) -> Result<Option<Phase>, String> {
         let evidence = records.evidence(view);
         let wanted = self.request.as_ref().map(|request| &request.wanted);
-        let may_be_empty =
-            view.cluster_id().is_none() && matches!(wanted, Some(Wanted::Import | Wanted::Backup(_)));
+        let may_be_empty = view.cluster_id().is_none()
+            && matches!(wanted, Some(Wanted::Import | Wanted::Backup(_)));
         if records.known().is_none() && !may_be_empty {
-            return Err("the store records no cluster of this name: check --backup and --cluster".to_owned());
+            return Err(
+                "the store records no cluster of this name: check --backup and --cluster"
+                    .to_owned(),
+            );
         }
-        if *self.cluster_id.get_or_insert(evidence.record.cluster_id) != evidence.record.cluster_id {
+        if *self.cluster_id.get_or_insert(evidence.record.cluster_id) != evidence.record.cluster_id
+        {
             return Err(RECORD_CHANGED.to_owned());
         }
         // Of two that began together, the one that the hosts answer goes on.
-        let first = view.peers.iter().find(|(_, peer)| peer.report.question.is_some());
+        let first = view
+            .peers
+            .iter()
+            .find(|(_, peer)| peer.report.question.is_some());
         if let Some((_, Peer { name, .. })) = first.filter(|(node, _)| **node != view.me)
             && evidence.record.order.is_none()
         {
-            return Err(format!("{name} is preparing a restore: wait for it, or cancel it on that host"));
+            return Err(format!(
+                "{name} is preparing a restore: wait for it, or cancel it on that host"
+            ));
         }
-        if wanted.is_some() && evidence.record.order.is_some() && evidence.record_age < REPLACE_DELAY {
+        if wanted.is_some()
+            && evidence.record.order.is_some()
+            && evidence.record_age < REPLACE_DELAY
+        {
             return Err("a recovery has just begun: wait for it, or cancel it".to_owned());
         }
         if wanted.is_some()
@@ -174,7 +202,9 @@ impl Command {
         {
             return Ok(None);
         }
-        Ok(Some(Phase::Surveying(Box::new(Survey::begin(evidence, out)))))
+        Ok(Some(Phase::Surveying(Box::new(Survey::begin(
+            evidence, out,
+        )))))
     }
 
     fn judge(
@@ -185,7 +215,11 @@ impl Command {
         out: &mut Outbox,
     ) -> Result<Phase, String> {
         let Some(request) = self.request.clone() else {
-            let order = evidence.record.order.as_ref().ok_or("no recovery is waiting to be committed")?;
+            let order = evidence
+                .record
+                .order
+                .as_ref()
+                .ok_or("no recovery is waiting to be committed")?;
             ownership::check_own_order(&evidence, order)?;
             records.write(evidence.record.with_order(None), self.token, view, out);
             return Ok(Phase::Writing(None));
@@ -194,22 +228,40 @@ impl Command {
             return Err(majority.to_string());
         }
         request.anticipate_import(&mut evidence);
-        let Accepted { closed, source, plan } =
-            request.decide(&evidence).map_err(|why| lost_contact(view).unwrap_or(why))?;
-        let plan = Box::new(Plan { undo_backup: self.undo_backup.clone(), ..plan });
+        let Accepted {
+            closed,
+            source,
+            plan,
+        } = request
+            .decide(&evidence)
+            .map_err(|why| lost_contact(view).unwrap_or(why))?;
+        let plan = Box::new(Plan {
+            undo_backup: self.undo_backup.clone(),
+            ..plan
+        });
         if request.wanted == Wanted::Import {
             return Ok(Phase::Done(Some(plan)));
         }
-        if let Some(backup) = source.backup.filter(|backup| Some(&backup.id) != self.checked.as_ref()) {
+        if let Some(backup) = source
+            .backup
+            .filter(|backup| Some(&backup.id) != self.checked.as_ref())
+        {
             // Without a name, the copy is chosen only once the servers have stopped.
             let is_chosen = request.is_confirmed && matches!(request.wanted, Wanted::Backup(_));
             if is_chosen && evidence.peers[&source.node].report.can_prepare {
-                let job =
-                    Job::Stage { restoration: source.restoration(&closed, self.token), bytes: backup.bytes };
-                self.question = Some(Question { id: out.token(), node: source.node, job });
+                let job = Job::Stage {
+                    restoration: source.restoration(&closed, self.token),
+                    bytes: backup.bytes,
+                };
+                self.question = Some(Question {
+                    id: out.token(),
+                    node: source.node,
+                    job,
+                });
                 return Ok(Phase::Asking(view.now));
             }
-            out.actions.push(Action::Verify(self.token, backup.id.clone()));
+            out.actions
+                .push(Action::Verify(self.token, backup.id.clone()));
             return Ok(Phase::Verifying(backup.id.clone(), None));
         }
         if !request.is_confirmed {
@@ -219,11 +271,17 @@ impl Command {
             report.is_serving(&closed) && (report.can_prepare || **node == view.me)
         });
         let leader = view.server.as_ref().and_then(|server| server.leader);
-        if let Some(node) = able.map(|(node, _)| *node).max_by_key(|node| Some(*node) == leader)
+        if let Some(node) = able
+            .map(|(node, _)| *node)
+            .max_by_key(|node| Some(*node) == leader)
             && !request.skip_backup
             && self.undo_backup.is_none()
         {
-            self.question = Some(Question { id: out.token(), node, job: Job::Backup });
+            self.question = Some(Question {
+                id: out.token(),
+                node,
+                job: Job::Backup,
+            });
             return Ok(Phase::Asking(view.now));
         }
         records.write(closed, self.token, view, out);
@@ -236,11 +294,20 @@ impl Command {
         records: &Records,
         view: &View<'_>,
     ) -> Result<Option<Phase>, String> {
-        let Some(Question { id, node, job }) = &self.question else { return Ok(Some(Phase::Reading)) };
-        let answer =
-            |peer: &Peer| peer.report.answer.clone().filter(|(it, _)| it == id).map(|(_, answer)| answer);
-        let worker =
-            view.peers.get(node).ok_or("the host that prepares the restore has failed: try again")?;
+        let Some(Question { id, node, job }) = &self.question else {
+            return Ok(Some(Phase::Reading));
+        };
+        let answer = |peer: &Peer| {
+            peer.report
+                .answer
+                .clone()
+                .filter(|(it, _)| it == id)
+                .map(|(_, answer)| answer)
+        };
+        let worker = view
+            .peers
+            .get(node)
+            .ok_or("the host that prepares the restore has failed: try again")?;
         let Job::Stage { restoration, .. } = job else {
             let taken = answer(worker).transpose().map_err(|why| {
                 format!("no server was stopped, because {} cannot back up the present data ({why}); to restore without that, add --skip-backup", worker.name)
@@ -249,15 +316,22 @@ impl Command {
             return Ok(self.undo_backup.as_ref().map(|_| Phase::Reading));
         };
         let serves = |it: &&Peer| {
-            it.report.can_prepare && records.known().is_some_and(|record| it.report.is_serving(record))
+            it.report.can_prepare
+                && records
+                    .known()
+                    .is_some_and(|record| it.report.is_serving(record))
         };
         let mut is_complete = true;
         for peer in view.peers.values().filter(serves).chain([worker]) {
             let is_late = peer != worker && view.now > since + CHECK_TIMEOUT;
-            let answer =
-                answer(peer).or_else(|| is_late.then(|| Err("it does not answer".to_owned()))).transpose();
+            let answer = answer(peer)
+                .or_else(|| is_late.then(|| Err("it does not answer".to_owned())))
+                .transpose();
             let refuse = |why| {
-                format!("no server was stopped, because {} is not ready for this restore: {why}", peer.name)
+                format!(
+                    "no server was stopped, because {} is not ready for this restore: {why}",
+                    peer.name
+                )
             };
             is_complete &= answer.map_err(refuse)?.is_some();
         }
@@ -270,6 +344,11 @@ impl Command {
 
 /// Returns the reason for a refusal that may rest on the last report of a failed host.
 fn lost_contact(view: &View<'_>) -> Option<String> {
-    let (_, Peer { name, .. }) = view.peers.iter().find(|(node, _)| !view.is_responsive(**node))?;
-    Some(format!("{name} has stopped responding, but does not count as failed yet: try again in 30 s"))
+    let (_, Peer { name, .. }) = view
+        .peers
+        .iter()
+        .find(|(node, _)| !view.is_responsive(**node))?;
+    Some(format!(
+        "{name} has stopped responding, but does not count as failed yet: try again in 30 s"
+    ))
 }

@@ -18,9 +18,17 @@ pub(super) struct Readiness(BTreeMap<NodeId, Instant>);
 
 impl Readiness {
     /// Returns the hosts that would hold up a recovery, so that this is noticed before one is needed.
-    pub(super) fn unprepared(&mut self, record: &ClusterRecord, view: &View<'_>) -> Vec<(String, String)> {
-        let differing = view.responsive_peers().filter(|(_, peer)| peer.report.token != Some(record.token));
-        self.0 = differing.map(|(node, _)| (*node, self.0.get(node).copied().unwrap_or(view.now))).collect();
+    pub(super) fn unprepared(
+        &mut self,
+        record: &ClusterRecord,
+        view: &View<'_>,
+    ) -> Vec<(String, String)> {
+        let differing = view
+            .responsive_peers()
+            .filter(|(_, peer)| peer.report.token != Some(record.token));
+        self.0 = differing
+            .map(|(node, _)| (*node, self.0.get(node).copied().unwrap_or(view.now)))
+            .collect();
         let describe = |(node, Peer { name, report, .. }): (&NodeId, &Peer)| {
             let why = match &report.error {
                 _ if self.0.get(node).is_some_and(|since| view.now - *since > RECORD_POLL_INTERVAL) => {
@@ -43,7 +51,10 @@ impl Readiness {
 pub(super) fn replaced_servers(record: &ClusterRecord, view: &View<'_>) -> Vec<String> {
     let runs_replaced = |Peer { report, .. }: &&Peer| {
         report.is_running()
-            && report.data.and_then(|data| data.cluster_id).is_some_and(|id| record.is_replaced(id))
+            && report
+                .data
+                .and_then(|data| data.cluster_id)
+                .is_some_and(|id| record.is_replaced(id))
     };
     view.responsive_peers()
         .map(|(_, peer)| peer)
@@ -55,9 +66,15 @@ pub(super) fn replaced_servers(record: &ClusterRecord, view: &View<'_>) -> Vec<S
 /// Returns the store's cluster if this agent has none, and belongs to another deployment.
 pub(super) fn other_deployment(records: &Records, view: &View<'_>) -> Option<ClusterId> {
     let record = records.known()?;
-    let is_requested_here =
-        record.order.as_ref().and_then(|it| it.request).is_some_and(|it| view.peers.contains_key(&it.node));
-    let is_other = !record.deployment.as_ref()?.shares_seeds(&view.settings.deployment)
+    let is_requested_here = record
+        .order
+        .as_ref()
+        .and_then(|it| it.request)
+        .is_some_and(|it| view.peers.contains_key(&it.node));
+    let is_other = !record
+        .deployment
+        .as_ref()?
+        .shares_seeds(&view.settings.deployment)
         && view.cluster_id().is_none()
         && !records.is_copy()
         && !is_requested_here
@@ -69,7 +86,11 @@ pub(super) fn other_deployment(records: &Records, view: &View<'_>) -> Option<Clu
 pub(super) fn restore_command(records: &Records, view: &View<'_>) -> String {
     let evidence = records.evidence(view);
     let needs_name = !evidence.is_copy && ownership::check_own(&evidence).is_err();
-    let flag = if needs_name { format!(" --replace {}", evidence.record.cluster_id) } else { String::new() };
+    let flag = if needs_name {
+        format!(" --replace {}", evidence.record.cluster_id)
+    } else {
+        String::new()
+    };
     format!("run `chronik-agent backup restore{flag}`")
 }
 
@@ -81,8 +102,15 @@ pub(super) fn explain(
     has_snapshots: bool,
     restore: &str,
 ) -> TypedReason {
-    let detail = |text: Option<&String>| text.map(|text| format!(" ({})", shown(text))).unwrap_or_default();
-    let recorded = state.record.as_ref().map(|record| record.cluster_id.to_string()).unwrap_or_default();
+    let detail = |text: Option<&String>| {
+        text.map(|text| format!(" ({})", shown(text)))
+            .unwrap_or_default()
+    };
+    let recorded = state
+        .record
+        .as_ref()
+        .map(|record| record.cluster_id.to_string())
+        .unwrap_or_default();
     match hold {
         Hold::StoreUnread => WaitCause::STORE_UNREAD
             .typed_reason(&detail(state.store_error.as_ref()), "make sure that this host can read the --backup URL"),

@@ -53,10 +53,19 @@ impl Host {
     }
 
     pub(super) fn launcher(&self, now: Instant) -> Option<&Launcher> {
-        self.launcher.as_ref().filter(|(at, _)| now - *at < REPORT_TTL).map(|(_, report)| report)
+        self.launcher
+            .as_ref()
+            .filter(|(at, _)| now - *at < REPORT_TTL)
+            .map(|(_, report)| report)
     }
 
-    pub(super) fn apply(&mut self, update: HostUpdate, token: Option<u64>, now: Instant, out: &mut Outbox) {
+    pub(super) fn apply(
+        &mut self,
+        update: HostUpdate,
+        token: Option<u64>,
+        now: Instant,
+        out: &mut Outbox,
+    ) {
         let is_due = self.sent.as_ref().is_none_or(|(last, at, last_token)| {
             (last, *last_token) != (&update, token) || now >= *at + REPEAT_INTERVAL
         });
@@ -68,7 +77,10 @@ impl Host {
 
     pub(super) fn handle_applied(&mut self, started_cluster: Option<ClusterId>, now: Instant) {
         let token = self.sent.as_ref().and_then(|(.., token)| *token);
-        self.applied = self.applied.filter(|(known, _)| *known == token).or(Some((token, now)));
+        self.applied = self
+            .applied
+            .filter(|(known, _)| *known == token)
+            .or(Some((token, now)));
         (self.started_cluster, self.is_applying) = (started_cluster, false);
     }
 
@@ -79,11 +91,21 @@ impl Host {
 
     /// Returns the time since which bootstrap has obeyed the known record.
     pub(super) fn obeys_since(&self, records: &Records) -> Option<Instant> {
-        self.applied.filter(|(token, _)| *token == records.token()).map(|(_, since)| since)
+        self.applied
+            .filter(|(token, _)| *token == records.token())
+            .map(|(_, since)| since)
     }
 
-    pub(super) fn observe(&self, records: &Records, backups: &[StoredBackup], view: &View<'_>) -> LocalHost {
-        let (launcher, last) = (self.launcher(view.now), self.launcher.as_ref().map(|(_, last)| last));
+    pub(super) fn observe(
+        &self,
+        records: &Records,
+        backups: &[StoredBackup],
+        view: &View<'_>,
+    ) -> LocalHost {
+        let (launcher, last) = (
+            self.launcher(view.now),
+            self.launcher.as_ref().map(|(_, last)| last),
+        );
         let facts = view.server.clone().unwrap_or_default();
         let server = self.server_state(records, &facts, view);
         let data = self.data(server, &facts, view);
@@ -91,27 +113,46 @@ impl Host {
         let has_paths = data.is_some() || launcher.is_some_and(|it| !it.is_running);
         let error = match launcher {
             _ if !view.settings.has_snapshots => None,
-            None if facts.responds && last.is_none() && view.now - self.started > 2 * REPORT_TTL => {
-                Some("the server cannot be stopped until it has been restarted through `exec`".to_owned())
+            None if facts.responds
+                && last.is_none()
+                && view.now - self.started > 2 * REPORT_TTL =>
+            {
+                Some(
+                    "the server cannot be stopped until it has been restarted through `exec`"
+                        .to_owned(),
+                )
             }
             // A copy that could not be staged for another order says nothing about this host.
-            Some(it) if it.failed_order.is_none() || it.failed_order == records.token() => it.error.clone(),
+            Some(it) if it.failed_order.is_none() || it.failed_order == records.token() => {
+                it.error.clone()
+            }
             Some(_) | None => None,
         };
         let is_served = |record: &ClusterRecord| {
             (latest_backup(backups, record.cluster_id).is_some()
                 || records.age(view.now) > FIRST_BACKUP_TIMEOUT)
-                && view.peers.values().any(|peer| peer.report.is_serving(record))
+                && view
+                    .peers
+                    .values()
+                    .any(|peer| peer.report.is_serving(record))
         };
         LocalHost {
             node: view.me,
             cluster_id: view.cluster_id(),
             is_cluster_confirmed: view.bootstrap.cluster.as_ref().is_some_and(|cluster| {
-                cluster.established || cluster.founding.as_ref().is_some_and(|it| it.operator().is_some())
+                cluster.established
+                    || cluster
+                        .founding
+                        .as_ref()
+                        .is_some_and(|it| it.operator().is_some())
             }),
             report: HostReport {
                 host: last.and_then(|it| it.host.clone()),
-                paths: if has_paths { last.map(|it| it.paths.clone()) } else { None },
+                paths: if has_paths {
+                    last.map(|it| it.paths.clone())
+                } else {
+                    None
+                },
                 server,
                 data,
                 error,
@@ -122,7 +163,9 @@ impl Host {
                 ..HostReport::default()
             },
             staged: launcher.and_then(|it| it.staged.clone()),
-            access: records.unshared_with(view).map_or(records.access(), |_| StoreAccess::Failed),
+            access: records
+                .unshared_with(view)
+                .map_or(records.access(), |_| StoreAccess::Failed),
             is_record_served: records.known().is_some_and(is_served),
             is_replaced_in_gossip: view.bootstrap.replaced_data().is_some(),
         }
@@ -130,8 +173,10 @@ impl Host {
 
     fn server_state(&self, records: &Records, facts: &ServerFacts, view: &View<'_>) -> ServerState {
         // A launcher that reported before the record took effect may have started its server since.
-        let is_fenced =
-            self.obeys_since(records).zip(self.launcher.as_ref()).is_some_and(|(since, (at, _))| since < *at);
+        let is_fenced = self
+            .obeys_since(records)
+            .zip(self.launcher.as_ref())
+            .is_some_and(|(since, (at, _))| since < *at);
         match self.launcher(view.now) {
             // The hosts that stop next must not count on this one.
             Some(it) if it.shutdown.is_some() => ServerState::Running,
@@ -154,19 +199,31 @@ impl Host {
     fn data(&self, server: ServerState, facts: &ServerFacts, view: &View<'_>) -> Option<DataCopy> {
         let copy = |id: Option<&ServerId>, index| {
             let derived = id.and_then(|id| ClusterId::of_server_data(&view.settings.cluster, id));
-            DataCopy { cluster_id: derived.or(self.started_cluster), index, ..DataCopy::default() }
+            DataCopy {
+                cluster_id: derived.or(self.started_cluster),
+                index,
+                ..DataCopy::default()
+            }
         };
-        if let Some(it) = self.launcher(view.now).filter(|it| !it.is_running || it.server_id.is_some()) {
+        if let Some(it) = self
+            .launcher(view.now)
+            .filter(|it| !it.is_running || it.server_id.is_some())
+        {
             return (it.server_id.is_some() || it.is_unreadable).then(|| DataCopy {
                 log_end: it.log_end,
                 is_unreadable: it.is_unreadable,
                 ..copy(it.server_id.as_ref(), it.index)
             });
         }
-        let is_leaderless = facts.responds && !view.quorum.has_quorum() && server == ServerState::Running;
+        let is_leaderless =
+            facts.responds && !view.quorum.has_quorum() && server == ServerState::Running;
         let me = view.membership.members.get(&view.me);
         let is_blank = me.is_some_and(|me| me.founding.attestation == Attestation::Blank);
-        let id = view.bootstrap.server.as_ref().map(|it| &it.report.server_id);
+        let id = view
+            .bootstrap
+            .server
+            .as_ref()
+            .map(|it| &it.report.server_id);
         (!is_blank && (id.is_some() || self.started_cluster.is_some()))
             .then(|| copy(id, if is_leaderless { facts.applied } else { None }))
     }

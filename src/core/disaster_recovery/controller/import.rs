@@ -42,19 +42,32 @@ impl Import {
             .peers
             .iter()
             .filter(|(_, it)| it.report.can_import && it.report.server == ServerState::Stopped);
-        let (count, needed) = (ready.clone().count(), view.settings.import_quorum.unwrap_or(1));
+        let (count, needed) = (
+            ready.clone().count(),
+            view.settings.import_quorum.unwrap_or(1),
+        );
         match ready.clone().next() {
-            Some((node, first)) if count >= needed => (*node != view.me).then(|| first.describe_progress()),
-            Some(_) | None => {
-                Some(format!("{count} of {needed} hosts have --restore-from and a waiting `exec`"))
+            Some((node, first)) if count >= needed => {
+                (*node != view.me).then(|| first.describe_progress())
             }
+            Some(_) | None => Some(format!(
+                "{count} of {needed} hosts have --restore-from and a waiting `exec`"
+            )),
         }
     }
 
     /// Returns the request to make, whose result goes to [`Self::finish`].
-    pub(super) fn poll(&mut self, records: &Records, view: &View<'_>, out: &mut Outbox) -> Option<Request> {
-        let is_due =
-            !self.is_busy && self.failure.as_ref().is_none_or(|(at, _)| view.now >= *at + RETRY_INTERVAL);
+    pub(super) fn poll(
+        &mut self,
+        records: &Records,
+        view: &View<'_>,
+        out: &mut Outbox,
+    ) -> Option<Request> {
+        let is_due = !self.is_busy
+            && self
+                .failure
+                .as_ref()
+                .is_none_or(|(at, _)| view.now >= *at + RETRY_INTERVAL);
         if !is_due
             || records.access() != StoreAccess::Read
             || !Self::is_pending(records, view)

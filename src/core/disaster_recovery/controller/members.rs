@@ -33,8 +33,10 @@ impl MemberRecorder {
     pub(super) fn poll(&mut self, records: &mut Records, view: &View<'_>, out: &mut Outbox) {
         // Any host does this at once, because the old voters may reach nothing but the store.
         if records.lacks_recovery(view) {
-            if let Some(next) =
-                records.known().filter(|_| records.can_write(view)).and_then(|it| successor(it, view))
+            if let Some(next) = records
+                .known()
+                .filter(|_| records.can_write(view))
+                .and_then(|it| successor(it, view))
             {
                 records.write(next, out.token(), view, out);
             }
@@ -46,17 +48,32 @@ impl MemberRecorder {
             // Without a driver, nothing may ever report that the cluster has formed.
             None => true,
         };
-        let Some(cluster) = view.bootstrap.cluster.as_ref().filter(|it| runs(it.established)) else { return };
+        let Some(cluster) = view
+            .bootstrap
+            .cluster
+            .as_ref()
+            .filter(|it| runs(it.established))
+        else {
+            return;
+        };
         let previous = records.known();
-        let members = if view.settings.has_snapshots { list(view, previous) } else { Vec::new() };
+        let members = if view.settings.has_snapshots {
+            list(view, previous)
+        } else {
+            Vec::new()
+        };
         let ids = (cluster.id, view.derived_id());
-        let Some(mut next) = ClusterRecord::of_running_cluster(previous, ids, &view.abandoned(), members)
+        let Some(mut next) =
+            ClusterRecord::of_running_cluster(previous, ids, &view.abandoned(), members)
         else {
             return;
         };
         // Hosts may have different seeds, and those without a leader could each think that it is their turn.
         if view.settings.has_snapshots
-            || next.deployment.as_ref().is_none_or(|it| !it.shares_key(&view.settings.deployment))
+            || next
+                .deployment
+                .as_ref()
+                .is_none_or(|it| !it.shares_key(&view.settings.deployment))
         {
             next.deployment = Some(view.settings.deployment.clone());
         }
@@ -81,11 +98,14 @@ impl MemberRecorder {
         view: &View<'_>,
     ) -> bool {
         let mut nodes = next.members.iter().filter(|member| member.node.is_some());
-        if previous.is_some_and(|it| nodes.all(|new| it.members.iter().any(|old| old.node == new.node))) {
+        if previous
+            .is_some_and(|it| nodes.all(|new| it.members.iter().any(|old| old.node == new.node)))
+        {
             self.outdated_since = None;
         }
         let waited = view.now - *self.outdated_since.get_or_insert(view.now);
-        view.rank().is_some_and(|rank| waited >= 2 * RECORD_POLL_INTERVAL * rank)
+        view.rank()
+            .is_some_and(|rank| waited >= 2 * RECORD_POLL_INTERVAL * rank)
     }
 
     /// Updates the members' volumes, or returns false while the cloud is being asked. Those of an instance that no provider
@@ -96,9 +116,18 @@ impl MemberRecorder {
         now: Instant,
         out: &mut Outbox,
     ) -> bool {
-        let instances: Vec<_> = members.iter().filter_map(|member| member.instance.clone()).collect();
-        let is_recent = !self.is_asking && self.answered_at.is_some_and(|at| now < at + VOLUME_INTERVAL);
-        if !instances.iter().all(|instance| is_recent && self.asked.contains(instance)) {
+        let instances: Vec<_> = members
+            .iter()
+            .filter_map(|member| member.instance.clone())
+            .collect();
+        let is_recent = !self.is_asking
+            && self
+                .answered_at
+                .is_some_and(|at| now < at + VOLUME_INTERVAL);
+        if !instances
+            .iter()
+            .all(|instance| is_recent && self.asked.contains(instance))
+        {
             if !std::mem::replace(&mut self.is_asking, true) {
                 self.asked.clone_from(&instances);
                 out.actions.push(Action::FindVolumes(instances));
@@ -106,7 +135,11 @@ impl MemberRecorder {
             return false;
         }
         for member in members {
-            if let Some(volumes) = member.instance.as_ref().and_then(|instance| self.volumes.get(instance)) {
+            if let Some(volumes) = member
+                .instance
+                .as_ref()
+                .and_then(|instance| self.volumes.get(instance))
+            {
                 member.volumes = Some(volumes.clone());
             }
         }
@@ -133,9 +166,14 @@ fn successor(record: &ClusterRecord, view: &View<'_>) -> Option<ClusterRecord> {
         .get(&latest.node)
         .map_or_else(|| latest.node.to_string(), |it| it.name.to_string());
     // The store may have missed several recoveries.
-    let missed: BTreeSet<_> =
-        view.replaced().into_iter().filter(|id| record.generation(*id).is_none()).collect();
-    let added = [missed, [cluster_id].into()].into_iter().filter(|ids| !ids.is_empty());
+    let missed: BTreeSet<_> = view
+        .replaced()
+        .into_iter()
+        .filter(|id| record.generation(*id).is_none())
+        .collect();
+    let added = [missed, [cluster_id].into()]
+        .into_iter()
+        .filter(|ids| !ids.is_empty());
     let recovered = Recovered {
         unix_ms: latest.by.at_ms,
         requested_at: Some(host.clone()),
@@ -156,22 +194,44 @@ fn successor(record: &ClusterRecord, view: &View<'_>) -> Option<ClusterRecord> {
 
 /// Returns the voters and learners. What gossip no longer says about one is taken from the `previous` record.
 fn list(view: &View<'_>, previous: Option<&ClusterRecord>) -> Vec<RecordedMember> {
-    let listed = view.server.as_ref().filter(|_| view.is_serving()).map(|server| server.members.clone());
-    let mut members = listed.filter(|listed| !listed.is_empty()).unwrap_or_else(|| view.voters());
+    let listed = view
+        .server
+        .as_ref()
+        .filter(|_| view.is_serving())
+        .map(|server| server.members.clone());
+    let mut members = listed
+        .filter(|listed| !listed.is_empty())
+        .unwrap_or_else(|| view.voters());
     for member in &mut members {
         // A restarted agent cannot name the agent of a learner that is down.
         let is_same = |it: &&RecordedMember| {
-            if member.node.is_some() { it.node == member.node } else { it.name == member.name }
+            if member.node.is_some() {
+                it.node == member.node
+            } else {
+                it.name == member.name
+            }
         };
         if let Some(known) = previous.iter().flat_map(|it| &it.members).find(is_same) {
-            *member = RecordedMember { votes: member.votes, ..known.clone() };
+            *member = RecordedMember {
+                votes: member.votes,
+                ..known.clone()
+            };
         }
-        let Some(agent) = member.node.and_then(|node| view.membership.members.get(&node)) else { continue };
+        let Some(agent) = member
+            .node
+            .and_then(|node| view.membership.members.get(&node))
+        else {
+            continue;
+        };
         member.name = agent.name.to_string();
-        if let Some(instance) = instance_of(agent).filter(|it| Some(*it) != member.instance.as_deref()) {
+        if let Some(instance) =
+            instance_of(agent).filter(|it| Some(*it) != member.instance.as_deref())
+        {
             (member.instance, member.volumes) = (Some(instance.to_owned()), None);
         }
-        let Some(report) = view.peers.get(&agent.id).map(|peer| peer.report.clone()) else { continue };
+        let Some(report) = view.peers.get(&agent.id).map(|peer| peer.report.clone()) else {
+            continue;
+        };
         if report.data.is_some() || member.paths.is_none() {
             member.paths = report.paths.or(member.paths.take());
         }

@@ -42,12 +42,22 @@ impl Preparation {
     ) -> Option<Restoration> {
         // Without a key, anyone could ask.
         let is_trusted = !view.settings.deployment.keys.is_empty();
-        let question =
-            if is_trusted { view.peers.values().find_map(|it| it.report.question.as_ref()) } else { None };
+        let question = if is_trusted {
+            view.peers
+                .values()
+                .find_map(|it| it.report.question.as_ref())
+        } else {
+            None
+        };
         if self.question != question.map(|it| it.id) {
-            *self = Self { question: question.map(|it| it.id), ..Self::default() };
+            *self = Self {
+                question: question.map(|it| it.id),
+                ..Self::default()
+            };
         }
-        let (Some(question), None) = (question, &self.answer) else { return None };
+        let (Some(question), None) = (question, &self.answer) else {
+            return None;
+        };
         let is_mine = question.node == view.me;
         self.answer = match (&question.job, launcher) {
             (Job::Backup, _) if is_mine => {
@@ -57,25 +67,42 @@ impl Preparation {
                 schedule.result().map(|result| result.clone().map(Some))
             }
             (Job::Backup, _) => None,
-            (Job::Stage { .. }, None) if self.staging_at.is_some_and(|at| view.now < at + MAX_SILENCE) => {
+            (Job::Stage { .. }, None)
+                if self
+                    .staging_at
+                    .is_some_and(|at| view.now < at + MAX_SILENCE) =>
+            {
                 None
             }
             (Job::Stage { .. }, None) => Some(Err("its `exec` does not respond".to_owned())),
             (Job::Stage { restoration, bytes }, Some(launcher)) => {
-                let needed = if is_mine { bytes.saturating_mul(RESTORER_COPIES) } else { *bytes };
+                let needed = if is_mine {
+                    bytes.saturating_mul(RESTORER_COPIES)
+                } else {
+                    *bytes
+                };
                 let free = launcher.free_bytes?;
                 match &launcher.error {
-                    Some(error) if launcher.failed_order.is_none_or(|it| it == restoration.order) => {
+                    Some(error)
+                        if launcher
+                            .failed_order
+                            .is_none_or(|it| it == restoration.order) =>
+                    {
                         Some(Err(error.clone()))
                     }
                     // Where no server runs, an attempt does no harm.
-                    _ if !self.has_begun && launcher.is_running && free < needed => Some(Err(format!(
-                        "its data volume needs more free space: room for {} MiB of data, where it has {} MiB",
-                        needed.div_ceil(MIB),
-                        free / MIB
-                    ))),
+                    _ if !self.has_begun && launcher.is_running && free < needed => {
+                        Some(Err(format!(
+                            "its data volume needs more free space: room for {} MiB of data, where it has {} MiB",
+                            needed.div_ceil(MIB),
+                            free / MIB
+                        )))
+                    }
                     _ if is_mine
-                        && launcher.staged.as_ref().is_none_or(|it| it.restoration != *restoration) =>
+                        && launcher
+                            .staged
+                            .as_ref()
+                            .is_none_or(|it| it.restoration != *restoration) =>
                     {
                         (self.has_begun, self.staging_at) = (true, Some(view.now));
                         return Some(restoration.clone());

@@ -90,7 +90,10 @@ impl Records {
             is_read_wanted: false,
             read_error: None,
             write_error: None,
-            copy: SavedCopy { record: saved, ..SavedCopy::default() },
+            copy: SavedCopy {
+                record: saved,
+                ..SavedCopy::default()
+            },
         }
     }
 
@@ -121,23 +124,38 @@ impl Records {
 
     /// Returns the store's encoding, unless it is empty.
     pub(super) fn encoding(&self) -> Option<Encoding> {
-        self.known().map(|it| it.encoding.clone()).or_else(|| Some(self.head.description()?.encoding))
+        self.known()
+            .map(|it| it.encoding.clone())
+            .or_else(|| Some(self.head.description()?.encoding))
     }
 
     /// Returns true if other hosts may rely on this one's reads. It turns false early enough for them to read the record
     /// themselves, and to object to a recovery in time.
     pub(super) fn is_watching(&self, view: &View<'_>) -> bool {
-        let is_working = if view.settings.has_snapshots { view.is_serving() } else { view.is_voter() };
+        let is_working = if view.settings.has_snapshots {
+            view.is_serving()
+        } else {
+            view.is_voter()
+        };
         is_working
             && self.access == StoreAccess::Read
-            && self.last.as_ref().is_some_and(|it| view.now < it.at + RECORD_POLL_INTERVAL + RETRY_INTERVAL)
+            && self
+                .last
+                .as_ref()
+                .is_some_and(|it| view.now < it.at + RECORD_POLL_INTERVAL + RETRY_INTERVAL)
     }
 
     /// Returns a voter that would gossip the successor of the known record.
     pub(super) fn watcher(&self, view: &View<'_>) -> Option<NodeId> {
-        let token = self.token().filter(|_| self.access == StoreAccess::Read && !view.is_voter())?;
-        let mut peers = view.responsive_peers().filter(|(node, _)| **node != view.me);
-        peers.find(|(_, it)| it.report.is_watching && it.report.token == Some(token)).map(|(node, _)| *node)
+        let token = self
+            .token()
+            .filter(|_| self.access == StoreAccess::Read && !view.is_voter())?;
+        let mut peers = view
+            .responsive_peers()
+            .filter(|(node, _)| **node != view.me);
+        peers
+            .find(|(_, it)| it.report.is_watching && it.report.token == Some(token))
+            .map(|(node, _)| *node)
     }
 
     pub(super) fn is_durable(&self) -> bool {
@@ -146,12 +164,18 @@ impl Records {
 
     /// Returns true if the known record was written for another store.
     pub(super) fn is_copy(&self) -> bool {
-        !self.head.names.is_empty() && self.known().is_some_and(|record| !record.counts_in(&self.head.names))
+        !self.head.names.is_empty()
+            && self
+                .known()
+                .is_some_and(|record| !record.counts_in(&self.head.names))
     }
 
     /// Returns true if the known record is the store's latest, and says so.
     pub(super) fn is_on_top(&self) -> bool {
-        self.known == self.head.latest && self.known().is_some_and(|record| record.names(&self.head.names))
+        self.known == self.head.latest
+            && self
+                .known()
+                .is_some_and(|record| record.names(&self.head.names))
     }
 
     /// Returns true if no request is under way or wanted.
@@ -164,44 +188,70 @@ impl Records {
     }
 
     pub(super) fn request_error(&self) -> Option<&String> {
-        self.read_error.as_ref().or(self.write_error.as_ref().map(|(_, error)| error))
+        self.read_error
+            .as_ref()
+            .or(self.write_error.as_ref().map(|(_, error)| error))
     }
 
     pub(super) fn error(&self, view: &View<'_>) -> Option<String> {
         let unsaved = self.copy.error.as_ref();
-        let unsaved =
-            unsaved.map(|(_, error)| format!("cannot keep the store's record in --state-dir: {error}"));
+        let unsaved = unsaved
+            .map(|(_, error)| format!("cannot keep the store's record in --state-dir: {error}"));
         let unshared = self.unshared_with(view).map(|peer| {
-            format!("the store lacks the record that {peer} has read: all hosts must share one store")
+            format!(
+                "the store lacks the record that {peer} has read: all hosts must share one store"
+            )
         });
         self.request_error().cloned().or(unsaved).or(unshared)
     }
 
     /// Returns the name of a peer that obeys a record, if this agent's store was empty even after that.
     pub(super) fn unshared_with<'a>(&self, view: &'a View<'_>) -> Option<&'a str> {
-        let (Some(last), None, None) = (&self.last, &self.known, self.occupant) else { return None };
-        let peer = view.peers.values().find(|it| it.report.token.is_some_and(|it| last.tokens.contains(&it)));
+        let (Some(last), None, None) = (&self.last, &self.known, self.occupant) else {
+            return None;
+        };
+        let peer = view
+            .peers
+            .values()
+            .find(|it| it.report.token.is_some_and(|it| last.tokens.contains(&it)));
         peer.map(|peer| peer.name.as_str())
     }
 
     /// Returns the store's cluster, if this agent has another one.
     pub(super) fn conflict(&self, view: &View<'_>) -> Option<ClusterId> {
         // The successor of a cluster can be known from gossip before its record has been read.
-        let id =
-            view.cluster_id().filter(|id| self.last.as_ref().is_some_and(|it| it.cluster_id == Some(*id)))?;
+        let id = view.cluster_id().filter(|id| {
+            self.last
+                .as_ref()
+                .is_some_and(|it| it.cluster_id == Some(*id))
+        })?;
         let is_other = |record: &&ClusterRecord| {
-            view.derived_id().into_iter().chain([id]).all(|id| record.generation(id).is_none())
+            view.derived_id()
+                .into_iter()
+                .chain([id])
+                .all(|id| record.generation(id).is_none())
         };
-        let recorded = self.known().filter(is_other).map(|record| record.cluster_id);
-        let other = self.occupant.or(recorded).filter(|other| !view.abandoned().contains(other));
+        let recorded = self
+            .known()
+            .filter(is_other)
+            .map(|record| record.cluster_id);
+        let other = self
+            .occupant
+            .or(recorded)
+            .filter(|other| !view.abandoned().contains(other));
         let other = other.filter(|_| !self.lacks_recovery(view));
-        if self.access == StoreAccess::Read { other } else { None }
+        if self.access == StoreAccess::Read {
+            other
+        } else {
+            None
+        }
     }
 
     /// Returns true if a recovery without the store has replaced the recorded cluster by this agent's.
     pub(super) fn lacks_recovery(&self, view: &View<'_>) -> bool {
         let is_replaced = |(record, own): (&ClusterRecord, _)| {
-            record.generation(own).is_none() && view.replaced().iter().any(|id| record.is_current(*id))
+            record.generation(own).is_none()
+                && view.replaced().iter().any(|id| record.is_current(*id))
         };
         self.occupant.is_none()
             && !self.is_copy()
@@ -209,7 +259,11 @@ impl Records {
     }
 
     /// Checks that the store is the place for the backups of `cluster_id`, and that this host can encode them.
-    pub(super) fn check_upload(&self, cluster_id: ClusterId, view: &View<'_>) -> Result<(), String> {
+    pub(super) fn check_upload(
+        &self,
+        cluster_id: ClusterId,
+        view: &View<'_>,
+    ) -> Result<(), String> {
         let is_own = match self.known() {
             Some(record) => record.is_current(cluster_id) && !self.is_copy(),
             // A store that cannot hold a record still gets backups.
@@ -229,38 +283,69 @@ impl Records {
     pub(super) fn can_write(&self, view: &View<'_>) -> bool {
         self.is_settled()
             && self.access == StoreAccess::Read
-            && self.last.as_ref().is_some_and(|last| last.cluster_id == view.cluster_id())
+            && self
+                .last
+                .as_ref()
+                .is_some_and(|last| last.cluster_id == view.cluster_id())
             && self.conflict(view).is_none()
-            && self.write_error.as_ref().is_none_or(|(at, _)| view.now >= *at + RETRY_INTERVAL)
+            && self
+                .write_error
+                .as_ref()
+                .is_none_or(|(at, _)| view.now >= *at + RETRY_INTERVAL)
     }
 
     /// Writes the successor of the known record. Requires [`Self::can_write`]. It has won if `token` is known afterwards.
-    pub(super) fn write(&mut self, record: ClusterRecord, token: u64, view: &View<'_>, out: &mut Outbox) {
-        let record = ClusterRecord { token, store: self.head.names.clone(), ..record };
-        out.actions.push(Action::WriteRecord(self.head.number + 1, record));
+    pub(super) fn write(
+        &mut self,
+        record: ClusterRecord,
+        token: u64,
+        view: &View<'_>,
+        out: &mut Outbox,
+    ) {
+        let record = ClusterRecord {
+            token,
+            store: self.head.names.clone(),
+            ..record
+        };
+        out.actions
+            .push(Action::WriteRecord(self.head.number + 1, record));
         self.begin(Operation::Write, view);
     }
 
     pub(super) fn poll(&mut self, state: &ControllerState, view: &View<'_>, out: &mut Outbox) {
-        let is_retry_due = self.copy.error.as_ref().map(|(at, _)| view.now >= *at + RETRY_INTERVAL);
+        let is_retry_due = self
+            .copy
+            .error
+            .as_ref()
+            .map(|(at, _)| view.now >= *at + RETRY_INTERVAL);
         if !self.copy.is_saving && is_retry_due.unwrap_or(self.copy.record != self.known) {
             (self.copy.record, self.copy.is_saving) = (self.known.clone(), true);
             out.actions.push(Action::SaveRecord(self.known.clone()));
         }
         if let Some((operation, Occasion { at, .. })) = &self.pending {
             if *operation == Operation::Read && view.now >= *at + PATIENCE + 2 * self.latency {
-                let late = "the store has not responded yet: check that this host can reach the store";
-                self.fail(self.read_error.clone().unwrap_or_else(|| late.to_owned()), view.now);
+                let late =
+                    "the store has not responded yet: check that this host can reach the store";
+                self.fail(
+                    self.read_error.clone().unwrap_or_else(|| late.to_owned()),
+                    view.now,
+                );
             }
             return;
         }
         // A write that is still needed has been repeated by now.
-        self.write_error.take_if(|(at, _)| view.now > *at + RECORD_POLL_INTERVAL);
+        self.write_error
+            .take_if(|(at, _)| view.now > *at + RECORD_POLL_INTERVAL);
         let is_urgent =
             state.hold.is_some() || self.access != StoreAccess::Read || view.cluster_id().is_none();
-        let interval = if is_urgent { RETRY_INTERVAL } else { RECORD_POLL_INTERVAL };
+        let interval = if is_urgent {
+            RETRY_INTERVAL
+        } else {
+            RECORD_POLL_INTERVAL
+        };
         let is_due = self.last.as_ref().is_none_or(|last| {
-            let is_news = |token: &u64| !last.tokens.contains(token) && Some(*token) != self.token();
+            let is_news =
+                |token: &u64| !last.tokens.contains(token) && Some(*token) != self.token();
             state.watcher.is_none() && view.now >= last.at + interval
                 || last.cluster_id != view.cluster_id()
                 || view.tokens().iter().any(is_news)
@@ -274,7 +359,11 @@ impl Records {
     fn begin(&mut self, operation: Operation, view: &View<'_>) {
         self.pending = Some((
             operation,
-            Occasion { at: view.now, tokens: view.tokens(), cluster_id: view.cluster_id() },
+            Occasion {
+                at: view.now,
+                tokens: view.tokens(),
+                cluster_id: view.cluster_id(),
+            },
         ));
     }
 
@@ -282,8 +371,15 @@ impl Records {
         (self.copy.is_saving, self.copy.error) = (false, result.err().map(|error| (now, error)));
     }
 
-    pub(super) fn handle_head(&mut self, head: Result<StoreHead, String>, view: &View<'_>, out: &mut Outbox) {
-        let Some((operation, occasion)) = self.pending.take() else { return };
+    pub(super) fn handle_head(
+        &mut self,
+        head: Result<StoreHead, String>,
+        view: &View<'_>,
+        out: &mut Outbox,
+    ) {
+        let Some((operation, occasion)) = self.pending.take() else {
+            return;
+        };
         let took = view.now - occasion.at;
         (self.last, self.max_latency) = (Some(occasion), self.max_latency.max(took));
         if operation == Operation::Write {
@@ -300,12 +396,19 @@ impl Records {
             known: self.known.as_ref(),
             number: self.number,
             cluster_id: view.cluster_id(),
-            is_blank: view.bootstrap.server.as_ref().is_some_and(|server| !server.report.has_state),
+            is_blank: view
+                .bootstrap
+                .server
+                .as_ref()
+                .is_some_and(|server| !server.report.has_state),
             tokens: view.tokens(),
         };
         let (number, record, occupant) = match (reader.interpret(&self.head), self.known.clone()) {
             (Reading::Rewrite, _) if operation == Operation::Rewrite => {
-                return self.fail("the store has lost a record that was just written".to_owned(), view.now);
+                return self.fail(
+                    "the store has lost a record that was just written".to_owned(),
+                    view.now,
+                );
             }
             (Reading::Rewrite, Some(mut known)) => {
                 if self.head.description().is_none() && !known.names(&self.head.names) {
@@ -327,7 +430,11 @@ impl Records {
 
     fn fail(&mut self, error: String, now: Instant) {
         let is_starting = now < self.started + PATIENCE;
-        self.access = if is_starting { StoreAccess::Pending } else { StoreAccess::Failed };
+        self.access = if is_starting {
+            StoreAccess::Pending
+        } else {
+            StoreAccess::Failed
+        };
         self.read_error = Some(error);
     }
 
@@ -338,7 +445,10 @@ impl Records {
             ..ClusterRecord::new(imported_cluster())
         });
         let is_current = view.cluster_id().is_some_and(|id| record.is_current(id));
-        let heard = view.membership.active().filter(|member| member.last_heard > Some(self.since));
+        let heard = view
+            .membership
+            .active()
+            .filter(|member| member.last_heard > Some(self.since));
         Evidence {
             unmanaged: view.unmanaged_majority(&record),
             record,
@@ -350,7 +460,11 @@ impl Records {
             peers: view.peers.clone(),
             heard: heard.map(|member| member.id).collect(),
             contacts: view.membership.members.keys().copied().collect(),
-            voters: if is_current { view.voters() } else { Vec::new() },
+            voters: if is_current {
+                view.voters()
+            } else {
+                Vec::new()
+            },
             backups: Vec::new(),
             census: Census {
                 remains: BTreeMap::new(),
@@ -363,5 +477,7 @@ impl Records {
 }
 
 pub(super) fn describe_conflict(other: ClusterId) -> String {
-    format!("the backup store belongs to another cluster, {other}: give this one its own --backup URL")
+    format!(
+        "the backup store belongs to another cluster, {other}: give this one its own --backup URL"
+    )
 }

@@ -51,7 +51,9 @@ impl Recovery {
     }
 
     pub(super) fn handle_survey(&mut self, id: u64, findings: &Findings) {
-        self.survey.iter_mut().for_each(|survey| survey.handle(id, findings));
+        self.survey
+            .iter_mut()
+            .for_each(|survey| survey.handle(id, findings));
     }
 
     pub(super) fn poll(
@@ -61,18 +63,32 @@ impl Recovery {
         view: &View<'_>,
         out: &mut Outbox,
     ) {
-        let may_act = records.known().is_some_and(|it| it.order.is_some() || view.settings.auto_recover)
+        let may_act = records
+            .known()
+            .is_some_and(|it| it.order.is_some() || view.settings.auto_recover)
             && records.conflict(view).is_none();
-        let evidence = may_act.then(|| records.evidence(view)).filter(Evidence::may_need_recovery);
+        let evidence = may_act
+            .then(|| records.evidence(view))
+            .filter(Evidence::may_need_recovery);
         if evidence.is_none() || self.token != records.token() {
-            *self = Self { token: records.token(), ..Self::default() };
+            *self = Self {
+                token: records.token(),
+                ..Self::default()
+            };
         }
         let Some(evidence) = evidence else { return };
         let lease = self.lease.filter(|(number, _)| *number == records.number());
-        let (_, renewed_at) = *self.lease.insert(lease.unwrap_or((records.number(), view.now)));
+        let (_, renewed_at) = *self
+            .lease
+            .insert(lease.unwrap_or((records.number(), view.now)));
         // This agent's own report follows a new record within a second.
-        let is_reported = view.peers.get(&view.me).is_some_and(|me| me.report.token == self.token);
-        if records.access() != StoreAccess::Read || !is_reported && evidence.record_age < RETRY_INTERVAL {
+        let is_reported = view
+            .peers
+            .get(&view.me)
+            .is_some_and(|me| me.report.token == self.token);
+        if records.access() != StoreAccess::Read
+            || !is_reported && evidence.record_age < RETRY_INTERVAL
+        {
             self.survey = None;
             return;
         }
@@ -94,7 +110,8 @@ impl Recovery {
                 Err(error) => (&evidence, Step::Wait(error.clone())),
             };
             let idle = view.now - renewed_at;
-            let Some(progress) = take_step(step, surveyed, idle, (records, members), view, out) else {
+            let Some(progress) = take_step(step, surveyed, idle, (records, members), view, out)
+            else {
                 return;
             };
             if let Some(reason) = &progress.waiting
@@ -118,8 +135,11 @@ impl Recovery {
             Some((known, since, _)) if *known == reports => *since,
             Some(_) | None => now,
         };
-        self.last =
-            Some((reports, since, now + ((now - since) / 8).clamp(MIN_INTERVAL, RECORD_POLL_INTERVAL)));
+        self.last = Some((
+            reports,
+            since,
+            now + ((now - since) / 8).clamp(MIN_INTERVAL, RECORD_POLL_INTERVAL),
+        ));
         true
     }
 }
@@ -139,16 +159,21 @@ fn take_step(
         Step::Idle => return Some(progress),
         Step::Wait(why) => (progress.waiting, is_working) = (Some(why), false),
         Step::Proxy(why) => progress.waiting = Some(why),
-        Step::Export => (progress.waiting, progress.wants_export) = (me.map(Peer::describe_export), true),
+        Step::Export => {
+            (progress.waiting, progress.wants_export) = (me.map(Peer::describe_export), true)
+        }
         Step::Stage(restoration) => {
-            (progress.waiting, progress.restoration) = (me.map(Peer::describe_progress), Some(restoration));
+            (progress.waiting, progress.restoration) =
+                (me.map(Peer::describe_progress), Some(restoration));
             is_working = me.is_some_and(|me| me.report.error.is_none());
         }
         Step::Close(_) if view.is_in_maintenance => {
             (progress.waiting, is_working) = (Some("maintenance mode is on".to_owned()), false);
         }
         Step::Close(record) => {
-            tracing::warn!("a majority of the voters is proven to be lost: starting an automatic recovery");
+            tracing::warn!(
+                "a majority of the voters is proven to be lost: starting an automatic recovery"
+            );
             records.write(record, out.token(), view, out);
             return Some(progress);
         }
@@ -165,9 +190,19 @@ fn take_step(
     if is_working && idle >= RENEWAL_INTERVAL {
         records.write(evidence.record.clone(), evidence.record.token, view, out);
     } else if idle >= ORDER_LIFETIME + records.slack()
-        && let Some(record) = progress.waiting.as_ref().and_then(|why| evidence.give_up(why))
+        && let Some(record) = progress
+            .waiting
+            .as_ref()
+            .and_then(|why| evidence.give_up(why))
     {
-        return take_step(Step::End(record), evidence, idle, (records, members), view, out);
+        return take_step(
+            Step::End(record),
+            evidence,
+            idle,
+            (records, members),
+            view,
+            out,
+        );
     }
     Some(progress)
 }

@@ -10,7 +10,9 @@ use super::{
 };
 use crate::{
     bootstrap::ClusterId,
-    disaster_recovery::{choice::latest_backup, evidence::StoredBackup, local::Hold, record::Encoding},
+    disaster_recovery::{
+        choice::latest_backup, evidence::StoredBackup, local::Hold, record::Encoding,
+    },
 };
 
 /// The longest time between two listings, and before a failed backup is retried.
@@ -96,7 +98,8 @@ impl Schedule {
     }
 
     pub(super) fn is_overdue(&self, view: &View<'_>) -> bool {
-        self.latest.is_some() && view.now >= self.covered_at + 2 * view.settings.interval + CHECK_INTERVAL
+        self.latest.is_some()
+            && view.now >= self.covered_at + 2 * view.settings.interval + CHECK_INTERVAL
     }
 
     pub(super) fn handle_leaving(&mut self, now: Instant) {
@@ -105,7 +108,10 @@ impl Schedule {
 
     /// Asks for a backup that begins after this call.
     pub(super) fn request(&mut self, kind: BackupKind, now: Instant) {
-        self.requested = self.requested.filter(|(it, _)| *it == BackupKind::Requested).or(Some((kind, now)));
+        self.requested = self
+            .requested
+            .filter(|(it, _)| *it == BackupKind::Requested)
+            .or(Some((kind, now)));
         self.result = None;
     }
 
@@ -129,16 +135,28 @@ impl Schedule {
         view: &View<'_>,
         out: &mut Outbox,
     ) {
-        if view.server.as_ref().is_some_and(|server| server.is_up || server.is_down) {
+        if view
+            .server
+            .as_ref()
+            .is_some_and(|server| server.is_up || server.is_down)
+        {
             self.known_at = view.now;
         }
         self.observe_backups(view);
         // A refusal need not wait.
-        let may_begin = |kind| !view.is_serving() || self.turn(kind, view).is_some_and(|at| at <= view.now);
-        if self.running.is_none() && self.requested.map_or(self.is_due, |(kind, _)| may_begin(kind)) {
+        let may_begin =
+            |kind| !view.is_serving() || self.turn(kind, view).is_some_and(|at| at <= view.now);
+        if self.running.is_none()
+            && self
+                .requested
+                .map_or(self.is_due, |(kind, _)| may_begin(kind))
+        {
             self.begin_backup(records, view, out);
         }
-        let is_first = self.latest.as_ref().is_some_and(|(_, backup)| backup.is_none())
+        let is_first = self
+            .latest
+            .as_ref()
+            .is_some_and(|(_, backup)| backup.is_none())
             && view.now - self.covered_at < CHECK_INTERVAL;
         // The local server then waits for another host's backup.
         let is_awaited = state.hold == Some(Hold::Replaced);
@@ -149,18 +167,34 @@ impl Schedule {
         });
         let is_stale = |at| {
             state.watcher.is_none() && view.now >= at + pause
-                || self.due_at(view).is_some_and(|due| at < due && due <= view.now)
+                || self
+                    .due_at(view)
+                    .is_some_and(|due| at < due && due <= view.now)
                 || self.watched_cluster(view) != self.latest.as_ref().map(|(id, _)| *id)
         };
-        if !self.is_reviewing && self.reviewed_at.is_none_or(|at| self.running.is_none() && is_stale(at)) {
+        if !self.is_reviewing
+            && self
+                .reviewed_at
+                .is_none_or(|at| self.running.is_none() && is_stale(at))
+        {
             self.is_reviewing = true;
-            out.actions.push(Action::Review { with_version: view.is_serving() });
+            out.actions.push(Action::Review {
+                with_version: view.is_serving(),
+            });
         }
     }
 
     fn observe_backups(&mut self, view: &View<'_>) {
-        let is_voter = |node| view.bootstrap.cluster.as_ref().is_some_and(|it| it.has_voter(node));
-        let mut others = view.peers.iter().filter(|(node, _)| **node != view.me && is_voter(**node));
+        let is_voter = |node| {
+            view.bootstrap
+                .cluster
+                .as_ref()
+                .is_some_and(|it| it.has_voter(node))
+        };
+        let mut others = view
+            .peers
+            .iter()
+            .filter(|(node, _)| **node != view.me && is_voter(**node));
         let is_busy = self.running.is_some() || others.any(|(_, peer)| peer.report.is_backing_up);
         if is_busy {
             self.busy = (if self.is_busy { self.busy.0 } else { view.now }, view.now);
@@ -201,8 +235,9 @@ impl Schedule {
             }
         };
         let may_pass = serving.is_ok() && records.conflict(view).is_none();
-        let allowed =
-            serving.map_err(str::to_owned).and_then(|id| records.check_upload(id, view).map(|()| id));
+        let allowed = serving
+            .map_err(str::to_owned)
+            .and_then(|id| records.check_upload(id, view).map(|()| id));
         match (allowed, self.requested) {
             (Ok(cluster_id), requested) => {
                 let kind = requested.map_or(BackupKind::Scheduled, |(kind, _)| kind);
@@ -219,19 +254,38 @@ impl Schedule {
 
     /// Returns the cluster whose backups this agent answers for. A voter that it cannot query may still be accepting writes.
     fn watched_cluster(&self, view: &View<'_>) -> Option<ClusterId> {
-        let may_serve = view.is_serving() || view.is_voter() && view.now > self.known_at + CHECK_INTERVAL;
-        if may_serve { view.bootstrap.decision.group().map(|group| group.cluster_id) } else { None }
+        let may_serve =
+            view.is_serving() || view.is_voter() && view.now > self.known_at + CHECK_INTERVAL;
+        if may_serve {
+            view.bootstrap
+                .decision
+                .group()
+                .map(|group| group.cluster_id)
+        } else {
+            None
+        }
     }
 
     fn interval(&self, view: &View<'_>) -> Duration {
-        let is_leaving = self.leaving_at.is_some_and(|at| view.now - at < LEAVING_PERIOD);
+        let is_leaving = self
+            .leaving_at
+            .is_some_and(|at| view.now - at < LEAVING_PERIOD);
         let configured = view.settings.interval;
-        if is_leaving && view.voters().len() == 1 { configured.min(LEAVING_INTERVAL) } else { configured }
+        if is_leaving && view.voters().len() == 1 {
+            configured.min(LEAVING_INTERVAL)
+        } else {
+            configured
+        }
     }
 
     /// Returns the time at which this agent should take the next backup.
     fn due_at(&self, view: &View<'_>) -> Option<Instant> {
-        let interval = self.latest.as_ref()?.1.as_ref().map_or(Duration::ZERO, |_| self.interval(view));
+        let interval = self
+            .latest
+            .as_ref()?
+            .1
+            .as_ref()
+            .map_or(Duration::ZERO, |_| self.interval(view));
         let due = self.covered_at + interval + TAKEOVER_DELAY * view.rank()?;
         Some(due.max(self.turn(BackupKind::Scheduled, view)?))
     }
@@ -247,13 +301,17 @@ impl Schedule {
         if let Some(backups) = backups {
             self.backups = backups;
         }
-        let (cluster_id, has_just_tried) =
-            (self.watched_cluster(view), std::mem::take(&mut self.has_just_tried));
+        let (cluster_id, has_just_tried) = (
+            self.watched_cluster(view),
+            std::mem::take(&mut self.has_just_tried),
+        );
         let backup = cluster_id.and_then(|id| latest_backup(&self.backups, id));
         let latest = cluster_id.map(|id| (id, backup.map(|backup| backup.id.clone())));
-        let age = Duration::from_millis(backup.map_or(0, |it| view.unix_ms.saturating_sub(it.unix_ms)));
+        let age =
+            Duration::from_millis(backup.map_or(0, |it| view.unix_ms.saturating_sub(it.unix_ms)));
         if self.latest != latest {
-            (self.latest, self.covered_at) = (latest, view.now.checked_sub(age).unwrap_or(view.now));
+            (self.latest, self.covered_at) =
+                (latest, view.now.checked_sub(age).unwrap_or(view.now));
             self.error.take_if(|_| !has_just_tried);
         }
         if age < MAX_AGE
@@ -265,8 +323,9 @@ impl Schedule {
             self.covered_at = view.now;
         }
         (self.reviewed_at, self.is_reviewing) = (Some(view.now), false);
-        self.is_due =
-            !has_just_tried && self.running.is_none() && self.due_at(view).is_some_and(|due| due <= view.now);
+        self.is_due = !has_just_tried
+            && self.running.is_none()
+            && self.due_at(view).is_some_and(|due| due <= view.now);
     }
 
     pub(super) fn handle_backup(&mut self, result: Result<(String, Option<String>), String>) {

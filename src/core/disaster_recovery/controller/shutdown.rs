@@ -42,7 +42,9 @@ impl FinalBackup {
             return None;
         };
         let since = *self.since.get_or_insert(view.now);
-        let record = records.known().filter(|record| report.has_current_data(record))?;
+        let record = records
+            .known()
+            .filter(|record| report.has_current_data(record))?;
         if launcher.can_export && launcher.shutdown == Some(Shutdown::Begun) {
             return Some(LastBackup::Wait);
         }
@@ -61,9 +63,13 @@ impl FinalBackup {
             }
         }
         // This may be a restart, which must not wait for a store that is known to be down.
-        let failure =
-            if records.access() == StoreAccess::Read { None } else { records.request_error().cloned() };
-        if let Some(error) = failure.or_else(|| records.check_upload(record.cluster_id, view).err()) {
+        let failure = if records.access() == StoreAccess::Read {
+            None
+        } else {
+            records.request_error().cloned()
+        };
+        if let Some(error) = failure.or_else(|| records.check_upload(record.cluster_id, view).err())
+        {
             if !std::mem::replace(&mut self.is_skipped, true) {
                 tracing::warn!(error, "the server stops without a last backup");
             }
@@ -77,7 +83,9 @@ impl FinalBackup {
         }
         let latest = latest_backup(schedule.backups(), record.cluster_id);
         self.is_exporting |= launcher.index > Some(0)
-            && latest.is_none_or(|it| is_ahead((launcher.index, launcher.log_end), (it.index, it.log_end)));
+            && latest.is_none_or(|it| {
+                is_ahead((launcher.index, launcher.log_end), (it.index, it.log_end))
+            });
         self.is_exporting.then_some(LastBackup::Export)
     }
 }

@@ -15,14 +15,22 @@ pub(super) struct Survey {
 impl Survey {
     pub(super) fn begin(evidence: Evidence, out: &mut Outbox) -> Self {
         let id = out.token();
-        out.actions.push(Action::Survey(id, evidence.absent_members()));
-        Self { id, evidence, result: None }
+        out.actions
+            .push(Action::Survey(id, evidence.absent_members()));
+        Self {
+            id,
+            evidence,
+            result: None,
+        }
     }
 
     pub(super) fn handle(&mut self, id: u64, findings: &Findings) {
         if id == self.id {
-            self.result =
-                Some(findings.clone().map(|found| (self.evidence.census, self.evidence.backups) = found));
+            self.result = Some(
+                findings
+                    .clone()
+                    .map(|found| (self.evidence.census, self.evidence.backups) = found),
+            );
         }
     }
 

@@ -73,7 +73,10 @@ pub struct View<'a> {
 }
 
 /// Returns the live agents that show any sign of a server. `decode` reads the value of [`ReservedTag::Recovery`].
-pub fn peers(membership: &Membership, decode: fn(&str) -> Option<HostReport>) -> BTreeMap<NodeId, Peer> {
+pub fn peers(
+    membership: &Membership,
+    decode: fn(&str) -> Option<HostReport>,
+) -> BTreeMap<NodeId, Peer> {
     let has_server = |member: &&Member| {
         ReservedTag::Recovery.of(&member.tags).is_some()
             || !member.endpoints.is_empty()
@@ -84,9 +87,16 @@ pub fn peers(membership: &Membership, decode: fn(&str) -> Option<HostReport>) ->
     let peer = |member: &Member| Peer {
         name: member.name.to_string(),
         instance: instance_of(member).map(str::to_owned),
-        report: ReservedTag::Recovery.of(&member.tags).and_then(decode).unwrap_or_default(),
+        report: ReservedTag::Recovery
+            .of(&member.tags)
+            .and_then(decode)
+            .unwrap_or_default(),
     };
-    membership.active().filter(has_server).map(|member| (member.id, peer(member))).collect()
+    membership
+        .active()
+        .filter(has_server)
+        .map(|member| (member.id, peer(member)))
+        .collect()
 }
 
 pub fn instance_of(member: &Member) -> Option<&str> {
@@ -100,7 +110,11 @@ impl View<'_> {
 
     /// Returns the id that the local server's data gives to its cluster.
     pub(super) fn derived_id(&self) -> Option<ClusterId> {
-        let server = self.bootstrap.server.as_ref().filter(|server| server.report.has_state)?;
+        let server = self
+            .bootstrap
+            .server
+            .as_ref()
+            .filter(|server| server.report.has_state)?;
         ClusterId::of_server_data(&self.settings.cluster, &server.report.server_id)
     }
 
@@ -109,7 +123,10 @@ impl View<'_> {
     }
 
     pub(super) fn is_voter(&self) -> bool {
-        self.bootstrap.cluster.as_ref().is_some_and(|cluster| cluster.has_voter(self.me))
+        self.bootstrap
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.has_voter(self.me))
     }
 
     /// Returns the voters that a recovery could not stop, if they are a majority.
@@ -117,12 +134,17 @@ impl View<'_> {
         if let Some(cluster) = &self.bootstrap.cluster {
             return self.unmanaged.majority(&cluster.voters, self.membership);
         }
-        self.unmanaged.majority_of_seeds(record.members.iter().filter(|member| member.votes).count())
+        self.unmanaged
+            .majority_of_seeds(record.members.iter().filter(|member| member.votes).count())
     }
 
     /// Returns the voters according to gossip.
     pub(super) fn voters(&self) -> Vec<RecordedMember> {
-        let voters = self.bootstrap.cluster.iter().flat_map(|cluster| &cluster.voters);
+        let voters = self
+            .bootstrap
+            .cluster
+            .iter()
+            .flat_map(|cluster| &cluster.voters);
         voters
             .map(|it| RecordedMember {
                 node: it.id,
@@ -148,12 +170,18 @@ impl View<'_> {
 
     /// Returns false for a peer that may just have failed.
     pub(super) fn is_responsive(&self, node: NodeId) -> bool {
-        let is_alive = self.membership.members.get(&node).is_some_and(|it| it.status == MemberStatus::Alive);
+        let is_alive = self
+            .membership
+            .members
+            .get(&node)
+            .is_some_and(|it| it.status == MemberStatus::Alive);
         node == self.me || is_alive && !self.quorum.stale
     }
 
     pub(super) fn responsive_peers(&self) -> impl Iterator<Item = (&NodeId, &Peer)> {
-        self.peers.iter().filter(|(node, _)| self.is_responsive(**node))
+        self.peers
+            .iter()
+            .filter(|(node, _)| self.is_responsive(**node))
     }
 
     /// Returns the tokens of the records that the other agents obey.
@@ -171,21 +199,34 @@ impl View<'_> {
         let leader = self.server.as_ref().and_then(|server| server.leader);
         let is_able = |member: &&Member| {
             let may_vote = cluster.voters.is_empty()
-                || cluster.voters.iter().any(|it| it.is(member.id, &member.endpoints));
-            let has_store = member.id == self.me || ReservedTag::Recovery.of(&member.tags).is_some();
+                || cluster
+                    .voters
+                    .iter()
+                    .any(|it| it.is(member.id, &member.endpoints));
+            let has_store =
+                member.id == self.me || ReservedTag::Recovery.of(&member.tags).is_some();
             may_vote
                 && has_store
                 && member.founding.server_up != Some(false)
                 && !self.odd_voters.contains(&member.id)
         };
-        let mut line: Vec<_> = self.membership.active().filter(is_able).map(|member| member.id).collect();
+        let mut line: Vec<_> = self
+            .membership
+            .active()
+            .filter(is_able)
+            .map(|member| member.id)
+            .collect();
         line.sort_by_key(|id| Some(*id) != leader);
         line.iter().position(|id| *id == self.me)?.try_into().ok()
     }
 
     /// Returns the clusters that an operator has given up in favour of the known one.
     pub(super) fn abandoned(&self) -> BTreeSet<ClusterId> {
-        let operator = self.bootstrap.cluster.as_ref().and_then(|it| it.founding.as_ref()?.operator());
+        let operator = self
+            .bootstrap
+            .cluster
+            .as_ref()
+            .and_then(|it| it.founding.as_ref()?.operator());
         let mut ids = operator.map(|it| it.overrides.clone()).unwrap_or_default();
         for directive in &self.bootstrap.words {
             if let DirectiveAction::Keep { given_up, .. } = &directive.said {
@@ -197,7 +238,13 @@ impl View<'_> {
 
     /// Returns the clusters that recoveries have replaced, according to gossip.
     pub(super) fn replaced(&self) -> BTreeSet<ClusterId> {
-        let replaced = self.bootstrap.words.iter().filter_map(DirectiveSummary::replaced_cluster);
-        replaced.filter(|id| Some(*id) != self.cluster_id()).collect()
+        let replaced = self
+            .bootstrap
+            .words
+            .iter()
+            .filter_map(DirectiveSummary::replaced_cluster);
+        replaced
+            .filter(|id| Some(*id) != self.cluster_id())
+            .collect()
     }
 }

@@ -28,21 +28,32 @@ pub(super) struct Confirmations {
 
 impl Confirmations {
     fn of(&self, accused: &Peer, incarnation: u16) -> impl Iterator<Item = &Accusation> {
-        let all = self.by_accused.get(&accused.id).into_iter().flat_map(BTreeMap::values);
-        all.filter(move |accusation| accusation.accused == *accused && accusation.incarnation >= incarnation)
+        let all = self
+            .by_accused
+            .get(&accused.id)
+            .into_iter()
+            .flat_map(BTreeMap::values);
+        all.filter(move |accusation| {
+            accusation.accused == *accused && accusation.incarnation >= incarnation
+        })
     }
 
     /// Returns the evidence reported by each node that suspects `accused` at `incarnation` or later. Suspicions from
     /// before the member's last restart or rejoin are ignored.
     pub(super) fn evidence(&self, accused: &Peer, incarnation: u16) -> Vec<Evidence> {
-        self.of(accused, incarnation).map(|accusation| accusation.evidence).collect()
+        self.of(accused, incarnation)
+            .map(|accusation| accusation.evidence)
+            .collect()
     }
 
     /// Returns true if enough nodes have reported equal or stronger evidence against the member that this accusation is
     /// redundant.
     pub(super) fn is_redundant(&self, accusation: &Accusation) -> bool {
         let is_as_strong = |known: &&Accusation| known.evidence >= accusation.evidence;
-        self.of(&accusation.accused, accusation.incarnation).filter(is_as_strong).count() >= MAX_FORWARDED
+        self.of(&accusation.accused, accusation.incarnation)
+            .filter(is_as_strong)
+            .count()
+            >= MAX_FORWARDED
     }
 
     /// Records that another node suspects a member. Only one suspicion is kept per suspecting node and member: the one

@@ -11,7 +11,9 @@ use rand::rngs::StdRng;
 use super::{
     link_rtt::LinkRtts,
     local_health::LocalHealthScore,
-    probe::{RETRY_SLACK, SCHEDULING_SLACK, Transport, acknowledged_probe, request_indirect_probes},
+    probe::{
+        RETRY_SLACK, SCHEDULING_SLACK, Transport, acknowledged_probe, request_indirect_probes,
+    },
     suspicion::ISOLATION_GRACE,
 };
 use crate::{
@@ -92,25 +94,35 @@ pub(super) struct ExtraProbes {
 }
 
 fn ping(number: u8) -> SwimMessage {
-    SwimMessage { message: MessageType::Ping(number), updates: vec![], items: vec![] }
+    SwimMessage {
+        message: MessageType::Ping(number),
+        updates: vec![],
+        items: vec![],
+    }
 }
 
 /// Returns true if nobody has answered the sweep lately, unless that has lasted so long that they must count as failed.
 fn may_be_deaf(context: &GossipContext<'_>) -> bool {
-    context
-        .isolated_for()
-        .map_or(context.members.last_contact() <= context.sweep_began, |silence| silence < ISOLATION_GRACE)
+    context.isolated_for().map_or(
+        context.members.last_contact() <= context.sweep_began,
+        |silence| silence < ISOLATION_GRACE,
+    )
 }
 
 fn wake_after(wait: Duration, probe: &ExtraProbe) -> Action {
-    let event = TimerEvent::ExtraProbe { target: probe.target.id, number: probe.number };
+    let event = TimerEvent::ExtraProbe {
+        target: probe.target.id,
+        number: probe.number,
+    };
     Action::ScheduleAfter(TimerDelay::Exactly(wait), event)
 }
 
 impl ExtraProbes {
     /// Returns the time to allow for one round trip to a member's datacenter, or zero if the member is local.
     pub(super) fn link_delay(&self, id: &NodeId, members: &MemberTable) -> Duration {
-        members.remote_datacenter(id).map_or(Duration::ZERO, |datacenter| self.links.bound(datacenter))
+        members
+            .remote_datacenter(id)
+            .map_or(Duration::ZERO, |datacenter| self.links.bound(datacenter))
     }
 
     /// Pings a member, unless it is not active or is already being probed.
@@ -121,22 +133,33 @@ impl ExtraProbes {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(known) = context.members.active_state(&target) else { return };
+        let Some(known) = context.members.active_state(&target) else {
+            return;
+        };
         if self.running.len() >= MAX_PROBES || self.running.contains_key(&target.id) {
             return;
         }
         // Zero is the number of the pings that notify a suspect.
         self.last_number = self.last_number.checked_add(1).unwrap_or(1);
         let (incarnation, number) = (known.incarnation, self.last_number);
-        let probe =
-            ExtraProbe { target, incarnation, number, sent: context.now, stage: Stage::Sent, purpose };
+        let probe = ExtraProbe {
+            target,
+            incarnation,
+            number,
+            sent: context.now,
+            stage: Stage::Sent,
+            purpose,
+        };
         let slack = match purpose {
             ProbePurpose::DetectFailure => RETRY_SLACK,
             ProbePurpose::Sweep => SCHEDULING_SLACK,
             ProbePurpose::MakeContact => context.timing.probe_rtt,
         };
         out.push(Action::Send(target, ping(number)));
-        out.push(wake_after(self.link_delay(&target.id, context.members) + slack, &probe));
+        out.push(wake_after(
+            self.link_delay(&target.id, context.members) + slack,
+            &probe,
+        ));
         self.running.insert(target.id, probe);
     }
 
@@ -148,10 +171,14 @@ impl ExtraProbes {
         context: &GossipContext<'_>,
     ) -> Option<ProbeAnswer> {
         let (target, number, reach) = acknowledged_probe(header, transport)?;
-        let probe = self.running.get(&target.id).filter(|it| it.target == target && it.number == number)?;
+        let probe = self
+            .running
+            .get(&target.id)
+            .filter(|it| it.target == target && it.number == number)?;
         let rtt = (reach == Reach::Datagram).then(|| context.now.duration_since(probe.sent));
         self.running.remove(&target.id);
-        if let (Some(rtt), Some(datacenter)) = (rtt, context.members.remote_datacenter(&target.id)) {
+        if let (Some(rtt), Some(datacenter)) = (rtt, context.members.remote_datacenter(&target.id))
+        {
             self.links.record(datacenter, rtt, context.now);
         }
         Some(ProbeAnswer { target, reach, rtt })
@@ -163,7 +190,10 @@ impl ExtraProbes {
 
     /// Returns the number of probes that have not expired.
     pub(super) fn pending(&self) -> usize {
-        self.running.values().filter(|probe| probe.stage != Stage::Expired).count()
+        self.running
+            .values()
+            .filter(|probe| probe.stage != Stage::Expired)
+            .count()
     }
 
     /// Moves an unanswered probe to its next stage when its timer fires. Returns its failure if that suggests more.
@@ -176,17 +206,32 @@ impl ExtraProbes {
         out: &mut Vec<Action>,
     ) -> Option<WiderFailure> {
         let round_trip = self.link_delay(&id, context.members) + SCHEDULING_SLACK;
-        let probe = self.running.get_mut(&id).filter(|probe| probe.number == number)?;
-        let (target, sent, is_sweep) = (probe.target, probe.sent, probe.purpose == ProbePurpose::Sweep);
+        let probe = self
+            .running
+            .get_mut(&id)
+            .filter(|probe| probe.number == number)?;
+        let (target, sent, is_sweep) = (
+            probe.target,
+            probe.sent,
+            probe.purpose == ProbePurpose::Sweep,
+        );
         match probe.stage {
             Stage::Sent => {
                 probe.stage = Stage::Retried;
                 let question = OutboundRequest::Swim(target, ping(number));
-                out.push(Action::Dial { to: target.addr(), question, purpose: DialPurpose::Ping(target) });
+                out.push(Action::Dial {
+                    to: target.addr(),
+                    question,
+                    purpose: DialPurpose::Ping(target),
+                });
                 request_indirect_probes(target, number, context, rng, out);
                 // Both kinds of retry take two round trips.
                 let wait = (round_trip * 2).max(context.timing.probe_period);
-                let limit = if is_sweep { wait * MAX_SWEEP_SLOWDOWN } else { Duration::MAX };
+                let limit = if is_sweep {
+                    wait * MAX_SWEEP_SLOWDOWN
+                } else {
+                    Duration::MAX
+                };
                 out.push(wake_after(health.scale(wait).min(limit), probe));
             }
             Stage::Retried => {
@@ -219,11 +264,16 @@ impl ExtraProbes {
         evidence: Evidence,
         context: &GossipContext<'_>,
     ) -> Option<SuspicionReport> {
-        let probe = self.running.get(&target.id).filter(|probe| probe.target == *target)?;
+        let probe = self
+            .running
+            .get(&target.id)
+            .filter(|probe| probe.target == *target)?;
         let incarnation = context.members.active_state(target)?.incarnation;
         let in_flight_until = probe.sent + self.link_delay(&target.id, context.members);
         let is_silent = !context.members.was_heard_since(&target.id, in_flight_until);
-        (probe.purpose != ProbePurpose::MakeContact && incarnation == probe.incarnation && is_silent)
+        (probe.purpose != ProbePurpose::MakeContact
+            && incarnation == probe.incarnation
+            && is_silent)
             .then_some(SuspicionReport {
                 accused: *target,
                 incarnation,

@@ -99,7 +99,11 @@ impl FlapDetector {
         if late {
             self.record_late_refutation(id, now);
         }
-        let unseen = if before.peer == after.peer { count_unseen_refutations(change) } else { 0 };
+        let unseen = if before.peer == after.peer {
+            count_unseen_refutations(change)
+        } else {
+            0
+        };
         if unseen > 0 {
             self.record_unseen_suspicions(id, unseen, now);
         }
@@ -107,7 +111,11 @@ impl FlapDetector {
             self.resume_degraded(id, before.since, now);
         }
         let disturbed = self.record_status(id, before.status, after.status, renewed, now);
-        if disturbed || late || unseen > 0 { self.degraded_until(id, now) } else { None }
+        if disturbed || late || unseen > 0 {
+            self.degraded_until(id, now)
+        } else {
+            None
+        }
     }
 
     /// Marks a returning member as degraded again if it was degraded at `failed_at`. A failed member cannot be
@@ -172,12 +180,17 @@ impl FlapDetector {
 
     /// Returns the time until which a member is degraded, or `None` if it is not degraded.
     pub(super) fn degraded_until(&self, id: NodeId, now: Instant) -> Option<Instant> {
-        self.members.get(&id)?.degraded_until.filter(|until| *until > now)
+        self.members
+            .get(&id)?
+            .degraded_until
+            .filter(|until| *until > now)
     }
 
     /// Returns a member's suspicion timeout multiplier: 1 unless it was recently declared failed by mistake.
     pub(super) fn timeout_factor(&self, id: NodeId, now: Instant) -> u32 {
-        let Some(history) = self.members.get(&id) else { return 1 };
+        let Some(history) = self.members.get(&id) else {
+            return 1;
+        };
         match history.last_false_failure {
             Some(at)
                 if now.duration_since(at) < EXTENSION_PERIOD
@@ -217,7 +230,10 @@ mod tests {
     #[test]
     fn three_disturbances_degrade_and_false_failure_extends_timeout() {
         use MemberStatus::{Alive, Failed, Suspect};
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let now = Instant::now();
         let id = NodeId::try_from([1; 16]).unwrap();
         let second = Duration::from_secs(1);
@@ -230,11 +246,18 @@ mod tests {
         assert_eq!(detector.timeout_factor(id, now + second), 1);
         assert!(detector.record_status(id, Failed, Alive, false, now + 2 * second));
         assert_eq!(detector.degraded_until(id, now + 2 * second), None);
-        assert_eq!(detector.timeout_factor(id, now + 3 * second), TIMEOUT_FACTOR);
+        assert_eq!(
+            detector.timeout_factor(id, now + 3 * second),
+            TIMEOUT_FACTOR
+        );
         assert!(detector.record_status(id, Alive, Suspect, false, now + 3 * second));
         let until = now + 3 * second + FLAP_WINDOW;
         assert_eq!(detector.degraded_until(id, now + 3 * second), Some(until));
-        assert_eq!(detector.degraded_until(id, until), None, "the degraded period has ended");
+        assert_eq!(
+            detector.degraded_until(id, until),
+            None,
+            "the degraded period has ended"
+        );
         assert_eq!(
             detector.timeout_factor(id, now + 61 * second),
             TIMEOUT_FACTOR,
@@ -259,7 +282,11 @@ mod tests {
             "a late refutation renews the extension"
         );
         detector.record_late_refutation(id, now + 140 * second);
-        assert_eq!(detector.timeout_factor(id, now + 140 * second), 1, "the extension had already expired");
+        assert_eq!(
+            detector.timeout_factor(id, now + 140 * second),
+            1,
+            "the extension had already expired"
+        );
         detector.record_status(id, Alive, Suspect, false, now + 200 * second);
         detector.record_status(id, Failed, Alive, false, now + 201 * second);
         assert_eq!(
@@ -273,16 +300,27 @@ mod tests {
             detector.record_status(id, Alive, Alive, true, now + 301 * second),
             "a new generation implies a failure declaration"
         );
-        assert_eq!(detector.timeout_factor(id, now + 301 * second), TIMEOUT_FACTOR);
+        assert_eq!(
+            detector.timeout_factor(id, now + 301 * second),
+            TIMEOUT_FACTOR
+        );
     }
 
     #[test]
     fn member_returns_degraded_only_if_it_was_degraded_when_it_failed() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let start = Instant::now();
         let peer = peer(1);
         let id = peer.id;
-        let snapshot = |status, since| MemberSnapshot { peer, status, incarnation: 0, since };
+        let snapshot = |status, since| MemberSnapshot {
+            peer,
+            status,
+            incarnation: 0,
+            since,
+        };
         let returned_at = start + 3 * FLAP_WINDOW;
         for (suspicions, failed_at, expected) in [
             (3, start + FLAP_WINDOW / 2, Some(returned_at + FLAP_WINDOW)),
@@ -291,7 +329,13 @@ mod tests {
         ] {
             let mut detector = FlapDetector::default();
             for _ in 0..suspicions {
-                detector.record_status(id, MemberStatus::Alive, MemberStatus::Suspect, false, start);
+                detector.record_status(
+                    id,
+                    MemberStatus::Alive,
+                    MemberStatus::Suspect,
+                    false,
+                    start,
+                );
             }
             let change = MemberTransition {
                 before: snapshot(MemberStatus::Failed, failed_at),

@@ -33,19 +33,33 @@ impl LinkRtts {
             self.links.clear();
         }
         let (mean, deviation) = self.links.get(&to).map_or((rtt, rtt / 8), |old| {
-            ((old.mean * 7 + rtt) / 8, (old.deviation * 3 + old.mean.abs_diff(rtt)) / 4)
+            (
+                (old.mean * 7 + rtt) / 8,
+                (old.deviation * 3 + old.mean.abs_diff(rtt)) / 4,
+            )
         });
-        self.links.insert(to, Estimate { mean, deviation, sampled_at: now });
+        self.links.insert(
+            to,
+            Estimate {
+                mean,
+                deviation,
+                sampled_at: now,
+            },
+        );
     }
 
     /// Returns the time within which nearly every round trip to a datacenter completes.
     pub(super) fn bound(&self, to: DatacenterKey) -> Duration {
-        self.links.get(&to).map_or(INITIAL_BOUND, |link| (link.mean + link.deviation * 4).min(MAX_BOUND))
+        self.links.get(&to).map_or(INITIAL_BOUND, |link| {
+            (link.mean + link.deviation * 4).min(MAX_BOUND)
+        })
     }
 
     /// Returns true if any member of a datacenter has answered a probe after `since`.
     pub(super) fn has_answered_since(&self, to: DatacenterKey, since: Instant) -> bool {
-        self.links.get(&to).is_some_and(|link| link.sampled_at > since)
+        self.links
+            .get(&to)
+            .is_some_and(|link| link.sampled_at > since)
     }
 }
 
@@ -61,7 +75,11 @@ mod tests {
         for millis in [180, 220].repeat(20) {
             links.record(link, Duration::from_millis(millis), now);
         }
-        assert!((220..300).contains(&links.bound(link).as_millis()), "{:?}", links.bound(link));
+        assert!(
+            (220..300).contains(&links.bound(link).as_millis()),
+            "{:?}",
+            links.bound(link)
+        );
         links.record(link, Duration::from_secs(5), now);
         assert_eq!(links.bound(link), MAX_BOUND);
     }

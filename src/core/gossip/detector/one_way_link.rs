@@ -26,19 +26,28 @@ impl OneWayDetector {
     /// Checks the current probe for one-way connectivity. Returns the target's id if it has not answered the probe
     /// although its own messages still arrive. Logs when a member becomes unreachable in this way, and when it
     /// recovers.
-    pub(super) fn check_probe(&mut self, probes: &mut Probes, context: &GossipContext<'_>) -> Option<NodeId> {
+    pub(super) fn check_probe(
+        &mut self,
+        probes: &mut Probes,
+        context: &GossipContext<'_>,
+    ) -> Option<NodeId> {
         if let Some((id, _)) = probes.answered_target()
             && self.record_ack(&id)
         {
             tracing::info!(%id, "a member is reachable again at its address");
         }
         let (target, sent) = probes.pending_target()?;
-        if !context.members.liveness(&target).is_active() || !self.is_still_sending(&target, sent, context) {
+        if !context.members.liveness(&target).is_active()
+            || !self.is_still_sending(&target, sent, context)
+        {
             return None;
         }
         probes.mark_unreachable(target.id);
         if self.record_miss(target.id) {
-            let name = context.members.record(&target.id).map(|record| record.metadata().name.to_string());
+            let name = context
+                .members
+                .record(&target.id)
+                .map(|record| record.metadata().name.to_string());
             tracing::warn!(
                 id = %target.id, name = name.unwrap_or_default(), addr = %target.addr(),
                 "a member is sending messages, but nothing that is sent to its address arrives: start its agent with \
@@ -51,7 +60,12 @@ impl OneWayDetector {
     /// Returns true if a message from `target` has arrived since this node probed it at `sent`. If the target is
     /// already known to send but not receive, a somewhat older message also counts, because in a large cluster its
     /// messages reach this node only rarely.
-    pub(super) fn is_still_sending(&self, target: &Peer, sent: Instant, context: &GossipContext<'_>) -> bool {
+    pub(super) fn is_still_sending(
+        &self,
+        target: &Peer,
+        sent: Instant,
+        context: &GossipContext<'_>,
+    ) -> bool {
         let window = if self.is_unreachable(&target.id) {
             self.window(context.size(), context.timing)
         } else {
@@ -77,16 +91,23 @@ impl OneWayDetector {
     /// Records that a member answered a probe. Returns true if it counted as unreachable until now, so that the
     /// recovery is logged.
     pub(super) fn record_ack(&mut self, id: &NodeId) -> bool {
-        self.missed_probes.remove(id).is_some_and(|probes| probes >= MISSED_PROBE_THRESHOLD)
+        self.missed_probes
+            .remove(id)
+            .is_some_and(|probes| probes >= MISSED_PROBE_THRESHOLD)
     }
 
     /// Returns true if a member's messages arrive but it has repeatedly missed probes (one-way connectivity).
     pub(super) fn is_unreachable(&self, id: &NodeId) -> bool {
-        self.missed_probes.get(id).is_some_and(|probes| *probes >= MISSED_PROBE_THRESHOLD)
+        self.missed_probes
+            .get(id)
+            .is_some_and(|probes| *probes >= MISSED_PROBE_THRESHOLD)
     }
 
     pub(super) fn unreachable_members(&self) -> impl Iterator<Item = NodeId> {
-        self.missed_probes.keys().copied().filter(|id| self.is_unreachable(id))
+        self.missed_probes
+            .keys()
+            .copied()
+            .filter(|id| self.is_unreachable(id))
     }
 
     /// Forgets nodes that are no longer known.
@@ -113,13 +134,21 @@ mod tests {
             "the last contact precedes the probe"
         );
         let warnings: Vec<_> = (0..5).map(|_| detector.record_miss(peer(2).id)).collect();
-        assert_eq!(warnings, [false, false, true, false, false], "the warning is logged once");
+        assert_eq!(
+            warnings,
+            [false, false, true, false, false],
+            "the warning is logged once"
+        );
         let probed = view.now + Duration::from_millis(300);
         assert!(
             detector.is_still_sending(&peer(2), probed, &view.context()),
             "older contact counts for an unreachable member"
         );
-        assert!(!detector.is_still_sending(&peer(2), view.now + Duration::from_secs(9), &view.context()));
+        assert!(!detector.is_still_sending(
+            &peer(2),
+            view.now + Duration::from_secs(9),
+            &view.context()
+        ));
         assert!(detector.record_ack(&peer(2).id) && !detector.record_ack(&peer(2).id));
     }
 }

@@ -37,14 +37,24 @@ impl ConfirmProbes {
         }
         let has_room = self.running.len() < MAX_CONFIRM_PROBES;
         if has_room {
-            self.running.insert(accused.id, ConfirmProbe { accused, since: now, requesters: vec![asker] });
+            self.running.insert(
+                accused.id,
+                ConfirmProbe {
+                    accused,
+                    since: now,
+                    requesters: vec![asker],
+                },
+            );
         }
         has_room
     }
 
     /// Returns true if a message from the member has arrived since its confirmation probe started.
     pub(super) fn is_answered(&self, id: &NodeId, members: &MemberTable) -> bool {
-        members.heard(id).zip(self.running.get(id)).is_some_and(|(heard, check)| heard.at >= check.since)
+        members
+            .heard(id)
+            .zip(self.running.get(id))
+            .is_some_and(|(heard, check)| heard.at >= check.since)
     }
 
     /// Removes and returns a member's confirmation probe.

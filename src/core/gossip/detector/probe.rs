@@ -121,11 +121,20 @@ pub(crate) enum Transport {
 }
 
 /// Returns the target and number of the probe that a message acknowledges, and the path that the ack took.
-pub(super) fn acknowledged_probe(header: &SwimHeader, transport: Transport) -> Option<(Peer, u8, Reach)> {
-    if let MessageType::ForwardedAck { origin, probe_number } = header.message {
+pub(super) fn acknowledged_probe(
+    header: &SwimHeader,
+    transport: Transport,
+) -> Option<(Peer, u8, Reach)> {
+    if let MessageType::ForwardedAck {
+        origin,
+        probe_number,
+    } = header.message
+    {
         return Some((origin, probe_number, Reach::Others));
     }
-    let MessageType::Ack(number) = header.message else { return None };
+    let MessageType::Ack(number) = header.message else {
+        return None;
+    };
     let reach = match transport {
         Transport::Datagram => Reach::Datagram,
         Transport::Stream => Reach::Stream,
@@ -144,15 +153,30 @@ pub(super) fn request_indirect_probes(
     let mut asked = 0;
     for helper in second_opinion::choose_members(&target, INDIRECT_PROBES, context, rng) {
         asked += 1;
-        let message = MessageType::PingReq { target, probe_number };
-        out.push(Action::Send(helper, SwimMessage { message, updates: vec![], items: vec![] }));
+        let message = MessageType::PingReq {
+            target,
+            probe_number,
+        };
+        out.push(Action::Send(
+            helper,
+            SwimMessage {
+                message,
+                updates: vec![],
+                items: vec![],
+            },
+        ));
     }
     asked
 }
 
 impl Probes {
     /// Starts tracking a new probe if the message that foca is about to send is a ping.
-    pub(super) fn record_sent(&mut self, sent: &OutgoingMessage, members: &MemberTable, now: Instant) {
+    pub(super) fn record_sent(
+        &mut self,
+        sent: &OutgoingMessage,
+        members: &MemberTable,
+        now: Instant,
+    ) {
         if let MessageType::Ping(number) = sent.header.message {
             let ping = Bytes::copy_from_slice(&sent.bytes);
             let target = sent.to;
@@ -178,7 +202,10 @@ impl Probes {
         now: Instant,
     ) -> Option<Duration> {
         let (target, number, reach) = acknowledged_probe(header, transport)?;
-        let probe = self.current.as_mut().filter(|probe| probe.target == target && probe.number == number)?;
+        let probe = self
+            .current
+            .as_mut()
+            .filter(|probe| probe.target == target && probe.number == number)?;
         let best = probe.answered.map_or(reach, |known| known.min(reach));
         let first_datagram = best == Reach::Datagram && probe.answered != Some(Reach::Datagram);
         probe.answered = Some(best);
@@ -193,7 +220,10 @@ impl Probes {
         let path = self.paths.entry(id).or_default();
         path.reach = Some(reach);
         if let Some(rtt) = rtt {
-            path.rtt = Some(path.rtt.map_or(rtt, |old| old.mul_f64(1.0 - GAIN) + rtt.mul_f64(GAIN)));
+            path.rtt = Some(
+                path.rtt
+                    .map_or(rtt, |old| old.mul_f64(1.0 - GAIN) + rtt.mul_f64(GAIN)),
+            );
         }
     }
 
@@ -201,9 +231,16 @@ impl Probes {
         self.recent.truncate(MAX_RTT_SAMPLES - 1);
         self.recent.push_front(rtt);
         let greatest_two = |(max, next): (Duration, Duration), rtt: &Duration| {
-            if *rtt > max { (*rtt, max) } else { (max, next.max(*rtt)) }
+            if *rtt > max {
+                (*rtt, max)
+            } else {
+                (max, next.max(*rtt))
+            }
         };
-        (_, self.percentile) = self.recent.iter().fold((Duration::ZERO, Duration::ZERO), greatest_two);
+        (_, self.percentile) = self
+            .recent
+            .iter()
+            .fold((Duration::ZERO, Duration::ZERO), greatest_two);
     }
 
     /// Counts a nack from an indirect prober, if it belongs to the current probe.
@@ -219,7 +256,9 @@ impl Probes {
     }
 
     fn unanswered(&self) -> Option<&Probe> {
-        self.current.as_ref().filter(|probe| probe.answered.is_none())
+        self.current
+            .as_ref()
+            .filter(|probe| probe.answered.is_none())
     }
 
     /// Returns the current probe's target and incarnation, if the target has neither responded nor refuted a suspicion
@@ -232,7 +271,10 @@ impl Probes {
 
     /// Returns the target and send time of the current probe, if it has been answered.
     pub(super) fn answered_target(&self) -> Option<(NodeId, Instant)> {
-        let probe = self.current.as_ref().filter(|probe| probe.answered.is_some())?;
+        let probe = self
+            .current
+            .as_ref()
+            .filter(|probe| probe.answered.is_some())?;
         Some((probe.target.id, probe.sent))
     }
 
@@ -243,11 +285,26 @@ impl Probes {
 
     /// Retries an unanswered probe over TCP, and asks other members to probe the target indirectly. The TCP retry keeps
     /// UDP loss from causing a suspicion, and a refused connection shows that the process has exited.
-    pub(super) fn retry(&mut self, context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
-        let Some(probe) = self.current.as_mut().filter(|probe| probe.answered.is_none()) else { return };
+    pub(super) fn retry(
+        &mut self,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(probe) = self
+            .current
+            .as_mut()
+            .filter(|probe| probe.answered.is_none())
+        else {
+            return;
+        };
         let target = probe.target;
         let request = OutboundRequest::EncodedSwim(probe.ping.to_vec());
-        out.push(Action::Dial { to: target.addr(), question: request, purpose: DialPurpose::Ping(target) });
+        out.push(Action::Dial {
+            to: target.addr(),
+            question: request,
+            purpose: DialPurpose::Ping(target),
+        });
         probe.helpers += request_indirect_probes(target, probe.number, context, rng, out);
     }
 
@@ -261,34 +318,68 @@ impl Probes {
         link_delay: impl Fn(&NodeId) -> Duration,
         out: &mut Vec<Action>,
     ) {
-        if let MessageType::PingReq { target, probe_number: number } = header.message {
+        if let MessageType::PingReq {
+            target,
+            probe_number: number,
+        } = header.message
+        {
             let wait = self.timeout(timing).mul_f64(NACK_AFTER) + link_delay(&target.id);
-            self.relayed.remove(&RelayedProbe { target: target.id, number });
-            let tick = TimerEvent::Nack { asker: header.src, target: target.id, number };
+            self.relayed.remove(&RelayedProbe {
+                target: target.id,
+                number,
+            });
+            let tick = TimerEvent::Nack {
+                asker: header.src,
+                target: target.id,
+                number,
+            };
             out.push(Action::ScheduleAfter(TimerDelay::Exactly(wait), tick));
         }
-        if let MessageType::IndirectAck { probe_number: number, .. } = header.message {
+        if let MessageType::IndirectAck {
+            probe_number: number,
+            ..
+        } = header.message
+        {
             if self.relayed.len() >= MAX_RELAYED {
                 self.relayed.clear();
             }
-            self.relayed.insert(RelayedProbe { target: header.src.id, number });
+            self.relayed.insert(RelayedProbe {
+                target: header.src.id,
+                number,
+            });
         }
     }
 
     /// Sends a nack to the node that requested an indirect probe, unless the target has responded.
-    pub(super) fn send_nack(&mut self, asker: Peer, target: NodeId, number: u8, out: &mut Vec<Action>) {
+    pub(super) fn send_nack(
+        &mut self,
+        asker: Peer,
+        target: NodeId,
+        number: u8,
+        out: &mut Vec<Action>,
+    ) {
         if !self.relayed.remove(&RelayedProbe { target, number }) {
-            out.push(Action::Send(asker, SwimMessage::item(Rumour::Nack(number).encode())));
+            out.push(Action::Send(
+                asker,
+                SwimMessage::item(Rumour::Nack(number).encode()),
+            ));
         }
     }
 
     /// Ends the current probe, if there is one, and returns its result.
     pub(super) fn end(&mut self) -> Option<SwimProbeOutcome> {
         let probe = self.current.take()?;
-        self.consecutive_failures = if probe.answered.is_some() { 0 } else { self.consecutive_failures + 1 };
+        self.consecutive_failures = if probe.answered.is_some() {
+            0
+        } else {
+            self.consecutive_failures + 1
+        };
         if let Some(reach) = probe.answered {
-            self.loss_countdown =
-                if reach == Reach::Datagram { self.loss_countdown.saturating_sub(1) } else { MIN_SAMPLES };
+            self.loss_countdown = if reach == Reach::Datagram {
+                self.loss_countdown.saturating_sub(1)
+            } else {
+                MIN_SAMPLES
+            };
             return Some(SwimProbeOutcome::Answered);
         }
         let silent_helpers = (probe.helpers > 0).then(|| probe.helpers.saturating_sub(probe.nacks));
@@ -325,7 +416,9 @@ impl Probes {
         timing: &Timing,
     ) -> TimerDelay {
         match timer {
-            SwimTimer::AckTimeout { .. } => TimerDelay::Exactly(health.scale(self.retry_delay(timing))),
+            SwimTimer::AckTimeout { .. } => {
+                TimerDelay::Exactly(health.scale(self.retry_delay(timing)))
+            }
             SwimTimer::NextProbe { .. } if !wait.is_zero() => {
                 // Leave room for the direct probe's timeout and two more for the indirect probe.
                 let period = timing.probe_period.max(self.timeout(timing) * 3);
@@ -369,38 +462,68 @@ mod tests {
 
     /// Builds a ping to member 1 with the given probe number.
     fn ping(number: u8) -> OutgoingMessage {
-        let header = SwimHeader { dst: peer(1), ..header(9, MessageType::Ping(number)) };
-        OutgoingMessage { to: peer(1), header, bytes: b"ping".to_vec(), refutes: false }
+        let header = SwimHeader {
+            dst: peer(1),
+            ..header(9, MessageType::Ping(number))
+        };
+        OutgoingMessage {
+            to: peer(1),
+            header,
+            bytes: b"ping".to_vec(),
+            refutes: false,
+        }
     }
 
     fn header(src: u8, message: MessageType) -> SwimHeader {
-        SwimHeader { src: peer(src), src_incarnation: 0, dst: peer(9), message }
+        SwimHeader {
+            src: peer(src),
+            src_incarnation: 0,
+            dst: peer(9),
+            message,
+        }
     }
 
     #[test]
     fn timeout_follows_round_trip_times_after_enough_samples() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let mut now = Instant::now();
         let mut probes = Probes::default();
         let timing = Timing::LAN;
         for number in 0..40 {
             probes.record_sent(&ping(number), &ClusterFixture::of([]).members, now);
             now += Duration::from_millis(5);
-            probes.record_ack(&header(1, MessageType::Ack(number)), Transport::Datagram, now);
+            probes.record_ack(
+                &header(1, MessageType::Ack(number)),
+                Transport::Datagram,
+                now,
+            );
             assert_eq!(probes.end(), Some(SwimProbeOutcome::Answered));
             let wait = probes.timeout(&timing);
             let enough = usize::from(number) + 1 >= MIN_SAMPLES;
             assert_eq!(
                 wait,
-                if enough { SCHEDULING_SLACK + Duration::from_millis(5) } else { timing.probe_rtt }
+                if enough {
+                    SCHEDULING_SLACK + Duration::from_millis(5)
+                } else {
+                    timing.probe_rtt
+                }
             );
         }
-        assert_eq!(probes.path_stats(&peer(1).id).rtt, Some(Duration::from_millis(5)));
+        assert_eq!(
+            probes.path_stats(&peer(1).id).rtt,
+            Some(Duration::from_millis(5))
+        );
     }
 
     #[test]
     fn only_matching_ack_counts_and_udp_path_is_preferred() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let now = Instant::now();
         let mut probes = Probes::default();
         probes.record_sent(&ping(3), &ClusterFixture::of([]).members, now);
@@ -417,7 +540,10 @@ mod tests {
 
     #[test]
     fn failed_probe_counts_missing_nacks() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let now = Instant::now();
         let mut probes = Probes::default();
         probes.record_sent(&ping(3), &ClusterFixture::of([]).members, now);
@@ -429,6 +555,11 @@ mod tests {
         );
         assert_eq!(out.len(), 1 + INDIRECT_PROBES);
         probes.record_nack(3);
-        assert_eq!(probes.end(), Some(SwimProbeOutcome::Failed { silent_helpers: Some(2) }));
+        assert_eq!(
+            probes.end(),
+            Some(SwimProbeOutcome::Failed {
+                silent_helpers: Some(2)
+            })
+        );
     }
 }

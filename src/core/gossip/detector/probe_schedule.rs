@@ -39,21 +39,30 @@ pub(super) fn remote_probe_target(context: &GossipContext<'_>, rng: &mut StdRng)
     let target = scheduled_target(context, |_| true)?;
     let theirs = context.members.remote_datacenter(&target.id)?;
     let size = |datacenter| {
-        let members = context.members.active_with_datacenters().filter(|(_, it)| *it == datacenter);
+        let members = context
+            .members
+            .active_with_datacenters()
+            .filter(|(_, it)| *it == datacenter);
         members.take(MAX_LOCAL_PER_REMOTE).count()
     };
     (rng.random_range(0..size(own).min(size(theirs)).max(1)) == 0).then_some(target)
 }
 
 /// Returns this period's target among the members of the datacenters that `includes` accepts.
-fn scheduled_target(context: &GossipContext<'_>, includes: impl Fn(DatacenterKey) -> bool) -> Option<Peer> {
+fn scheduled_target(
+    context: &GossipContext<'_>,
+    includes: impl Fn(DatacenterKey) -> bool,
+) -> Option<Peer> {
     let me = context.me().id;
     let others = || {
         let members = context.members.active_with_datacenters();
-        members.filter(|(other, datacenter)| other.id != me && includes(*datacenter)).map(|(other, _)| other)
+        members
+            .filter(|(other, datacenter)| other.id != me && includes(*datacenter))
+            .map(|(other, _)| other)
     };
-    let (count, before) =
-        others().fold((0, 0), |(count, before), other| (count + 1, before + usize::from(other.id < me)));
+    let (count, before) = others().fold((0, 0), |(count, before), other| {
+        (count + 1, before + usize::from(other.id < me))
+    });
     others().nth(target_index(before, period(context, context.now), count)?)
 }
 
@@ -82,8 +91,10 @@ pub(crate) fn schedule_next_probe(
     round_trip: Duration,
     context: &GossipContext<'_>,
 ) {
-    let (next, spread) =
-        (context.now + delay_to_next_probe(context, round_trip), context.timing.probe_period / 2);
+    let (next, spread) = (
+        context.now + delay_to_next_probe(context, round_trip),
+        context.timing.probe_period / 2,
+    );
     let is_probe = |tick: &TimerEvent| context.swim.is_probe(tick);
     // Undo any stretching of the period caused by a slow response: slow samples age out only as fast as new ones
     // arrive.
@@ -104,7 +115,10 @@ pub(crate) fn schedule_next_probe(
 /// clock skew in either direction.
 fn delay_to_next_probe(context: &GossipContext<'_>, round_trip: Duration) -> Duration {
     let length = context.timing.probe_period;
-    let sent_at = context.epoch_limit.unix_time(context.now).saturating_sub(round_trip);
+    let sent_at = context
+        .epoch_limit
+        .unix_time(context.now)
+        .saturating_sub(round_trip);
     let passed = sent_at.as_nanos() % length.as_nanos().max(1);
     let passed = Duration::from_nanos(u64::try_from(passed).unwrap_or(u64::MAX));
     (length * 3 / 2).saturating_sub(passed + round_trip)
@@ -125,7 +139,10 @@ mod tests {
         let round: Vec<_> = (0..8).map(|_| next()).collect();
         let mut all: Vec<_> = round.iter().map(|peer| peer.id).collect();
         all.sort_unstable();
-        assert_eq!(all, (2..=9).map(|number| peer(number).id).collect::<Vec<_>>());
+        assert_eq!(
+            all,
+            (2..=9).map(|number| peer(number).id).collect::<Vec<_>>()
+        );
         assert_eq!(next(), round[0]);
         assert_eq!(probe_target(&ClusterFixture::of([]).context()), None);
     }
@@ -153,10 +170,16 @@ mod tests {
         let probed = view.now;
         view.advance(round_trip);
         assert!(!is_due(Some(probed), &view.context()) && !is_due(None, &view.context()));
-        assert_eq!(delay_to_next_probe(&view.context(), round_trip), period * 6 / 10);
+        assert_eq!(
+            delay_to_next_probe(&view.context(), round_trip),
+            period * 6 / 10
+        );
         view.advance(round_trip);
         assert!(is_due(Some(probed), &view.context()));
         // The answer may come in the next period.
-        assert_eq!(delay_to_next_probe(&view.context(), round_trip * 2), period / 2);
+        assert_eq!(
+            delay_to_next_probe(&view.context(), round_trip * 2),
+            period / 2
+        );
     }
 }

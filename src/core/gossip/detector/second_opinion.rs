@@ -17,13 +17,25 @@ pub(super) fn choose_members(
 ) -> Vec<Peer> {
     let (me, own) = (context.me().id, context.members.own_datacenter());
     if !own.is_named() {
-        return sample(context.swim.members().filter(|peer| *peer != target).copied(), count, context, rng);
+        return sample(
+            context
+                .swim
+                .members()
+                .filter(|peer| *peer != target)
+                .copied(),
+            count,
+            context,
+            rng,
+        );
     }
     let theirs = context.members.remote_datacenter(&target.id);
     let mut groups = [Vec::new(), Vec::new(), Vec::new()];
     for (peer, datacenter) in context.members.active_with_datacenters() {
-        let group =
-            if datacenter.is_remote_from(own) { 1 + usize::from(Some(datacenter) == theirs) } else { 0 };
+        let group = if datacenter.is_remote_from(own) {
+            1 + usize::from(Some(datacenter) == theirs)
+        } else {
+            0
+        };
         groups[group].extend((peer.id != me && peer.id != target.id).then_some(peer));
     }
     let groups = groups.map(|group| sample(group.into_iter(), count, context, rng));
@@ -33,7 +45,8 @@ pub(super) fn choose_members(
         chosen.truncate(count);
         return chosen;
     }
-    let in_turn = (0..count).flat_map(|turn| groups.iter().filter_map(move |group| group.get(turn)));
+    let in_turn =
+        (0..count).flat_map(|turn| groups.iter().filter_map(move |group| group.get(turn)));
     in_turn.take(count).copied().collect()
 }
 
@@ -46,7 +59,8 @@ fn sample(
     if context.sweep_began.is_none() {
         return members.sample(rng, count);
     }
-    let (survivors, others): (Vec<_>, Vec<_>) = members.partition(|peer| context.is_survivor(&peer.id));
+    let (survivors, others): (Vec<_>, Vec<_>) =
+        members.partition(|peer| context.is_survivor(&peer.id));
     let mut chosen = survivors.into_iter().sample(rng, count);
     if chosen.len() < count {
         chosen.extend(others.into_iter().sample(rng, count - chosen.len()));

@@ -67,7 +67,12 @@ pub(super) struct SuspicionTimeouts {
 impl Suspicion {
     /// Opens a suspicion, starting its timeout now.
     pub(super) fn new(suspect: &SuspicionReport, context: &GossipContext<'_>) -> Self {
-        let SuspicionReport { accused, incarnation, evidence, source } = *suspect;
+        let SuspicionReport {
+            accused,
+            incarnation,
+            evidence,
+            source,
+        } = *suspect;
         let (since, from_declaration) = (context.now, source == SuspicionSource::Declaration);
         let was_isolated = context.isolated_for().is_some();
         Self {
@@ -88,7 +93,8 @@ impl Suspicion {
 
     /// Restarts the suspicion timeout.
     pub(super) fn restart(&mut self, context: &GossipContext<'_>) {
-        (self.since, self.last_notified, self.connect_timed_out) = (context.now, context.now, false);
+        (self.since, self.last_notified, self.connect_timed_out) =
+            (context.now, context.now, false);
         self.was_isolated = context.isolated_for().is_some();
     }
 
@@ -103,10 +109,18 @@ impl Suspicion {
         self.since + self.timeout(confirmers, waits, others)
     }
 
-    fn timeout(&self, confirmers: &[Evidence], waits: SuspicionTimeouts, others: usize) -> Duration {
+    fn timeout(
+        &self,
+        confirmers: &[Evidence],
+        waits: SuspicionTimeouts,
+        others: usize,
+    ) -> Duration {
         let needed = CONFIRMATIONS.min(others);
         let confirmations = confirmers.len().min(needed);
-        let refused = confirmers.iter().filter(|evidence| **evidence == Evidence::Refused).count()
+        let refused = confirmers
+            .iter()
+            .filter(|evidence| **evidence == Evidence::Refused)
+            .count()
             + usize::from(self.evidence == Evidence::Refused);
         // One refused connection is not enough if another member could check too: a firewall also refuses connections.
         if refused > needed.min(1) {
@@ -127,8 +141,14 @@ impl Suspicion {
 
     /// Returns how long this node has heard from no one, if that is long enough to suggest that it is cut off. Returns
     /// `None` if the suspect's host has refused a connection, because that is evidence of a crash either way.
-    pub(super) fn silence(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> Option<Duration> {
-        context.isolated_for().filter(|_| !self.is_refused(confirmers))
+    pub(super) fn silence(
+        &self,
+        confirmers: &[Evidence],
+        context: &GossipContext<'_>,
+    ) -> Option<Duration> {
+        context
+            .isolated_for()
+            .filter(|_| !self.is_refused(confirmers))
     }
 
     fn is_refused(&self, confirmers: &[Evidence]) -> bool {
@@ -149,18 +169,32 @@ impl Suspicion {
     /// Returns true if the suspect may have refuted without this node hearing of it. That is possible if this node was
     /// cut off when the suspicion timeout started, or has received no message since then.
     fn may_have_missed_refutation(&self, context: &GossipContext<'_>) -> bool {
-        self.was_isolated || context.members.last_contact().is_some_and(|at| at <= self.since)
+        self.was_isolated
+            || context
+                .members
+                .last_contact()
+                .is_some_and(|at| at <= self.since)
     }
 
     /// Returns true if there is reason to doubt that the suspect has failed. Either it has sent a message since the
     /// suspicion timeout started, or other members are reachable and none of them confirms the suspicion.
-    pub(super) fn is_uncorroborated(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> bool {
+    pub(super) fn is_uncorroborated(
+        &self,
+        confirmers: &[Evidence],
+        context: &GossipContext<'_>,
+    ) -> bool {
         let Self { accused, since, .. } = self;
         let heard = context.members.heard(&accused.id);
-        let suspect_was_heard = heard.is_some_and(|heard| heard.at > *since && heard.peer == *accused);
-        let mut others = context.swim.members().map(|peer| peer.id).filter(|id| *id != accused.id);
+        let suspect_was_heard =
+            heard.is_some_and(|heard| heard.at > *since && heard.peer == *accused);
+        let mut others = context
+            .swim
+            .members()
+            .map(|peer| peer.id)
+            .filter(|id| *id != accused.id);
         suspect_was_heard
-            || (confirmers.is_empty() && others.any(|id| context.members.was_heard_since(&id, *since)))
+            || (confirmers.is_empty()
+                && others.any(|id| context.members.was_heard_since(&id, *since)))
     }
 
     /// Counts one postponement of the failure declaration. Returns false if the limit has already been reached.
@@ -173,7 +207,12 @@ impl Suspicion {
 
 /// Starts suspecting a member that another node has declared failed but that is alive in this node's view. Another
 /// node's claim alone never marks a member as failed, so that the member gets a chance to refute it.
-pub(crate) fn suspect_declared(accused: &Peer, at: u16, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+pub(crate) fn suspect_declared(
+    accused: &Peer,
+    at: u16,
+    context: &GossipContext<'_>,
+    out: &mut Vec<Action>,
+) {
     // After this node has rejoined across a healed partition, its former side may keep sending outdated declarations
     // for a while.
     if context.is_settling {
@@ -206,8 +245,12 @@ mod tests {
     };
 
     fn new_suspicion(evidence: Evidence) -> Suspicion {
-        let suspect =
-            SuspicionReport { accused: peer(2), incarnation: 0, evidence, source: SuspicionSource::Probe };
+        let suspect = SuspicionReport {
+            accused: peer(2),
+            incarnation: 0,
+            evidence,
+            source: SuspicionSource::Probe,
+        };
         Suspicion::new(&suspect, &ClusterFixture::of([]).context())
     }
 
@@ -215,23 +258,46 @@ mod tests {
     fn confirmations_and_two_refusals_shorten_timeout() {
         use Evidence::{Refused, Silent};
         let wait = |evidence, confirmers: &[_], others| {
-            new_suspicion(evidence).timeout(confirmers, TIMEOUTS, others).as_secs_f64()
+            new_suspicion(evidence)
+                .timeout(confirmers, TIMEOUTS, others)
+                .as_secs_f64()
         };
         assert_eq!(wait(Silent, &[], 8), 4.0);
         assert!((wait(Silent, &[Silent], 8) - 2.107).abs() < 0.001);
         assert_eq!(wait(Silent, &[Silent, Silent], 8), 1.0);
-        assert_eq!(wait(Silent, &[Silent], 1), 1.0, "with three members, only one can confirm");
-        assert_eq!(wait(Silent, &[], 0), 1.0, "with two members, none can confirm");
-        assert_eq!(wait(Refused, &[], 8), 4.0, "one refused connection is not enough");
+        assert_eq!(
+            wait(Silent, &[Silent], 1),
+            1.0,
+            "with three members, only one can confirm"
+        );
+        assert_eq!(
+            wait(Silent, &[], 0),
+            1.0,
+            "with two members, none can confirm"
+        );
+        assert_eq!(
+            wait(Refused, &[], 8),
+            4.0,
+            "one refused connection is not enough"
+        );
         assert_eq!(wait(Refused, &[Refused], 8), 0.3);
-        assert_eq!(wait(Refused, &[], 0), 0.3, "one refusal is enough if no other member can probe");
+        assert_eq!(
+            wait(Refused, &[], 0),
+            0.3,
+            "one refusal is enough if no other member can probe"
+        );
     }
 
     #[test]
     fn connect_timeout_shortens_only_first_confirmed_timeout() {
-        let mut suspicion = Suspicion { connect_timed_out: true, ..new_suspicion(Evidence::Silent) };
+        let mut suspicion = Suspicion {
+            connect_timed_out: true,
+            ..new_suspicion(Evidence::Silent)
+        };
         let wait = |suspicion: &Suspicion, confirmers, others| {
-            suspicion.timeout(&vec![Evidence::Silent; confirmers], TIMEOUTS, others).as_millis()
+            suspicion
+                .timeout(&vec![Evidence::Silent; confirmers], TIMEOUTS, others)
+                .as_millis()
         };
         let waits = [(2, 8), (1, 1), (1, 8), (0, 8), (0, 0)]
             .map(|(confirmers, others)| wait(&suspicion, confirmers, others));

@@ -29,7 +29,11 @@ const MAX_NOTIFIED_REMOTE: usize = 32;
 /// Builds a ping that tells its target that it is suspected. The target's ack carries the refutation.
 pub(super) fn accusing_ping(accused: &Peer, incarnation: u16) -> SwimMessage {
     let suspect = MemberState::new(*accused, incarnation, SwimStatus::Suspect);
-    SwimMessage { message: MessageType::Ping(0), updates: vec![suspect], items: vec![] }
+    SwimMessage {
+        message: MessageType::Ping(0),
+        updates: vec![suspect],
+        items: vec![],
+    }
 }
 
 /// Returns the action that notifies a member that it is suspected.
@@ -45,12 +49,25 @@ pub(super) fn request_confirmations(
     rng: &mut StdRng,
     out: &mut Vec<Action>,
 ) {
-    let item = Rumour::Check { asker: context.me(), accused: *accused, incarnation }.encode();
+    let item = Rumour::Check {
+        asker: context.me(),
+        accused: *accused,
+        incarnation,
+    }
+    .encode();
     let mut asked = second_opinion::choose_members(accused, CONFIRM_FANOUT, context, rng);
-    if asked.iter().take(SURVIVOR_FANOUT).all(|peer| context.is_survivor(&peer.id)) {
+    if asked
+        .iter()
+        .take(SURVIVOR_FANOUT)
+        .all(|peer| context.is_survivor(&peer.id))
+    {
         asked.truncate(SURVIVOR_FANOUT);
     }
-    out.extend(asked.into_iter().map(|other| Action::Send(other, SwimMessage::item(item.clone()))));
+    out.extend(
+        asked
+            .into_iter()
+            .map(|other| Action::Send(other, SwimMessage::item(item.clone()))),
+    );
 }
 
 /// Confirms a suspicion of a member that has just been declared failed here. In a mass failure, gossip can miss `asker`,
@@ -62,21 +79,49 @@ pub(super) fn confirm_recent_failure(
 ) -> Option<Action> {
     let is_recent = context.members.liveness(accused) == MemberLiveness::Failed
         && context.members.absent_for(accused, context.now) < ISOLATION_GRACE;
-    let MemberState { peer: accused, incarnation, .. } =
-        context.members.member_state(&accused.id).filter(|_| is_recent)?;
-    let accusation = Accusation { from: context.me().id, accused, incarnation, evidence: Evidence::Silent };
-    Some(Action::Send(asker, SwimMessage::item(Rumour::Accused(accusation).encode())))
+    let MemberState {
+        peer: accused,
+        incarnation,
+        ..
+    } = context
+        .members
+        .member_state(&accused.id)
+        .filter(|_| is_recent)?;
+    let accusation = Accusation {
+        from: context.me().id,
+        accused,
+        incarnation,
+        evidence: Evidence::Silent,
+    };
+    Some(Action::Send(
+        asker,
+        SwimMessage::item(Rumour::Accused(accusation).encode()),
+    ))
 }
 
 /// Tells a limited number of local and remote members directly that a member is suspect or has failed. The recipients
 /// are always the members that follow this node in id order. Those told of the failure have therefore already been
 /// told of the suspicion, without which they would not trust the news.
-pub(super) fn notify_members(state: &MemberState, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+pub(super) fn notify_members(
+    state: &MemberState,
+    context: &GossipContext<'_>,
+    out: &mut Vec<Action>,
+) {
     let me = context.me().id;
-    let others = || context.members.active().filter(|other| other.id != state.peer.id);
-    let recipients = others().filter(|other| other.id > me).chain(others().filter(|other| other.id < me));
+    let others = || {
+        context
+            .members
+            .active()
+            .filter(|other| other.id != state.peer.id)
+    };
+    let recipients = others()
+        .filter(|other| other.id > me)
+        .chain(others().filter(|other| other.id < me));
     let (remote, local): (Vec<_>, Vec<_>) =
         recipients.partition(|other| context.members.remote_datacenter(&other.id).is_some());
-    let recipients = local.into_iter().take(MAX_NOTIFIED).chain(remote.into_iter().take(MAX_NOTIFIED_REMOTE));
+    let recipients = local
+        .into_iter()
+        .take(MAX_NOTIFIED)
+        .chain(remote.into_iter().take(MAX_NOTIFIED_REMOTE));
     out.extend(recipients.map(|other| Action::Send(other, SwimMessage::update(*state))));
 }

@@ -73,7 +73,10 @@ struct VoterProbe {
 impl VoterProbe {
     /// Returns false once the voter has sent a message, refuted a suspicion, restarted or failed.
     fn is_open(&self, context: &GossipContext<'_>) -> bool {
-        context.members.active_state(&self.voter).is_some_and(|it| it.incarnation == self.incarnation)
+        context
+            .members
+            .active_state(&self.voter)
+            .is_some_and(|it| it.incarnation == self.incarnation)
             && !context.members.was_heard_since(&self.voter.id, self.sent)
     }
 }
@@ -128,7 +131,11 @@ impl Sweeps {
     pub(super) fn record_failure(&mut self, timing: &Timing, now: Instant) {
         self.failures.truncate(MIN_FAILURES - 1);
         self.failures.push_front(now);
-        if self.failures.get(MIN_FAILURES - 1).is_some_and(|at| now <= *at + timing.isolation_timeout()) {
+        if self
+            .failures
+            .get(MIN_FAILURES - 1)
+            .is_some_and(|at| now <= *at + timing.isolation_timeout())
+        {
             self.extend(1, None, now);
         }
     }
@@ -143,7 +150,9 @@ impl Sweeps {
     /// Returns true if the sweep will probe a member that another node has declared failed, because checking that at once
     /// would exceed its limits.
     pub(super) fn try_defer(&mut self, declared: NodeId, has_room: bool) -> bool {
-        let Some(sweep) = &mut self.current else { return false };
+        let Some(sweep) = &mut self.current else {
+            return false;
+        };
         if has_room && sweep.checked < MAX_PER_ROUND {
             sweep.checked += 1;
             return false;
@@ -174,9 +183,12 @@ impl Sweeps {
         rng: &mut StdRng,
     ) -> Option<Vec<Peer>> {
         self.current.take_if(|sweep| {
-            sweep.unanswered.retain(|id, probe| self.voters.contains(id) && probe.is_open(context));
+            sweep
+                .unanswered
+                .retain(|id, probe| self.voters.contains(id) && probe.is_open(context));
             // It outlasts an unconfirmed suspicion, which then asks the known survivors.
-            let is_quiet = context.now > sweep.last_failure + context.timing.isolation_timeout() * 2;
+            let is_quiet =
+                context.now > sweep.last_failure + context.timing.isolation_timeout() * 2;
             is_quiet && sweep.budget == 0 && sweep.unanswered.is_empty()
         });
         self.has_timer = self.current.is_some();
@@ -189,17 +201,25 @@ impl Sweeps {
                 && !is_pending(&peer.id)
         };
         if sweep.queue.is_empty() && sweep.budget > 0 {
-            sweep.begin_pass(context.members.active().filter(is_due).collect(), context, rng);
+            sweep.begin_pass(
+                context.members.active().filter(is_due).collect(),
+                context,
+                rng,
+            );
         }
         let room = room.min(MAX_PER_ROUND - std::mem::take(&mut sweep.checked));
-        let declared =
-            std::iter::from_fn(|| sweep.declared.pop_first()).filter_map(|id| context.members.peer(&id));
-        let queued = declared.chain(std::iter::from_fn(|| sweep.queue.pop())).filter(is_due);
+        let declared = std::iter::from_fn(|| sweep.declared.pop_first())
+            .filter_map(|id| context.members.peer(&id));
+        let queued = declared
+            .chain(std::iter::from_fn(|| sweep.queue.pop()))
+            .filter(is_due);
         let others = Vec::from_iter(queued.take(room.min(sweep.budget)));
         sweep.budget -= others.len();
         // The declaration of such a member has missed this node, which has no timeout of its own for it.
-        let overdue =
-            context.members.active().filter(|peer| is_long_suspected(peer, context) && is_due(peer));
+        let overdue = context
+            .members
+            .active()
+            .filter(|peer| is_long_suspected(peer, context) && is_due(peer));
         let spare = room - others.len();
         targets.extend(others.into_iter().chain(overdue.take(spare)));
         Some(targets)
@@ -210,23 +230,39 @@ impl Sweeps {
     pub(in crate::gossip) fn silent_voters(&self, context: &GossipContext<'_>) -> Vec<NodeId> {
         let is_late = |since: Instant| context.now > since + context.timing.isolation_timeout();
         let ignores_sweep = |id: &NodeId| {
-            let probe = self.current.as_ref().and_then(|sweep| sweep.unanswered.get(id));
+            let probe = self
+                .current
+                .as_ref()
+                .and_then(|sweep| sweep.unanswered.get(id));
             probe.is_some_and(|probe| is_late(probe.sent) && probe.is_open(context))
         };
         let ignores_suspicion = |id: &NodeId| {
-            context.members.peer(id).is_some_and(|peer| is_long_suspected(&peer, context))
-                && context.members.heard(id).is_none_or(|heard| is_late(heard.at))
+            context
+                .members
+                .peer(id)
+                .is_some_and(|peer| is_long_suspected(&peer, context))
+                && context
+                    .members
+                    .heard(id)
+                    .is_none_or(|heard| is_late(heard.at))
         };
-        let is_silent = |id: &NodeId| self.is_enabled() && (ignores_sweep(id) || ignores_suspicion(id));
+        let is_silent =
+            |id: &NodeId| self.is_enabled() && (ignores_sweep(id) || ignores_suspicion(id));
         self.voters.iter().copied().filter(is_silent).collect()
     }
 
     /// Returns true if the silent voters decide whether a majority is alive.
     pub(in crate::gossip) fn is_majority_in_doubt(&self, context: &GossipContext<'_>) -> bool {
         let silent = self.silent_voters(context).len();
-        let is_active = |id: &&NodeId| context.members.status(id).is_some_and(|status| status.is_active());
+        let is_active = |id: &&NodeId| {
+            context
+                .members
+                .status(id)
+                .is_some_and(|status| status.is_active())
+        };
         let required = self.voters.len() / 2 + 1;
-        silent > 0 && (required..required + silent).contains(&self.voters.iter().filter(is_active).count())
+        silent > 0
+            && (required..required + silent).contains(&self.voters.iter().filter(is_active).count())
     }
 
     /// Forgets the sweep and its timer, after all timers were cancelled.
@@ -252,18 +288,42 @@ impl Sweep {
         }
         self.voters_checked = Some(now);
         let others = voters.iter().filter(|id| **id != context.me().id);
-        let unheard = others.filter(|id| context.members.heard(id).is_none_or(|it| it.at + period < now));
-        let active = unheard.filter_map(|id| context.members.active_state(&context.members.peer(id)?));
-        let probes = active.map(|it| VoterProbe { voter: it.peer, incarnation: it.incarnation, sent: now });
-        probes.map(|probe| self.unanswered.entry(probe.voter.id).or_insert(probe).voter).collect()
+        let unheard = others.filter(|id| {
+            context
+                .members
+                .heard(id)
+                .is_none_or(|it| it.at + period < now)
+        });
+        let active =
+            unheard.filter_map(|id| context.members.active_state(&context.members.peer(id)?));
+        let probes = active.map(|it| VoterProbe {
+            voter: it.peer,
+            incarnation: it.incarnation,
+            sent: now,
+        });
+        probes
+            .map(|probe| self.unanswered.entry(probe.voter.id).or_insert(probe).voter)
+            .collect()
     }
 
-    fn begin_pass(&mut self, mut members: Vec<Peer>, context: &GossipContext<'_>, rng: &mut StdRng) {
+    fn begin_pass(
+        &mut self,
+        mut members: Vec<Peer>,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+    ) {
         // Survivors that start with different members share the work through gossip.
         members.shuffle(rng);
         members.sort_by_cached_key(|peer| {
-            let heard = context.members.heard(&peer.id).map(|it| it.at).filter(|at| *at > self.began);
-            (Reverse(heard), context.members.remote_datacenter(&peer.id) == self.outage)
+            let heard = context
+                .members
+                .heard(&peer.id)
+                .map(|it| it.at)
+                .filter(|at| *at > self.began);
+            (
+                Reverse(heard),
+                context.members.remote_datacenter(&peer.id) == self.outage,
+            )
         });
         (self.budget, self.queue) = (self.budget.min(members.len()), members);
     }

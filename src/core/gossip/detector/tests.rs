@@ -7,30 +7,63 @@ use crate::gossip::fixture::{ClusterFixture, peer};
 
 /// Builds a suspicion of member `number`, raised by this node's own probe.
 fn suspicion(number: u8, evidence: Evidence) -> SuspicionReport {
-    SuspicionReport { accused: peer(number), incarnation: 0, evidence, source: SuspicionSource::Probe }
+    SuspicionReport {
+        accused: peer(number),
+        incarnation: 0,
+        evidence,
+        source: SuspicionSource::Probe,
+    }
 }
 
 fn accusation(from: u8, accused: u8, evidence: Evidence) -> Accusation {
-    Accusation { from: peer(from).id, accused: peer(accused), incarnation: 0, evidence }
+    Accusation {
+        from: peer(from).id,
+        accused: peer(accused),
+        incarnation: 0,
+        evidence,
+    }
 }
 
 /// Formats each action as one line of text, omitting payload bytes.
 fn describe_actions(out: &[Action]) -> Vec<String> {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "other actions use their debug format")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "other actions use their debug format"
+    )]
     let line = |action: &Action| match action {
-        Action::Broadcast(Rumour::Accused(accusation)) => format!("accuse {:?}", accusation.evidence),
-        Action::Send(to, SwimMessage { message: MessageType::Ping(0), .. }) => {
+        Action::Broadcast(Rumour::Accused(accusation)) => {
+            format!("accuse {:?}", accusation.evidence)
+        }
+        Action::Send(
+            to,
+            SwimMessage {
+                message: MessageType::Ping(0),
+                ..
+            },
+        ) => {
             format!("warn {}", to.addr().ip())
         }
         Action::Send(to, SwimMessage { updates, items, .. }) => {
-            format!("send {} updates and {} items to {}", updates.len(), items.len(), to.addr().ip())
+            format!(
+                "send {} updates and {} items to {}",
+                updates.len(),
+                items.len(),
+                to.addr().ip()
+            )
         }
         Action::ScheduleAt(_, TimerEvent::ReviewSuspicion(_)) => "schedule review".to_owned(),
-        Action::ScheduleAt(_, TimerEvent::ApplyDeclaration { .. }) => "schedule declaration".to_owned(),
-        Action::Dial { purpose, .. } => {
-            format!("dial for {}", format!("{purpose:?}").split('(').next().unwrap())
+        Action::ScheduleAt(_, TimerEvent::ApplyDeclaration { .. }) => {
+            "schedule declaration".to_owned()
         }
-        Action::ScheduleAfter(_, TimerEvent::ConfirmTimeout(_)) => "schedule confirm timeout".to_owned(),
+        Action::Dial { purpose, .. } => {
+            format!(
+                "dial for {}",
+                format!("{purpose:?}").split('(').next().unwrap()
+            )
+        }
+        Action::ScheduleAfter(_, TimerEvent::ConfirmTimeout(_)) => {
+            "schedule confirm timeout".to_owned()
+        }
         Action::DeclareFailed { judge, .. } => format!("declare failed, {judge:?}"),
         Action::Apply(members, Dissemination::Gossiped) => format!("apply {:?}", members[0].status),
         Action::Suspect(suspect) => format!("suspect, {:?}", suspect.source),
@@ -47,7 +80,11 @@ fn detector_with_suspicion(view: &mut ClusterFixture) -> Detector {
     detector
 }
 
-fn open(detector: &mut Detector, view: &mut ClusterFixture, suspect: &SuspicionReport) -> Vec<String> {
+fn open(
+    detector: &mut Detector,
+    view: &mut ClusterFixture,
+    suspect: &SuspicionReport,
+) -> Vec<String> {
     let mut out = vec![];
     let mut rng = StdRng::seed_from_u64(1);
     detector.track_suspicion(suspect, &view.context(), &mut rng, &mut out);
@@ -66,13 +103,24 @@ fn new_suspicion_is_gossiped_notifies_suspect_and_requests_confirmation() {
     let mut view = ClusterFixture::of([2, 3]);
     let mut detector = Detector::default();
     let suspect = suspicion(2, Evidence::Silent);
-    assert_eq!(open(&mut detector, &mut view, &suspect), [""; 0], "foca still lists the member as alive");
+    assert_eq!(
+        open(&mut detector, &mut view, &suspect),
+        [""; 0],
+        "foca still lists the member as alive"
+    );
     view.suspect(2, 0);
     let actions = open(&mut detector, &mut view, &suspect);
-    let expected =
-        ["accuse Silent", "warn 10.0.0.2", "send 0 updates and 1 items to 10.0.0.3", "schedule review"];
+    let expected = [
+        "accuse Silent",
+        "warn 10.0.0.2",
+        "send 0 updates and 1 items to 10.0.0.3",
+        "schedule review",
+    ];
     assert_eq!(actions, expected);
-    let check = SuspicionReport { source: SuspicionSource::Check, ..suspicion(3, Evidence::Silent) };
+    let check = SuspicionReport {
+        source: SuspicionSource::Check,
+        ..suspicion(3, Evidence::Silent)
+    };
     view.suspect(3, 0);
     let actions = open(&mut detector, &mut view, &check);
     assert_eq!(
@@ -92,12 +140,21 @@ fn only_refused_prober_notifies_directly_and_same_members_twice() {
         (SuspicionSource::Probe, Silent, 0),
     ] {
         let direct = |notifications: Vec<String>| -> Vec<_> {
-            notifications.into_iter().filter(|line| line.starts_with("send 1 updates")).collect()
+            notifications
+                .into_iter()
+                .filter(|line| line.starts_with("send 1 updates"))
+                .collect()
         };
         let (mut view, mut detector) = (ClusterFixture::of(2..=100), Detector::default());
         view.suspect(2, 0);
-        let first =
-            direct(open(&mut detector, &mut view, &SuspicionReport { source, ..suspicion(2, evidence) }));
+        let first = direct(open(
+            &mut detector,
+            &mut view,
+            &SuspicionReport {
+                source,
+                ..suspicion(2, evidence)
+            },
+        ));
         assert_eq!(first.len(), count, "{source:?}, {evidence:?}");
         view.advance(Duration::from_secs(1));
         for from in [3, 4] {
@@ -120,7 +177,10 @@ fn refused_connection_escalates_open_suspicion_once() {
         describe_actions(&out)
     };
     assert_eq!(add(Evidence::Silent), [""; 0]);
-    assert_eq!(add(Evidence::Refused), ["accuse Refused", "schedule review"]);
+    assert_eq!(
+        add(Evidence::Refused),
+        ["accuse Refused", "schedule review"]
+    );
     assert_eq!(add(Evidence::Refused), [""; 0]);
     let mut out = vec![];
     assert!(!detector.add_evidence(&suspicion(3, Evidence::Silent), &view.context(), &mut out));
@@ -135,7 +195,10 @@ fn refuted_suspicion_is_dropped_without_reaching_foca() {
     assert_eq!(review(&mut detector, &mut view), [""; 0]);
     let mut out = vec![];
     let late = suspicion(2, Evidence::Silent);
-    assert!(!detector.add_evidence(&late, &view.context(), &mut out), "the suspicion was dropped");
+    assert!(
+        !detector.add_evidence(&late, &view.context(), &mut out),
+        "the suspicion was dropped"
+    );
 }
 
 /// A flooded host may drop a single notification. Without repeats it would never refute, and would be declared failed
@@ -147,8 +210,10 @@ fn suspect_is_notified_repeatedly_until_timeout() {
     let mut notifications = 0;
     for _ in 0..30 {
         view.advance(Duration::from_millis(100));
-        notifications +=
-            review(&mut detector, &mut view).iter().filter(|action| action.starts_with("warn")).count();
+        notifications += review(&mut detector, &mut view)
+            .iter()
+            .filter(|action| action.starts_with("warn"))
+            .count();
     }
     assert_eq!(notifications, 10);
 }
@@ -159,14 +224,21 @@ fn declaration_is_prompt_if_confirmed_and_otherwise_postponed_three_times() {
     let mut detector = detector_with_suspicion(&mut view);
     view.advance(Duration::from_millis(900));
     view.record_contact(3);
-    assert_eq!(review(&mut detector, &mut view), ["warn 10.0.0.2", "schedule review"], "no confirmation yet");
+    assert_eq!(
+        review(&mut detector, &mut view),
+        ["warn 10.0.0.2", "schedule review"],
+        "no confirmation yet"
+    );
     for from in [3, 4] {
         let mut out = vec![];
         let report = accusation(from, 2, Evidence::Silent);
         detector.handle_accusation(report, &view.context(), &mut out);
         assert_eq!(describe_actions(&out), ["schedule review"]);
     }
-    assert_eq!(review(&mut detector, &mut view), ["declare failed, Connected"]);
+    assert_eq!(
+        review(&mut detector, &mut view),
+        ["declare failed, Connected"]
+    );
 
     let mut alone = detector_with_suspicion(&mut view);
     let mut late = 0;
@@ -202,7 +274,11 @@ fn brief_contact_does_not_let_isolated_node_declare_failures() {
     view.advance(Duration::from_secs(8));
     let mut detector = detector_with_suspicion(&mut view);
     for from in [3, 4] {
-        detector.handle_accusation(accusation(from, 2, Evidence::Silent), &view.context(), &mut vec![]);
+        detector.handle_accusation(
+            accusation(from, 2, Evidence::Silent),
+            &view.context(),
+            &mut vec![],
+        );
     }
     view.record_contact(3);
     let mut next = |heard: bool| {
@@ -213,8 +289,16 @@ fn brief_contact_does_not_let_isolated_node_declare_failures() {
         view.advance(Duration::from_millis(500));
         review(&mut detector, &mut view).remove(0)
     };
-    assert_eq!(next(false), "warn 10.0.0.2", "this node was isolated when the timeout started");
-    assert_eq!(next(false), "warn 10.0.0.2", "no contact since the timeout restarted");
+    assert_eq!(
+        next(false),
+        "warn 10.0.0.2",
+        "this node was isolated when the timeout started"
+    );
+    assert_eq!(
+        next(false),
+        "warn 10.0.0.2",
+        "no contact since the timeout restarted"
+    );
     assert_eq!(next(true), "declare failed, Connected");
 }
 
@@ -227,21 +311,40 @@ fn remote_declaration_applies_only_after_time_to_refute() {
         detector.handle_declaration(&MemberState::down(peer(2)), &view.context(), &mut out);
         describe_actions(&out)
     };
-    assert_eq!(hear(&mut detector, &view), ["suspect, Declaration"], "the member is not yet suspect here");
+    assert_eq!(
+        hear(&mut detector, &view),
+        ["suspect, Declaration"],
+        "the member is not yet suspect here"
+    );
     view.is_settling = true;
-    assert_eq!(hear(&mut detector, &view), [""; 0], "this node has just rejoined after a partition");
+    assert_eq!(
+        hear(&mut detector, &view),
+        [""; 0],
+        "this node has just rejoined after a partition"
+    );
     view.is_settling = false;
     view.suspect(2, 0);
     assert_eq!(hear(&mut detector, &view), ["schedule declaration"]);
-    assert_eq!(hear(&mut detector, &view), [""; 0], "the timer is already scheduled");
+    assert_eq!(
+        hear(&mut detector, &view),
+        [""; 0],
+        "the timer is already scheduled"
+    );
     view.advance(Timing::LAN.refute_timeout());
     let mut out = vec![];
     detector.apply_declaration(&peer(2), 0, &view.context(), &mut out);
     assert_eq!(describe_actions(&out), ["apply Down"]);
     assert_eq!(hear(&mut detector, &view), ["apply Down"]);
-    let declared = SuspicionReport { source: SuspicionSource::Declaration, ..suspicion(2, Evidence::Silent) };
+    let declared = SuspicionReport {
+        source: SuspicionSource::Declaration,
+        ..suspicion(2, Evidence::Silent)
+    };
     open(&mut detector, &mut view, &declared);
-    assert_eq!(hear(&mut detector, &view), [""; 0], "the local suspicion must time out first");
+    assert_eq!(
+        hear(&mut detector, &view),
+        [""; 0],
+        "the local suspicion must time out first"
+    );
 }
 
 #[test]
@@ -270,22 +373,45 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
         detector.start_confirm_probe(peer(asker), &peer(2), 0, &view.context(), &mut out);
         describe_actions(&out)
     };
-    let probe_actions = ["warn 10.0.0.2", "dial for Check", "schedule confirm timeout"];
+    let probe_actions = [
+        "warn 10.0.0.2",
+        "dial for Check",
+        "schedule confirm timeout",
+    ];
     assert_eq!(check(&mut detector, &view, 3), probe_actions);
-    assert_eq!(check(&mut detector, &view, 4), [""; 0], "a confirmation probe is in progress");
+    assert_eq!(
+        check(&mut detector, &view, 4),
+        [""; 0],
+        "a confirmation probe is in progress"
+    );
     view.advance(Duration::from_millis(5));
     view.record_contact(2);
     let mut out = vec![];
     detector.end_tcp_probe(DialPurpose::Check(peer(2)), None, &view.context(), &mut out);
-    let replies = ["send 1 updates and 0 items to 10.0.0.3", "send 1 updates and 0 items to 10.0.0.4"];
+    let replies = [
+        "send 1 updates and 0 items to 10.0.0.3",
+        "send 1 updates and 0 items to 10.0.0.4",
+    ];
     assert_eq!(describe_actions(&out), replies, "the suspect responded");
     check(&mut detector, &view, 3);
     let mut out = vec![];
-    detector.end_tcp_probe(DialPurpose::Check(peer(2)), Some(&DialError::Refused), &view.context(), &mut out);
-    assert_eq!(describe_actions(&out), ["suspect, Check", "send 0 updates and 1 items to 10.0.0.3"]);
+    detector.end_tcp_probe(
+        DialPurpose::Check(peer(2)),
+        Some(&DialError::Refused),
+        &view.context(),
+        &mut out,
+    );
+    assert_eq!(
+        describe_actions(&out),
+        ["suspect, Check", "send 0 updates and 1 items to 10.0.0.3"]
+    );
     view.apply(MemberState::new(peer(2), 1, SwimStatus::Alive));
     let known = ["send 1 updates and 0 items to 10.0.0.3"];
-    assert_eq!(check(&mut detector, &view, 3), known, "the suspicion was already refuted");
+    assert_eq!(
+        check(&mut detector, &view, 3),
+        known,
+        "the suspicion was already refuted"
+    );
 }
 
 #[test]
@@ -316,7 +442,12 @@ fn hostile_member_cannot_grow_accusation_table_without_limit() {
         let later = peer(2).with_generation(crate::node::Epoch(u64::from(number)), 0);
         for accused in [peer(2), later, unknown] {
             for evidence in [Evidence::Silent, Evidence::Refused] {
-                let accusation = Accusation { from, accused, incarnation: number, evidence };
+                let accusation = Accusation {
+                    from,
+                    accused,
+                    incarnation: number,
+                    evidence,
+                };
                 detector.handle_accusation(accusation, &view.context(), &mut vec![]);
             }
         }

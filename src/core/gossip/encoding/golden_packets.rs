@@ -34,12 +34,20 @@ const FRESHNESS_PROOF: usize = 22;
 const SENDER: &str = "127.0.0.1:7946";
 
 fn packets(file: &str) -> BTreeMap<&str, Vec<u8>> {
-    let lines = file.lines().filter(|line| !line.starts_with('#')).map(|line| line.split_once(' ').unwrap());
-    lines.map(|(name, text)| (name, STANDARD.decode(text).unwrap())).collect()
+    let lines = file
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(|line| line.split_once(' ').unwrap());
+    lines
+        .map(|(name, text)| (name, STANDARD.decode(text).unwrap()))
+        .collect()
 }
 
 fn encryption() -> Encryption {
-    Encryption { keyring: Keyring::single(Key::new(Zeroizing::new([1; Key::LEN]))), boot: [1; 16] }
+    Encryption {
+        keyring: Keyring::single(Key::new(Zeroizing::new([1; Key::LEN]))),
+        boot: [1; 16],
+    }
 }
 
 /// The kind and payload of a recorded packet. An encrypted request is returned without its freshness proof.
@@ -49,7 +57,11 @@ fn open(file: &str, name: &str) -> (Kind, Vec<u8>) {
     let wire = Wire::new(cluster(), is_sealed.then(encryption));
     assert!(wire.gate().admits(&packet, packet.len(), None), "{name}");
     let opened = wire.open_in_place(&mut packet, None).unwrap();
-    let proof = if is_sealed && opened.kind == Kind::Request { FRESHNESS_PROOF } else { 0 };
+    let proof = if is_sealed && opened.kind == Kind::Request {
+        FRESHNESS_PROOF
+    } else {
+        0
+    };
     (opened.kind, opened.payload[proof..].to_vec())
 }
 
@@ -73,26 +85,48 @@ fn agent(encryption: Option<Encryption>) -> Gossip {
 /// The verified record of a state's sender.
 fn sender_of(state: EncodedState) -> Arc<Record> {
     let state = agent(None).parts.decode_state(state).unwrap();
-    state.records.into_iter().find(|record| record.owner() == state.sender.id).unwrap()
+    state
+        .records
+        .into_iter()
+        .find(|record| record.owner() == state.sender.id)
+        .unwrap()
 }
 
 fn incompatible(agent: &mut Gossip) -> Vec<(SocketAddr, PeerProtocolMismatch)> {
-    agent.check_protocols(&[], start()).incompatible.into_iter().collect()
+    agent
+        .check_protocols(&[], start())
+        .incompatible
+        .into_iter()
+        .collect()
 }
 
 #[test]
 fn states_of_protocol_2_decode_in_each_envelope() {
-    for (name, envelope, tags) in
-        [("plain-exchange", 1, 1), ("sealed-exchange", 2, 1), ("long-exchange", 3, 17)]
-    {
+    for (name, envelope, tags) in [
+        ("plain-exchange", 1, 1),
+        ("sealed-exchange", 2, 1),
+        ("long-exchange", 3, 17),
+    ] {
         assert_eq!(packets(PROTOCOL_2)[name][1], envelope);
         let (kind, payload) = open(PROTOCOL_2, name);
-        assert_eq!((kind, protocol_version::older_sender(&payload)), (Kind::Request, None), "{name}");
-        let Request::Exchange(state) = cbor::read(&payload).unwrap() else { panic!("{name}") };
+        assert_eq!(
+            (kind, protocol_version::older_sender(&payload)),
+            (Kind::Request, None),
+            "{name}"
+        );
+        let Request::Exchange(state) = cbor::read(&payload).unwrap() else {
+            panic!("{name}")
+        };
         let record = sender_of(state);
         let metadata = record.metadata();
-        assert_eq!((metadata.name.as_str(), metadata.role, metadata.tags.len()), ("n1", Role::Server, tags));
-        assert_eq!(metadata.endpoints.values().collect::<Vec<_>>(), ["127.0.0.1:2380"]);
+        assert_eq!(
+            (metadata.name.as_str(), metadata.role, metadata.tags.len()),
+            ("n1", Role::Server, tags)
+        );
+        assert_eq!(
+            metadata.endpoints.values().collect::<Vec<_>>(),
+            ["127.0.0.1:2380"]
+        );
         assert_eq!(record.agent_version(), None);
     }
 }
@@ -101,7 +135,9 @@ fn states_of_protocol_2_decode_in_each_envelope() {
 fn replies_of_protocol_2_decode() {
     let reply = |name| cbor::read::<Reply>(&open(PROTOCOL_2, name).1).unwrap();
     assert!(matches!(reply("plain-taken-reply"), Reply::Ack));
-    let Reply::State(state) = reply("plain-state-reply") else { panic!("not a state") };
+    let Reply::State(state) = reply("plain-state-reply") else {
+        panic!("not a state")
+    };
     assert_eq!(sender_of(state).metadata().expect, 2.try_into().ok());
 }
 
@@ -109,13 +145,25 @@ fn replies_of_protocol_2_decode() {
 fn bootstrap_messages_of_protocol_2_decode() {
     let body = |number| {
         let (_, payload) = open(PROTOCOL_2, &format!("plain-bootstrap-{number}"));
-        let Request::Bootstrap(_, message) = cbor::read(&payload).unwrap() else { panic!("{number}") };
+        let Request::Bootstrap(_, message) = cbor::read(&payload).unwrap() else {
+            panic!("{number}")
+        };
         cbor::read::<Message>(&message).unwrap().body
     };
     let bodies = [1, 2, 3, 4, 5, 6, 7].map(body);
     use Body::*;
-    let is_expected =
-        matches!(bodies, [Prepare(_), Promise(_), Accept(_), Accepted(_), Known(_), Ask(_), Answer(_)]);
+    let is_expected = matches!(
+        bodies,
+        [
+            Prepare(_),
+            Promise(_),
+            Accept(_),
+            Accepted(_),
+            Known(_),
+            Ask(_),
+            Answer(_)
+        ]
+    );
     assert!(is_expected, "{bodies:?}");
 }
 
@@ -126,14 +174,22 @@ fn datagrams_of_protocol_2_decode() {
         let (left, seal) = leave::read(&payload).unwrap();
         assert_eq!(kind, Kind::Goodbye);
         assert!(
-            agent(None).parts.swim.verifier().verify_leave(left, seal).is_some(),
+            agent(None)
+                .parts
+                .swim
+                .verifier()
+                .verify_leave(left, seal)
+                .is_some(),
             "the signature is valid"
         );
         // The agent that left is the receiver of the SWIM message.
         let (kind, payload) = open(PROTOCOL_2, &format!("{envelope}-swim"));
         let message = codec::restore(&payload, &left).unwrap();
         let header = SwimPacket::open(&message).unwrap().unwrap().header;
-        assert_eq!((kind, header.src.addr(), header.dst), (Kind::Swim, SENDER.parse().unwrap(), left));
+        assert_eq!(
+            (kind, header.src.addr(), header.dst),
+            (Kind::Swim, SENDER.parse().unwrap(), left)
+        );
         assert_eq!(get_generation(&mut &payload[..]).unwrap(), header.src);
     }
 }
@@ -142,16 +198,39 @@ fn datagrams_of_protocol_2_decode() {
 fn protocol_1_request_identifies_its_sender() {
     let sender: SocketAddr = SENDER.parse().unwrap();
     for name in ["plain-exchange", "sealed-exchange"] {
-        assert_eq!(protocol_version::older_sender(&open(PROTOCOL_1, name).1), Some(sender), "{name}");
+        assert_eq!(
+            protocol_version::older_sender(&open(PROTOCOL_1, name).1),
+            Some(sender),
+            "{name}"
+        );
     }
     let call = |mut agent: Gossip, name, from| {
-        agent.handle_request(from, &mut packets(PROTOCOL_1).remove(name).unwrap(), start());
+        agent.handle_request(
+            from,
+            &mut packets(PROTOCOL_1).remove(name).unwrap(),
+            start(),
+        );
         incompatible(&mut agent)
     };
-    assert_eq!(call(agent(None), "plain-exchange", sender), [(sender, PeerProtocolMismatch::Older)]);
-    assert_eq!(call(agent(None), "plain-exchange", peer(9).addr()), [], "sent from another host");
-    assert_eq!(call(agent(Some(encryption())), "plain-exchange", sender), [], "sent without the key");
-    assert_eq!(call(agent(Some(encryption())), "sealed-exchange", sender), [], "replayed");
+    assert_eq!(
+        call(agent(None), "plain-exchange", sender),
+        [(sender, PeerProtocolMismatch::Older)]
+    );
+    assert_eq!(
+        call(agent(None), "plain-exchange", peer(9).addr()),
+        [],
+        "sent from another host"
+    );
+    assert_eq!(
+        call(agent(Some(encryption())), "plain-exchange", sender),
+        [],
+        "sent without the key"
+    );
+    assert_eq!(
+        call(agent(Some(encryption())), "sealed-exchange", sender),
+        [],
+        "replayed"
+    );
 }
 
 #[test]
@@ -160,10 +239,17 @@ fn incompatible_non_seed_caller_is_forgotten_after_a_minute() {
     let mut request = packets(PROTOCOL_1).remove("plain-exchange").unwrap();
     agent.handle_request(SENDER.parse().unwrap(), &mut request, now);
     for (seconds, remembered) in [(55, 1), (65, 0)] {
-        while let Some(due) = agent.poll_timeout().filter(|due| due.duration_since(now).as_secs() < seconds) {
+        while let Some(due) = agent
+            .poll_timeout()
+            .filter(|due| due.duration_since(now).as_secs() < seconds)
+        {
             agent.handle_timeout(due);
         }
-        assert_eq!(incompatible(&mut agent).len(), remembered, "after {seconds} s");
+        assert_eq!(
+            incompatible(&mut agent).len(),
+            remembered,
+            "after {seconds} s"
+        );
     }
 }
 
@@ -177,7 +263,10 @@ fn recognises_protocol_1_response_to_probe() {
     assert_eq!(probe.frame, wire::seal(&cluster(), Kind::Request, PROBE));
     let mut reply = packets(PROTOCOL_1).remove("plain-probe-reply").unwrap();
     agent.handle_reply(probe.exchange, Ok(&mut reply), now);
-    assert_eq!(incompatible(&mut agent), [(seed, PeerProtocolMismatch::Older)]);
+    assert_eq!(
+        incompatible(&mut agent),
+        [(seed, PeerProtocolMismatch::Older)]
+    );
 }
 
 #[test]
@@ -187,8 +276,24 @@ fn requests_of_other_versions_get_the_documented_response() {
     };
     let request = |payload| wire::seal(&cluster(), Kind::Request, payload);
     let unsupported = Some(wire::seal(&cluster(), Kind::Reply, b"\x82\x08\x82\x02\x02"));
-    assert_eq!(ask(agent(None), &request(b"\x82\x18\x63\x80")), unsupported, "request 99");
-    assert_eq!(ask(agent(None), b"\xc7\x09\x03\x00"), unsupported, "envelope 9");
-    assert_eq!(ask(agent(Some(encryption())), b"\xc7\x09\x03\x00"), None, "the sender is not authenticated");
-    assert_eq!(ask(agent(None), &request(PROBE)), None, "this agent must not be taken for protocol 1");
+    assert_eq!(
+        ask(agent(None), &request(b"\x82\x18\x63\x80")),
+        unsupported,
+        "request 99"
+    );
+    assert_eq!(
+        ask(agent(None), b"\xc7\x09\x03\x00"),
+        unsupported,
+        "envelope 9"
+    );
+    assert_eq!(
+        ask(agent(Some(encryption())), b"\xc7\x09\x03\x00"),
+        None,
+        "the sender is not authenticated"
+    );
+    assert_eq!(
+        ask(agent(None), &request(PROBE)),
+        None,
+        "this agent must not be taken for protocol 1"
+    );
 }

@@ -71,16 +71,28 @@ impl KeyReply {
     /// Builds the response from a keyring's state.
     pub(crate) fn new(state: &KeyState) -> Self {
         let keys: Vec<u8> = state.keys.iter().flat_map(|id| id.to_bytes()).collect();
-        Self { keys: keys.into(), error: state.trouble.clone() }
+        Self {
+            keys: keys.into(),
+            error: state.trouble.clone(),
+        }
     }
 
     /// Parses the response, truncating an overlong error message.
     pub(crate) fn read(self) -> KeyState {
-        let keys = self.keys.as_chunks().0.iter().map(|id| KeyId::from_bytes(*id)).collect();
+        let keys = self
+            .keys
+            .as_chunks()
+            .0
+            .iter()
+            .map(|id| KeyId::from_bytes(*id))
+            .collect();
         let mut problem = self.error;
         if let Some(text) = &mut problem {
             text.truncate(text.floor_char_boundary(MAX_ERROR_LEN));
         }
-        KeyState { keys, trouble: problem }
+        KeyState {
+            keys,
+            trouble: problem,
+        }
     }
 }

@@ -94,12 +94,18 @@ pub(crate) fn encode_with_version(
     let texts = |(key, value): (String, &String)| (key, value.clone());
     let mut tags: Vec<_> = metadata.tags.iter().collect();
     tags.sort_by_key(|(key, _)| !ReservedTag::is_essential(key));
-    let mut tags = tags.into_iter().map(|(key, value)| texts((key.to_string(), value)));
+    let mut tags = tags
+        .into_iter()
+        .map(|(key, value)| texts((key.to_string(), value)));
     let encoded = EncodedMetadata {
         name: metadata.name.as_str().to_owned(),
         observer: metadata.role == Role::Observer,
         expect: metadata.expect,
-        endpoints: metadata.endpoints.iter().map(|(key, value)| texts((key.to_string(), value))).collect(),
+        endpoints: metadata
+            .endpoints
+            .iter()
+            .map(|(key, value)| texts((key.to_string(), value)))
+            .collect(),
         tags: tags.by_ref().take(MAX_TAGS).collect(),
         extra_tags: (metadata.tags.len() > MAX_TAGS).then(|| tags.collect()),
         cluster_id: metadata.founding.cluster_id,
@@ -118,7 +124,11 @@ pub(crate) fn encode_with_version(
         agent_version: version.map(str::to_owned),
     };
     let bytes = super::cbor::write(&encoded);
-    if bytes.len() > MAX_METADATA { Err(MetadataTooLarge(bytes.len())) } else { Ok(bytes) }
+    if bytes.len() > MAX_METADATA {
+        Err(MetadataTooLarge(bytes.len()))
+    } else {
+        Ok(bytes)
+    }
 }
 
 /// Decodes metadata that this or another version of the agent encoded.
@@ -130,7 +140,9 @@ pub fn decode(bytes: &[u8]) -> Result<Metadata, MetadataError> {
 }
 
 /// Decodes node metadata and the agent's version. A version that is not safe to display is ignored.
-pub(crate) fn decode_with_version(bytes: &[u8]) -> Result<(Metadata, Option<Arc<str>>), MetadataError> {
+pub(crate) fn decode_with_version(
+    bytes: &[u8],
+) -> Result<(Metadata, Option<Arc<str>>), MetadataError> {
     if bytes.len() > MAX_METADATA {
         return Err(MetadataError(format!("{} bytes", bytes.len())));
     }
@@ -139,7 +151,11 @@ pub(crate) fn decode_with_version(bytes: &[u8]) -> Result<(Metadata, Option<Arc<
     let invalid = |error: crate::node::InvalidName| MetadataError(error.to_string());
     let mut metadata = Metadata {
         name: encoded.name.try_into().map_err(invalid)?,
-        role: if encoded.observer { Role::Observer } else { Role::Server },
+        role: if encoded.observer {
+            Role::Observer
+        } else {
+            Role::Server
+        },
         expect: encoded.expect,
         endpoints: Endpoints::new(),
         tags: Tags::new(),
@@ -169,16 +185,23 @@ pub(crate) fn decode_with_version(bytes: &[u8]) -> Result<(Metadata, Option<Arc<
     }
     for (name, addr) in encoded.endpoints {
         check_endpoint(&addr).map_err(invalid)?;
-        metadata.endpoints.insert(name.try_into().map_err(invalid)?, addr);
+        metadata
+            .endpoints
+            .insert(name.try_into().map_err(invalid)?, addr);
     }
     for (key, value) in extra_tags.into_iter().chain(encoded.tags) {
         check_tag_value(&value).map_err(invalid)?;
-        metadata.tags.insert(key.try_into().map_err(invalid)?, value);
+        metadata
+            .tags
+            .insert(key.try_into().map_err(invalid)?, value);
     }
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".+-".contains(&byte);
     let is_version =
         |text: &String| (1..=MAX_VERSION_LEN).contains(&text.len()) && text.bytes().all(is_allowed);
-    Ok((metadata, encoded.agent_version.filter(is_version).map(Arc::from)))
+    Ok((
+        metadata,
+        encoded.agent_version.filter(is_version).map(Arc::from),
+    ))
 }
 
 #[cfg(test)]
@@ -226,25 +249,43 @@ mod tests {
         assert!(read(with("10.0.0.1:1", "a b")).is_ok());
         assert!(read(with("10.0.0.1:1\n--data-dir=/stolen", "a")).is_err());
         assert!(read(with("10.0.0.1:1", "\u{1b}]0;owned\u{7}")).is_err());
-        let many =
-            |count: usize| (0..count).map(|number| (format!("k{number}").parse().unwrap(), String::new()));
-        assert!(read(Metadata { tags: many(MAX_TAGS).collect(), ..metadata() }).is_ok());
+        let many = |count: usize| {
+            (0..count).map(|number| (format!("k{number}").parse().unwrap(), String::new()))
+        };
         assert!(
-            read(Metadata { tags: many(MAX_TAGS + MAX_EXTRA_TAGS + 1).collect(), ..metadata() }).is_err()
+            read(Metadata {
+                tags: many(MAX_TAGS).collect(),
+                ..metadata()
+            })
+            .is_ok()
+        );
+        assert!(
+            read(Metadata {
+                tags: many(MAX_TAGS + MAX_EXTRA_TAGS + 1).collect(),
+                ..metadata()
+            })
+            .is_err()
         );
     }
 
     #[test]
     fn earlier_releases_see_every_reserved_tag_within_their_limit() {
         let mut full = metadata();
-        full.tags.extend((0..MAX_TAGS).map(|number| (format!("a{number}").parse().unwrap(), String::new())));
-        ReservedTag::ALL.iter().for_each(|tag| tag.write(&mut full.tags, Some("v")));
+        full.tags.extend(
+            (0..MAX_TAGS).map(|number| (format!("a{number}").parse().unwrap(), String::new())),
+        );
+        ReservedTag::ALL
+            .iter()
+            .for_each(|tag| tag.write(&mut full.tags, Some("v")));
         let bytes = encode(&full).unwrap();
         assert_eq!(decode(&bytes), Ok(full));
         let EncodedMetadata { tags, .. } = minicbor::decode(&bytes).unwrap();
         assert_eq!(tags.len(), MAX_TAGS);
         assert!(
-            ReservedTag::ALL.iter().all(|tag| tags.contains_key(tag.name())) && tags.contains_key("zone")
+            ReservedTag::ALL
+                .iter()
+                .all(|tag| tags.contains_key(tag.name()))
+                && tags.contains_key("zone")
         );
     }
 
@@ -260,9 +301,17 @@ mod tests {
     #[test]
     fn ignores_version_that_is_unsafe_to_display() {
         let long = "1".repeat(MAX_VERSION_LEN + 1);
-        for (version, is_kept) in [("1.2.3-rc.1+a", true), ("", false), ("1\t2", false), (&long, false)] {
+        for (version, is_kept) in [
+            ("1.2.3-rc.1+a", true),
+            ("", false),
+            ("1\t2", false),
+            (&long, false),
+        ] {
             let bytes = encode_with_version(&metadata(), Some(version)).unwrap();
-            assert_eq!(decode_with_version(&bytes), Ok((metadata(), is_kept.then(|| version.into()))));
+            assert_eq!(
+                decode_with_version(&bytes),
+                Ok((metadata(), is_kept.then(|| version.into())))
+            );
         }
     }
 
@@ -270,6 +319,9 @@ mod tests {
     fn oversized_metadata_error_states_the_limit() {
         let tags = [("k".parse().unwrap(), "v".repeat(MAX_METADATA))].into();
         let error = encode(&Metadata { tags, ..metadata() }).unwrap_err();
-        assert!(error.to_string().contains("more than the 16384 allowed"), "{error}");
+        assert!(
+            error.to_string().contains("more than the 16384 allowed"),
+            "{error}"
+        );
     }
 }

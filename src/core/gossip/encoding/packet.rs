@@ -59,7 +59,8 @@ const MAX_OLD_GENERATIONS: usize = 3;
 /// identity failed.
 pub(crate) fn prober_of_old_generation(payload: &[u8], me: &Peer) -> Option<Peer> {
     let bumps = (0..me.bump()).rev().take(MAX_OLD_GENERATIONS);
-    let mut messages = bumps.filter_map(|bump| restore(payload, &me.with_generation(me.epoch(), bump)));
+    let mut messages =
+        bumps.filter_map(|bump| restore(payload, &me.with_generation(me.epoch(), bump)));
     let message = messages.find(|message| !message.is_empty())?;
     let header = SwimPacket::decode(&message).ok()?.header;
     matches!(header.message, MessageType::Ping(_)).then_some(header.src)
@@ -85,7 +86,11 @@ impl<'a> SwimPacket<'a> {
     /// # Errors
     /// Fails if the header is malformed.
     pub(crate) fn open(message: &'a [u8]) -> Result<Option<Self>, CodecError> {
-        if message.is_empty() { Ok(None) } else { Self::decode(message).map(Some) }
+        if message.is_empty() {
+            Ok(None)
+        } else {
+            Self::decode(message).map(Some)
+        }
     }
 
     /// Decodes a complete SWIM message.
@@ -103,12 +108,27 @@ impl<'a> SwimPacket<'a> {
         for _ in 0..count {
             let before = rest;
             let Ok(member) = get_member(&mut rest) else {
-                return Ok(Self { header, head, body, updates, items });
+                return Ok(Self {
+                    header,
+                    head,
+                    body,
+                    updates,
+                    items,
+                });
             };
-            updates.push(EncodedUpdate { member, bytes: &before[..before.len() - rest.len()] });
+            updates.push(EncodedUpdate {
+                member,
+                bytes: &before[..before.len() - rest.len()],
+            });
         }
         items.replace(rest);
-        Ok(Self { header, head, body, updates, items })
+        Ok(Self {
+            header,
+            head,
+            body,
+            updates,
+            items,
+        })
     }
 
     /// Sorts the message's membership updates with `classify`. Returns a copy of the message with only the updates to
@@ -118,32 +138,59 @@ impl<'a> SwimPacket<'a> {
         &self,
         classify: impl Fn(&MemberState) -> UpdateDisposition,
     ) -> (FilteredMessage, Vec<MemberState>) {
-        let classified: Vec<_> =
-            self.updates.iter().map(|update| (update, classify(&update.member))).collect();
+        let classified: Vec<_> = self
+            .updates
+            .iter()
+            .map(|update| (update, classify(&update.member)))
+            .collect();
         let with = |wanted| {
             classified
                 .iter()
                 .filter(move |(_, disposition)| *disposition == wanted)
                 .map(|(update, _)| *update)
         };
-        let updates: Vec<_> = with(UpdateDisposition::Keep).map(|update| update.member).collect();
+        let updates: Vec<_> = with(UpdateDisposition::Keep)
+            .map(|update| update.member)
+            .collect();
         let affected = updates.iter().map(|member| member.peer.id).collect();
         let kept = updates.len();
         let (Some(items), false) = (self.items, kept == classified.len()) else {
             let bytes = [self.head, self.body].concat();
-            return (FilteredMessage { bytes, affected, updates, has_unproven: false }, vec![]);
+            return (
+                FilteredMessage {
+                    bytes,
+                    affected,
+                    updates,
+                    has_unproven: false,
+                },
+                vec![],
+            );
         };
-        let declarations = with(UpdateDisposition::Declaration).map(|update| update.member).collect();
+        let declarations = with(UpdateDisposition::Declaration)
+            .map(|update| update.member)
+            .collect();
         let mut bytes = self.head.to_vec();
         bytes.extend(u16::try_from(kept).unwrap_or(0).to_be_bytes());
         with(UpdateDisposition::Keep).for_each(|update| bytes.extend_from_slice(update.bytes));
         bytes.extend_from_slice(items);
         let has_unproven = with(UpdateDisposition::Unproven).next().is_some();
-        (FilteredMessage { bytes, affected, updates, has_unproven }, declarations)
+        (
+            FilteredMessage {
+                bytes,
+                affected,
+                updates,
+                has_unproven,
+            },
+            declarations,
+        )
     }
 
     /// Removes the items for which `is_redundant` returns true from `filtered`, a result of [`Self::filter_updates`].
-    pub(crate) fn drop_items(&self, filtered: &mut FilteredMessage, is_redundant: impl Fn(&[u8]) -> bool) {
+    pub(crate) fn drop_items(
+        &self,
+        filtered: &mut FilteredMessage,
+        is_redundant: impl Fn(&[u8]) -> bool,
+    ) {
         let Some(mut rest) = self.items else { return };
         filtered.bytes.truncate(filtered.bytes.len() - rest.len());
         for item in self.items() {
@@ -159,7 +206,12 @@ impl<'a> SwimPacket<'a> {
 
     /// Returns the message reduced to its header, for use when the member table is full.
     pub(crate) fn header_only(&self) -> FilteredMessage {
-        FilteredMessage { bytes: self.head.to_vec(), affected: vec![], updates: vec![], has_unproven: false }
+        FilteredMessage {
+            bytes: self.head.to_vec(),
+            affected: vec![],
+            updates: vec![],
+            has_unproven: false,
+        }
     }
 
     /// Returns the piggybacked items that follow the updates.
@@ -191,12 +243,18 @@ mod tests {
     }
 
     fn message(updates: &[MemberState], items: &[u8]) -> Vec<u8> {
-        let header =
-            SwimHeader { src: peer(1), src_incarnation: 0, dst: peer(2), message: MessageType::Gossip };
+        let header = SwimHeader {
+            src: peer(1),
+            src_incarnation: 0,
+            dst: peer(2),
+            message: MessageType::Gossip,
+        };
         let mut out = Vec::new();
         put_header(&header, &mut out);
         out.extend(u16::try_from(updates.len()).unwrap().to_be_bytes());
-        updates.iter().for_each(|update| put_member(update, &mut out));
+        updates
+            .iter()
+            .for_each(|update| put_member(update, &mut out));
         out.extend(items);
         out
     }
@@ -227,16 +285,29 @@ mod tests {
 
     #[test]
     fn malformed_message_reaches_foca_unfiltered() {
-        let mut whole = message(&[MemberState::alive(peer(3)), MemberState::down(peer(4))], b"");
+        let mut whole = message(
+            &[MemberState::alive(peer(3)), MemberState::down(peer(4))],
+            b"",
+        );
         whole.pop();
         let (filtered, declarations) = SwimPacket::decode(&whole).unwrap().filter_updates(fate);
         assert_eq!((filtered.bytes, declarations), (whole.clone(), vec![]));
-        let unproven = SwimPacket::decode(&whole).unwrap().filter_updates(|_| UpdateDisposition::Unproven).0;
-        assert!(unproven.updates.is_empty(), "an unproven generation must not be returned as an update");
+        let unproven = SwimPacket::decode(&whole)
+            .unwrap()
+            .filter_updates(|_| UpdateDisposition::Unproven)
+            .0;
+        assert!(
+            unproven.updates.is_empty(),
+            "an unproven generation must not be returned as an update"
+        );
         let bare = message(&[], b"");
         for length in [bare.len(), bare.len() - 1, bare.len() - 2] {
             assert_eq!(
-                SwimPacket::decode(&bare[..length]).unwrap().filter_updates(fate).0.bytes,
+                SwimPacket::decode(&bare[..length])
+                    .unwrap()
+                    .filter_updates(fate)
+                    .0
+                    .bytes,
                 bare[..length]
             );
         }

@@ -43,12 +43,18 @@ enum VersionReply {
 /// Encodes the reply to a request that this agent does not understand. It lists the protocol versions that this agent
 /// supports.
 pub(crate) fn unsupported() -> Vec<u8> {
-    cbor::write(&VersionReply::Unsupported { oldest: PROTOCOL, newest: PROTOCOL })
+    cbor::write(&VersionReply::Unsupported {
+        oldest: PROTOCOL,
+        newest: PROTOCOL,
+    })
 }
 
 /// Returns whether `response` shows that the peer's protocol version is too old or too new, or `None` if it shows
 /// neither. `answers_probe` is true if the request was [`PROBE`], which only older agents acknowledge.
-pub(crate) fn mismatch(response: &OpenedPacket<'_>, answers_probe: bool) -> Option<PeerProtocolMismatch> {
+pub(crate) fn mismatch(
+    response: &OpenedPacket<'_>,
+    answers_probe: bool,
+) -> Option<PeerProtocolMismatch> {
     if response.kind != Kind::Reply {
         return None;
     }

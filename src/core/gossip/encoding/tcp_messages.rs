@@ -111,7 +111,10 @@ impl<C> Encode<C> for EmbeddedDatagrams {
 }
 
 impl<'b, C> Decode<'b, C> for EmbeddedDatagrams {
-    fn decode(d: &mut minicbor::Decoder<'b>, context: &mut C) -> Result<Self, minicbor::decode::Error> {
+    fn decode(
+        d: &mut minicbor::Decoder<'b>,
+        context: &mut C,
+    ) -> Result<Self, minicbor::decode::Error> {
         read_list(d, context, MAX_EMBEDDED, "too many datagrams").map(Self)
     }
 }
@@ -206,7 +209,10 @@ impl EncodedState {
 
     /// Marks the state as [`StateIntent::Checked`].
     pub(crate) fn checked(self) -> Self {
-        Self { is_identity_query: Some(false), ..self }
+        Self {
+            is_identity_query: Some(false),
+            ..self
+        }
     }
 
     pub(crate) fn intent(&self) -> StateIntent {
@@ -289,9 +295,11 @@ impl SharedState {
     /// Removes the entries whose node start timestamp fails `is_plausible`. Returns `None` if the sender's own
     /// timestamp fails.
     pub(crate) fn retain_plausible(mut self, is_plausible: impl Fn(Epoch) -> bool) -> Option<Self> {
-        self.members.retain(|member| is_plausible(member.peer.epoch()));
+        self.members
+            .retain(|member| is_plausible(member.peer.epoch()));
         self.left.retain(|leave| is_plausible(leave.peer().epoch()));
-        self.records.retain(|record| is_plausible(record.stamp().epoch));
+        self.records
+            .retain(|record| is_plausible(record.stamp().epoch));
         is_plausible(self.sender.epoch()).then_some(self)
     }
 
@@ -302,14 +310,21 @@ impl SharedState {
         if self.records.len() <= MAX_BATCH_ENTRIES {
             return self;
         }
-        let is_sender_or_reader = |record: &Arc<Record>| [self.sender.id, reader].contains(&record.owner());
+        let is_sender_or_reader =
+            |record: &Arc<Record>| [self.sender.id, reader].contains(&record.owner());
         let (mut records, mut others): (Vec<_>, Vec<_>) =
             self.records.into_iter().partition(is_sender_or_reader);
-        let first = start_offset(reader).checked_rem(others.len() as u64).unwrap_or_default();
+        let first = start_offset(reader)
+            .checked_rem(others.len() as u64)
+            .unwrap_or_default();
         others.rotate_left(usize::try_from(first).unwrap_or_default());
         records.extend(others);
         records.truncate(MAX_BATCH_ENTRIES);
-        Self { records, is_partial: true, ..self }
+        Self {
+            records,
+            is_partial: true,
+            ..self
+        }
     }
 
     pub(crate) fn encode(&self) -> EncodedState {
@@ -328,7 +343,11 @@ impl SharedState {
             left: left.into(),
             strength: Some(self.strength),
             absences: Some(
-                self.absences.iter().flat_map(|(_, away)| encode_absence(*away)).collect::<Vec<_>>().into(),
+                self.absences
+                    .iter()
+                    .flat_map(|(_, away)| encode_absence(*away))
+                    .collect::<Vec<_>>()
+                    .into(),
             ),
             records: LazyRecords::Decoded(self.records.clone()),
             is_partial: self.is_partial.then_some(true),
@@ -358,28 +377,55 @@ impl SharedState {
         let strength = encoded.strength.unwrap_or_default();
         let (members, left, records, away) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let is_partial = encoded.is_partial.unwrap_or_default();
-        let mut state = Self { sender, members, left, records, strength, absences: away, is_partial };
+        let mut state = Self {
+            sender,
+            members,
+            left,
+            records,
+            strength,
+            absences: away,
+            is_partial,
+        };
         let mut members = encoded.members.as_slice();
         while !members.is_empty() {
             if state.members.len() == MAX_STATE_MEMBERS {
-                return Err(failed(&"the message lists more members than the limit allows"));
+                return Err(failed(
+                    &"the message lists more members than the limit allows",
+                ));
             }
-            state.members.push(get_member(&mut members).map_err(|error| failed(&error))?);
+            state
+                .members
+                .push(get_member(&mut members).map_err(|error| failed(&error))?);
         }
-        let down = state.members.iter().filter(|member| member.status == SwimStatus::Down);
-        let away = encoded.absences.as_ref().map_or(&[][..], |away| away.as_slice()).as_chunks().0;
-        state.absences =
-            down.map(|member| member.peer.id).zip(away.iter().copied().map(decode_absence)).collect();
+        let down = state
+            .members
+            .iter()
+            .filter(|member| member.status == SwimStatus::Down);
+        let away = encoded
+            .absences
+            .as_ref()
+            .map_or(&[][..], |away| away.as_slice())
+            .as_chunks()
+            .0;
+        state.absences = down
+            .map(|member| member.peer.id)
+            .zip(away.iter().copied().map(decode_absence))
+            .collect();
         let encoded_records = encoded.records.into_encoded();
         let bytes = encoded_records.len() + encoded.members.len() + encoded.left.len();
-        let max = MAX_VERIFIED.saturating_sub(bytes / BYTES_PER_SIGNATURE).max(MAX_VERIFIED / 8);
-        let encoded_records = metadata_records::read(&encoded_records, MAX_STATE_MEMBERS, start_offset(me))
-            .map_err(|error| failed(&error))?;
+        let max = MAX_VERIFIED
+            .saturating_sub(bytes / BYTES_PER_SIGNATURE)
+            .max(MAX_VERIFIED / 8);
+        let encoded_records =
+            metadata_records::read(&encoded_records, MAX_STATE_MEMBERS, start_offset(me))
+                .map_err(|error| failed(&error))?;
         let mut statements = encoded_records.size_hint().0;
         let mut left = encoded.left.as_slice();
         while !left.is_empty() {
             let peer = get_generation(&mut left).map_err(|error| failed(&error))?;
-            let (seal, rest) = left.split_first_chunk().ok_or_else(|| failed(&"truncated"))?;
+            let (seal, rest) = left
+                .split_first_chunk()
+                .ok_or_else(|| failed(&"truncated"))?;
             left = rest;
             statements += 1;
             if statements > MAX_STATE_STATEMENTS {
@@ -389,7 +435,9 @@ impl SharedState {
                 state.is_partial = true;
             } else if is_news(&peer) {
                 let leave = reader.verify_leave(peer, SignatureWithKey::from_bytes(seal));
-                state.left.push(leave.ok_or_else(|| failed(&"leave message has an invalid signature"))?);
+                state
+                    .left
+                    .push(leave.ok_or_else(|| failed(&"leave message has an invalid signature"))?);
             }
         }
         let mut verified = state.left.len();
@@ -397,13 +445,17 @@ impl SharedState {
         // validation rules.
         for record in encoded_records {
             let record = record.map_err(|error| failed(&error))?;
-            let Some(claimed) = record.claimed().filter(&is_wanted) else { continue };
+            let Some(claimed) = record.claimed().filter(&is_wanted) else {
+                continue;
+            };
             if verified == max {
                 state.is_partial = true;
                 break;
             }
             verified += 1;
-            state.records.extend(reader.read(claimed, record.bytes).ok());
+            state
+                .records
+                .extend(reader.read(claimed, record.bytes).ok());
         }
         Ok(state)
     }
@@ -414,7 +466,9 @@ impl SharedState {
 /// Members are removed after being gone for a fixed time. Because the time grows with each hop, two nodes cannot keep
 /// reintroducing a removed member to each other forever.
 fn encode_absence(away: Duration) -> [u8; 4] {
-    u32::try_from(away.as_secs() + 2).unwrap_or(u32::MAX).to_be_bytes()
+    u32::try_from(away.as_secs() + 2)
+        .unwrap_or(u32::MAX)
+        .to_be_bytes()
 }
 
 fn decode_absence(seconds: [u8; 4]) -> Duration {
@@ -434,13 +488,17 @@ pub(crate) fn entry_hash(peer: &Peer, active: bool, stamp: Option<Stamp>) -> Ent
         hash.update(stamp.epoch.0.to_be_bytes());
         hash.update(stamp.version.to_be_bytes());
     }
-    hash.finalize().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
+    hash.finalize()
+        .first_chunk()
+        .map_or(0, |first| u64::from_be_bytes(*first))
 }
 
 /// Returns a number, derived from the node's id, that selects where the node starts reading a list that is too long to
 /// process at once. Different nodes thus process different parts first.
 pub(crate) fn start_offset(me: NodeId) -> u64 {
-    me.as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
+    me.as_bytes()
+        .first_chunk()
+        .map_or(0, |first| u64::from_be_bytes(*first))
 }
 
 /// The hash of a member's entry, which two nodes use to find the entries that the other lacks. With 10,000 entries, a
@@ -449,7 +507,10 @@ pub(crate) type EntryHash = u64;
 
 /// Encodes entry hashes as one byte string.
 pub(crate) fn put_hashes(hashes: impl Iterator<Item = EntryHash>) -> ByteVec {
-    hashes.flat_map(EntryHash::to_be_bytes).collect::<Vec<_>>().into()
+    hashes
+        .flat_map(EntryHash::to_be_bytes)
+        .collect::<Vec<_>>()
+        .into()
 }
 
 /// Decodes at most `MAX_MEMBERS` hashes from the output of `put_hashes`, and returns them sorted and deduplicated.
@@ -483,10 +544,17 @@ mod tests {
             let reader = peer(number).id;
             let limited = state().limit_for(reader);
             let has = |id| limited.records.iter().any(|record| record.owner() == id);
-            assert!(has(peer(1).id) && has(reader) && limited.is_partial, "to {number}");
+            assert!(
+                has(peer(1).id) && has(reader) && limited.is_partial,
+                "to {number}"
+            );
             assert_eq!(limited.records.len(), MAX_BATCH_ENTRIES);
         }
-        let few = SharedState { records: vec![record(2, 1)], ..state() }.limit_for(peer(2).id);
+        let few = SharedState {
+            records: vec![record(2, 1)],
+            ..state()
+        }
+        .limit_for(peer(2).id);
         assert!(few.records.len() == 1 && !few.is_partial);
     }
 

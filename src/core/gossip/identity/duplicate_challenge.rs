@@ -126,12 +126,20 @@ impl Challenge {
 
     /// Returns the signed bytes: nonce, challenger's instance id, dialled address and challenger's identity.
     fn signed_bytes(&self) -> Vec<u8> {
-        [&self.nonce[..], &self.instance.to_be_bytes(), &self.dialled[..], &self.identity[..]].concat()
+        [
+            &self.nonce[..],
+            &self.instance.to_be_bytes(),
+            &self.dialled[..],
+            &self.identity[..],
+        ]
+        .concat()
     }
 
     /// Returns the challenger's identity if the challenge is signed with this node's key.
     pub(crate) fn challenger(&self, own: &NodeKey, cluster: &ClusterName) -> Option<Peer> {
-        let signer = self.seal.signer(Domain::Challenge, cluster, &self.signed_bytes());
+        let signer = self
+            .seal
+            .signer(Domain::Challenge, cluster, &self.signed_bytes());
         decode_own_identity(&self.identity, own).filter(|_| signer == Ok(own.id()))
     }
 }
@@ -150,14 +158,23 @@ impl PendingChallenges {
             return None;
         }
         let challenge = Challenge::sign(own, cluster, (rng.random(), to), me);
-        self.pending.insert(to, PendingChallenge { challenge: challenge.clone(), arrived: false });
+        self.pending.insert(
+            to,
+            PendingChallenge {
+                challenge: challenge.clone(),
+                arrived: false,
+            },
+        );
         Some(challenge)
     }
 
     /// Notes an incoming challenge to prove possession of this node's key. Returns true if it is one that this process
     /// sent, which means that the process has dialled itself.
     pub(crate) fn record_arrival(&mut self, challenge: &Challenge) -> bool {
-        let mine = self.pending.values_mut().find(|open| open.challenge == *challenge);
+        let mine = self
+            .pending
+            .values_mut()
+            .find(|open| open.challenge == *challenge);
         mine.map(|open| open.arrived = true).is_some()
     }
 
@@ -191,15 +208,42 @@ impl ChallengeProof {
         duplicate: &DuplicateProcess,
     ) -> Self {
         let peer = encode_identity(&duplicate.peer);
-        let seal = key.sign(Domain::Proof, cluster, &content(challenge, &peer, duplicate));
-        Self { identity: peer.into(), instance: duplicate.instance, has_stopped: duplicate.has_stopped, seal }
+        let seal = key.sign(
+            Domain::Proof,
+            cluster,
+            &content(challenge, &peer, duplicate),
+        );
+        Self {
+            identity: peer.into(),
+            instance: duplicate.instance,
+            has_stopped: duplicate.has_stopped,
+            seal,
+        }
     }
 
     /// Returns the responding process if the proof is signed with this node's key.
-    fn verify(self, challenge: &Challenge, own: &NodeKey, cluster: &ClusterName) -> Option<DuplicateProcess> {
-        let Self { identity: bytes, instance, has_stopped, seal } = self;
-        let duplicate = DuplicateProcess { peer: decode_own_identity(&bytes, own)?, instance, has_stopped };
-        let signer = seal.signer(Domain::Proof, cluster, &content(challenge, &bytes, &duplicate));
+    fn verify(
+        self,
+        challenge: &Challenge,
+        own: &NodeKey,
+        cluster: &ClusterName,
+    ) -> Option<DuplicateProcess> {
+        let Self {
+            identity: bytes,
+            instance,
+            has_stopped,
+            seal,
+        } = self;
+        let duplicate = DuplicateProcess {
+            peer: decode_own_identity(&bytes, own)?,
+            instance,
+            has_stopped,
+        };
+        let signer = seal.signer(
+            Domain::Proof,
+            cluster,
+            &content(challenge, &bytes, &duplicate),
+        );
         (signer == Ok(own.id())).then_some(duplicate)
     }
 }
@@ -218,9 +262,21 @@ fn decode_own_identity(mut bytes: &[u8], own: &NodeKey) -> Option<Peer> {
 /// Returns the bytes that a proof signs: nonce, dialled address, challenger's and responder's instance ids, stopped
 /// flag and responder's identity.
 fn content(challenge: &Challenge, peer: &[u8], duplicate: &DuplicateProcess) -> Vec<u8> {
-    let Challenge { nonce, instance, dialled, .. } = challenge;
+    let Challenge {
+        nonce,
+        instance,
+        dialled,
+        ..
+    } = challenge;
     let numbers = [instance.to_be_bytes(), duplicate.instance.to_be_bytes()].concat();
-    [&nonce[..], &dialled[..], &numbers, &[u8::from(duplicate.has_stopped)], peer].concat()
+    [
+        &nonce[..],
+        &dialled[..],
+        &numbers,
+        &[u8::from(duplicate.has_stopped)],
+        peer,
+    ]
+    .concat()
 }
 
 #[cfg(test)]
@@ -248,7 +304,12 @@ mod tests {
         instance: u64,
         rng: &mut StdRng,
     ) -> Option<Challenge> {
-        challenges.begin(to, (duplicate_process(1).peer, instance), (&key(1), &cluster()), rng)
+        challenges.begin(
+            to,
+            (duplicate_process(1).peer, instance),
+            (&key(1), &cluster()),
+            rng,
+        )
     }
 
     #[test]
@@ -259,31 +320,60 @@ mod tests {
         let mut answer = |signer: u8, seen: &dyn Fn(Challenge, &mut StdRng) -> Challenge| {
             let challenge = begin(&mut challenges, to, 1, &mut rng).unwrap();
             let seen = seen(challenge, &mut rng);
-            let proof = ChallengeProof::sign(&key(signer), &cluster(), &seen, &duplicate_process(3));
+            let proof =
+                ChallengeProof::sign(&key(signer), &cluster(), &seen, &duplicate_process(3));
             challenges.end(to, Some(proof), &key(1), &cluster())
         };
-        assert_eq!(answer(1, &|challenge, _| challenge), ChallengeOutcome::Duplicate(duplicate_process(3)));
-        assert_eq!(answer(2, &|challenge, _| challenge), ChallengeOutcome::Unproven, "another key");
-        let other = |_, rng: &mut StdRng| begin(&mut PendingChallenges::default(), to, 1, rng).unwrap();
-        assert_eq!(answer(1, &other), ChallengeOutcome::Unproven, "a proof for another nonce");
-        let moved =
-            |challenge, _: &mut StdRng| Challenge { dialled: socket_bytes(elsewhere).into(), ..challenge };
+        assert_eq!(
+            answer(1, &|challenge, _| challenge),
+            ChallengeOutcome::Duplicate(duplicate_process(3))
+        );
+        assert_eq!(
+            answer(2, &|challenge, _| challenge),
+            ChallengeOutcome::Unproven,
+            "another key"
+        );
+        let other =
+            |_, rng: &mut StdRng| begin(&mut PendingChallenges::default(), to, 1, rng).unwrap();
+        assert_eq!(
+            answer(1, &other),
+            ChallengeOutcome::Unproven,
+            "a proof for another nonce"
+        );
+        let moved = |challenge, _: &mut StdRng| Challenge {
+            dialled: socket_bytes(elsewhere).into(),
+            ..challenge
+        };
         assert_eq!(
             answer(1, &moved),
             ChallengeOutcome::Unproven,
             "a proof relayed from a duplicate at another address"
         );
-        assert_eq!(challenges.end(to, None, &key(1), &cluster()), ChallengeOutcome::Unproven);
+        assert_eq!(
+            challenges.end(to, None, &key(1), &cluster()),
+            ChallengeOutcome::Unproven
+        );
     }
 
     #[test]
     fn ignores_challenge_signed_with_another_key() {
         let to = peer(3).addr();
-        let challenge =
-            begin(&mut PendingChallenges::default(), to, 1, &mut StdRng::seed_from_u64(1)).unwrap();
-        assert_eq!(challenge.challenger(&key(1), &cluster()), Some(duplicate_process(1).peer));
+        let challenge = begin(
+            &mut PendingChallenges::default(),
+            to,
+            1,
+            &mut StdRng::seed_from_u64(1),
+        )
+        .unwrap();
+        assert_eq!(
+            challenge.challenger(&key(1), &cluster()),
+            Some(duplicate_process(1).peer)
+        );
         assert_eq!(challenge.challenger(&key(2), &cluster()), None);
-        let forged = Challenge { instance: 2, ..challenge };
+        let forged = Challenge {
+            instance: 2,
+            ..challenge
+        };
         assert_eq!(forged.challenger(&key(1), &cluster()), None);
     }
 
@@ -295,7 +385,10 @@ mod tests {
         let challenge = begin(&mut challenges, to, 7, &mut rng).unwrap();
         assert!(challenges.record_arrival(&challenge));
         let proof = ChallengeProof::sign(&key(1), &cluster(), &challenge, &duplicate_process(1));
-        assert_eq!(challenges.end(to, Some(proof), &key(1), &cluster()), ChallengeOutcome::Myself);
+        assert_eq!(
+            challenges.end(to, Some(proof), &key(1), &cluster()),
+            ChallengeOutcome::Myself
+        );
     }
 
     #[test]
@@ -303,7 +396,8 @@ mod tests {
         let (mut challenges, mut rng) = (PendingChallenges::default(), StdRng::seed_from_u64(1));
         let addr = |port: usize| SocketAddr::from(([10, 0, 0, 1], u16::try_from(port).unwrap()));
         assert!(
-            (0..MAX_PENDING_CHALLENGES).all(|port| begin(&mut challenges, addr(port), 1, &mut rng).is_some())
+            (0..MAX_PENDING_CHALLENGES)
+                .all(|port| begin(&mut challenges, addr(port), 1, &mut rng).is_some())
         );
         assert_eq!(begin(&mut challenges, addr(99), 1, &mut rng), None);
         challenges.end(addr(0), None, &key(1), &cluster());

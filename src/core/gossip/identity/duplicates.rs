@@ -82,7 +82,9 @@ impl DuplicateTracker {
     /// must not seem the later of the two. Once the duplicate has stopped, it needs the current epoch to resume above it.
     pub(crate) fn compared_identity(&self, me: Peer) -> Peer {
         let is_decided = self.other.as_ref().is_some_and(|other| other.has_stopped);
-        self.first_epoch.filter(|_| !is_decided).map_or(me, |epoch| me.with_generation(epoch, 0))
+        self.first_epoch
+            .filter(|_| !is_decided)
+            .map_or(me, |epoch| me.with_generation(epoch, 0))
     }
 
     /// Decides how to react when another process with this node's key announces a later start timestamp (epoch).
@@ -95,7 +97,11 @@ impl DuplicateTracker {
         quiet: Duration,
         now: Instant,
     ) -> EpochConflict {
-        if let Some(known) = self.superseded.as_mut().filter(|known| known.instance == instance) {
+        if let Some(known) = self
+            .superseded
+            .as_mut()
+            .filter(|known| known.instance == instance)
+        {
             if known.raised_at.is_some_and(|at| now < at + quiet) {
                 return EpochConflict::StillRunning(false);
             }
@@ -104,13 +110,21 @@ impl DuplicateTracker {
                 return EpochConflict::StillRunning(known.raised_at.replace(now).is_none());
             }
         }
-        self.superseded = Some(SupersededGeneration { instance, epoch, raised_at: None });
+        self.superseded = Some(SupersededGeneration {
+            instance,
+            epoch,
+            raised_at: None,
+        });
         EpochConflict::Supersede
     }
 
     /// Records whether the process at `to` proved that it holds this node's key, and returns whether a duplicate of
     /// this node was found or has disappeared.
-    pub(crate) fn record_outcome(&mut self, to: SocketAddr, outcome: ChallengeOutcome) -> DuplicateChange {
+    pub(crate) fn record_outcome(
+        &mut self,
+        to: SocketAddr,
+        outcome: ChallengeOutcome,
+    ) -> DuplicateChange {
         if let ChallengeOutcome::Duplicate(duplicate) = outcome {
             let is_news = self.other.is_none();
             self.other = Some(KnownDuplicate {
@@ -143,19 +157,37 @@ mod tests {
 
     #[test]
     fn duplicate_is_gone_after_three_missed_challenges() {
-        let duplicate = DuplicateProcess { peer: peer(3), instance: 2, has_stopped: false };
+        let duplicate = DuplicateProcess {
+            peer: peer(3),
+            instance: 2,
+            has_stopped: false,
+        };
         let mut duplicates = DuplicateTracker::default();
         let mut ask = |outcome| duplicates.record_outcome(peer(3).addr(), outcome);
-        let (met, none) = (ChallengeOutcome::Duplicate(duplicate), ChallengeOutcome::Unproven);
-        assert_eq!(ask(none), DuplicateChange::Unchanged, "an unproven claim is ignored");
+        let (met, none) = (
+            ChallengeOutcome::Duplicate(duplicate),
+            ChallengeOutcome::Unproven,
+        );
+        assert_eq!(
+            ask(none),
+            DuplicateChange::Unchanged,
+            "an unproven claim is ignored"
+        );
         assert_eq!(ask(met), DuplicateChange::Found(duplicate, true));
         assert_eq!(
             (ask(none), ask(met)),
-            (DuplicateChange::Unchanged, DuplicateChange::Found(duplicate, false))
+            (
+                DuplicateChange::Unchanged,
+                DuplicateChange::Found(duplicate, false)
+            )
         );
         assert_eq!(
             [ask(none), ask(ChallengeOutcome::Myself), ask(none)],
-            [DuplicateChange::Unchanged, DuplicateChange::Unchanged, DuplicateChange::Gone(peer(3).epoch())]
+            [
+                DuplicateChange::Unchanged,
+                DuplicateChange::Unchanged,
+                DuplicateChange::Gone(peer(3).epoch())
+            ]
         );
         assert_eq!(duplicates.addr(), None);
     }
@@ -166,7 +198,12 @@ mod tests {
         let quiet = Duration::from_secs(10);
         let mut duplicates = DuplicateTracker::default();
         let mut resolve = |epoch, seconds| {
-            duplicates.resolve_conflict(7, Epoch(epoch), quiet, start + Duration::from_secs(seconds))
+            duplicates.resolve_conflict(
+                7,
+                Epoch(epoch),
+                quiet,
+                start + Duration::from_secs(seconds),
+            )
         };
         assert_eq!(resolve(10, 0), EpochConflict::Supersede);
         assert_eq!(
@@ -176,7 +213,10 @@ mod tests {
         );
         assert_eq!(
             (resolve(12, 2), resolve(14, 3)),
-            (EpochConflict::StillRunning(false), EpochConflict::StillRunning(false))
+            (
+                EpochConflict::StillRunning(false),
+                EpochConflict::StillRunning(false)
+            )
         );
         assert_eq!(
             resolve(12, 20),

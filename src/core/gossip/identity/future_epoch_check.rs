@@ -33,7 +33,8 @@ impl EpochLimit {
     /// clock is set, at most a year ahead.
     pub(crate) fn allows(&self, epoch: Epoch, now: Instant) -> bool {
         let latest = self.unix_time(now).saturating_add(MAX_CLOCK_SKEW);
-        epoch < Epoch::LAST && (self.start < MIN_VALID_CLOCK || u128::from(epoch.0) <= latest.as_millis())
+        epoch < Epoch::LAST
+            && (self.start < MIN_VALID_CLOCK || u128::from(epoch.0) <= latest.as_millis())
     }
 }
 
@@ -46,9 +47,13 @@ mod tests {
     fn rejects_epoch_over_a_year_ahead_if_clock_is_set() {
         let (now, day) = (start(), Duration::from_secs(86_400));
         let epoch_limit = EpochLimit::new(Epoch(MIN_VALID_CLOCK.0 + 1), now);
-        let later = |days: u32| Epoch(MIN_VALID_CLOCK.0 + u64::try_from((day * days).as_millis()).unwrap());
+        let later =
+            |days: u32| Epoch(MIN_VALID_CLOCK.0 + u64::try_from((day * days).as_millis()).unwrap());
         assert!(epoch_limit.allows(later(366), now) && !epoch_limit.allows(later(367), now));
-        assert!(epoch_limit.allows(later(367), now + day), "the limit advances with time");
+        assert!(
+            epoch_limit.allows(later(367), now + day),
+            "the limit advances with time"
+        );
         assert!(!epoch_limit.allows(Epoch::LAST, now));
         assert!(
             EpochLimit::new(Epoch(0), now).allows(later(9_999), now),

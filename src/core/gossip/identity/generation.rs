@@ -66,7 +66,12 @@ impl GossipComponents {
     /// Handles the entry that a peer's member list has for this node. If it shows this node as suspect or failed, the
     /// SWIM engine refutes it. If it has a different address, that address is checked for another process that uses
     /// this node's key.
-    pub(crate) fn handle_own_entry(&mut self, claim: MemberState, out: &mut Vec<Action>, now: Instant) {
+    pub(crate) fn handle_own_entry(
+        &mut self,
+        claim: MemberState,
+        out: &mut Vec<Action>,
+        now: Instant,
+    ) {
         let (theirs, state) = (claim.peer, claim.status);
         if !self.epoch_limit.allows(theirs.epoch(), now) {
             return self.link.count_refused();
@@ -106,10 +111,19 @@ impl GossipComponents {
         }
         let is_later = peer.is_later_than(&me);
         if is_later {
-            let (instance, quiet) = (proof.claimed().instance, self.timing.probe_period * QUIET_PERIODS);
-            match self.local_key.duplicates.resolve_conflict(instance, peer.epoch(), quiet, now) {
+            let (instance, quiet) = (
+                proof.claimed().instance,
+                self.timing.probe_period * QUIET_PERIODS,
+            );
+            match self
+                .local_key
+                .duplicates
+                .resolve_conflict(instance, peer.epoch(), quiet, now)
+            {
                 EpochConflict::Supersede => self.advance_epoch_past(peer.epoch()),
-                EpochConflict::StillRunning(true) => out.push(Action::Emit(Event::ForeignLife(true))),
+                EpochConflict::StillRunning(true) => {
+                    out.push(Action::Emit(Event::ForeignLife(true)))
+                }
                 EpochConflict::StillRunning(false) => {}
             }
         }
@@ -125,7 +139,9 @@ impl GossipComponents {
         if epoch >= Epoch::LAST {
             return;
         }
-        self.local_key.duplicates.record_epoch(self.swim.me().epoch());
+        self.local_key
+            .duplicates
+            .record_epoch(self.swim.me().epoch());
         let epoch = Epoch::next(Some(epoch), self.swim.me().epoch().0);
         tracing::warn!(
             %epoch,
@@ -133,7 +149,8 @@ impl GossipComponents {
              timestamp so that they accept this node"
         );
         self.events.push_back(Event::SaveEpoch(epoch));
-        self.swim.change_identity(self.swim.me().with_generation(epoch, 0));
+        self.swim
+            .change_identity(self.swim.me().with_generation(epoch, 0));
         // This cannot fail: the epoch does not affect the size of the metadata.
         let _fits = self.write_metadata(self.own_metadata().clone());
     }
@@ -141,7 +158,13 @@ impl GossipComponents {
     /// Restarts the SWIM engine under the new identity `me`, so that this node can rejoin the cluster. The engine
     /// starts with the members that are active now, plus those in `there`, which come from the other side of a
     /// partition. Members that this node had marked as failed are dropped, because they may only have been unreachable.
-    pub(crate) fn renew(&mut self, me: Peer, there: Vec<MemberState>, out: &mut Vec<Action>, now: Instant) {
+    pub(crate) fn renew(
+        &mut self,
+        me: Peer,
+        there: Vec<MemberState>,
+        out: &mut Vec<Action>,
+        now: Instant,
+    ) {
         let rng = StdRng::seed_from_u64(self.timers.rng().random());
         // A peer's member list is not enough: each generation must be proven by its own node's signature.
         let is_acceptable = |member: &MemberState| {
@@ -152,7 +175,11 @@ impl GossipComponents {
         self.swim.restart(me, there, &self.timing, rng);
         self.detector.clear_suspicions();
         self.partition.record_renewal(now);
-        out.extend([Action::BroadcastMetadata(me), Action::Gossip, Action::SyncSoon]);
+        out.extend([
+            Action::BroadcastMetadata(me),
+            Action::Gossip,
+            Action::SyncSoon,
+        ]);
     }
 
     /// Asks the process at `to` to prove that it holds this node's key. This is rate-limited, because the address came
@@ -169,7 +196,9 @@ impl GossipComponents {
     /// because of a duplicate.
     pub(crate) fn challenge(&mut self, to: SocketAddr) {
         if !self.link.is_pending(to, DialPurpose::DuplicateCheck)
-            && let Some(challenge) = self.local_key.challenge(to, self.swim.me(), self.timers.rng())
+            && let Some(challenge) = self
+                .local_key
+                .challenge(to, self.swim.me(), self.timers.rng())
         {
             let request = Request::Challenge(challenge);
             self.link.queue_request(
@@ -189,7 +218,11 @@ impl GossipComponents {
             Challenger::Duplicate(_) if self.local_key.duplicates.addr().is_some() => {}
             Challenger::Duplicate(peer) => self.challenge(peer.addr()),
         }
-        Some(self.local_key.prove(challenge, self.swim.me(), self.phase != GossipPhase::Running))
+        Some(self.local_key.prove(
+            challenge,
+            self.swim.me(),
+            self.phase != GossipPhase::Running,
+        ))
     }
 
     /// Handles the response, or lack of one, after the process at `to` was asked to prove that it holds this node's
@@ -198,7 +231,12 @@ impl GossipComponents {
     /// If two processes share the key, the one that started later stops gossiping, so that the one known to the cluster
     /// stays. If both started in the same millisecond, the one with the greater address stops. The remaining process
     /// then raises its start timestamp (epoch) above the stopped one's, which peers may still remember.
-    pub(crate) fn handle_proof(&mut self, to: SocketAddr, answer: Option<&OpenedPacket<'_>>, now: Instant) {
+    pub(crate) fn handle_proof(
+        &mut self,
+        to: SocketAddr,
+        answer: Option<&OpenedPacket<'_>>,
+        now: Instant,
+    ) {
         let reply = answer.filter(|opened| opened.kind == Kind::Reply);
         let proof = match reply.and_then(|opened| cbor::read(&opened.payload).ok()) {
             Some(Reply::Proof(proof)) => Some(proof),
@@ -231,7 +269,10 @@ impl GossipComponents {
                         TimerDelay::Exactly(self.timing.probe_period),
                         TimerEvent::DuplicateCheck,
                     );
-                    out.push(Action::Emit(Event::DuplicateId { addr: to, stopped: stops }));
+                    out.push(Action::Emit(Event::DuplicateId {
+                        addr: to,
+                        stopped: stops,
+                    }));
                 }
             }
             DuplicateChange::Gone(last) => {
@@ -279,7 +320,11 @@ impl GossipComponents {
             return;
         }
         self.members.mark_forgotten(peer);
-        if let Some(known) = self.members.peer(&peer.id).filter(|known| self.members.is_forgotten(known)) {
+        if let Some(known) = self
+            .members
+            .peer(&peer.id)
+            .filter(|known| self.members.is_forgotten(known))
+        {
             self.swim.forget(known);
         }
     }
@@ -300,7 +345,9 @@ impl GossipComponents {
             self.actions.push_front([notification]);
             return None;
         }
-        state.members.retain(|member| !self.members.is_forgotten(&member.peer));
+        state
+            .members
+            .retain(|member| !self.members.is_forgotten(&member.peer));
         self.drop_reaped(&mut state);
         Some(state)
     }
@@ -318,17 +365,25 @@ impl GossipComponents {
     fn drop_reaped(&self, state: &mut SharedState) {
         let reaped = self.timing.reap_failed.max(self.timing.reap_left);
         let is_news = |id: &NodeId| !self.members.contains(id) && !self.partition.is_voter(id);
-        let expired = state.absences.iter().filter(|(id, away)| *away >= reaped && is_news(id));
+        let expired = state
+            .absences
+            .iter()
+            .filter(|(id, away)| *away >= reaped && is_news(id));
         let expired: BTreeSet<_> = expired.map(|(id, _)| *id).collect();
-        state.members.retain(|member| !expired.contains(&member.peer.id));
+        state
+            .members
+            .retain(|member| !expired.contains(&member.peer.id));
     }
 
     /// Records how long failed or departed members have been gone according to a peer, and schedules their removal if
     /// they have been gone long enough.
     pub(crate) fn record_absence(&mut self, away: Vec<(NodeId, Duration)>, now: Instant) {
         for (id, away) in away {
-            let peer = now.checked_sub(away).and_then(|since| self.members.backdate_absence(id, since));
-            peer.into_iter().for_each(|peer| self.timers.schedule(now, TimerEvent::Reap(peer)));
+            let peer = now
+                .checked_sub(away)
+                .and_then(|since| self.members.backdate_absence(id, since));
+            peer.into_iter()
+                .for_each(|peer| self.timers.schedule(now, TimerEvent::Reap(peer)));
         }
     }
 
@@ -345,9 +400,13 @@ impl GossipComponents {
         };
         let away = self.members.absent_for(&peer, now);
         if away < after {
-            self.timers.schedule(now + (after - away), TimerEvent::Reap(peer));
+            self.timers
+                .schedule(now + (after - away), TimerEvent::Reap(peer));
         } else if self.partition.is_voter(&peer.id) {
-            self.timers.schedule(now + self.timing.min_reap_delay() / 24, TimerEvent::Reap(peer));
+            self.timers.schedule(
+                now + self.timing.min_reap_delay() / 24,
+                TimerEvent::Reap(peer),
+            );
         } else {
             out.push(Action::RemoveDown(peer));
         }
@@ -384,9 +443,13 @@ impl GossipComponents {
     /// as a sign that another process has used this node's key.
     pub(crate) fn store_records(&mut self, records: Vec<Arc<Record>>) {
         let me = self.swim.me().id;
-        let (own, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.owner() == me);
+        let (own, others): (Vec<_>, Vec<_>) =
+            records.into_iter().partition(|record| record.owner() == me);
         self.members.store_records(others);
-        self.actions.push_front(own.iter().map(|record| Action::HandleForeignGeneration(*record.life())));
+        self.actions.push_front(
+            own.iter()
+                .map(|record| Action::HandleForeignGeneration(*record.life())),
+        );
     }
 
     /// Processes the signed metadata records in a SWIM message. This must happen before the message's membership
@@ -395,14 +458,18 @@ impl GossipComponents {
     pub(crate) fn process_records(&mut self, packet: &SwimPacket<'_>, now: Instant) {
         let (src, me) = (packet.header.src, self.swim.me().id);
         for item in packet.items() {
-            let is_news = |(owner, stamp): (Peer, _)| owner.id != me && self.wants_record(owner.id, stamp);
+            let is_news =
+                |(owner, stamp): (Peer, _)| owner.id != me && self.wants_record(owner.id, stamp);
             if rumours::peek_proof(item).is_some_and(is_news)
                 && let Ok(rumour) = rumours::read(item, &src, self.swim.verifier())
             {
                 self.handle_rumour(rumour, now);
             }
             if let Some((owner, stamp)) = rumours::peek_proof(item)
-                && self.members.record(&owner.id).is_some_and(|record| record.stamp() == stamp)
+                && self
+                    .members
+                    .record(&owner.id)
+                    .is_some_and(|record| record.stamp() == stamp)
             {
                 self.anti_entropy.relay().record_sender(owner.id, src.id);
             }
@@ -425,12 +492,17 @@ impl GossipComponents {
         if state.records.len() > MAX_RELAYED_PER_MERGE {
             return Vec::new();
         }
-        let relayed =
-            state.records.iter().filter(|record| record.owner() != self.swim.me().id).filter_map(|record| {
-                let mut members =
-                    [MemberState::alive(state.sender)].into_iter().chain(state.members.iter().copied());
+        let relayed = state
+            .records
+            .iter()
+            .filter(|record| record.owner() != self.swim.me().id)
+            .filter_map(|record| {
+                let mut members = [MemberState::alive(state.sender)]
+                    .into_iter()
+                    .chain(state.members.iter().copied());
                 let owner = members.find(|member| member.peer.id == record.owner())?;
-                (owner.status == SwimStatus::Alive && self.should_relay(&owner.peer, record)).then_some(owner)
+                (owner.status == SwimStatus::Alive && self.should_relay(&owner.peer, record))
+                    .then_some(owner)
             });
         relayed.collect()
     }
@@ -457,38 +529,72 @@ impl GossipComponents {
         }
         // This state is from an earlier generation of the sender, which has since corrected it or will do so from this
         // node's reply.
-        if self.members.peer(&sender.id).is_some_and(|known| known.is_later_than(&sender)) {
+        if self
+            .members
+            .peer(&sender.id)
+            .is_some_and(|known| known.is_later_than(&sender))
+        {
             return StateSender::Peer;
         }
-        let Some(mut state) = self.filter_state(state, now) else { return StateSender::Peer };
-        let has_own_record = state.records.iter().any(|record| record.owner() == sender.id);
-        let relayed =
-            if dissemination == Dissemination::Gossiped { self.members_to_relay(&state) } else { Vec::new() };
+        let Some(mut state) = self.filter_state(state, now) else {
+            return StateSender::Peer;
+        };
+        let has_own_record = state
+            .records
+            .iter()
+            .any(|record| record.owner() == sender.id);
+        let relayed = if dissemination == Dissemination::Gossiped {
+            self.members_to_relay(&state)
+        } else {
+            Vec::new()
+        };
         self.store_records(std::mem::take(&mut state.records));
         if !self.members.is_proven(&sender) {
             self.link.count_refused();
             return StateSender::Peer;
         }
         let mut out = Vec::new();
-        if self.partition.resolve(&state, &gossip_context!(self, now), &mut out)
+        if self
+            .partition
+            .resolve(&state, &gossip_context!(self, now), &mut out)
             == partition_recovery::PartitionCheck::Partitioned
         {
             self.actions.push_front(out);
             return StateSender::Peer;
         }
-        let SharedState { members, left, absences: away, .. } = state;
+        let SharedState {
+            members,
+            left,
+            absences: away,
+            ..
+        } = state;
         self.members.record_contact(sender, now);
-        out.extend(left.into_iter().filter(|left| left.peer().id != me.id).map(Action::RecordLeave));
+        out.extend(
+            left.into_iter()
+                .filter(|left| left.peer().id != me.id)
+                .map(Action::RecordLeave),
+        );
         let is_relayed = relayed.iter().any(|member| member.peer == sender);
         out.extend(relayed.into_iter().map(Action::Relay));
         if has_own_record && !is_relayed && spare_rumour_capacity(self.swim.backlog()) > 0 {
             out.push(Action::BroadcastMetadata(sender));
         }
-        out.push(Action::AddMember(MemberState::new(sender, 0, SwimStatus::Alive)));
-        let (mine, others): (Vec<_>, Vec<_>) =
-            members.into_iter().partition(|member| member.peer.id == me.id);
-        let others = others.into_iter().filter(|member| self.members.is_proven(&member.peer)).collect();
-        out.extend([Action::MergeMembers(others, dissemination), Action::RecordAbsence(away)]);
+        out.push(Action::AddMember(MemberState::new(
+            sender,
+            0,
+            SwimStatus::Alive,
+        )));
+        let (mine, others): (Vec<_>, Vec<_>) = members
+            .into_iter()
+            .partition(|member| member.peer.id == me.id);
+        let others = others
+            .into_iter()
+            .filter(|member| self.members.is_proven(&member.peer))
+            .collect();
+        out.extend([
+            Action::MergeMembers(others, dissemination),
+            Action::RecordAbsence(away),
+        ]);
         out.extend(mine.into_iter().take(1).map(Action::HandleOwnEntry));
         self.actions.push_front(out);
         StateSender::Peer

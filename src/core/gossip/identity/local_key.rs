@@ -6,7 +6,8 @@ use rand::rngs::StdRng;
 
 use super::{
     duplicate_challenge::{
-        Challenge, ChallengeOutcome, ChallengeProof, Challenger, DuplicateProcess, PendingChallenges,
+        Challenge, ChallengeOutcome, ChallengeProof, Challenger, DuplicateProcess,
+        PendingChallenges,
     },
     duplicates::DuplicateTracker,
     peer::Peer,
@@ -67,7 +68,13 @@ impl LocalKey {
         stamp: Stamp,
         metadata: Metadata,
     ) -> Result<Arc<Record>, MetadataTooLarge> {
-        Record::write_as(self.agent_version, &self.key, &self.cluster, (addr, stamp, self.instance), metadata)
+        Record::write_as(
+            self.agent_version,
+            &self.key,
+            &self.cluster,
+            (addr, stamp, self.instance),
+            metadata,
+        )
     }
 
     /// Signs a leave message for the given gossip identity of this node.
@@ -77,30 +84,54 @@ impl LocalKey {
 
     /// Signs a message, binding it to the recipient `to`.
     pub(crate) fn sign_message(&self, to: NodeId, message: &[u8]) -> SignatureWithKey {
-        self.key.sign(Domain::Message, &self.cluster, &bind_to_recipient(to, message))
+        self.key.sign(
+            Domain::Message,
+            &self.cluster,
+            &bind_to_recipient(to, message),
+        )
     }
 
     /// Returns the node that signed a message addressed to this node.
     ///
     /// # Errors
     /// Fails if the signature is invalid or the message was signed for another recipient.
-    pub(crate) fn verify_sender(&self, seal: SignatureWithKey, message: &[u8]) -> Result<NodeId, Forged> {
-        seal.signer(Domain::Message, &self.cluster, &bind_to_recipient(self.key.id(), message))
+    pub(crate) fn verify_sender(
+        &self,
+        seal: SignatureWithKey,
+        message: &[u8],
+    ) -> Result<NodeId, Forged> {
+        seal.signer(
+            Domain::Message,
+            &self.cluster,
+            &bind_to_recipient(self.key.id(), message),
+        )
     }
 
     /// Checks a start time that another process signed with this node's key. If it is later than the previous start
     /// recorded on disk, the state directory must have been copied or restored from a backup. Returns true only the
     /// first time that this is detected.
     pub(crate) fn record_foreign(&mut self, generation: &GenerationProof) -> bool {
-        let is_known =
-            self.previous_epoch.is_some_and(|previous_epoch| generation.stamp().epoch <= previous_epoch);
+        let is_known = self
+            .previous_epoch
+            .is_some_and(|previous_epoch| generation.stamp().epoch <= previous_epoch);
         !is_known && !std::mem::replace(&mut self.has_seen_foreign, true)
     }
 
     /// Creates a challenge for the process at `to`, or returns `None` if too many are pending.
-    pub(crate) fn challenge(&mut self, to: SocketAddr, me: Peer, rng: &mut StdRng) -> Option<Challenge> {
-        let Self { key, cluster, instance, .. } = self;
-        self.challenges.begin(to, (me, *instance), (key, cluster), rng)
+    pub(crate) fn challenge(
+        &mut self,
+        to: SocketAddr,
+        me: Peer,
+        rng: &mut StdRng,
+    ) -> Option<Challenge> {
+        let Self {
+            key,
+            cluster,
+            instance,
+            ..
+        } = self;
+        self.challenges
+            .begin(to, (me, *instance), (key, cluster), rng)
     }
 
     /// Identifies the sender of a challenge. Returns `None` unless the sender holds this node's key.
@@ -108,17 +139,32 @@ impl LocalKey {
         if self.challenges.record_arrival(challenge) {
             return Some(Challenger::Myself);
         }
-        challenge.challenger(&self.key, &self.cluster).map(Challenger::Duplicate)
+        challenge
+            .challenger(&self.key, &self.cluster)
+            .map(Challenger::Duplicate)
     }
 
     /// Signs this process's response to a challenge.
-    pub(crate) fn prove(&self, challenge: &Challenge, peer: Peer, has_stopped: bool) -> ChallengeProof {
-        let peer = if has_stopped { peer } else { self.duplicates.compared_identity(peer) };
+    pub(crate) fn prove(
+        &self,
+        challenge: &Challenge,
+        peer: Peer,
+        has_stopped: bool,
+    ) -> ChallengeProof {
+        let peer = if has_stopped {
+            peer
+        } else {
+            self.duplicates.compared_identity(peer)
+        };
         ChallengeProof::sign(
             &self.key,
             &self.cluster,
             challenge,
-            &DuplicateProcess { peer, instance: self.instance, has_stopped },
+            &DuplicateProcess {
+                peer,
+                instance: self.instance,
+                has_stopped,
+            },
         )
     }
 
@@ -135,8 +181,15 @@ impl LocalKey {
     /// Returns true if this process started later than `duplicate`, another process with the same node key. The later
     /// one must stop gossiping. Ties are broken by address and then by instance id.
     pub(crate) fn is_later_than(&self, me: &Peer, duplicate: &DuplicateProcess) -> bool {
-        (self.duplicates.compared_identity(*me).epoch(), me.addr(), self.instance)
-            > (duplicate.peer.epoch(), duplicate.peer.addr(), duplicate.instance)
+        (
+            self.duplicates.compared_identity(*me).epoch(),
+            me.addr(),
+            self.instance,
+        ) > (
+            duplicate.peer.epoch(),
+            duplicate.peer.addr(),
+            duplicate.instance,
+        )
     }
 
     /// Returns true if a metadata record has this node's id but was written by another process.

@@ -50,7 +50,12 @@ impl Peer {
     /// larger epoch is clamped to [`Epoch::LAST`].
     pub fn new(id: NodeId, addr: SocketAddr, epoch: Epoch, bump: u16) -> Self {
         let order = epoch.min(Epoch::LAST).0 << 16 | u64::from(bump);
-        PeerSlot { order: order.to_be_bytes(), ip: addr.ip(), port: addr.port().to_be_bytes() }.with_id(id)
+        PeerSlot {
+            order: order.to_be_bytes(),
+            ip: addr.ip(),
+            port: addr.port().to_be_bytes(),
+        }
+        .with_id(id)
     }
 
     /// Returns the peer's gossip address. It is unspecified for a message's destination, which is encoded without one.
@@ -71,7 +76,10 @@ impl Peer {
 
     /// Returns the peer's generation number, which grows each time the node restarts or rejoins.
     pub(crate) fn generation(&self) -> GenerationNumber {
-        GenerationNumber { epoch: self.epoch(), bump: self.bump() }
+        GenerationNumber {
+            epoch: self.epoch(),
+            bump: self.bump(),
+        }
     }
 
     /// Returns the start timestamp and rejoin count as one integer, which grows each time the node restarts or rejoins.
@@ -87,7 +95,9 @@ impl Peer {
     /// Returns the identity under which this node rejoins after being declared failed, or `None` if the rejoin count is
     /// exhausted.
     pub(crate) fn next_generation(&self) -> Option<Self> {
-        self.bump().checked_add(1).map(|bump| self.with_generation(self.epoch(), bump))
+        self.bump()
+            .checked_add(1)
+            .map(|bump| self.with_generation(self.epoch(), bump))
     }
 
     /// Returns true if this is a later start or rejoin than `other`, which should be the same node.
@@ -98,7 +108,14 @@ impl Peer {
 
 impl std::fmt::Debug for Peer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} at {}, generation {}.{}", self.id, self.addr(), self.epoch(), self.bump())
+        write!(
+            f,
+            "{} at {}, generation {}.{}",
+            self.id,
+            self.addr(),
+            self.epoch(),
+            self.bump()
+        )
     }
 }
 
@@ -159,7 +176,12 @@ pub(crate) fn get_generation(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
     let id = NodeId::try_from(id).map_err(|_| PeerError::Invalid("nil id"))?;
     let mut order = [0; EPOCH_BYTES + 2];
     bytes.try_copy_to_slice(&mut order)?;
-    Ok(PeerSlot { order, ip: Ipv4Addr::UNSPECIFIED.into(), port: [0; 2] }.with_id(id))
+    Ok(PeerSlot {
+        order,
+        ip: Ipv4Addr::UNSPECIFIED.into(),
+        port: [0; 2],
+    }
+    .with_id(id))
 }
 
 /// Encodes a peer with its address: 31 bytes for IPv4, 43 for IPv6.
@@ -191,9 +213,16 @@ pub(crate) fn get_peer(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
     };
     let port = bytes.try_get_u16()?;
     if ip.is_unspecified() || ip.is_multicast() || port == 0 {
-        return Err(PeerError::Invalid("address that is not a valid destination"));
+        return Err(PeerError::Invalid(
+            "address that is not a valid destination",
+        ));
     }
-    Ok(PeerSlot { ip, port: port.to_be_bytes(), ..slot }.with_id(id))
+    Ok(PeerSlot {
+        ip,
+        port: port.to_be_bytes(),
+        ..slot
+    }
+    .with_id(id))
 }
 
 #[cfg(test)]
@@ -203,14 +232,21 @@ mod tests {
     use super::*;
 
     fn any_peer() -> impl Strategy<Value = Peer> {
-        (1..u128::MAX, any::<IpAddr>(), 1..u16::MAX, 0..1_u64 << 48, any::<u16>()).prop_filter_map(
-            "address that can be sent to",
-            |(id, ip, port, epoch, bump)| {
-                let sendable = !ip.is_unspecified() && !ip.is_multicast();
-                let id = NodeId::try_from(id.to_be_bytes()).unwrap();
-                sendable.then(|| Peer::new(id, SocketAddr::new(ip, port), Epoch(epoch), bump))
-            },
+        (
+            1..u128::MAX,
+            any::<IpAddr>(),
+            1..u16::MAX,
+            0..1_u64 << 48,
+            any::<u16>(),
         )
+            .prop_filter_map(
+                "address that can be sent to",
+                |(id, ip, port, epoch, bump)| {
+                    let sendable = !ip.is_unspecified() && !ip.is_multicast();
+                    let id = NodeId::try_from(id.to_be_bytes()).unwrap();
+                    sendable.then(|| Peer::new(id, SocketAddr::new(ip, port), Epoch(epoch), bump))
+                },
+            )
     }
 
     proptest! {

@@ -7,7 +7,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::peer::{Peer, put_generation, socket_bytes};
 use crate::{
-    gossip::encoding::metadata::{MetadataError, MetadataTooLarge, decode_with_version, encode_with_version},
+    gossip::encoding::metadata::{
+        MetadataError, MetadataTooLarge, decode_with_version, encode_with_version,
+    },
     membership::Metadata,
     node::{ClusterName, Epoch, NodeId},
     signing::{Domain, NodeKey, SignatureWithKey},
@@ -62,8 +64,17 @@ impl UnverifiedProof {
     /// Returns the signed bytes: port, IP, start timestamp, version, instance id and metadata digest.
     fn signed_bytes(&self) -> Vec<u8> {
         let Stamp { epoch, version } = self.stamp;
-        let numbers = [&epoch.0.to_be_bytes()[..], &version.to_be_bytes(), &self.instance.to_be_bytes()];
-        [&socket_bytes(self.addr)[..], &numbers.concat(), &self.digest].concat()
+        let numbers = [
+            &epoch.0.to_be_bytes()[..],
+            &version.to_be_bytes(),
+            &self.instance.to_be_bytes(),
+        ];
+        [
+            &socket_bytes(self.addr)[..],
+            &numbers.concat(),
+            &self.digest,
+        ]
+        .concat()
     }
 }
 
@@ -73,11 +84,15 @@ impl GenerationProof {
     /// # Errors
     /// Fails if the statement is not signed by its owner.
     pub fn verify(cluster: &ClusterName, claimed: UnverifiedProof) -> Result<Self, MetadataError> {
-        let signer = claimed.seal.signer(Domain::Life, cluster, &claimed.signed_bytes());
+        let signer = claimed
+            .seal
+            .signer(Domain::Life, cluster, &claimed.signed_bytes());
         if signer == Ok(claimed.owner) {
             Ok(Self(claimed))
         } else {
-            Err(MetadataError("the member metadata is not signed by the node that it describes".to_owned()))
+            Err(MetadataError(
+                "the member metadata is not signed by the node that it describes".to_owned(),
+            ))
         }
     }
 
@@ -120,10 +135,19 @@ impl Record {
     ) -> Result<Arc<Self>, MetadataError> {
         let generation = GenerationProof::verify(
             cluster,
-            UnverifiedProof { digest: Sha256::digest(bytes).into(), ..claimed },
+            UnverifiedProof {
+                digest: Sha256::digest(bytes).into(),
+                ..claimed
+            },
         )?;
         let (metadata, agent_version) = decode_with_version(bytes)?;
-        Ok(Self { generation, bytes: bytes.to_vec(), metadata: metadata.into(), agent_version }.into())
+        Ok(Self {
+            generation,
+            bytes: bytes.to_vec(),
+            metadata: metadata.into(),
+            agent_version,
+        }
+        .into())
     }
 
     /// Encodes and signs a node's own metadata record.
@@ -136,7 +160,13 @@ impl Record {
         generation: (SocketAddr, Stamp, u64),
         metadata: Metadata,
     ) -> Result<Arc<Self>, MetadataTooLarge> {
-        Self::write_as(env!("CARGO_PKG_VERSION"), key, cluster, generation, metadata)
+        Self::write_as(
+            env!("CARGO_PKG_VERSION"),
+            key,
+            cluster,
+            generation,
+            metadata,
+        )
     }
 
     pub(super) fn write_as(
@@ -146,16 +176,31 @@ impl Record {
         (addr, stamp, instance): (SocketAddr, Stamp, u64),
         metadata: Metadata,
     ) -> Result<Arc<Self>, MetadataTooLarge> {
-        let encode = |version| encode_with_version(&metadata, version).map(|bytes| (bytes, version));
+        let encode =
+            |version| encode_with_version(&metadata, version).map(|bytes| (bytes, version));
         // Omit the agent version if the metadata would otherwise exceed the size limit.
         let (bytes, version) = encode(Some(agent_version)).or_else(|_| encode(None))?;
-        let (digest, seal) =
-            (Sha256::digest(&bytes).into(), SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]));
-        let unsigned = UnverifiedProof { owner: key.id(), addr, stamp, instance, digest, seal };
+        let (digest, seal) = (
+            Sha256::digest(&bytes).into(),
+            SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]),
+        );
+        let unsigned = UnverifiedProof {
+            owner: key.id(),
+            addr,
+            stamp,
+            instance,
+            digest,
+            seal,
+        };
         let seal = key.sign(Domain::Life, cluster, &unsigned.signed_bytes());
         let generation = GenerationProof(UnverifiedProof { seal, ..unsigned });
-        Ok(Self { generation, bytes, metadata: metadata.into(), agent_version: version.map(Arc::from) }
-            .into())
+        Ok(Self {
+            generation,
+            bytes,
+            metadata: metadata.into(),
+            agent_version: version.map(Arc::from),
+        }
+        .into())
     }
 
     /// Returns the signed statement with which the node that owns this metadata proves its start timestamp and address.
@@ -191,7 +236,8 @@ impl Record {
 
 /// A function that verifies and decodes a metadata record. Normally [`Record::read`]; a simulation of thousands of
 /// nodes in one process substitutes one that shares identical records.
-pub type ReadRecord = fn(&ClusterName, UnverifiedProof, &[u8]) -> Result<Arc<Record>, MetadataError>;
+pub type ReadRecord =
+    fn(&ClusterName, UnverifiedProof, &[u8]) -> Result<Arc<Record>, MetadataError>;
 
 /// A verifier for the signed records and leave messages of one cluster.
 #[derive(Debug, Clone)]
@@ -209,7 +255,11 @@ impl RecordVerifier {
     ///
     /// # Errors
     /// Fails in the same cases as [`Record::read`].
-    pub(crate) fn read(&self, claimed: UnverifiedProof, bytes: &[u8]) -> Result<Arc<Record>, MetadataError> {
+    pub(crate) fn read(
+        &self,
+        claimed: UnverifiedProof,
+        bytes: &[u8],
+    ) -> Result<Arc<Record>, MetadataError> {
         (self.read)(&self.cluster, claimed, bytes)
     }
 
@@ -217,7 +267,10 @@ impl RecordVerifier {
     ///
     /// # Errors
     /// Fails in the same cases as [`GenerationProof::verify`].
-    pub(crate) fn verify_proof(&self, claimed: UnverifiedProof) -> Result<GenerationProof, MetadataError> {
+    pub(crate) fn verify_proof(
+        &self,
+        claimed: UnverifiedProof,
+    ) -> Result<GenerationProof, MetadataError> {
         GenerationProof::verify(&self.cluster, claimed)
     }
 
@@ -238,7 +291,10 @@ pub(crate) struct LeaveMessage {
 impl LeaveMessage {
     /// Signs a leave message for a generation (start or rejoin) of the node that owns `key`.
     pub(crate) fn sign(key: &NodeKey, cluster: &ClusterName, peer: Peer) -> Self {
-        Self { peer, seal: key.sign(Domain::Goodbye, cluster, &leave_signed_bytes(&peer)) }
+        Self {
+            peer,
+            seal: key.sign(Domain::Goodbye, cluster, &leave_signed_bytes(&peer)),
+        }
     }
 
     /// Returns the gossip identity of the node that has left.

@@ -79,7 +79,10 @@ struct UnknownNode {
 
 impl Introductions {
     pub(super) fn new(cached: &[SocketAddr]) -> Self {
-        Self { unidentified: cached.iter().copied().collect(), ..Self::default() }
+        Self {
+            unidentified: cached.iter().copied().collect(),
+            ..Self::default()
+        }
     }
 
     /// Records that the node at `addr` has become known.
@@ -89,12 +92,17 @@ impl Introductions {
     }
 
     fn knows(&self, peer: NodeId, context: &GossipContext<'_>) -> bool {
-        context.members.contains(&peer) || self.remembered.contains(&peer) || self.callers.contains(&peer)
+        context.members.contains(&peer)
+            || self.remembered.contains(&peer)
+            || self.callers.contains(&peer)
     }
 
     /// True if a provider has listed `addr` since the unknown node there was first seen.
     fn is_confirmed(&self, addr: SocketAddr, unknown: &UnknownNode) -> bool {
-        self.listings.listed_at.get(&addr).is_some_and(|at| *at > unknown.first_seen)
+        self.listings
+            .listed_at
+            .get(&addr)
+            .is_some_and(|at| *at > unknown.first_seen)
     }
 
     /// Records the node ids behind the cached addresses.
@@ -114,19 +122,32 @@ impl Introductions {
         &'a self,
         listings: &'a SeedListings,
     ) -> impl Iterator<Item = SocketAddr> + 'a {
-        let is_new = |(addr, at): &(&SocketAddr, &Instant)| self.listings.listed_at.get(addr) != Some(at);
-        listings.listed_at.iter().filter(is_new).map(|(addr, _)| *addr)
+        let is_new =
+            |(addr, at): &(&SocketAddr, &Instant)| self.listings.listed_at.get(addr) != Some(at);
+        listings
+            .listed_at
+            .iter()
+            .filter(is_new)
+            .map(|(addr, _)| *addr)
     }
 
     /// Records how current the seeds are, and dials the unknown nodes that a provider has now confirmed.
     pub(super) fn set_listings(&mut self, listings: SeedListings, out: &mut Vec<Action>) {
         let confirmed = |known: &Self| -> BTreeSet<_> {
             let unknown_nodes = known.unknown_nodes.iter();
-            unknown_nodes.filter(|(addr, it)| known.is_confirmed(**addr, it)).map(|(addr, _)| *addr).collect()
+            unknown_nodes
+                .filter(|(addr, it)| known.is_confirmed(**addr, it))
+                .map(|(addr, _)| *addr)
+                .collect()
         };
         let before = confirmed(self);
         self.listings = listings;
-        out.extend(confirmed(self).difference(&before).copied().map(Action::exchange));
+        out.extend(
+            confirmed(self)
+                .difference(&before)
+                .copied()
+                .map(Action::exchange),
+        );
     }
 
     /// Returns true if the providers should be polled again because of an answer since the last call.
@@ -152,14 +173,19 @@ impl Introductions {
     ) -> bool {
         let is_fresh = |at: &Instant| {
             context.now < *at + FRESH_LISTING
-                && !context.members.had_member_at(addr, LISTING_LAG, context.now)
+                && !context
+                    .members
+                    .had_member_at(addr, LISTING_LAG, context.now)
         };
         let stands_in = self.unidentified.contains(&addr)
             && context.members.last_contact().is_none()
-            && self.trust_unidentified_at.is_none_or(|at| at <= context.now);
+            && self
+                .trust_unidentified_at
+                .is_none_or(|at| at <= context.now);
         stands_in
             || source == AddressSource::Operator
-            || source == AddressSource::Provider && self.listings.listed_at.get(&addr).is_none_or(is_fresh)
+            || source == AddressSource::Provider
+                && self.listings.listed_at.get(&addr).is_none_or(is_fresh)
     }
 
     /// Returns true if this node may exchange its member list with the node `id`, which has answered at `addr`.
@@ -175,7 +201,11 @@ impl Introductions {
             return true;
         }
         let (now, is_seed) = (context.now, source == AddressSource::Provider);
-        let seen = self.unknown_nodes.get(&addr).copied().filter(|it| it.id == id);
+        let seen = self
+            .unknown_nodes
+            .get(&addr)
+            .copied()
+            .filter(|it| it.id == id);
         if is_seed && seen.is_some_and(|it| self.is_confirmed(addr, &it)) {
             return true;
         }
@@ -183,17 +213,32 @@ impl Introductions {
             tracing::info!(%addr, %id, "an unknown agent has taken over a member's address; ignoring it");
         }
         if seen.is_none() && self.unknown_nodes.len() >= MAX_UNKNOWN_NODES {
-            let oldest = self.unknown_nodes.iter().min_by_key(|(_, it)| it.last_seen).map(|(addr, _)| *addr);
+            let oldest = self
+                .unknown_nodes
+                .iter()
+                .min_by_key(|(_, it)| it.last_seen)
+                .map(|(addr, _)| *addr);
             self.unknown_nodes.retain(|addr, _| Some(*addr) != oldest);
         }
         let first_seen = seen.map_or(now, |it| it.first_seen);
-        self.unknown_nodes.insert(addr, UnknownNode { id, first_seen, last_seen: now });
+        self.unknown_nodes.insert(
+            addr,
+            UnknownNode {
+                id,
+                first_seen,
+                last_seen: now,
+            },
+        );
         self.needs_poll |= is_seed;
         false
     }
 
     /// Returns true if an unknown node has answered at `addr` so recently that another dial would find the same.
-    pub(super) fn has_unknown_node_at(&self, addr: SocketAddr, context: &GossipContext<'_>) -> bool {
+    pub(super) fn has_unknown_node_at(
+        &self,
+        addr: SocketAddr,
+        context: &GossipContext<'_>,
+    ) -> bool {
         self.unknown_nodes.get(&addr).is_some_and(|it| {
             context.now < it.last_seen + UNKNOWN_NODE_BACKOFF
                 && !self.is_confirmed(addr, it)

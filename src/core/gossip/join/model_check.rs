@@ -55,7 +55,10 @@ fn agent(number: u8, cluster: &str, secret: Option<u8>, now: Instant) -> Gossip 
         former: None,
         metadata,
         cached: vec![],
-        encryption: keyring.map(|keyring| Encryption { keyring, boot: [number; 16] }),
+        encryption: keyring.map(|keyring| Encryption {
+            keyring,
+            boot: [number; 16],
+        }),
         read_record: Record::read,
         seed: 1,
     };
@@ -75,7 +78,9 @@ fn holds(secret: Option<u8>, occupants: [Occupant; 2], mutant: Option<Mutant>) -
                     .ok_or(DialError::Closed),
                 Occupant::Closes => Err(DialError::Closed),
                 Occupant::Down => Err(DialError::Refused),
-                Occupant::PlainRefusal => Ok(wire::seal(&"green".parse().unwrap(), Kind::Refusal, &[])),
+                Occupant::PlainRefusal => {
+                    Ok(wire::seal(&"green".parse().unwrap(), Kind::Refusal, &[]))
+                }
             };
             let is_mutated = mutant.is_some_and(|mutant| match mutant {
                 Mutant::ClosedMeansOtherCluster => reply == Err(DialError::Closed),
@@ -84,10 +89,17 @@ fn holds(secret: Option<u8>, occupants: [Occupant; 2], mutant: Option<Mutant>) -
             });
             local.handle_reply(
                 dial.exchange,
-                reply.map(Vec::from).as_deref_mut().map_err(|error| error.clone()),
+                reply
+                    .map(Vec::from)
+                    .as_deref_mut()
+                    .map_err(|error| error.clone()),
                 now,
             );
-            local.parts.joining.other_cluster.extend(is_mutated.then_some(seed));
+            local
+                .parts
+                .joining
+                .other_cluster
+                .extend(is_mutated.then_some(seed));
         }
         let is_proven = occupant == Occupant::Agent("green", secret)
             || occupant == Occupant::PlainRefusal && secret.is_none();
@@ -103,8 +115,12 @@ fn violation(mutant: Option<Mutant>) -> Option<(Option<u8>, [Occupant; 2])> {
         }
         // That agent would become a member and count under its id.
         all.retain(|occupant| *occupant != Occupant::Agent("blue", secret));
-        let mut pairs = all.iter().flat_map(|first| all.iter().map(|second| [*first, *second]));
-        pairs.find(|pair| !holds(secret, *pair, mutant)).map(|pair| (secret, pair))
+        let mut pairs = all
+            .iter()
+            .flat_map(|first| all.iter().map(|second| [*first, *second]));
+        pairs
+            .find(|pair| !holds(secret, *pair, mutant))
+            .map(|pair| (secret, pair))
     })
 }
 
@@ -115,7 +131,11 @@ fn seed_is_discounted_only_if_proven_to_be_in_another_cluster() {
 
 #[test]
 fn each_mutant_is_caught() {
-    for mutant in [Mutant::ClosedMeansOtherCluster, Mutant::TrustsPlainRefusal, Mutant::KeepsFinding] {
+    for mutant in [
+        Mutant::ClosedMeansOtherCluster,
+        Mutant::TrustsPlainRefusal,
+        Mutant::KeepsFinding,
+    ] {
         assert!(violation(Some(mutant)).is_some(), "{mutant:?}");
     }
 }

@@ -45,12 +45,17 @@ impl OlderCallers {
     ) -> bool {
         // A sender that still has a quorum has not lost its only seed.
         let has_lost_sole_seed = state.strength.majority == QuorumConfidence::default()
-            && self.sole_seed_since.is_some_and(|since| context.now >= since + SOLE_SEED_DELAY);
+            && self
+                .sole_seed_since
+                .is_some_and(|since| context.now >= since + SOLE_SEED_DELAY);
         if has_lost_sole_seed || shares_seeds(state, seeds, context) {
             return true;
         }
 
-        if self.warned_at.is_none_or(|at| context.now >= at + WARNING_INTERVAL) {
+        if self
+            .warned_at
+            .is_none_or(|at| context.now >= at + WARNING_INTERVAL)
+        {
             self.warned_at = Some(context.now);
             tracing::warn!(
                 addr = %state.sender.addr(),
@@ -64,9 +69,21 @@ impl OlderCallers {
 
 /// Returns true if the sender had members at this node's seed address, at one more, and at every seed that is alive.
 /// Another deployment would have had to give up all of those addresses.
-fn shares_seeds(state: &SharedState, seeds: &BTreeSet<SocketAddr>, context: &GossipContext<'_>) -> bool {
-    let known_to_sender: BTreeSet<_> = state.members.iter().map(|member| member.peer.addr()).collect();
-    let mut live_seeds = context.members.active().map(|peer| peer.addr()).filter(|addr| seeds.contains(addr));
+fn shares_seeds(
+    state: &SharedState,
+    seeds: &BTreeSet<SocketAddr>,
+    context: &GossipContext<'_>,
+) -> bool {
+    let known_to_sender: BTreeSet<_> = state
+        .members
+        .iter()
+        .map(|member| member.peer.addr())
+        .collect();
+    let mut live_seeds = context
+        .members
+        .active()
+        .map(|peer| peer.addr())
+        .filter(|addr| seeds.contains(addr));
 
     seeds.contains(&context.me().addr())
         && seeds.intersection(&known_to_sender).count() >= 2

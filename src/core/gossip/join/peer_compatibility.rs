@@ -6,7 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{bootstrap::incompatible_peers::PeerProtocolMismatch, gossip::read_only_context::GossipContext};
+use crate::{
+    bootstrap::incompatible_peers::PeerProtocolMismatch, gossip::read_only_context::GossipContext,
+};
 
 /// Time for which an agent with an incompatible protocol version is remembered after its last contact, unless it is a
 /// seed. This is long enough for that agent to restart.
@@ -38,10 +40,17 @@ impl ProtocolChecks {
         is_seed: bool,
         now: Instant,
     ) {
-        if !is_seed && self.incompatible.len() >= MAX_NON_SEEDS && !self.incompatible.contains_key(&addr) {
+        if !is_seed
+            && self.incompatible.len() >= MAX_NON_SEEDS
+            && !self.incompatible.contains_key(&addr)
+        {
             return;
         }
-        if self.incompatible.insert(addr, (mismatch, now)).is_none_or(|(known, _)| known != mismatch) {
+        if self
+            .incompatible
+            .insert(addr, (mismatch, now))
+            .is_none_or(|(known, _)| known != mismatch)
+        {
             self.has_changed = true;
             let remedy = mismatch.remedy();
             tracing::warn!(%addr, "cannot gossip with an incompatible agent ({mismatch}): {remedy}");
@@ -71,7 +80,8 @@ impl ProtocolChecks {
                 self.incompatible.remove(&peer.addr());
             }
         }
-        self.incompatible.retain(|addr, (_, at)| seeds.contains(addr) || context.now < *at + NON_SEED_TTL);
+        self.incompatible
+            .retain(|addr, (_, at)| seeds.contains(addr) || context.now < *at + NON_SEED_TTL);
         self.has_changed |= self.incompatible.len() != before;
     }
 
@@ -90,14 +100,17 @@ impl ProtocolChecks {
     /// them. Each entry of `due` is a seed and a time; the seed needs a check unless a dial of it has ended since that
     /// time.
     pub(super) fn await_dials(&mut self, due: &[(SocketAddr, Instant)]) -> BTreeSet<SocketAddr> {
-        let is_due =
-            |(seed, since): &&(SocketAddr, Instant)| self.dialled.get(seed).is_none_or(|at| at < since);
+        let is_due = |(seed, since): &&(SocketAddr, Instant)| {
+            self.dialled.get(seed).is_none_or(|at| at < since)
+        };
         self.awaited = due.iter().filter(is_due).map(|(seed, _)| *seed).collect();
         self.awaited.clone()
     }
 
     pub(super) fn incompatible(&self) -> impl Iterator<Item = (SocketAddr, PeerProtocolMismatch)> {
-        self.incompatible.iter().map(|(addr, (mismatch, _))| (*addr, *mismatch))
+        self.incompatible
+            .iter()
+            .map(|(addr, (mismatch, _))| (*addr, *mismatch))
     }
 
     /// Returns true if the results of the protocol version checks have changed since the last call.

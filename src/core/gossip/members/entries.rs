@@ -80,7 +80,12 @@ pub(crate) struct MemberSnapshot {
 
 impl MemberTableEntry {
     fn new(snapshot: &MemberSnapshot) -> Self {
-        let MemberSnapshot { peer: Peer { slot, .. }, status, incarnation, since } = *snapshot;
+        let MemberSnapshot {
+            peer: Peer { slot, .. },
+            status,
+            incarnation,
+            since,
+        } = *snapshot;
         Self {
             slot,
             status,
@@ -93,22 +98,39 @@ impl MemberTableEntry {
     }
 
     pub(super) fn snapshot(&self, id: NodeId) -> MemberSnapshot {
-        let Self { slot, status, incarnation, since, .. } = *self;
-        MemberSnapshot { peer: slot.with_id(id), status, incarnation, since }
+        let Self {
+            slot,
+            status,
+            incarnation,
+            since,
+            ..
+        } = *self;
+        MemberSnapshot {
+            peer: slot.with_id(id),
+            status,
+            incarnation,
+            since,
+        }
     }
 }
 
 impl MemberEntries {
     /// Creates an empty table.
     pub(super) fn new() -> Self {
-        Self { table: LiteMap::new_vec(), digest: 0, index: 0, changes: BTreeSet::new() }
+        Self {
+            table: LiteMap::new_vec(),
+            digest: 0,
+            index: 0,
+            changes: BTreeSet::new(),
+        }
     }
 
     /// Inserts entries for members that are not in the table yet.
     pub(super) fn insert_new(&mut self, new: &[&MemberSnapshot]) {
         insert_all(
             &mut self.table,
-            new.iter().map(|snapshot| (snapshot.peer.id, MemberTableEntry::new(snapshot))),
+            new.iter()
+                .map(|snapshot| (snapshot.peer.id, MemberTableEntry::new(snapshot))),
         );
     }
 
@@ -123,31 +145,56 @@ impl MemberEntries {
         if same && before.incarnation == seen.incarnation {
             return None;
         }
-        let since = if same_status { before.since } else { seen.since };
+        let since = if same_status {
+            before.since
+        } else {
+            seen.since
+        };
         let after = MemberSnapshot { since, ..*seen };
-        let MemberTableEntry { degraded, datacenter, hash, .. } = *entry;
-        *entry = MemberTableEntry { degraded, datacenter, hash, ..MemberTableEntry::new(&after) };
+        let MemberTableEntry {
+            degraded,
+            datacenter,
+            hash,
+            ..
+        } = *entry;
+        *entry = MemberTableEntry {
+            degraded,
+            datacenter,
+            hash,
+            ..MemberTableEntry::new(&after)
+        };
         Some((MemberTransition { before, after }, !same))
     }
 
     /// Returns when this generation (start or rejoin) of a member failed or left, or `None` if it is active or not in
     /// the table.
     pub(super) fn absent_since(&self, peer: &Peer) -> Option<Instant> {
-        let entry = self.table.get(&peer.id).filter(|entry| !entry.status.is_active());
-        entry.filter(|entry| entry.slot.with_id(peer.id) == *peer).map(|entry| entry.since)
+        let entry = self
+            .table
+            .get(&peer.id)
+            .filter(|entry| !entry.status.is_active());
+        entry
+            .filter(|entry| entry.slot.with_id(peer.id) == *peer)
+            .map(|entry| entry.since)
     }
 
     /// Backdates the time at which a member failed or left, if `since` is significantly earlier. Returns the member's
     /// current gossip identity if the time was changed.
     pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
-        let entry = self.table.get_mut(&id).filter(|entry| !entry.status.is_active())?;
+        let entry = self
+            .table
+            .get_mut(&id)
+            .filter(|entry| !entry.status.is_active())?;
         (since + PROPAGATION_TIME < entry.since).then(|| entry.since = since)?;
         Some(entry.slot.with_id(id))
     }
 
     /// Sets or clears a member's degraded flag. Returns true if the flag changed.
     pub(super) fn set_degraded(&mut self, id: NodeId, degraded: bool) -> bool {
-        let entry = self.table.get_mut(&id).filter(|entry| entry.degraded != degraded);
+        let entry = self
+            .table
+            .get_mut(&id)
+            .filter(|entry| entry.degraded != degraded);
         entry.map(|entry| entry.degraded = degraded).is_some()
     }
 
@@ -157,9 +204,12 @@ impl MemberEntries {
         self.changes.insert(id);
         self.index += 1;
         if let Some(entry) = self.table.get_mut(&id) {
-            entry.datacenter = record.map_or(DatacenterKey::UNKNOWN, |it| DatacenterKey::of(it.metadata()));
+            entry.datacenter = record.map_or(DatacenterKey::UNKNOWN, |it| {
+                DatacenterKey::of(it.metadata())
+            });
             let stamp = record.map(Record::stamp);
-            let hash = tcp_messages::entry_hash(&entry.slot.with_id(id), entry.status.is_active(), stamp);
+            let hash =
+                tcp_messages::entry_hash(&entry.slot.with_id(id), entry.status.is_active(), stamp);
             self.digest ^= std::mem::replace(&mut entry.hash, hash) ^ hash;
         }
     }

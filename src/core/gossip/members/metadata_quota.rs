@@ -46,7 +46,12 @@ mod tests {
     fn full_quota_rejects_new_records_but_allows_replacement() {
         let (mut quota, one) = (MetadataQuota::default(), record(2, 1));
         let fitting = MAX_BYTES / cost(&one);
-        assert_eq!((0..fitting + 9).filter(|_| quota.try_reserve(&one, None)).count(), fitting);
+        assert_eq!(
+            (0..fitting + 9)
+                .filter(|_| quota.try_reserve(&one, None))
+                .count(),
+            fitting
+        );
         assert!(quota.try_reserve(&record(2, 2), Some(&one)));
         quota.recount([&*one].into_iter());
         assert!(quota.try_reserve(&one, None));

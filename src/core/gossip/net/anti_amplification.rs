@@ -83,7 +83,10 @@ impl AddressValidator {
     /// Starts answering a datagram of `bytes` bytes from `from`. Replies to an address that has not been validated may
     /// total no more than that, which prevents amplification attacks.
     pub(crate) fn begin(&mut self, from: SocketAddr, bytes: usize) {
-        self.budget = Some(ReplyBudget { from, allowance: bytes });
+        self.budget = Some(ReplyBudget {
+            from,
+            allowance: bytes,
+        });
     }
 
     /// Finishes answering the current datagram. Later messages are not replies, so its size no longer limits them.
@@ -124,14 +127,19 @@ impl AddressValidator {
     /// Handles an address validation item from the node at `addr`. A cookie is stored, to be echoed back. A correct
     /// echo of this node's own cookie validates `addr`. Other items are ignored.
     pub(crate) fn handle_item(&mut self, addr: SocketAddr, item: &[u8]) {
-        match (item.split_first(), item.get(1..).and_then(|rest| rest.try_into().ok())) {
+        match (
+            item.split_first(),
+            item.get(1..).and_then(|rest| rest.try_into().ok()),
+        ) {
             (Some((&COOKIE, _)), Some(cookie))
                 if self.pending_echoes.len() < MAX_PENDING_ADDRS
                     || self.pending_echoes.contains_key(&addr) =>
             {
                 self.pending_echoes.insert(addr, cookie);
             }
-            (Some((&ECHO, _)), Some(cookie)) if cookie == self.cookie(addr) => self.mark_validated(addr),
+            (Some((&ECHO, _)), Some(cookie)) if cookie == self.cookie(addr) => {
+                self.mark_validated(addr)
+            }
             _ => {}
         }
     }
@@ -142,8 +150,9 @@ impl AddressValidator {
     }
 
     fn cookie(&self, addr: SocketAddr) -> Cookie {
-        let digest =
-            Sha256::new_with_prefix(self.secret.to_be_bytes()).chain_update(addr.to_string()).finalize();
+        let digest = Sha256::new_with_prefix(self.secret.to_be_bytes())
+            .chain_update(addr.to_string())
+            .finalize();
         digest.first_chunk().copied().unwrap_or_default()
     }
 
@@ -158,10 +167,16 @@ impl AddressValidator {
             Some(budget) => self.limit_reply(budget, to, message)?,
             None => self.limit_unsolicited(to, message),
         };
-        let allowance = self.budget.filter(|_| !is_known).map_or(usize::MAX, |budget| budget.allowance);
+        let allowance = self
+            .budget
+            .filter(|_| !is_known)
+            .map_or(usize::MAX, |budget| budget.allowance);
         // Pings always carry a cookie, because they get a reply that can echo it.
-        let needs_cookie =
-            is_ping(message) || self.unsolicited.get(&to).is_some_and(|asked| *asked > ALWAYS_COOKIE_AFTER);
+        let needs_cookie = is_ping(message)
+            || self
+                .unsolicited
+                .get(&to)
+                .is_some_and(|asked| *asked > ALWAYS_COOKIE_AFTER);
         let cookie = (!is_known && needs_cookie).then(|| (COOKIE, self.cookie(to)));
         for (kind, bytes) in echo.into_iter().chain(cookie) {
             let length = fitted.len() + ITEM_LEN;
@@ -179,7 +194,12 @@ impl AddressValidator {
         Some(fitted)
     }
 
-    fn limit_reply(&mut self, budget: ReplyBudget, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
+    fn limit_reply(
+        &mut self,
+        budget: ReplyBudget,
+        to: SocketAddr,
+        message: &[u8],
+    ) -> Option<Vec<u8>> {
         let ReplyBudget { from, allowance } = budget;
         let is_allowed = from == to || is_relayed(message);
         let fits = |message: &Vec<u8>| is_allowed && self.cost(message.len()) <= allowance;
@@ -217,7 +237,11 @@ pub(crate) fn is_echo_or_cookie(item: &[u8]) -> bool {
 /// Copies a message, adding an empty update list if it has none, so that items can be appended.
 fn copy_with_update_list(message: &[u8]) -> Vec<u8> {
     let ends_with_header = strip_to_header(message).is_none_or(|bare| bare.len() > message.len());
-    if ends_with_header { [message, &[0, 0]].concat() } else { message.to_vec() }
+    if ends_with_header {
+        [message, &[0, 0]].concat()
+    } else {
+        message.to_vec()
+    }
 }
 
 /// Returns true if the message is a ping or ack that this node relays as part of an indirect probe. Unlike other
@@ -225,7 +249,10 @@ fn copy_with_update_list(message: &[u8]) -> Vec<u8> {
 fn is_relayed(mut message: &[u8]) -> bool {
     let header = get_header(&mut message);
     header.is_ok_and(|header| {
-        matches!(header.message, MessageType::IndirectPing { .. } | MessageType::ForwardedAck { .. })
+        matches!(
+            header.message,
+            MessageType::IndirectPing { .. } | MessageType::ForwardedAck { .. }
+        )
     })
 }
 
@@ -256,8 +283,12 @@ mod tests {
     const OVERHEAD: usize = ENVELOPE - SHORTENED_BY;
 
     fn message(more: usize) -> Vec<u8> {
-        let header =
-            SwimHeader { src: peer(1), src_incarnation: 0, dst: peer(2), message: MessageType::Ping(1) };
+        let header = SwimHeader {
+            src: peer(1),
+            src_incarnation: 0,
+            dst: peer(2),
+            message: MessageType::Ping(1),
+        };
         let mut bytes = Vec::new();
         put_header(&header, &mut bytes);
         bytes.extend([0, 0]);
@@ -268,7 +299,11 @@ mod tests {
     }
 
     fn items(message: &[u8]) -> Vec<Vec<u8>> {
-        SwimPacket::decode(message).unwrap().items().map(<[u8]>::to_vec).collect()
+        SwimPacket::decode(message)
+            .unwrap()
+            .items()
+            .map(<[u8]>::to_vec)
+            .collect()
     }
 
     #[test]
@@ -278,29 +313,45 @@ mod tests {
             for more in [0, 30, 300] {
                 let mut validator = AddressValidator::new(1, ENVELOPE);
                 validator.begin(to, received);
-                let sent = validator.limit(to, &message(more)).map_or(0, |fitted| fitted.len() + OVERHEAD);
+                let sent = validator
+                    .limit(to, &message(more))
+                    .map_or(0, |fitted| fitted.len() + OVERHEAD);
                 assert!(sent <= received, "{sent} for {received}");
             }
         }
         validator.begin(peer(3).addr(), 1_200);
-        assert_eq!(validator.limit(to, &message(0)), None, "the destination is not the request's source");
+        assert_eq!(
+            validator.limit(to, &message(0)),
+            None,
+            "the destination is not the request's source"
+        );
         validator.begin(to, message(0).len() + OVERHEAD + ITEM_LEN);
         assert!(validator.limit(to, &message(0)).is_some());
-        assert_eq!(validator.limit(to, &message(0)), None, "the first reply used up the budget");
+        assert_eq!(
+            validator.limit(to, &message(0)),
+            None,
+            "the first reply used up the budget"
+        );
     }
 
     #[test]
     fn echoed_cookie_lifts_amplification_limits() {
-        let (mut validator, mut other) =
-            (AddressValidator::new(1, ENVELOPE), AddressValidator::new(2, ENVELOPE));
+        let (mut validator, mut other) = (
+            AddressValidator::new(1, ENVELOPE),
+            AddressValidator::new(2, ENVELOPE),
+        );
         let (me, to) = (peer(1).addr(), peer(2).addr());
         let asked = validator.limit(to, &message(0)).unwrap();
-        items(&asked).iter().for_each(|item| other.handle_item(me, item));
+        items(&asked)
+            .iter()
+            .for_each(|item| other.handle_item(me, item));
         other.begin(me, asked.len() + OVERHEAD);
         let answer = other.limit(me, &message(0)).unwrap();
         assert!(answer.len() <= asked.len());
         for (addr, is_validated) in [(peer(3).addr(), false), (to, true)] {
-            items(&answer).iter().for_each(|item| validator.handle_item(addr, item));
+            items(&answer)
+                .iter()
+                .for_each(|item| validator.handle_item(addr, item));
             assert_eq!(
                 validator.validated.contains(&addr),
                 is_validated,
@@ -314,12 +365,19 @@ mod tests {
     #[test]
     fn unvalidated_address_eventually_gets_only_headers() {
         let (mut validator, to) = (AddressValidator::new(1, ENVELOPE), peer(2).addr());
-        let lengths: Vec<_> =
-            (0..=MAX_FULL_MESSAGES).map(|_| validator.limit(to, &message(300)).unwrap().len()).collect();
+        let lengths: Vec<_> = (0..=MAX_FULL_MESSAGES)
+            .map(|_| validator.limit(to, &message(300)).unwrap().len())
+            .collect();
         assert_eq!(lengths[0], message(300).len() + ITEM_LEN);
-        assert_eq!(lengths[usize::from(MAX_FULL_MESSAGES)], message(0).len() + ITEM_LEN);
+        assert_eq!(
+            lengths[usize::from(MAX_FULL_MESSAGES)],
+            message(0).len() + ITEM_LEN
+        );
         assert_eq!(validator.withheld(), 1);
         validator.mark_validated(to);
-        assert_eq!(validator.limit(to, &message(300)).unwrap().len(), message(300).len());
+        assert_eq!(
+            validator.limit(to, &message(300)).unwrap().len(),
+            message(300).len()
+        );
     }
 }

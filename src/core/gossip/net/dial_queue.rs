@@ -115,9 +115,10 @@ fn brings_state(purpose: DialPurpose) -> bool {
         | DialPurpose::SyncDigest
         | DialPurpose::SyncEntries
         | DialPurpose::DuplicateCheck => true,
-        DialPurpose::Ping(_) | DialPurpose::Check(_) | DialPurpose::Bootstrap | DialPurpose::Keys(..) => {
-            false
-        }
+        DialPurpose::Ping(_)
+        | DialPurpose::Check(_)
+        | DialPurpose::Bootstrap
+        | DialPurpose::Keys(..) => false,
     }
 }
 
@@ -125,8 +126,11 @@ impl DialQueue {
     /// Queues a dial. If the queue is full, drops the oldest dial of the category with the most queued.
     pub(crate) fn push(&mut self, waiting: QueuedDial) {
         if self.count_waiting() >= MAX_WAITING {
-            let oldest =
-                self.waiting.iter_mut().max_by_key(|queue| queue.len()).and_then(VecDeque::pop_front);
+            let oldest = self
+                .waiting
+                .iter_mut()
+                .max_by_key(|queue| queue.len())
+                .and_then(VecDeque::pop_front);
             self.drop_dial(oldest);
         }
         self.waiting[DialCategory::of(waiting.purpose) as usize].push_back(waiting);
@@ -156,11 +160,19 @@ impl DialQueue {
     /// Returns the next dial that the limits allow. Dials to members come first, then the category with the fewest in
     /// flight.
     pub(crate) fn next(&mut self) -> Option<QueuedDial> {
-        if self.in_flight.len() >= MAX_IN_FLIGHT || self.count_waiting() == 0 || self.bytes() >= MAX_BYTES {
+        if self.in_flight.len() >= MAX_IN_FLIGHT
+            || self.count_waiting() == 0
+            || self.bytes() >= MAX_BYTES
+        {
             return None;
         }
-        let mut categories = DialCategory::ALL
-            .map(|category| (category != DialCategory::Member, self.count(category), category));
+        let mut categories = DialCategory::ALL.map(|category| {
+            (
+                category != DialCategory::Member,
+                self.count(category),
+                category,
+            )
+        });
         categories.sort_unstable();
         let next = categories.into_iter().find_map(|(.., category)| {
             let is_allowed = self.has_slot(category);
@@ -174,14 +186,22 @@ impl DialQueue {
         let (brings_state, category) = (brings_state(next.purpose), DialCategory::of(next.purpose));
         self.in_flight.insert(
             next.exchange,
-            ActiveDial { to: next.to, is_exclusive: brings_state, category, bytes: 0 },
+            ActiveDial {
+                to: next.to,
+                is_exclusive: brings_state,
+                category,
+                bytes: 0,
+            },
         );
         Some(next)
     }
 
     fn has_slot(&self, category: DialCategory) -> bool {
-        let non_member_dials =
-            self.in_flight.values().filter(|flight| flight.category != DialCategory::Member).count();
+        let non_member_dials = self
+            .in_flight
+            .values()
+            .filter(|flight| flight.category != DialCategory::Member)
+            .count();
         match category {
             DialCategory::Member => true,
             DialCategory::Seed | DialCategory::Operator => non_member_dials < MAX_NON_MEMBER_DIALS,
@@ -193,7 +213,10 @@ impl DialQueue {
     }
 
     fn count(&self, category: DialCategory) -> usize {
-        self.in_flight.values().filter(|flight| flight.category == category).count()
+        self.in_flight
+            .values()
+            .filter(|flight| flight.category == category)
+            .count()
     }
 
     fn bytes(&self) -> usize {
@@ -231,7 +254,11 @@ impl DialQueue {
     /// Returns the current dial statistics.
     pub(crate) fn stats(&self) -> DialStats {
         let given_up = self.dropped_total + self.untrusted_limiter.refused;
-        DialStats { in_flight: self.in_flight.len(), waiting: self.count_waiting(), given_up }
+        DialStats {
+            in_flight: self.in_flight.len(),
+            waiting: self.count_waiting(),
+            given_up,
+        }
     }
 }
 
@@ -249,10 +276,14 @@ impl DialRateLimiter {
     fn try_take(&mut self, now: Instant) -> bool {
         let since = self.since.unwrap_or(now);
         let passed = now.saturating_duration_since(since);
-        let refilled =
-            u32::try_from(passed.as_millis() / UNTRUSTED_REFILL_INTERVAL.as_millis()).unwrap_or(u32::MAX);
+        let refilled = u32::try_from(passed.as_millis() / UNTRUSTED_REFILL_INTERVAL.as_millis())
+            .unwrap_or(u32::MAX);
         self.granted = self.granted.saturating_sub(refilled);
-        self.since = Some(if self.granted == 0 { now } else { since + UNTRUSTED_REFILL_INTERVAL * refilled });
+        self.since = Some(if self.granted == 0 {
+            now
+        } else {
+            since + UNTRUSTED_REFILL_INTERVAL * refilled
+        });
         let is_allowed = self.granted < UNTRUSTED_BURST;
         self.granted += u32::from(is_allowed);
         self.refused += u64::from(!is_allowed);
@@ -269,20 +300,39 @@ mod tests {
     };
 
     fn waiting(number: u64, port: u16, purpose: DialPurpose) -> QueuedDial {
-        QueuedDial { exchange: ExchangeId(number), to: ([10, 0, 0, 1], port).into(), purpose }
+        QueuedDial {
+            exchange: ExchangeId(number),
+            to: ([10, 0, 0, 1], port).into(),
+            purpose,
+        }
     }
 
     #[test]
     fn dial_flood_is_limited_and_leaves_slots_for_members() {
         let mut dials = DialQueue::default();
         for number in 0..10_000_u16 {
-            dials.push(waiting(number.into(), number, DialPurpose::OperatorJoin(JoinId(0))));
+            dials.push(waiting(
+                number.into(),
+                number,
+                DialPurpose::OperatorJoin(JoinId(0)),
+            ));
             while dials.next().is_some() {}
         }
         let (in_flight, waiting_now) = (MAX_NON_MEMBER_DIALS, MAX_WAITING);
         let given_up = 10_000 - (in_flight + waiting_now) as u64;
-        assert_eq!(dials.stats(), DialStats { in_flight, waiting: waiting_now, given_up });
-        assert_eq!(dials.poll_dropped(), Some(ExchangeId(56)), "the oldest queued dial is dropped");
+        assert_eq!(
+            dials.stats(),
+            DialStats {
+                in_flight,
+                waiting: waiting_now,
+                given_up
+            }
+        );
+        assert_eq!(
+            dials.poll_dropped(),
+            Some(ExchangeId(56)),
+            "the oldest queued dial is dropped"
+        );
         dials.push(waiting(10_001, 1, DialPurpose::Ping(peer(2))));
         assert_eq!(dials.next().unwrap().exchange, ExchangeId(10_001));
         assert!(dials.next().is_none());
@@ -301,12 +351,20 @@ mod tests {
         dials.push(waiting(1, 7, DialPurpose::Exchange));
         dials.push(waiting(2, 7, DialPurpose::SyncDigest));
         dials.push(waiting(3, 7, DialPurpose::Check(peer(2))));
-        assert_eq!([1, 3].map(ExchangeId), [dials.next(), dials.next()].map(|next| next.unwrap().exchange));
+        assert_eq!(
+            [1, 3].map(ExchangeId),
+            [dials.next(), dials.next()].map(|next| next.unwrap().exchange)
+        );
         assert!(dials.next().is_none());
         dials.end(ExchangeId(1));
         assert_eq!(dials.next().unwrap().exchange, ExchangeId(2));
-        (10..20).for_each(|number| dials.push(waiting(number.into(), number, DialPurpose::DuplicateCheck)));
-        assert_eq!(std::iter::from_fn(|| dials.next()).count(), MAX_UNTRUSTED_DIALS);
+        (10..20).for_each(|number| {
+            dials.push(waiting(number.into(), number, DialPurpose::DuplicateCheck))
+        });
+        assert_eq!(
+            std::iter::from_fn(|| dials.next()).count(),
+            MAX_UNTRUSTED_DIALS
+        );
     }
 
     #[test]
@@ -329,7 +387,9 @@ mod tests {
     fn untrusted_dials_get_burst_then_four_per_second() {
         let (mut limiter, begin) = (DialRateLimiter::default(), start());
         let granted = (0..1_000).filter(|_| limiter.try_take(begin)).count();
-        let more = (1..=10_000).filter(|ms| limiter.try_take(begin + Duration::from_millis(*ms))).count();
+        let more = (1..=10_000)
+            .filter(|ms| limiter.try_take(begin + Duration::from_millis(*ms)))
+            .count();
         assert_eq!((granted, more), (UNTRUSTED_BURST as usize, 40));
     }
 }

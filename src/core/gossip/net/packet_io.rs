@@ -26,8 +26,8 @@ use crate::{
         swim::codec::shorten,
     },
     wire::{
-        ForeignSender, Freshness, Keyring, Kind, MAX_DATAGRAM, OpenedPacket, PacketId, PacketOrigin,
-        ReplayCheck, Wire, WireError,
+        ForeignSender, Freshness, Keyring, Kind, MAX_DATAGRAM, OpenedPacket, PacketId,
+        PacketOrigin, ReplayCheck, Wire, WireError,
     },
 };
 
@@ -117,9 +117,14 @@ impl Link {
     ) -> Option<Datagram<'a>> {
         self.counters.datagrams_in += 1;
         self.counters.bytes_in += datagram.len() as u64;
-        let opened =
-            if datagram.len() > MAX_DATAGRAM { Err(WireError::Foreign) } else { self.wire.open(datagram) };
-        let opened = opened.inspect_err(|error| self.refuse(from, error, now)).ok()?;
+        let opened = if datagram.len() > MAX_DATAGRAM {
+            Err(WireError::Foreign)
+        } else {
+            self.wire.open(datagram)
+        };
+        let opened = opened
+            .inspect_err(|error| self.refuse(from, error, now))
+            .ok()?;
         let freshness = self.wire.check_and_mark(opened.origin);
         if freshness == Freshness::Replayed {
             self.reject_replay(from);
@@ -157,7 +162,11 @@ impl Link {
         self.expects_follow_up = false;
         let opened = match self.wire.open_in_place(frame, None) {
             Ok(opened) if opened.kind == Kind::Request => opened,
-            Ok(OpenedPacket { kind: Kind::Refusal, origin: Some(query), .. }) => {
+            Ok(OpenedPacket {
+                kind: Kind::Refusal,
+                origin: Some(query),
+                ..
+            }) => {
                 return InboundRequest::Answered(Some(self.wire.seal_name(query)));
             }
             Ok(_) => {
@@ -178,7 +187,11 @@ impl Link {
         let ReplayCheck::Fresh(payload) = self.wire.admit_request(&opened) else {
             self.counters.challenged += 1;
             self.expects_follow_up = true;
-            return InboundRequest::Answered(Some(self.wire.seal_reply(Kind::Challenge, &[], opened.origin)));
+            return InboundRequest::Answered(Some(self.wire.seal_reply(
+                Kind::Challenge,
+                &[],
+                opened.origin,
+            )));
         };
         // Without encryption, accept an advertised address only if its IP matches the connection's source.
         let is_credible = |addr: &SocketAddr| opened.origin.is_some() || is_same_host(from, *addr);
@@ -186,7 +199,9 @@ impl Link {
             self.count_refused();
             return InboundRequest::Incompatible(addr, PeerProtocolMismatch::Older);
         }
-        match minicbor::decode(payload).inspect_err(|error| tracing::debug!(%error, "request refused")) {
+        match minicbor::decode(payload)
+            .inspect_err(|error| tracing::debug!(%error, "request refused"))
+        {
             Err(error) if error.is_unknown_variant() => {
                 self.count_refused();
                 self.unsupported(opened.origin)
@@ -220,7 +235,8 @@ impl Link {
 
     /// Encodes a reply and, with encryption, encrypts it and binds it to the request identified by `origin`.
     pub(crate) fn seal_reply(&mut self, reply: &Reply, origin: Option<PacketOrigin>) -> Bytes {
-        self.wire.seal_reply(Kind::Reply, &cbor::write(reply), origin)
+        self.wire
+            .seal_reply(Kind::Reply, &cbor::write(reply), origin)
     }
 
     /// Completes an outbound request with its response or error. Returns `None` if the request is unknown or is being
@@ -231,21 +247,32 @@ impl Link {
         reply: Result<&'a mut [u8], DialError>,
         now: Instant,
     ) -> Option<FinishedDial<'a>> {
-        let PendingExchange { to, purpose, packet_id: stamp, retries, recipient, .. } =
-            self.exchanges.remove(&exchange)?;
+        let PendingExchange {
+            to,
+            purpose,
+            packet_id: stamp,
+            retries,
+            recipient,
+            ..
+        } = self.exchanges.remove(&exchange)?;
         self.dials.end(exchange);
         let failure = reply.as_ref().err().cloned();
         let reply = reply.map(|frame| self.open_reply(to, stamp, frame, now));
         let is_other_cluster = matches!(reply, Ok(Err(WireError::OtherCluster(_))));
         let mismatch = match &reply {
-            Ok(Ok(opened)) => {
-                protocol_version::mismatch(opened, retries.as_ref().is_some_and(RequestRetries::is_probe))
-            }
-            Ok(Err(error)) => self.is_later_envelope(error).then_some(PeerProtocolMismatch::Newer),
+            Ok(Ok(opened)) => protocol_version::mismatch(
+                opened,
+                retries.as_ref().is_some_and(RequestRetries::is_probe),
+            ),
+            Ok(Err(error)) => self
+                .is_later_envelope(error)
+                .then_some(PeerProtocolMismatch::Newer),
             Err(_) => None,
         };
         let answer = match reply {
-            _ if let Some(it) = mismatch => Err(format!("incompatible agent ({it}): {}", it.remedy())),
+            _ if let Some(it) = mismatch => {
+                Err(format!("incompatible agent ({it}): {}", it.remedy()))
+            }
             Ok(opened) => opened.map_err(|error| error.to_string()),
             Err(DialError::Closed) if self.wire.keyring().is_some() => Err(WRONG_KEY.to_owned()),
             Err(error) => Err(error.to_string()),
@@ -256,10 +283,26 @@ impl Link {
             Ok(_) | Err(_) => AttemptOutcome::Final,
         };
         if let Some(next) = retries.and_then(|retries| retries.next(outcome)) {
-            self.continue_request(QueuedDial { exchange, to, purpose }, DialContent::Retry(next), recipient);
+            self.continue_request(
+                QueuedDial {
+                    exchange,
+                    to,
+                    purpose,
+                },
+                DialContent::Retry(next),
+                recipient,
+            );
             return None;
         }
-        Some(FinishedDial { to, purpose, recipient, response: answer, failure, is_other_cluster, mismatch })
+        Some(FinishedDial {
+            to,
+            purpose,
+            recipient,
+            response: answer,
+            failure,
+            is_other_cluster,
+            mismatch,
+        })
     }
 
     /// Decodes and decrypts the response to a TCP request. A valid response proves that an agent is running at `to`, so
@@ -271,7 +314,10 @@ impl Link {
         frame: &'a mut [u8],
         now: Instant,
     ) -> Result<OpenedPacket<'a>, WireError> {
-        let opened = self.wire.open_reply(frame, request).inspect_err(|error| self.refuse(to, error, now))?;
+        let opened = self
+            .wire
+            .open_reply(frame, request)
+            .inspect_err(|error| self.refuse(to, error, now))?;
         self.wire.record_response(to, opened.origin);
         self.validator.mark_validated(to);
         Ok(opened)
@@ -280,14 +326,19 @@ impl Link {
     /// Decodes a SWIM datagram embedded in a response. It needs no replay check, because the response is known to be
     /// fresh.
     pub(crate) fn open_embedded<'a>(&self, datagram: &'a [u8]) -> Option<OpenedPacket<'a>> {
-        self.wire.open(datagram).ok().filter(|opened| opened.kind == Kind::Swim)
+        self.wire
+            .open(datagram)
+            .ok()
+            .filter(|opened| opened.kind == Kind::Swim)
     }
 
     /// Sends a SWIM message, applying amplification limits if the address has not been validated.
     pub(crate) fn send_swim(&mut self, to: SocketAddr, message: &[u8]) {
         // A TCP response goes to the host that opened the connection, and with encryption only members can send, so
         // neither needs limits.
-        if self.is_unlimited(to) && (self.is_replying_over_tcp(to) || !self.validator.has_pending_echo(to)) {
+        if self.is_unlimited(to)
+            && (self.is_replying_over_tcp(to) || !self.validator.has_pending_echo(to))
+        {
             self.send(to, Kind::Swim, &shorten(message));
         } else if let Some(fitted) = self.validator.limit(to, message) {
             self.send(to, Kind::Swim, &shorten(&fitted));
@@ -296,13 +347,17 @@ impl Link {
 
     /// Returns true if messages to `to` are currently being collected for a TCP response.
     fn is_replying_over_tcp(&self, to: SocketAddr) -> bool {
-        self.tcp_reply.as_ref().is_some_and(|current| current.to == to)
+        self.tcp_reply
+            .as_ref()
+            .is_some_and(|current| current.to == to)
     }
 
     /// Returns true if messages to `to` may be sent in full. Otherwise their size is limited, to prevent UDP
     /// amplification attacks.
     pub(crate) fn is_unlimited(&self, to: SocketAddr) -> bool {
-        self.is_replying_over_tcp(to) || self.wire.keyring().is_some() || self.validator.is_validated(to)
+        self.is_replying_over_tcp(to)
+            || self.wire.keyring().is_some()
+            || self.validator.is_validated(to)
     }
 
     /// Marks a peer's advertised address `addr` as validated if the peer has connected over TCP from the same IP.
@@ -348,16 +403,27 @@ impl Link {
 
     /// Starts collecting datagrams for `to`, to be returned over the TCP connection that it opened.
     pub(crate) fn begin_tcp_reply(&mut self, to: SocketAddr) {
-        self.tcp_reply = Some(TcpReplyBuffer { to, datagrams: Vec::new() });
+        self.tcp_reply = Some(TcpReplyBuffer {
+            to,
+            datagrams: Vec::new(),
+        });
     }
 
     /// Stops collecting datagrams for a TCP response and returns them. Later ones are sent over UDP again.
     pub(crate) fn end_tcp_reply(&mut self) -> Vec<Bytes> {
-        self.tcp_reply.take().map(|current| current.datagrams).unwrap_or_default()
+        self.tcp_reply
+            .take()
+            .map(|current| current.datagrams)
+            .unwrap_or_default()
     }
 
     /// Queues an outbound request.
-    pub(crate) fn queue_request(&mut self, to: SocketAddr, purpose: DialPurpose, content: DialContent) {
+    pub(crate) fn queue_request(
+        &mut self,
+        to: SocketAddr,
+        purpose: DialPurpose,
+        content: DialContent,
+    ) {
         self.queue_request_for(to, purpose, content, Recipient::Anyone);
     }
 
@@ -369,7 +435,11 @@ impl Link {
         content: DialContent,
         recipient: Recipient,
     ) {
-        let dial = QueuedDial { exchange: ExchangeId(self.next_exchange), to, purpose };
+        let dial = QueuedDial {
+            exchange: ExchangeId(self.next_exchange),
+            to,
+            purpose,
+        };
         self.next_exchange += 1;
 
         self.register_exchange(&dial, content, recipient);
@@ -378,7 +448,12 @@ impl Link {
 
     /// Queues the next request of an exchange ahead of new ones. It keeps the exchange's id, by which the caller finds the
     /// connection that is still open.
-    pub(crate) fn continue_request(&mut self, dial: QueuedDial, content: DialContent, recipient: Recipient) {
+    pub(crate) fn continue_request(
+        &mut self,
+        dial: QueuedDial,
+        content: DialContent,
+        recipient: Recipient,
+    ) {
         self.register_exchange(&dial, content, recipient);
         self.dials.push_first(dial);
     }
@@ -411,12 +486,18 @@ impl Link {
     pub(crate) fn open_stream(&mut self, waiting: &QueuedDial, payload: Vec<u8>) -> Dial {
         let mut untried = self.wire.keys_for(waiting.to);
         match untried.pop() {
-            Some(key) => {
-                self.open_retry(waiting, RequestRetries::new(payload, key, &untried, waiting.purpose))
-            }
+            Some(key) => self.open_retry(
+                waiting,
+                RequestRetries::new(payload, key, &untried, waiting.purpose),
+            ),
             None => {
                 let (frame, stamp) = self.wire.seal_request(waiting.to, None, &payload);
-                self.build_dial(waiting, frame, stamp, RequestRetries::plain(waiting.purpose))
+                self.build_dial(
+                    waiting,
+                    frame,
+                    stamp,
+                    RequestRetries::plain(waiting.purpose),
+                )
             }
         }
     }
@@ -441,7 +522,13 @@ impl Link {
         if let Some(opened) = self.exchanges.get_mut(&exchange) {
             (opened.packet_id, opened.retries) = (stamp, retries);
         }
-        Dial { exchange, to, frame, stamp, connect_within: CONNECT_TIMEOUT }
+        Dial {
+            exchange,
+            to,
+            frame,
+            stamp,
+            connect_within: CONNECT_TIMEOUT,
+        }
     }
 
     /// Returns the dial queue.
@@ -451,13 +538,18 @@ impl Link {
 
     /// Returns true if a request to `to` with this purpose is queued or in flight.
     pub(crate) fn is_pending(&self, to: SocketAddr, purpose: DialPurpose) -> bool {
-        self.exchanges.values().any(|exchange| exchange.to == to && exchange.purpose == purpose)
+        self.exchanges
+            .values()
+            .any(|exchange| exchange.to == to && exchange.purpose == purpose)
     }
 
     /// Returns true if an anti-entropy sync with any node is in progress.
     pub(crate) fn is_syncing(&self) -> bool {
         let is_sync = |exchange: &PendingExchange| {
-            matches!(exchange.purpose, DialPurpose::SyncDigest | DialPurpose::SyncEntries)
+            matches!(
+                exchange.purpose,
+                DialPurpose::SyncDigest | DialPurpose::SyncEntries
+            )
         };
         self.exchanges.values().any(is_sync)
     }
@@ -495,8 +587,14 @@ impl Link {
 
     /// Records a sender that shares no encryption key with this node. Returns true if a log warning is due.
     fn record_foreign_sender(&mut self, from: SocketAddr, why: &WireError, now: Instant) -> bool {
-        self.foreign_sender = Some(ForeignSender { from, why: why.clone(), at: now });
-        let is_due = self.last_warning.is_none_or(|at| now.saturating_duration_since(at) >= WARNING_INTERVAL);
+        self.foreign_sender = Some(ForeignSender {
+            from,
+            why: why.clone(),
+            at: now,
+        });
+        let is_due = self
+            .last_warning
+            .is_none_or(|at| now.saturating_duration_since(at) >= WARNING_INTERVAL);
         if is_due {
             self.last_warning = Some(now);
         }
@@ -563,7 +661,10 @@ mod tests {
         let line = |byte: &u8| Key::new(zeroize::Zeroizing::new([*byte; Key::LEN])).to_text();
         let encryption = keys.map(|keys| {
             let lines: Vec<String> = keys.iter().map(|byte| line(byte).to_string()).collect();
-            Encryption { keyring: Keyring::parse(&lines.join("\n")).unwrap(), boot: [keys[0]; 16] }
+            Encryption {
+                keyring: Keyring::parse(&lines.join("\n")).unwrap(),
+                boot: [keys[0]; 16],
+            }
         });
         Link::new(Wire::new("test".parse().unwrap(), encryption), 1)
     }
@@ -577,7 +678,9 @@ mod tests {
         link.send(other, Kind::Goodbye, b"b");
         assert_eq!(link.end_tcp_reply().len(), 1);
         link.send(asker, Kind::Goodbye, b"c");
-        let sent: Vec<_> = std::iter::from_fn(|| link.poll_transmit()).map(|transmit| transmit.to).collect();
+        let sent: Vec<_> = std::iter::from_fn(|| link.poll_transmit())
+            .map(|transmit| transmit.to)
+            .collect();
         assert_eq!(sent, [other, asker]);
         assert_eq!(link.counters().datagrams_out, 3);
     }
@@ -594,11 +697,14 @@ mod tests {
         assert!(link.is_pending(to, DialPurpose::SyncDigest) && link.is_syncing());
         let first = poll_dial(&mut link).unwrap();
         assert!(
-            link.end(first.exchange, Err(DialError::Closed), now).is_none(),
+            link.end(first.exchange, Err(DialError::Closed), now)
+                .is_none(),
             "the request is retried with the other key"
         );
         let second = poll_dial(&mut link).unwrap();
-        let ended = link.end(second.exchange, Err(DialError::Closed), now).unwrap();
+        let ended = link
+            .end(second.exchange, Err(DialError::Closed), now)
+            .unwrap();
         assert_eq!(
             (ended.to, ended.purpose, ended.failure),
             (to, DialPurpose::SyncDigest, Some(DialError::Closed))
@@ -612,7 +718,9 @@ mod tests {
         );
         let refused = poll_dial(&mut link).unwrap();
         assert!(
-            link.end(refused.exchange, Err(DialError::Refused), now).unwrap().failure
+            link.end(refused.exchange, Err(DialError::Refused), now)
+                .unwrap()
+                .failure
                 == Some(DialError::Refused),
             "a refused connection is not retried"
         );
@@ -628,7 +736,9 @@ mod tests {
     /// Delivers a request that `receiver` must challenge. Returns the sender's next attempt, if there is one.
     fn challenge(sender: &mut Link, dial: &Dial, receiver: &mut Link) -> Option<Dial> {
         let opened = receiver.open_request(peer(9).addr(), &mut dial.frame.to_vec(), start());
-        let InboundRequest::Answered(Some(response)) = opened else { panic!("{opened:?}") };
+        let InboundRequest::Answered(Some(response)) = opened else {
+            panic!("{opened:?}")
+        };
         sender.end(dial.exchange, Ok(&mut response.to_vec()), start());
         poll_dial(sender)
     }
@@ -646,7 +756,13 @@ mod tests {
 
         let third = challenge(&mut joiner, &delayed, &mut seed).expect("the request is repeated");
         let opened = seed.open_request(peer(1).addr(), &mut third.frame.to_vec(), start());
-        assert!(matches!(opened, InboundRequest::Request(Some(Request::SyncDigest(7)), _)), "{opened:?}");
+        assert!(
+            matches!(
+                opened,
+                InboundRequest::Request(Some(Request::SyncDigest(7)), _)
+            ),
+            "{opened:?}"
+        );
     }
 
     #[test]
@@ -669,9 +785,22 @@ mod tests {
         let mut foreign_sender = link_with(Some(&[1]));
         let sealed = foreign_sender.wire.seal(peer(2).addr(), Kind::Swim, b"");
         assert!(link.open_datagram(peer(3).addr(), &sealed, now).is_none());
-        let Counters { datagrams_in, refused, foreign, undecryptable, .. } = link.counters();
-        assert_eq!([datagrams_in, refused, foreign, undecryptable], [2, 2, 1, 1]);
-        assert_eq!(link.foreign_sender().map(|foreign_sender| foreign_sender.from), Some(peer(3).addr()));
+        let Counters {
+            datagrams_in,
+            refused,
+            foreign,
+            undecryptable,
+            ..
+        } = link.counters();
+        assert_eq!(
+            [datagrams_in, refused, foreign, undecryptable],
+            [2, 2, 1, 1]
+        );
+        assert_eq!(
+            link.foreign_sender()
+                .map(|foreign_sender| foreign_sender.from),
+            Some(peer(3).addr())
+        );
         let mut should_warn =
             |after| link.record_foreign_sender(peer(3).addr(), &WireError::Encrypted, now + after);
         assert_eq!(

@@ -51,11 +51,24 @@ pub(crate) enum AttemptOutcome {
 impl RequestRetries {
     /// Plans how to send an encrypted request. It is first encrypted with `key`. Each time the peer closes the
     /// connection without answering, the next of the keys in `others` is tried, last one first.
-    pub(crate) fn new(payload: Vec<u8>, key: KeyId, others: &[KeyId], purpose: DialPurpose) -> Self {
-        let keys = others.iter().copied().chain([key]).filter(|_| may_be_seed(purpose));
+    pub(crate) fn new(
+        payload: Vec<u8>,
+        key: KeyId,
+        others: &[KeyId],
+        purpose: DialPurpose,
+    ) -> Self {
+        let keys = others
+            .iter()
+            .copied()
+            .chain([key])
+            .filter(|_| may_be_seed(purpose));
         let queries = keys.clone().map(RequestAttempt::NameQuery);
         let probes = keys.map(Some).map(RequestAttempt::Probe);
-        let requests = others.iter().copied().map(Some).map(RequestAttempt::Request);
+        let requests = others
+            .iter()
+            .copied()
+            .map(Some)
+            .map(RequestAttempt::Request);
         let untried = queries.chain(probes).chain(requests).collect();
         Self {
             payload,
@@ -85,10 +98,14 @@ impl RequestRetries {
     /// to try.
     pub(crate) fn next(mut self, answer: AttemptOutcome) -> Option<Self> {
         match answer {
-            AttemptOutcome::Challenged if self.challenges_left > 0 => {
-                Some(Self { challenges_left: self.challenges_left - 1, ..self })
-            }
-            AttemptOutcome::Closed => Some(Self { attempt: self.untried.pop()?, ..self }),
+            AttemptOutcome::Challenged if self.challenges_left > 0 => Some(Self {
+                challenges_left: self.challenges_left - 1,
+                ..self
+            }),
+            AttemptOutcome::Closed => Some(Self {
+                attempt: self.untried.pop()?,
+                ..self
+            }),
             AttemptOutcome::Challenged | AttemptOutcome::Final => None,
         }
     }
@@ -110,5 +127,8 @@ impl RequestRetries {
 }
 
 fn may_be_seed(purpose: DialPurpose) -> bool {
-    matches!(purpose, DialPurpose::JoinRound | DialPurpose::Exchange | DialPurpose::OperatorJoin(_))
+    matches!(
+        purpose,
+        DialPurpose::JoinRound | DialPurpose::Exchange | DialPurpose::OperatorJoin(_)
+    )
 }

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use super::request_content::Recipient;
 use crate::{
     bootstrap::incompatible_peers::PeerProtocolMismatch,
-    gossip::{encoding::tcp_messages::Request, inter_component_action::DialPurpose, output::DialError},
+    gossip::{
+        encoding::tcp_messages::Request, inter_component_action::DialPurpose, output::DialError,
+    },
     wire::{OpenedPacket, PacketOrigin},
 };
 

@@ -45,10 +45,22 @@ pub(crate) fn put_header(header: &SwimHeader, out: &mut impl BufMut) {
     let (tag, probe, peer) = match &header.message {
         MessageType::Ping(probe) => (1, Some(probe), None),
         MessageType::Ack(probe) => (2, Some(probe), None),
-        MessageType::PingReq { target, probe_number } => (3, Some(probe_number), Some(target)),
-        MessageType::IndirectPing { origin, probe_number } => (4, Some(probe_number), Some(origin)),
-        MessageType::IndirectAck { target, probe_number } => (5, Some(probe_number), Some(target)),
-        MessageType::ForwardedAck { origin, probe_number } => (6, Some(probe_number), Some(origin)),
+        MessageType::PingReq {
+            target,
+            probe_number,
+        } => (3, Some(probe_number), Some(target)),
+        MessageType::IndirectPing {
+            origin,
+            probe_number,
+        } => (4, Some(probe_number), Some(origin)),
+        MessageType::IndirectAck {
+            target,
+            probe_number,
+        } => (5, Some(probe_number), Some(target)),
+        MessageType::ForwardedAck {
+            origin,
+            probe_number,
+        } => (6, Some(probe_number), Some(origin)),
         MessageType::Announce => (7, None, None),
         MessageType::Feed => (8, None, None),
         MessageType::Gossip => (9, None, None),
@@ -72,10 +84,22 @@ pub(crate) fn get_header(bytes: &mut impl Buf) -> Result<SwimHeader, CodecError>
     let message = match bytes.try_get_u8()? {
         1 => MessageType::Ping(bytes.try_get_u8()?),
         2 => MessageType::Ack(bytes.try_get_u8()?),
-        3 => MessageType::PingReq { probe_number: bytes.try_get_u8()?, target: get_peer(bytes)? },
-        4 => MessageType::IndirectPing { probe_number: bytes.try_get_u8()?, origin: get_peer(bytes)? },
-        5 => MessageType::IndirectAck { probe_number: bytes.try_get_u8()?, target: get_peer(bytes)? },
-        6 => MessageType::ForwardedAck { probe_number: bytes.try_get_u8()?, origin: get_peer(bytes)? },
+        3 => MessageType::PingReq {
+            probe_number: bytes.try_get_u8()?,
+            target: get_peer(bytes)?,
+        },
+        4 => MessageType::IndirectPing {
+            probe_number: bytes.try_get_u8()?,
+            origin: get_peer(bytes)?,
+        },
+        5 => MessageType::IndirectAck {
+            probe_number: bytes.try_get_u8()?,
+            target: get_peer(bytes)?,
+        },
+        6 => MessageType::ForwardedAck {
+            probe_number: bytes.try_get_u8()?,
+            origin: get_peer(bytes)?,
+        },
         7 => MessageType::Announce,
         8 => MessageType::Feed,
         9 => MessageType::Gossip,
@@ -83,7 +107,12 @@ pub(crate) fn get_header(bytes: &mut impl Buf) -> Result<SwimHeader, CodecError>
         11 => MessageType::DeclaredDown,
         _ => return Err(CodecError::Unknown("message")),
     };
-    Ok(SwimHeader { src, src_incarnation, dst, message })
+    Ok(SwimHeader {
+        src,
+        src_incarnation,
+        dst,
+        message,
+    })
 }
 
 /// Encodes a member state.
@@ -146,11 +175,19 @@ pub(crate) fn shorten(message: &[u8]) -> Vec<u8> {
 pub(crate) fn restore(short: &[u8], me: &Peer) -> Option<Vec<u8>> {
     let mut destination = Vec::with_capacity(24);
     put_generation(me, &mut destination);
-    let source = if *short.get(24)? == 4 { 24 + 1 + 4 + 2 } else { 24 + 1 + 16 + 2 };
+    let source = if *short.get(24)? == 4 {
+        24 + 1 + 4 + 2
+    } else {
+        24 + 1 + 16 + 2
+    };
     let (before, rest) = short.split_at_checked(source + 2)?;
     let (mark, after) = rest.split_first_chunk::<4>()?;
     let for_me = *mark == fingerprint(&destination);
-    Some(if for_me { [before, &destination, after].concat() } else { Vec::new() })
+    Some(if for_me {
+        [before, &destination, after].concat()
+    } else {
+        Vec::new()
+    })
 }
 
 #[cfg(test)]
@@ -162,7 +199,12 @@ mod tests {
         let mut id = [7; 16];
         id[15] = last;
         let addr = format!("[fd00::{last}]:7946").parse().unwrap();
-        Peer::new(NodeId::try_from(id).unwrap(), addr, Epoch(1_700_000_000_000), 3)
+        Peer::new(
+            NodeId::try_from(id).unwrap(),
+            addr,
+            Epoch(1_700_000_000_000),
+            3,
+        )
     }
 
     #[test]
@@ -171,10 +213,22 @@ mod tests {
         let messages = [
             MessageType::Ping(0),
             MessageType::Ack(255),
-            MessageType::PingReq { target, probe_number },
-            MessageType::IndirectPing { origin, probe_number },
-            MessageType::IndirectAck { target, probe_number },
-            MessageType::ForwardedAck { origin, probe_number },
+            MessageType::PingReq {
+                target,
+                probe_number,
+            },
+            MessageType::IndirectPing {
+                origin,
+                probe_number,
+            },
+            MessageType::IndirectAck {
+                target,
+                probe_number,
+            },
+            MessageType::ForwardedAck {
+                origin,
+                probe_number,
+            },
             MessageType::Announce,
             MessageType::Feed,
             MessageType::Gossip,
@@ -182,7 +236,12 @@ mod tests {
             MessageType::DeclaredDown,
         ];
         for message in messages {
-            let header = SwimHeader { src: peer(1), src_incarnation: 9, dst: peer(2), message };
+            let header = SwimHeader {
+                src: peer(1),
+                src_incarnation: 9,
+                dst: peer(2),
+                message,
+            };
             let mut bytes = Vec::new();
             put_header(&header, &mut bytes);
             assert!(bytes.len() <= MAX_HEADER_LEN);
@@ -197,7 +256,12 @@ mod tests {
     fn shortened_message_is_restored_only_by_its_destination() {
         let v4 = Peer::new(peer(1).id, ([10, 0, 0, 1], 7946).into(), peer(1).epoch(), 3);
         for src in [peer(1), v4] {
-            let header = SwimHeader { src, src_incarnation: 9, dst: peer(2), message: MessageType::Ping(7) };
+            let header = SwimHeader {
+                src,
+                src_incarnation: 9,
+                dst: peer(2),
+                message: MessageType::Ping(7),
+            };
             let mut whole = Vec::new();
             put_header(&header, &mut whole);
             let short = shorten(&whole);

@@ -126,7 +126,10 @@ impl FocaAdapter {
             rumours,
             verifier: reader,
             token: 0,
-            last_sent: SentIdentity { peer: me, incarnation: 0 },
+            last_sent: SentIdentity {
+                peer: me,
+                incarnation: 0,
+            },
             suspended_gossip: None,
             configured_size: 1,
             probe_target: None,
@@ -139,20 +142,41 @@ impl FocaAdapter {
     /// Restarts the SWIM engine under the new identity `me`. It starts with the members that are active now, plus those
     /// in `there`, which come from the other side of a partition; none of them is gossiped. Members that this node had
     /// marked as failed are dropped, because they may only have been unreachable.
-    pub(crate) fn restart(&mut self, me: Peer, there: Vec<MemberState>, timing: &Timing, rng: StdRng) {
+    pub(crate) fn restart(
+        &mut self,
+        me: Peer,
+        there: Vec<MemberState>,
+        timing: &Timing,
+        rng: StdRng,
+    ) {
         let active: Vec<_> = self.active_states().collect();
         // foca never revives a generation once it is marked failed, so active entries take precedence.
         let others = there.into_iter().filter(|member| member.peer.id != me.id);
-        let (up, down): (Vec<_>, Vec<_>) = others.partition(|member| member.status != SwimStatus::Down);
+        let (up, down): (Vec<_>, Vec<_>) =
+            others.partition(|member| member.status != SwimStatus::Down);
         let is_up = |id: &NodeId| active.iter().chain(&up).any(|member| member.peer.id == *id);
-        let down: Vec<_> = down.into_iter().filter(|member| !is_up(&member.peer.id)).collect();
-        let members = active.into_iter().chain(up).map(without_suspicion).chain(down).collect();
+        let down: Vec<_> = down
+            .into_iter()
+            .filter(|member| !is_up(&member.peer.id))
+            .collect();
+        let members = active
+            .into_iter()
+            .chain(up)
+            .map(without_suspicion)
+            .chain(down)
+            .collect();
         let (handler, rumours) = RumourHandler::new(self.verifier.clone());
         let config = foca_config(timing, self.configured_size);
         self.foca = Foca::with_custom_broadcast(me, config, rng, FocaCodec, handler);
         self.rumours = rumours;
-        (self.last_sent, self.token, self.suspended_gossip) =
-            (SentIdentity { peer: me, incarnation: 0 }, 0, None);
+        (self.last_sent, self.token, self.suspended_gossip) = (
+            SentIdentity {
+                peer: me,
+                incarnation: 0,
+            },
+            0,
+            None,
+        );
         self.touched.all = true;
         self.apply_all(members, Dissemination::LocalOnly);
     }
@@ -173,11 +197,17 @@ impl FocaAdapter {
 
     /// Applies member states, and gossips them unless `dissemination` is `LocalOnly`.
     pub(crate) fn apply_all(&mut self, members: Vec<MemberState>, dissemination: Dissemination) {
-        self.touched.ids.extend(members.iter().map(|member| member.peer.id));
+        self.touched
+            .ids
+            .extend(members.iter().map(|member| member.peer.id));
         self.needs_shrink |= members.len() > SHRINK_THRESHOLD;
         let should_gossip = dissemination == Dissemination::Gossiped;
         self.call(|foca, runtime| {
-            foca.apply_many(members.into_iter().map(Member::from), should_gossip, runtime)
+            foca.apply_many(
+                members.into_iter().map(Member::from),
+                should_gossip,
+                runtime,
+            )
         });
     }
 
@@ -200,10 +230,17 @@ impl FocaAdapter {
     /// Gives foca a fake ack for the ping that it has just sent, so that foca never suspects the member by itself. The
     /// agent's own failure detector tracks the real probe instead.
     fn fake_ack(&mut self, chosen: Peer, number: u8) {
-        let known = self.foca.iter_members().find(|member| *member.id() == chosen);
+        let known = self
+            .foca
+            .iter_members()
+            .find(|member| *member.id() == chosen);
         let src_incarnation = known.map_or(0, Member::incarnation);
-        let header =
-            SwimHeader { src: chosen, src_incarnation, dst: self.me(), message: MessageType::Ack(number) };
+        let header = SwimHeader {
+            src: chosen,
+            src_incarnation,
+            dst: self.me(),
+            message: MessageType::Ack(number),
+        };
         let mut bytes = Vec::new();
         put_header(&header, &mut bytes);
         bytes.put_u16(0);
@@ -218,7 +255,11 @@ impl FocaAdapter {
     /// Declares a member failed if its incarnation is still `incarnation`. foca notifies the member either way, so the
     /// caller must check that the suspicion has not been refuted.
     pub(crate) fn declare_failed(&mut self, accused: Peer, incarnation: u16) {
-        let timer = Timer::ChangeSuspectToDown { member_id: accused, incarnation, token: self.token };
+        let timer = Timer::ChangeSuspectToDown {
+            member_id: accused,
+            incarnation,
+            token: self.token,
+        };
         self.touched.ids.insert(accused.id);
         self.call(|foca, runtime| foca.handle_timer(timer, runtime));
     }
@@ -298,17 +339,28 @@ impl FocaAdapter {
                 self.token = token;
                 Some(FocaOutput::Timer(SwimTimer::NextProbe { token }, after))
             }
-            Timer::SendIndirectProbe { probed_id, token } => {
-                Some(FocaOutput::Timer(SwimTimer::AckTimeout { chosen: probed_id, token }, after))
-            }
+            Timer::SendIndirectProbe { probed_id, token } => Some(FocaOutput::Timer(
+                SwimTimer::AckTimeout {
+                    chosen: probed_id,
+                    token,
+                },
+                after,
+            )),
             Timer::PeriodicGossip(token) => {
                 let timer = SwimTimer::Gossip { token };
                 self.suspended_gossip = self.is_backlog_empty().then_some(timer);
-                self.suspended_gossip.is_none().then_some(FocaOutput::Timer(timer, after))
+                self.suspended_gossip
+                    .is_none()
+                    .then_some(FocaOutput::Timer(timer, after))
             }
-            Timer::ChangeSuspectToDown { member_id, incarnation, .. } => {
-                Some(FocaOutput::ProbeFailed { target: member_id, incarnation })
-            }
+            Timer::ChangeSuspectToDown {
+                member_id,
+                incarnation,
+                ..
+            } => Some(FocaOutput::ProbeFailed {
+                target: member_id,
+                incarnation,
+            }),
             Timer::RemoveDown(member) => Some(FocaOutput::ReapAfter(member, after)),
             // Disabled in `foca_config`.
             Timer::PeriodicAnnounce(_) | Timer::PeriodicAnnounceDown(_) => None,
@@ -317,7 +369,10 @@ impl FocaAdapter {
 
     /// Converts a foca notification into an output for the caller, or returns `None` if the caller does not need it.
     /// Also notes that the member concerned may have changed, so that the member table is updated.
-    fn convert_notification(&mut self, notification: &OwnedNotification<Peer>) -> Option<FocaOutput> {
+    fn convert_notification(
+        &mut self,
+        notification: &OwnedNotification<Peer>,
+    ) -> Option<FocaOutput> {
         let (about, output) = match *notification {
             OwnedNotification::MemberUp(peer) | OwnedNotification::Rename(_, peer) => {
                 (Some(peer.id), Some(FocaOutput::NewGeneration(peer)))
@@ -347,10 +402,18 @@ impl FocaAdapter {
             }
             self.fake_ack(chosen, number);
         }
-        let refutes =
-            header.src == self.last_sent.peer && header.src_incarnation > self.last_sent.incarnation;
-        self.last_sent = SentIdentity { peer: header.src, incarnation: header.src_incarnation };
-        OutgoingMessage { to, header, bytes, refutes }
+        let refutes = header.src == self.last_sent.peer
+            && header.src_incarnation > self.last_sent.incarnation;
+        self.last_sent = SentIdentity {
+            peer: header.src,
+            incarnation: header.src_incarnation,
+        };
+        OutgoingMessage {
+            to,
+            header,
+            bytes,
+            refutes,
+        }
     }
 
     /// Returns the next newly received rumour.
@@ -366,7 +429,11 @@ impl FocaAdapter {
 
     /// Returns the suspended gossip timer for rescheduling, if there is now something to gossip.
     pub(crate) fn resume_gossip(&mut self) -> Option<SwimTimer> {
-        if self.is_backlog_empty() { None } else { self.suspended_gossip.take() }
+        if self.is_backlog_empty() {
+            None
+        } else {
+            self.suspended_gossip.take()
+        }
     }
 
     fn is_backlog_empty(&self) -> bool {
@@ -377,9 +444,13 @@ impl FocaAdapter {
     /// for any other timer, and for an outdated one.
     pub(crate) fn stage(&self, timer: &SwimTimer) -> Option<ProbeStage> {
         match timer {
-            SwimTimer::AckTimeout { token, .. } if *token == self.token => Some(ProbeStage::Indirect),
+            SwimTimer::AckTimeout { token, .. } if *token == self.token => {
+                Some(ProbeStage::Indirect)
+            }
             SwimTimer::NextProbe { token } if *token == self.token => Some(ProbeStage::Next),
-            SwimTimer::AckTimeout { .. } | SwimTimer::NextProbe { .. } | SwimTimer::Gossip { .. } => None,
+            SwimTimer::AckTimeout { .. }
+            | SwimTimer::NextProbe { .. }
+            | SwimTimer::Gossip { .. } => None,
         }
     }
 
@@ -392,8 +463,17 @@ impl FocaAdapter {
     /// Encodes a SWIM message that was built outside the engine.
     pub(crate) fn encode(&self, to: &Peer, swim_message: &SwimMessage) -> Vec<u8> {
         let me = self.me();
-        let src_incarnation = if self.last_sent.peer == me { self.last_sent.incarnation } else { 0 };
-        let header = SwimHeader { src: me, src_incarnation, dst: *to, message: swim_message.message };
+        let src_incarnation = if self.last_sent.peer == me {
+            self.last_sent.incarnation
+        } else {
+            0
+        };
+        let header = SwimHeader {
+            src: me,
+            src_incarnation,
+            dst: *to,
+            message: swim_message.message,
+        };
         let mut out = Vec::new();
         put_header(&header, &mut out);
         out.put_u16(u16::try_from(swim_message.updates.len()).unwrap_or(0));
@@ -449,7 +529,10 @@ impl FocaAdapter {
 
     /// Returns the number of rumours queued for dissemination.
     pub(crate) fn backlog(&self) -> Backlog {
-        Backlog { updates: self.foca.updates_backlog(), items: self.foca.custom_broadcast_backlog() }
+        Backlog {
+            updates: self.foca.updates_backlog(),
+            items: self.foca.custom_broadcast_backlog(),
+        }
     }
 
     /// Returns the number of inputs that foca rejected.
@@ -488,7 +571,10 @@ fn foca_config(timing: &Timing, size: usize) -> foca::Config {
 
 /// Returns a member's state reset to alive. A restarted engine has no timer that would resolve a suspicion.
 fn without_suspicion(member: MemberState) -> MemberState {
-    MemberState { status: SwimStatus::Alive, ..member }
+    MemberState {
+        status: SwimStatus::Alive,
+        ..member
+    }
 }
 
 #[cfg(test)]
@@ -500,7 +586,9 @@ mod tests {
     };
 
     fn touched(swim: &mut FocaAdapter) -> Vec<NodeId> {
-        swim.take_touched().map(|touched| touched.ids.into_iter().collect()).unwrap_or_default()
+        swim.take_touched()
+            .map(|touched| touched.ids.into_iter().collect())
+            .unwrap_or_default()
     }
 
     fn drain(swim: &mut FocaAdapter) -> Vec<FocaOutput> {
@@ -510,7 +598,10 @@ mod tests {
     #[test]
     fn each_input_marks_the_members_that_it_may_change() {
         let mut swim = ClusterFixture::of([2, 3]).swim;
-        swim.apply(MemberState::new(peer(2), 0, SwimStatus::Suspect), Dissemination::LocalOnly);
+        swim.apply(
+            MemberState::new(peer(2), 0, SwimStatus::Suspect),
+            Dissemination::LocalOnly,
+        );
         assert_eq!(touched(&mut swim), [peer(2).id]);
         swim.declare_failed(peer(2), 0);
         assert_eq!(touched(&mut swim), [peer(2).id]);
@@ -518,7 +609,10 @@ mod tests {
         drain(&mut swim);
         swim.take_touched();
         swim.gossip();
-        assert!(swim.take_touched().is_none(), "a gossip round changes no member");
+        assert!(
+            swim.take_touched().is_none(),
+            "a gossip round changes no member"
+        );
     }
 
     #[test]
@@ -530,37 +624,58 @@ mod tests {
             assert_eq!(swim.stage(&timer), Some(ProbeStage::Next));
             swim.set_probe_target(Some(peer(target)));
             swim.run_timer(timer);
-            let indirect = drain(&mut swim).into_iter().find_map(|output| match output {
-                FocaOutput::Send(sent) => {
-                    assert!(matches!(sent.header.message, MessageType::Ping(_)), "{sent:?}");
-                    let written = get_header(&mut &sent.bytes[..]).unwrap();
-                    assert_eq!((sent.to, written.dst), (peer(target), peer(target)));
-                    None
-                }
-                FocaOutput::Timer(timer, _) => {
-                    (swim.stage(&timer) == Some(ProbeStage::Indirect)).then_some(timer)
-                }
-                FocaOutput::ProbeFailed { .. } => panic!("foca suspects a member"),
-                FocaOutput::ReapAfter(..)
-                | FocaOutput::NewGeneration(_)
-                | FocaOutput::Alone
-                | FocaOutput::Renewed(_) => None,
-            });
+            let indirect = drain(&mut swim)
+                .into_iter()
+                .find_map(|output| match output {
+                    FocaOutput::Send(sent) => {
+                        assert!(
+                            matches!(sent.header.message, MessageType::Ping(_)),
+                            "{sent:?}"
+                        );
+                        let written = get_header(&mut &sent.bytes[..]).unwrap();
+                        assert_eq!((sent.to, written.dst), (peer(target), peer(target)));
+                        None
+                    }
+                    FocaOutput::Timer(timer, _) => {
+                        (swim.stage(&timer) == Some(ProbeStage::Indirect)).then_some(timer)
+                    }
+                    FocaOutput::ProbeFailed { .. } => panic!("foca suspects a member"),
+                    FocaOutput::ReapAfter(..)
+                    | FocaOutput::NewGeneration(_)
+                    | FocaOutput::Alone
+                    | FocaOutput::Renewed(_) => None,
+                });
             swim.run_timer(indirect.unwrap());
-            assert!(drain(&mut swim).is_empty(), "foca has received the fake ack");
+            assert!(
+                drain(&mut swim).is_empty(),
+                "foca has received the fake ack"
+            );
         }
-        assert!(swim.states().all(|member| member.status == SwimStatus::Alive));
+        assert!(
+            swim.states()
+                .all(|member| member.status == SwimStatus::Alive)
+        );
     }
 
     #[test]
     fn gossip_timer_is_suspended_while_backlog_is_empty() {
         let mut swim = ClusterFixture::of([2]).swim;
         swim.run_timer(SwimTimer::Gossip { token: swim.token });
-        assert!(drain(&mut swim).iter().all(|output| !matches!(output, FocaOutput::Timer(..))));
+        assert!(
+            drain(&mut swim)
+                .iter()
+                .all(|output| !matches!(output, FocaOutput::Timer(..)))
+        );
         assert_eq!(swim.resume_gossip(), None);
         swim.broadcast(&Rumour::Left(signed_leave(9).into()).encode());
         assert!(swim.resume_gossip().is_some() && swim.resume_gossip().is_none());
-        assert_eq!(swim.backlog(), Backlog { updates: 0, items: 1 });
+        assert_eq!(
+            swim.backlog(),
+            Backlog {
+                updates: 0,
+                items: 1
+            }
+        );
     }
 
     #[test]
@@ -575,9 +690,14 @@ mod tests {
             MemberState::down(peer(6)),
             MemberState::down(me),
         ];
-        view.swim.restart(me, there, &Timing::LAN, rand::SeedableRng::seed_from_u64(1));
+        view.swim
+            .restart(me, there, &Timing::LAN, rand::SeedableRng::seed_from_u64(1));
         drain(&mut view.swim);
-        let mut states: Vec<_> = view.swim.states().map(|it| (it.peer.id, it.status)).collect();
+        let mut states: Vec<_> = view
+            .swim
+            .states()
+            .map(|it| (it.peer.id, it.status))
+            .collect();
         states.sort_by_key(|(id, _)| *id);
         let alive = |number| (peer(number).id, SwimStatus::Alive);
         assert_eq!(
@@ -585,6 +705,12 @@ mod tests {
             [alive(2), alive(3), alive(5), (peer(6).id, SwimStatus::Down)],
             "no suspicion is left"
         );
-        assert_eq!((view.swim.me(), view.swim.take_touched().is_some_and(|it| it.all)), (me, true));
+        assert_eq!(
+            (
+                view.swim.me(),
+                view.swim.take_touched().is_some_and(|it| it.all)
+            ),
+            (me, true)
+        );
     }
 }

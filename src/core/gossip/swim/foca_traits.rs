@@ -61,7 +61,11 @@ pub(super) struct FocaCodec;
 impl foca::Codec<Peer> for FocaCodec {
     type Error = CodecError;
 
-    fn encode_header(&mut self, header: &Header<Peer>, mut out: impl BufMut) -> Result<(), CodecError> {
+    fn encode_header(
+        &mut self,
+        header: &Header<Peer>,
+        mut out: impl BufMut,
+    ) -> Result<(), CodecError> {
         if out.remaining_mut() < MAX_HEADER_LEN {
             return Err(CodecError::Full);
         }
@@ -73,7 +77,11 @@ impl foca::Codec<Peer> for FocaCodec {
         codec::get_header(&mut bytes).map(Header::from)
     }
 
-    fn encode_member(&mut self, member: &Member<Peer>, mut out: impl BufMut) -> Result<(), CodecError> {
+    fn encode_member(
+        &mut self,
+        member: &Member<Peer>,
+        mut out: impl BufMut,
+    ) -> Result<(), CodecError> {
         if out.remaining_mut() < MAX_MEMBER_LEN {
             return Err(CodecError::Full);
         }
@@ -113,23 +121,46 @@ impl From<&Header<Peer>> for SwimHeader {
         let message = match header.message {
             Message::Ping(number) => MessageType::Ping(number),
             Message::Ack(number) => MessageType::Ack(number),
-            Message::PingReq { target, probe_number } => MessageType::PingReq { target, probe_number },
-            Message::IndirectPing { origin, probe_number } => {
-                MessageType::IndirectPing { origin, probe_number }
-            }
-            Message::IndirectAck { target, probe_number } => {
-                MessageType::IndirectAck { target, probe_number }
-            }
-            Message::ForwardedAck { origin, probe_number } => {
-                MessageType::ForwardedAck { origin, probe_number }
-            }
+            Message::PingReq {
+                target,
+                probe_number,
+            } => MessageType::PingReq {
+                target,
+                probe_number,
+            },
+            Message::IndirectPing {
+                origin,
+                probe_number,
+            } => MessageType::IndirectPing {
+                origin,
+                probe_number,
+            },
+            Message::IndirectAck {
+                target,
+                probe_number,
+            } => MessageType::IndirectAck {
+                target,
+                probe_number,
+            },
+            Message::ForwardedAck {
+                origin,
+                probe_number,
+            } => MessageType::ForwardedAck {
+                origin,
+                probe_number,
+            },
             Message::Announce => MessageType::Announce,
             Message::Feed => MessageType::Feed,
             Message::Gossip => MessageType::Gossip,
             Message::Broadcast => MessageType::Broadcast,
             Message::TurnUndead => MessageType::DeclaredDown,
         };
-        Self { src: header.src, src_incarnation: header.src_incarnation, dst: header.dst, message }
+        Self {
+            src: header.src,
+            src_incarnation: header.src_incarnation,
+            dst: header.dst,
+            message,
+        }
     }
 }
 
@@ -138,23 +169,46 @@ impl From<SwimHeader> for Header<Peer> {
         let message = match header.message {
             MessageType::Ping(number) => Message::Ping(number),
             MessageType::Ack(number) => Message::Ack(number),
-            MessageType::PingReq { target, probe_number } => Message::PingReq { target, probe_number },
-            MessageType::IndirectPing { origin, probe_number } => {
-                Message::IndirectPing { origin, probe_number }
-            }
-            MessageType::IndirectAck { target, probe_number } => {
-                Message::IndirectAck { target, probe_number }
-            }
-            MessageType::ForwardedAck { origin, probe_number } => {
-                Message::ForwardedAck { origin, probe_number }
-            }
+            MessageType::PingReq {
+                target,
+                probe_number,
+            } => Message::PingReq {
+                target,
+                probe_number,
+            },
+            MessageType::IndirectPing {
+                origin,
+                probe_number,
+            } => Message::IndirectPing {
+                origin,
+                probe_number,
+            },
+            MessageType::IndirectAck {
+                target,
+                probe_number,
+            } => Message::IndirectAck {
+                target,
+                probe_number,
+            },
+            MessageType::ForwardedAck {
+                origin,
+                probe_number,
+            } => Message::ForwardedAck {
+                origin,
+                probe_number,
+            },
             MessageType::Announce => Message::Announce,
             MessageType::Feed => Message::Feed,
             MessageType::Gossip => Message::Gossip,
             MessageType::Broadcast => Message::Broadcast,
             MessageType::DeclaredDown => Message::TurnUndead,
         };
-        Self { src: header.src, src_incarnation: header.src_incarnation, dst: header.dst, message }
+        Self {
+            src: header.src,
+            src_incarnation: header.src_incarnation,
+            dst: header.dst,
+            message,
+        }
     }
 }
 
@@ -162,7 +216,10 @@ impl From<SwimTimer> for Timer<Peer> {
     fn from(timer: SwimTimer) -> Self {
         match timer {
             SwimTimer::NextProbe { token } => Self::ProbeRandomMember(token),
-            SwimTimer::AckTimeout { chosen, token } => Self::SendIndirectProbe { probed_id: chosen, token },
+            SwimTimer::AckTimeout { chosen, token } => Self::SendIndirectProbe {
+                probed_id: chosen,
+                token,
+            },
             SwimTimer::Gossip { token } => Self::PeriodicGossip(token),
         }
     }
@@ -182,10 +239,34 @@ mod tests {
         let messages = [
             (1, Message::Ping(0)),
             (2, Message::Ack(255)),
-            (3, Message::PingReq { target, probe_number }),
-            (4, Message::IndirectPing { origin, probe_number }),
-            (5, Message::IndirectAck { target, probe_number }),
-            (6, Message::ForwardedAck { origin, probe_number }),
+            (
+                3,
+                Message::PingReq {
+                    target,
+                    probe_number,
+                },
+            ),
+            (
+                4,
+                Message::IndirectPing {
+                    origin,
+                    probe_number,
+                },
+            ),
+            (
+                5,
+                Message::IndirectAck {
+                    target,
+                    probe_number,
+                },
+            ),
+            (
+                6,
+                Message::ForwardedAck {
+                    origin,
+                    probe_number,
+                },
+            ),
             (7, Message::Announce),
             (8, Message::Feed),
             (9, Message::Gossip),
@@ -195,12 +276,20 @@ mod tests {
         // The tag follows an IPv4 source, its incarnation and the destination.
         let tag_offset = 31 + 2 + 24;
         for (tag, message) in messages {
-            let header = Header { src: peer(1), src_incarnation: 9, dst: peer(2), message };
+            let header = Header {
+                src: peer(1),
+                src_incarnation: 9,
+                dst: peer(2),
+                message,
+            };
             let mut bytes = Vec::new();
             FocaCodec.encode_header(&header, &mut bytes).unwrap();
             assert_eq!(bytes[tag_offset], tag);
             assert_eq!(FocaCodec.decode_header(&bytes[..]), Ok(header.clone()));
-            assert_eq!(FocaCodec.encode_header(&header, &mut [0; 10][..]), Err(CodecError::Full));
+            assert_eq!(
+                FocaCodec.encode_header(&header, &mut [0; 10][..]),
+                Err(CodecError::Full)
+            );
         }
     }
 
@@ -212,7 +301,10 @@ mod tests {
             FocaCodec.encode_member(&member, &mut bytes).unwrap();
             assert_eq!(bytes.last(), Some(&tag));
             assert_eq!(FocaCodec.decode_member(&bytes[..]), Ok(member.clone()));
-            assert_eq!(FocaCodec.encode_member(&member, &mut [0; 10][..]), Err(CodecError::Full));
+            assert_eq!(
+                FocaCodec.encode_member(&member, &mut [0; 10][..]),
+                Err(CodecError::Full)
+            );
         }
     }
 }

@@ -26,7 +26,11 @@ pub(crate) enum SwimStatus {
 
 impl MemberState {
     pub(crate) fn new(peer: Peer, incarnation: u16, status: SwimStatus) -> Self {
-        Self { peer, incarnation, status }
+        Self {
+            peer,
+            incarnation,
+            status,
+        }
     }
 
     /// Returns the state of a member that has just joined: alive at incarnation zero.

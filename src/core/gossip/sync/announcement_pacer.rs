@@ -19,8 +19,16 @@ pub(crate) struct AnnouncementPacer {
 impl AnnouncementPacer {
     /// Returns the time until which the change from `before` to `after` waits, or `None` to announce it now. A change
     /// after a quiet period never waits, and neither does one that a bootstrap or the quorum depends on.
-    pub(crate) fn delay(&mut self, before: &Metadata, after: &Metadata, now: Instant) -> Option<Instant> {
-        let summary = BootstrapSummary { knowledge: before.founding.knowledge, ..after.founding };
+    pub(crate) fn delay(
+        &mut self,
+        before: &Metadata,
+        after: &Metadata,
+        now: Instant,
+    ) -> Option<Instant> {
+        let summary = BootstrapSummary {
+            knowledge: before.founding.knowledge,
+            ..after.founding
+        };
         let is_minor = summary == before.founding && after.endpoints == before.endpoints;
 
         let due = self.announced_at.map(|at| at + INTERVAL);
@@ -54,15 +62,27 @@ mod tests {
     fn only_minor_changes_in_quick_succession_wait() {
         let now = start();
         let before = Metadata::placeholder(peer(1).id);
-        let with = |founding| Metadata { founding, ..before.clone() };
-        let minor = with(BootstrapSummary { knowledge: Some(1), ..before.founding });
-        let major = with(BootstrapSummary { server_up: Some(false), ..before.founding });
+        let with = |founding| Metadata {
+            founding,
+            ..before.clone()
+        };
+        let minor = with(BootstrapSummary {
+            knowledge: Some(1),
+            ..before.founding
+        });
+        let major = with(BootstrapSummary {
+            server_up: Some(false),
+            ..before.founding
+        });
         let mut pacer = AnnouncementPacer::default();
 
         assert_eq!(pacer.delay(&before, &minor, now), None);
         assert_eq!(pacer.delay(&before, &minor, now), Some(now + INTERVAL));
         assert_eq!(pacer.delay(&before, &major, now), None);
-        assert!(!pacer.take_waiting(now), "the major change has carried the minor one");
+        assert!(
+            !pacer.take_waiting(now),
+            "the major change has carried the minor one"
+        );
 
         assert_eq!(pacer.delay(&before, &minor, now), Some(now + INTERVAL));
         assert!(pacer.take_waiting(now + INTERVAL));

@@ -26,7 +26,10 @@ use crate::{
 ///
 /// A full queue drains in three to five seconds with the `lan` profile: each rumour is sent 12 to 24 times, at 30
 /// datagrams a second, and a datagram holds 33 membership updates or five signed metadata items.
-const FULL_BACKLOG: Backlog = Backlog { updates: 128, items: 32 };
+const FULL_BACKLOG: Backlog = Backlog {
+    updates: 128,
+    items: 32,
+};
 /// Minimum delay between requests for missing metadata records. A sync takes two round trips, of a quarter of a second
 /// at worst.
 const MIN_FETCH_DELAY: Duration = Duration::from_millis(250);
@@ -79,7 +82,11 @@ impl MissingRecords {
     /// this node has now. The delay doubles, up to a limit, each time that number has not changed.
     fn next_wait(&mut self, known: usize) -> Duration {
         let has_changed = std::mem::replace(&mut self.known, known) != known;
-        self.wait = if has_changed { MIN_FETCH_DELAY } else { (self.wait * 2).min(MAX_FETCH_DELAY) };
+        self.wait = if has_changed {
+            MIN_FETCH_DELAY
+        } else {
+            (self.wait * 2).min(MAX_FETCH_DELAY)
+        };
         self.wait
     }
 }
@@ -117,7 +124,10 @@ impl AntiEntropy {
     pub(crate) fn next(&mut self, timing: &Timing) -> ScheduledSync {
         let after = self.interval;
         self.interval = (after * 2).min(timing.compare_period);
-        ScheduledSync { after, schedule_id: self.schedule_id }
+        ScheduledSync {
+            after,
+            schedule_id: self.schedule_id,
+        }
     }
 
     /// Restarts the schedule with short intervals and returns its first sync. Used after joining or after a difference
@@ -127,7 +137,10 @@ impl AntiEntropy {
         // The first sync partner may lack the same entries, so the second sync also comes soon.
         self.interval = timing.gossip_period * 5 / 2;
         // Wait for one gossip round, which delivers most updates anyway.
-        ScheduledSync { after: timing.gossip_period, schedule_id: self.schedule_id }
+        ScheduledSync {
+            after: timing.gossip_period,
+            schedule_id: self.schedule_id,
+        }
     }
 
     /// Returns true if `schedule_id` is the current schedule.
@@ -164,7 +177,11 @@ impl AntiEntropy {
     /// Starts fetching from `to` the member entries whose hashes are in `wanted`. Returns as many hashes as fit in one
     /// request, and saves the rest for the following requests. Saving them avoids comparing all hashes again before
     /// each request, which with 10,000 members would cost three times as many bytes as the entries themselves.
-    pub(crate) fn first_batch(&mut self, to: SocketAddr, mut wanted: Vec<EntryHash>) -> Vec<EntryHash> {
+    pub(crate) fn first_batch(
+        &mut self,
+        to: SocketAddr,
+        mut wanted: Vec<EntryHash>,
+    ) -> Vec<EntryHash> {
         let first = take_batch(&mut wanted);
         self.pending_sync = (!wanted.is_empty()).then_some((to, wanted));
         first
@@ -174,7 +191,10 @@ impl AntiEntropy {
     /// also finishes if the response changed nothing locally (`has_changed` is false), because some differences between
     /// two nodes are not resolved by syncing again.
     pub(crate) fn next_step(&mut self, to: SocketAddr, has_changed: bool) -> Option<SyncStep> {
-        let (_, mut wanted) = self.pending_sync.take_if(|(known, _)| *known == to).filter(|_| has_changed)?;
+        let (_, mut wanted) = self
+            .pending_sync
+            .take_if(|(known, _)| *known == to)
+            .filter(|_| has_changed)?;
         if wanted.is_empty() {
             return Some(SyncStep::CompareAgain);
         }
@@ -193,8 +213,14 @@ impl AntiEntropy {
         out: &mut Vec<Action>,
     ) -> Option<SocketAddr> {
         self.missing.is_scheduled = false;
-        let lacking = context.swim.members().filter(|peer| context.members.record(&peer.id).is_none());
-        let lacking: Vec<_> = lacking.map(Peer::addr).chain(self.missing.mentioned_by.take()).collect();
+        let lacking = context
+            .swim
+            .members()
+            .filter(|peer| context.members.record(&peer.id).is_none());
+        let lacking: Vec<_> = lacking
+            .map(Peer::addr)
+            .chain(self.missing.mentioned_by.take())
+            .collect();
         let wait = self.missing.next_wait(context.members.records().count());
         let chosen = lacking.choose(rng).copied();
         if chosen.is_some() {
@@ -205,14 +231,20 @@ impl AntiEntropy {
 
     fn schedule_fetch(&mut self, wait: Duration, out: &mut Vec<Action>) {
         if !std::mem::replace(&mut self.missing.is_scheduled, true) {
-            out.push(Action::ScheduleAfter(TimerDelay::WideJitter(wait), TimerEvent::FetchRecords));
+            out.push(Action::ScheduleAfter(
+                TimerDelay::WideJitter(wait),
+                TimerEvent::FetchRecords,
+            ));
         }
     }
 }
 
 /// Returns how many more new members can be gossiped before the rumour queue counts as full.
 pub(crate) fn spare_rumour_capacity(backlog: Backlog) -> usize {
-    FULL_BACKLOG.updates.saturating_sub(backlog.updates).min(FULL_BACKLOG.items.saturating_sub(backlog.items))
+    FULL_BACKLOG
+        .updates
+        .saturating_sub(backlog.updates)
+        .min(FULL_BACKLOG.items.saturating_sub(backlog.items))
 }
 
 /// Compares the sorted hashes of a peer's member entries with the local member table, and returns which entries each
@@ -220,14 +252,26 @@ pub(crate) fn spare_rumour_capacity(backlog: Backlog) -> usize {
 ///
 /// The order of the result depends on this node's id, `me`. If all nodes fetched entries in the same order, they would
 /// all lack the same remainder, and would have to fetch it from the one or two nodes that have it.
-pub(crate) fn difference(theirs: &[EntryHash], members: &MemberTable, me: NodeId) -> SyncDifference {
+pub(crate) fn difference(
+    theirs: &[EntryHash],
+    members: &MemberTable,
+    me: NodeId,
+) -> SyncDifference {
     let mut ours: Vec<_> = members.hashes().map(|(_, hash)| hash).collect();
     ours.sort_unstable();
-    let lacking = members.hashes().filter(|(_, hash)| theirs.binary_search(hash).is_err());
+    let lacking = members
+        .hashes()
+        .filter(|(_, hash)| theirs.binary_search(hash).is_err());
     let mut lacking = rotate_to(me, lacking.map(|(id, _)| id).collect());
-    let wanted = theirs.iter().copied().filter(|hash| ours.binary_search(hash).is_err());
+    let wanted = theirs
+        .iter()
+        .copied()
+        .filter(|hash| ours.binary_search(hash).is_err());
     let wanted = rotate_to(tcp_messages::start_offset(me), wanted.collect());
-    SyncDifference { lacking: take_batch(&mut lacking).into_iter().collect(), wanted }
+    SyncDifference {
+        lacking: take_batch(&mut lacking).into_iter().collect(),
+        wanted,
+    }
 }
 
 /// Rotates a sorted list so that it starts at `place` and wraps around.
@@ -244,10 +288,16 @@ fn take_batch<T>(all: &mut Vec<T>) -> Vec<T> {
 
 /// Returns the members whose entry hashes are in `wanted`, which must be sorted.
 pub(crate) fn find_requested(wanted: &[EntryHash], members: &MemberTable) -> BTreeSet<NodeId> {
-    let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { return BTreeSet::new() };
+    let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else {
+        return BTreeSet::new();
+    };
     // The hashes in one batch lie in a narrow range, so this check avoids the binary search for nearly all entries.
-    let near = members.hashes().filter(|(_, hash)| hash.wrapping_sub(*first) <= last - first);
-    near.filter(|(_, hash)| wanted.binary_search(hash).is_ok()).map(|(id, _)| id).collect()
+    let near = members
+        .hashes()
+        .filter(|(_, hash)| hash.wrapping_sub(*first) <= last - first);
+    near.filter(|(_, hash)| wanted.binary_search(hash).is_ok())
+        .map(|(id, _)| id)
+        .collect()
 }
 
 /// The difference between this node's state and a peer's.
@@ -264,7 +314,10 @@ pub(crate) fn answer_digest(theirs: EntryHash, members: &MemberTable, me: NodeId
     if theirs == members.digest() {
         Reply::Same
     } else {
-        Reply::Differ(tcp_messages::put_hashes(members.hashes().map(|(_, hash)| hash)), Some(me))
+        Reply::Differ(
+            tcp_messages::put_hashes(members.hashes().map(|(_, hash)| hash)),
+            Some(me),
+        )
     }
 }
 
@@ -279,7 +332,9 @@ mod tests {
     #[test]
     fn fetch_backoff_resets_when_record_arrives() {
         let mut missing = MissingRecords::default();
-        let waits: Vec<_> = [1, 1, 1, 1, 1, 2, 2].map(|known| missing.next_wait(known).as_millis()).into();
+        let waits: Vec<_> = [1, 1, 1, 1, 1, 2, 2]
+            .map(|known| missing.next_wait(known).as_millis())
+            .into();
         assert_eq!(waits, [250, 500, 1_000, 2_000, 2_000, 250, 500]);
     }
 
@@ -290,8 +345,14 @@ mod tests {
         let (sender, mut out) = (([10, 0, 0, 2], 7946).into(), vec![]);
         (0..3).for_each(|_| anti_entropy.on_unproven_generation(sender, &Timing::LAN, &mut out));
         assert_eq!(out.len(), 1);
-        assert_eq!(anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out), Some(sender));
-        assert_eq!(anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out), None);
+        assert_eq!(
+            anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out),
+            Some(sender)
+        );
+        assert_eq!(
+            anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out),
+            None
+        );
         assert_eq!(out.len(), 2);
     }
 
@@ -320,11 +381,26 @@ mod tests {
         let (first, second) = all.split_at(MAX_BATCH_ENTRIES);
         assert_eq!(anti_entropy.first_batch(to, all.clone()), first);
         let steps = [other, to, to, to].map(|from| anti_entropy.next_step(from, true));
-        assert_eq!(steps, [None, Some(SyncStep::Fetch(second.into())), Some(SyncStep::CompareAgain), None]);
+        assert_eq!(
+            steps,
+            [
+                None,
+                Some(SyncStep::Fetch(second.into())),
+                Some(SyncStep::CompareAgain),
+                None
+            ]
+        );
         anti_entropy.first_batch(to, all.clone());
-        assert_eq!([false, true].map(|news| anti_entropy.next_step(to, news)), [None, None]);
+        assert_eq!(
+            [false, true].map(|news| anti_entropy.next_step(to, news)),
+            [None, None]
+        );
         anti_entropy.first_batch(to, first.into());
-        assert_eq!(anti_entropy.next_step(to, true), None, "one exchange was enough");
+        assert_eq!(
+            anti_entropy.next_step(to, true),
+            None,
+            "one exchange was enough"
+        );
     }
 
     #[test]
@@ -334,11 +410,19 @@ mod tests {
         let former = anti_entropy.next(&timing);
         assert_eq!(former.after, timing.compare_period);
         let first = anti_entropy.restart_schedule(&timing);
-        assert!(anti_entropy.is_current(first.schedule_id) && !anti_entropy.is_current(former.schedule_id));
-        let waits: Vec<_> = (0..9).map(|_| anti_entropy.next(&timing).after.as_millis()).collect();
+        assert!(
+            anti_entropy.is_current(first.schedule_id)
+                && !anti_entropy.is_current(former.schedule_id)
+        );
+        let waits: Vec<_> = (0..9)
+            .map(|_| anti_entropy.next(&timing).after.as_millis())
+            .collect();
         assert_eq!(
             (first.after, waits),
-            (Duration::from_millis(100), vec![250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000])
+            (
+                Duration::from_millis(100),
+                vec![250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000]
+            )
         );
     }
 
@@ -351,6 +435,9 @@ mod tests {
             out.len()
         };
         let full = FULL_BACKLOG.items;
-        assert_eq!([full - 1, full, full + 9, 5, full].map(&mut begins), [0, 1, 0, 0, 1]);
+        assert_eq!(
+            [full - 1, full, full + 9, 5, full].map(&mut begins),
+            [0, 1, 0, 0, 1]
+        );
     }
 }

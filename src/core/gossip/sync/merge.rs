@@ -59,9 +59,18 @@ pub(crate) fn merge_members(
         Action::Apply(updates, Dissemination::Gossiped),
         Action::Apply(local_only, Dissemination::LocalOnly),
     ]);
-    out.extend(suspects.into_iter().take(MAX_SUSPICIONS_PER_MERGE).map(Action::SuspectDeclared));
-    let reach =
-        |to| Action::ScheduleAfter(TimerDelay::UpTo(context.timing.gossip_period), TimerEvent::Exchange(to));
+    out.extend(
+        suspects
+            .into_iter()
+            .take(MAX_SUSPICIONS_PER_MERGE)
+            .map(Action::SuspectDeclared),
+    );
+    let reach = |to| {
+        Action::ScheduleAfter(
+            TimerDelay::UpTo(context.timing.gossip_period),
+            TimerEvent::Exchange(to),
+        )
+    };
     out.extend(unreached.into_iter().take(MAX_DIALS_PER_MERGE).map(reach));
 }
 
@@ -96,7 +105,11 @@ fn decide_merge(theirs: &MemberState, ours: Option<&MemberState>) -> MergeDecisi
         }
         (SwimStatus::Down, SwimStatus::Alive) if same_generation => {
             let incarnation = theirs.incarnation.max(ours.incarnation);
-            MergeDecision::Suspect(MemberState::new(ours.peer, incarnation, SwimStatus::Suspect))
+            MergeDecision::Suspect(MemberState::new(
+                ours.peer,
+                incarnation,
+                SwimStatus::Suspect,
+            ))
         }
         (SwimStatus::Down, SwimStatus::Suspect) if same_generation => MergeDecision::Ignore,
         _ => MergeDecision::Apply(*theirs),
@@ -113,9 +126,15 @@ mod tests {
         let mut view = ClusterFixture::of([2, 3, 4, 5]);
         view.apply(MemberState::down(peer(4)));
         let next = peer(5).with_generation(peer(5).epoch(), 1);
-        let theirs = [MemberState::alive(peer(2)), MemberState::down(peer(3)), MemberState::alive(peer(4))];
-        let theirs =
-            theirs.into_iter().chain([MemberState::alive(next), MemberState::alive(peer(6))]).collect();
+        let theirs = [
+            MemberState::alive(peer(2)),
+            MemberState::down(peer(3)),
+            MemberState::alive(peer(4)),
+        ];
+        let theirs = theirs
+            .into_iter()
+            .chain([MemberState::alive(next), MemberState::alive(peer(6))])
+            .collect();
         let mut out = vec![];
         merge_members(theirs, Dissemination::Gossiped, &view.context(), &mut out);
         let [
@@ -128,10 +147,15 @@ mod tests {
         };
         assert_eq!(
             (&gossiped[..], &local_only[..]),
-            (&[MemberState::alive(next), MemberState::alive(peer(6))][..], &[][..])
+            (
+                &[MemberState::alive(next), MemberState::alive(peer(6))][..],
+                &[][..]
+            )
         );
-        let [Action::SuspectDeclared(suspect), Action::ScheduleAfter(_, TimerEvent::Exchange(reached))] =
-            rest
+        let [
+            Action::SuspectDeclared(suspect),
+            Action::ScheduleAfter(_, TimerEvent::Exchange(reached)),
+        ] = rest
         else {
             panic!("{rest:?}")
         };

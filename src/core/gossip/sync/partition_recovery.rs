@@ -67,7 +67,10 @@ impl GenerationStatus {
     /// Determines whether an observing node lists `peer` as failed. `known` is the observer's member entry for the same
     /// node id.
     fn of(peer: &Peer, known: Option<&MemberState>) -> Self {
-        match known.filter(|member| member.status == SwimStatus::Down).map(|member| &member.peer) {
+        match known
+            .filter(|member| member.status == SwimStatus::Down)
+            .map(|member| &member.peer)
+        {
             Some(known) if known == peer => Self::Down,
             Some(known) if peer.is_later_than(known) => Self::Renewed,
             Some(_) | None => Self::Other,
@@ -92,7 +95,11 @@ pub(crate) enum PartitionCheck {
 /// the lower one stays.
 type SideWeight = (SideStrength, Reverse<NodeId>, Reverse<NodeId>);
 
-fn weight(strength: SideStrength, alive: impl Iterator<Item = NodeId>, sender: NodeId) -> SideWeight {
+fn weight(
+    strength: SideStrength,
+    alive: impl Iterator<Item = NodeId>,
+    sender: NodeId,
+) -> SideWeight {
     let least = alive.chain([sender]).min().unwrap_or(sender);
     (strength, Reverse(least), Reverse(sender))
 }
@@ -129,7 +136,8 @@ impl PartitionHealer {
     /// Returns true for a short time after this node has rejoined at the end of a network partition. During that time,
     /// nodes that were on this node's side may still wrongly report the other side's members as failed.
     pub(crate) fn is_settling(&self, now: Instant) -> bool {
-        self.last_renewal.is_some_and(|at| now.duration_since(at) < SETTLING_PERIOD)
+        self.last_renewal
+            .is_some_and(|at| now.duration_since(at) < SETTLING_PERIOD)
     }
 
     /// Measures how much of the cluster this node can reach: whether it sees a quorum of voters, and how many members
@@ -145,10 +153,13 @@ impl PartitionHealer {
         now: Instant,
     ) -> SideStrength {
         let is_recent = |heard: &LastContact| {
-            heard.at + window >= now && matches!(members.liveness(&heard.peer), MemberLiveness::Alive { .. })
+            heard.at + window >= now
+                && matches!(members.liveness(&heard.peer), MemberLiveness::Alive { .. })
         };
-        let is_heard = |id: &NodeId| *id == me.id || members.heard(id).as_ref().is_some_and(is_recent);
-        let is_alive = |id: &NodeId| *id == me.id || members.status(id) == Some(MemberStatus::Alive);
+        let is_heard =
+            |id: &NodeId| *id == me.id || members.heard(id).as_ref().is_some_and(is_recent);
+        let is_alive =
+            |id: &NodeId| *id == me.id || members.status(id) == Some(MemberStatus::Alive);
         let is_majority = |there: usize| there > 0 && there >= self.required;
         let certain = self.voters.iter().filter(|voter| is_heard(voter)).count();
         let possible = self.voters.iter().filter(|voter| is_alive(voter)).count();
@@ -160,10 +171,18 @@ impl PartitionHealer {
             (false, false) => QuorumConfidence::No,
         };
         // Such a node also does not count the peers heard from since, because they belong to the other side.
-        let others = members.contacts().filter(|heard| heard.peer.id != me.id && is_recent(heard));
-        let heard =
-            if self.declared_while_isolated { 1 } else { 1 + others.take(MAX_COUNTED_CONTACTS).count() };
-        SideStrength { majority, recent_contacts: u32::try_from(heard).unwrap_or(u32::MAX) }
+        let others = members
+            .contacts()
+            .filter(|heard| heard.peer.id != me.id && is_recent(heard));
+        let heard = if self.declared_while_isolated {
+            1
+        } else {
+            1 + others.take(MAX_COUNTED_CONTACTS).count()
+        };
+        SideStrength {
+            majority,
+            recent_contacts: u32::try_from(heard).unwrap_or(u32::MAX),
+        }
     }
 
     /// Checks whether this node and the sender of `theirs` were on different sides of a network partition, that is,
@@ -177,16 +196,35 @@ impl PartitionHealer {
         out: &mut Vec<Action>,
     ) -> PartitionCheck {
         let me = context.me();
-        let ours =
-            GenerationStatus::of(&theirs.sender, context.members.member_state(&theirs.sender.id).as_ref());
-        let is_me = |member: &&MemberState| member.peer.id == me.id && member.status == SwimStatus::Down;
+        let ours = GenerationStatus::of(
+            &theirs.sender,
+            context.members.member_state(&theirs.sender.id).as_ref(),
+        );
+        let is_me =
+            |member: &&MemberState| member.peer.id == me.id && member.status == SwimStatus::Down;
         let mine = GenerationStatus::of(&me, theirs.members.iter().find(is_me));
-        let strength =
-            || self.side_strength(&me, context.members, context.timing.isolation_timeout(), context.now);
+        let strength = || {
+            self.side_strength(
+                &me,
+                context.members,
+                context.timing.isolation_timeout(),
+                context.now,
+            )
+        };
         let lighter = || {
-            let there = theirs.members.iter().filter(|member| member.status == SwimStatus::Alive);
-            let there = weight(theirs.strength, there.map(|member| member.peer.id), theirs.sender.id);
-            let here = context.swim.active_states().filter(|member| member.status == SwimStatus::Alive);
+            let there = theirs
+                .members
+                .iter()
+                .filter(|member| member.status == SwimStatus::Alive);
+            let there = weight(
+                theirs.strength,
+                there.map(|member| member.peer.id),
+                theirs.sender.id,
+            );
+            let here = context
+                .swim
+                .active_states()
+                .filter(|member| member.status == SwimStatus::Alive);
             weight(strength(), here.map(|member| member.peer.id), me.id) < there
         };
         let here = || strength().majority != QuorumConfidence::No;
@@ -202,7 +240,9 @@ impl PartitionHealer {
             (GenerationStatus::Down, GenerationStatus::Other) => there || !here(),
             (GenerationStatus::Other, GenerationStatus::Down) => there && !here(),
             (GenerationStatus::Renewed, GenerationStatus::Renewed | GenerationStatus::Other)
-            | (GenerationStatus::Other, GenerationStatus::Renewed | GenerationStatus::Other) => false,
+            | (GenerationStatus::Other, GenerationStatus::Renewed | GenerationStatus::Other) => {
+                false
+            }
         };
         if yields {
             yield_to_other_side(&me, theirs, out);
@@ -228,15 +268,26 @@ impl PartitionHealer {
         if !failed.contains(there) {
             return;
         }
-        let chosen =
-            if failed.len() <= MAX_SMALL_SIDE { *there } else { failed[rng.random_range(0..failed.len())] };
+        let chosen = if failed.len() <= MAX_SMALL_SIDE {
+            *there
+        } else {
+            failed[rng.random_range(0..failed.len())]
+        };
         let wait = TimerDelay::UpTo(context.timing.gossip_period);
-        out.push(Action::ScheduleAfter(wait, TimerEvent::Exchange(chosen.addr())));
+        out.push(Action::ScheduleAfter(
+            wait,
+            TimerEvent::Exchange(chosen.addr()),
+        ));
     }
 
     /// Handles a message from an active member. If this node marked members as failed while it was itself cut off, they
     /// are probably alive. It then discards those marks and rejoins under a new identity.
-    pub(crate) fn handle_contact(&self, with: &Peer, context: &GossipContext<'_>, out: &mut Vec<Action>) {
+    pub(crate) fn handle_contact(
+        &self,
+        with: &Peer,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
         if self.declared_while_isolated
             && context.members.liveness(with).is_active()
             && let Some(me) = context.me().next_generation()
@@ -252,11 +303,21 @@ impl PartitionHealer {
 /// Rejoins the other side of a partition: takes a new gossip identity, keeps the members of both sides, and prompts the
 /// rest of this side to do the same.
 fn yield_to_other_side(me: &Peer, theirs: &SharedState, out: &mut Vec<Action>) {
-    let Some(me) = me.next_generation() else { return };
+    let Some(me) = me.next_generation() else {
+        return;
+    };
     tracing::info!(with = %theirs.sender.addr(), "peers declared this node failed; it is rejoining");
-    let there = theirs.members.iter().copied().chain([MemberState::alive(theirs.sender)]).collect();
+    let there = theirs
+        .members
+        .iter()
+        .copied()
+        .chain([MemberState::alive(theirs.sender)])
+        .collect();
     out.push(Action::Renew { me, there });
-    out.push(Action::Broadcast(Rumour::Healed { who: me, there: theirs.sender }));
+    out.push(Action::Broadcast(Rumour::Healed {
+        who: me,
+        there: theirs.sender,
+    }));
     out.push(Action::exchange(theirs.sender.addr()));
 }
 
@@ -291,7 +352,9 @@ mod tests {
 
     /// Applies a member state to a node without gossiping it.
     fn apply(node: &mut Gossip, state: MemberState, now: Instant) {
-        node.parts.actions.push_front([Action::Apply(vec![state], Dissemination::LocalOnly)]);
+        node.parts
+            .actions
+            .push_front([Action::Apply(vec![state], Dissemination::LocalOnly)]);
         node.parts.dispatch(now);
         while node.poll_transmit().is_some() {}
     }
@@ -299,10 +362,15 @@ mod tests {
     /// Makes `a` dial `b`, asserts that they end up as members of each other, and returns how often each started a new
     /// generation.
     fn meet(mut a: Gossip, mut b: Gossip, now: Instant) -> (u16, u16) {
-        a.parts.actions.push_front([Action::exchange(b.me().addr())]);
+        a.parts
+            .actions
+            .push_front([Action::exchange(b.me().addr())]);
         a.parts.dispatch(now);
         exchange_all(&mut a, &mut b, now + Duration::from_millis(1));
-        assert!(a.parts.members.liveness(b.me()).is_active() && b.parts.members.liveness(a.me()).is_active());
+        assert!(
+            a.parts.members.liveness(b.me()).is_active()
+                && b.parts.members.liveness(a.me()).is_active()
+        );
         (a.me().bump(), b.me().bump())
     }
 
@@ -324,13 +392,23 @@ mod tests {
         let now = start();
         let (a, mut b) = pair_with_third_voter(now);
         apply(&mut b, MemberState::down(*a.me()), now);
-        b.parts.partition.record_declaration(LocalConnectivity::CutOff);
+        b.parts
+            .partition
+            .record_declaration(LocalConnectivity::CutOff);
         let heard = b
             .parts
             .partition
-            .side_strength(b.me(), &b.parts.members, Timing::LAN.isolation_timeout(), now)
+            .side_strength(
+                b.me(),
+                &b.parts.members,
+                Timing::LAN.isolation_timeout(),
+                now,
+            )
             .recent_contacts;
-        assert_eq!(heard, 1, "contacts since the isolation belong to the other side");
+        assert_eq!(
+            heard, 1,
+            "contacts since the isolation belong to the other side"
+        );
         assert_eq!(meet(a, b, now), (0, 1));
     }
 
@@ -339,10 +417,22 @@ mod tests {
         let id = NodeId::try_from([7; 16]).unwrap();
         let peer = Peer::new(id, ([127, 0, 0, 7], 7946).into(), Epoch(1), 0);
         let next = peer.with_generation(Epoch(1), 1);
-        assert_eq!(GenerationStatus::of(&peer, Some(&MemberState::down(peer))), GenerationStatus::Down);
-        assert_eq!(GenerationStatus::of(&next, Some(&MemberState::down(peer))), GenerationStatus::Renewed);
-        assert_eq!(GenerationStatus::of(&peer, Some(&MemberState::down(next))), GenerationStatus::Other);
-        assert_eq!(GenerationStatus::of(&peer, Some(&MemberState::alive(peer))), GenerationStatus::Other);
+        assert_eq!(
+            GenerationStatus::of(&peer, Some(&MemberState::down(peer))),
+            GenerationStatus::Down
+        );
+        assert_eq!(
+            GenerationStatus::of(&next, Some(&MemberState::down(peer))),
+            GenerationStatus::Renewed
+        );
+        assert_eq!(
+            GenerationStatus::of(&peer, Some(&MemberState::down(next))),
+            GenerationStatus::Other
+        );
+        assert_eq!(
+            GenerationStatus::of(&peer, Some(&MemberState::alive(peer))),
+            GenerationStatus::Other
+        );
         assert_eq!(GenerationStatus::of(&peer, None), GenerationStatus::Other);
     }
 
@@ -352,7 +442,12 @@ mod tests {
         let partition = PartitionHealer::default();
         let hear = |view: &ClusterFixture| {
             let mut out = vec![];
-            partition.handle_healed(&peer(2), &view.context(), &mut StdRng::seed_from_u64(1), &mut out);
+            partition.handle_healed(
+                &peer(2),
+                &view.context(),
+                &mut StdRng::seed_from_u64(1),
+                &mut out,
+            );
             out
         };
         assert!(hear(&view).is_empty(), "the member is active here");
@@ -376,7 +471,9 @@ mod tests {
         assert!(contact(&partition).is_empty());
         partition.record_declaration(LocalConnectivity::CutOff);
         let out = contact(&partition);
-        let [Action::Renew { me, there }] = &out[..] else { panic!("{out:?}") };
+        let [Action::Renew { me, there }] = &out[..] else {
+            panic!("{out:?}")
+        };
         assert_eq!((me.bump(), there.len()), (1, 0));
         partition.record_renewal(view.now);
         assert!(contact(&partition).is_empty() && partition.is_settling(view.now));
@@ -387,18 +484,32 @@ mod tests {
         let mut view = ClusterFixture::of([2, 3]);
         let mut partition = PartitionHealer::default();
         let majority = |partition: &PartitionHealer, view: &ClusterFixture| {
-            partition.side_strength(&peer(1), &view.members, Duration::from_secs(2), view.now).majority
+            partition
+                .side_strength(&peer(1), &view.members, Duration::from_secs(2), view.now)
+                .majority
         };
-        assert_eq!(majority(&partition, &view), QuorumConfidence::No, "no cluster has been bootstrapped");
+        assert_eq!(
+            majority(&partition, &view),
+            QuorumConfidence::No,
+            "no cluster has been bootstrapped"
+        );
         partition.set_voters([1, 2, 3].map(|number| peer(number).id).into(), 2);
         assert_eq!(majority(&partition, &view), QuorumConfidence::Possible);
         view.record_contact(2);
         assert_eq!(majority(&partition, &view), QuorumConfidence::Certain);
         view.advance(Duration::from_secs(3));
-        assert_eq!(majority(&partition, &view), QuorumConfidence::Possible, "no recent contact");
+        assert_eq!(
+            majority(&partition, &view),
+            QuorumConfidence::Possible,
+            "no recent contact"
+        );
         view.record_contact(2);
         view.suspect(2, 0);
-        assert_eq!(majority(&partition, &view), QuorumConfidence::Possible, "a suspect does not count");
+        assert_eq!(
+            majority(&partition, &view),
+            QuorumConfidence::Possible,
+            "a suspect does not count"
+        );
         partition.record_declaration(LocalConnectivity::CutOff);
         assert_eq!(majority(&partition, &view), QuorumConfidence::No);
     }

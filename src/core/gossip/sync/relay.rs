@@ -63,11 +63,17 @@ impl RecordRelay {
     ) {
         self.waiting.retain(|it| it.owner != owner);
         if self.waiting.len() < MAX_WAITING {
-            self.waiting.push_back(Waiting { owner, is_newcomer, senders: [owner; 3] });
+            self.waiting.push_back(Waiting {
+                owner,
+                is_newcomer,
+                senders: [owner; 3],
+            });
         } else if !std::mem::replace(&mut self.has_overflowed, true) {
             out.push(Action::SyncSoon);
         }
-        if self.next_round.is_none_or(|at| is_newcomer && at > context.now + context.timing.gossip_period / 2)
+        if self
+            .next_round
+            .is_none_or(|at| is_newcomer && at > context.now + context.timing.gossip_period / 2)
         {
             self.next_round = Some(context.now);
             out.push(Action::ScheduleAfter(
@@ -86,7 +92,12 @@ impl RecordRelay {
     }
 
     /// Sends at most one datagram to each recipient. The next round comes late enough to batch a stream of joins.
-    pub(crate) fn run_round(&mut self, context: &GossipContext<'_>, rng: &mut StdRng, out: &mut Vec<Action>) {
+    pub(crate) fn run_round(
+        &mut self,
+        context: &GossipContext<'_>,
+        rng: &mut StdRng,
+        out: &mut Vec<Action>,
+    ) {
         if self.next_round.is_none_or(|at| context.now < at) {
             return;
         }
@@ -97,14 +108,33 @@ impl RecordRelay {
         let batch = self.take_batch(context);
         let newcomers = batch.iter().filter(|(it, _)| it.is_newcomer).count();
         // A server that starts changes its record twenty times, and only the last version matters.
-        let halves = if newcomers == 0 && self.waiting.is_empty() { 3 } else { 1 };
-        let next_round = self.next_round.insert(context.now + context.timing.gossip_period * halves / 2);
+        let halves = if newcomers == 0 && self.waiting.is_empty() {
+            3
+        } else {
+            1
+        };
+        let next_round = self
+            .next_round
+            .insert(context.now + context.timing.gossip_period * halves / 2);
         out.push(Action::ScheduleAt(*next_round, TimerEvent::Relay));
-        for to in recipients(&Vec::from_iter(batch.iter().map(|(it, _)| it.owner)), newcomers, context, rng) {
-            let needed = batch.iter().filter(|(it, _)| it.owner != to.id && !it.senders.contains(&to.id));
+        for to in recipients(
+            &Vec::from_iter(batch.iter().map(|(it, _)| it.owner)),
+            newcomers,
+            context,
+            rng,
+        ) {
+            let needed = batch
+                .iter()
+                .filter(|(it, _)| it.owner != to.id && !it.senders.contains(&to.id));
             let items: Vec<_> = needed.map(|(_, item)| item.clone()).collect();
             if !items.is_empty() {
-                out.push(Action::Send(to, SwimMessage { items, ..SwimMessage::header() }));
+                out.push(Action::Send(
+                    to,
+                    SwimMessage {
+                        items,
+                        ..SwimMessage::header()
+                    },
+                ));
             }
         }
     }
@@ -112,9 +142,13 @@ impl RecordRelay {
     fn take_batch(&mut self, context: &GossipContext<'_>) -> Vec<(Waiting, Vec<u8>)> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.waiting.pop_front() {
-            let owner =
-                context.members.peer(&next.owner).filter(|it| context.members.liveness(it).is_active());
-            let Some((owner, record)) = owner.zip(context.members.record(&next.owner)) else { continue };
+            let owner = context
+                .members
+                .peer(&next.owner)
+                .filter(|it| context.members.liveness(it).is_active());
+            let Some((owner, record)) = owner.zip(context.members.record(&next.owner)) else {
+                continue;
+            };
             let item = Rumour::Metadata(owner, record.clone()).encode();
             bytes += size_of::<u16>() + item.len();
             if bytes > MAX_RECORD_BYTES && !batch.is_empty() {
@@ -136,12 +170,18 @@ fn recipients(
     rng: &mut StdRng,
 ) -> Vec<Peer> {
     let me = context.me().id;
-    let mut ring: Vec<_> = context.members.active().filter(|peer| peer.id != me).collect();
+    let mut ring: Vec<_> = context
+        .members
+        .active()
+        .filter(|peer| peer.id != me)
+        .collect();
     let before = ring.partition_point(|peer| peer.id < me);
     ring.rotate_left(before);
     let relays = |peer: &Peer| {
-        let version =
-            context.members.record(&peer.id).and_then(|it| MinorVersion::parse(it.agent_version()?));
+        let version = context
+            .members
+            .record(&peer.id)
+            .and_then(|it| MinorVersion::parse(it.agent_version()?));
         version >= Some(FIRST_RELAYING_VERSION)
             && !owners.contains(&peer.id)
             && matches!(context.members.liveness(peer), MemberLiveness::Alive { .. })
@@ -152,6 +192,9 @@ fn recipients(
         chosen.extend(ring.drain(..count.min(MAX_PER_DIRECTION)));
         ring.reverse();
     }
-    chosen.extend(ring.into_iter().sample(rng, newcomers.clamp(1, MAX_RANDOM_RECIPIENTS)));
+    chosen.extend(
+        ring.into_iter()
+            .sample(rng, newcomers.clamp(1, MAX_RANDOM_RECIPIENTS)),
+    );
     chosen
 }

@@ -14,7 +14,8 @@ use crate::{
         identity::{
             peer::{Peer, PeerError, get_generation, get_peer, put_generation, put_peer},
             signed_record::{
-                DIGEST_LEN, GenerationProof, LeaveMessage, Record, RecordVerifier, Stamp, UnverifiedProof,
+                DIGEST_LEN, GenerationProof, LeaveMessage, Record, RecordVerifier, Stamp,
+                UnverifiedProof,
             },
         },
         net::anti_amplification::is_echo_or_cookie,
@@ -119,7 +120,12 @@ impl Rumour {
                 put_generation(leave.peer(), &mut out);
                 out.put_slice(&leave.seal().to_bytes());
             }
-            Self::Accused(Accusation { from, accused, incarnation, evidence }) => {
+            Self::Accused(Accusation {
+                from,
+                accused,
+                incarnation,
+                evidence,
+            }) => {
                 out.put_slice(from.as_bytes());
                 put_generation(accused, &mut out);
                 out.put_u16(*incarnation);
@@ -129,7 +135,11 @@ impl Rumour {
                 put_generation(who, &mut out);
                 put_peer(there, &mut out);
             }
-            Self::Check { accused, incarnation, .. } => {
+            Self::Check {
+                accused,
+                incarnation,
+                ..
+            } => {
                 put_generation(accused, &mut out);
                 out.put_u16(*incarnation);
             }
@@ -156,7 +166,10 @@ impl Rumour {
 
 /// Encodes a node's signed statement of its start time and address, without its metadata digest.
 fn put_proof(owner: &Peer, claimed: &UnverifiedProof, out: &mut Vec<u8>) {
-    put_peer(&owner.with_generation(claimed.stamp.epoch, owner.bump()), out);
+    put_peer(
+        &owner.with_generation(claimed.stamp.epoch, owner.bump()),
+        out,
+    );
     out.put_u32(claimed.stamp.version);
     out.put_u64(claimed.instance);
     out.put_slice(&claimed.seal.to_bytes());
@@ -181,23 +194,44 @@ fn get_proof(bytes: &mut &[u8]) -> Result<(Peer, UnverifiedProof), PeerError> {
 
 fn read_accusation(mut bytes: &[u8]) -> Result<Accusation, RumourError> {
     let mut from = [0; NodeId::LEN];
-    bytes.try_copy_to_slice(&mut from).map_err(PeerError::from)?;
+    bytes
+        .try_copy_to_slice(&mut from)
+        .map_err(PeerError::from)?;
     let from = NodeId::try_from(from).map_err(|_| PeerError::Invalid("nil id"))?;
     let accused = get_generation(&mut bytes)?;
     let incarnation = bytes.try_get_u16().map_err(PeerError::from)?;
     let refused = bytes.try_get_u8().map_err(PeerError::from)? != 0;
-    let evidence = if refused { Evidence::Refused } else { Evidence::Silent };
-    Ok(Accusation { from, accused, incarnation, evidence })
+    let evidence = if refused {
+        Evidence::Refused
+    } else {
+        Evidence::Silent
+    };
+    Ok(Accusation {
+        from,
+        accused,
+        incarnation,
+        evidence,
+    })
 }
 
 /// Decodes the owner and version of a metadata record.
 fn get_stamp(bytes: &mut &[u8]) -> Result<(Peer, Stamp), PeerError> {
     let owner = get_peer(bytes)?;
-    Ok((owner, Stamp { epoch: owner.epoch(), version: bytes.try_get_u32()? }))
+    Ok((
+        owner,
+        Stamp {
+            epoch: owner.epoch(),
+            version: bytes.try_get_u32()?,
+        },
+    ))
 }
 
 /// Decodes one item received from `sender`, verifying its signature if it has one.
-pub(crate) fn read(mut bytes: &[u8], sender: &Peer, reader: &RecordVerifier) -> Result<Rumour, RumourError> {
+pub(crate) fn read(
+    mut bytes: &[u8],
+    sender: &Peer,
+    reader: &RecordVerifier,
+) -> Result<Rumour, RumourError> {
     match bytes.try_get_u8().map_err(PeerError::from)? {
         METADATA => {
             let (owner, claimed) = get_proof(&mut bytes)?;
@@ -205,28 +239,44 @@ pub(crate) fn read(mut bytes: &[u8], sender: &Peer, reader: &RecordVerifier) -> 
         }
         ANNOUNCED => {
             let (owner, mut claimed) = get_proof(&mut bytes)?;
-            bytes.try_copy_to_slice(&mut claimed.digest).map_err(PeerError::from)?;
-            Ok(Rumour::Announced(owner, reader.verify_proof(claimed)?.into()))
+            bytes
+                .try_copy_to_slice(&mut claimed.digest)
+                .map_err(PeerError::from)?;
+            Ok(Rumour::Announced(
+                owner,
+                reader.verify_proof(claimed)?.into(),
+            ))
         }
         LEFT => {
             let peer = get_generation(&mut bytes)?;
-            let leave = reader.verify_leave(peer, get_seal(&mut bytes)?).ok_or(RumourError::Forged)?;
+            let leave = reader
+                .verify_leave(peer, get_seal(&mut bytes)?)
+                .ok_or(RumourError::Forged)?;
             Ok(Rumour::Left(leave.into()))
         }
         ACCUSED => Ok(Rumour::Accused(read_accusation(bytes)?)),
         CHECK => {
             let accused = get_generation(&mut bytes)?;
             let incarnation = bytes.try_get_u16().map_err(PeerError::from)?;
-            Ok(Rumour::Check { asker: *sender, accused, incarnation })
+            Ok(Rumour::Check {
+                asker: *sender,
+                accused,
+                incarnation,
+            })
         }
         HEALED => {
             let who = get_generation(&mut bytes)?;
-            Ok(Rumour::Healed { who, there: get_peer(&mut bytes)? })
+            Ok(Rumour::Healed {
+                who,
+                there: get_peer(&mut bytes)?,
+            })
         }
         NACK => Ok(Rumour::Nack(bytes.try_get_u8().map_err(PeerError::from)?)),
         COORDINATE => {
             let mut read = [0; Coordinate::LEN];
-            bytes.try_copy_to_slice(&mut read).map_err(PeerError::from)?;
+            bytes
+                .try_copy_to_slice(&mut read)
+                .map_err(PeerError::from)?;
             Ok(Rumour::Coordinate(*sender, Coordinate::from_bytes(&read)?))
         }
         kind => Err(RumourError::Kind(kind)),
@@ -243,7 +293,12 @@ pub(crate) fn peek_proof(mut bytes: &[u8]) -> Option<(Peer, Stamp)> {
 /// Decodes only what a rumour is about and its version, which is enough to detect a duplicate. Returns `None` for an
 /// item that is never forwarded, such as a nack.
 fn read_topic(mut bytes: &[u8]) -> Result<Option<RumourKey>, RumourError> {
-    let topic = |id, subject, stamp| Ok(Some(RumourKey { about: (id, subject), stamp }));
+    let topic = |id, subject, stamp| {
+        Ok(Some(RumourKey {
+            about: (id, subject),
+            stamp,
+        }))
+    };
     match bytes.try_get_u8().map_err(PeerError::from)? {
         METADATA | ANNOUNCED => {
             let (owner, stamp) = get_stamp(&mut bytes)?;
@@ -251,18 +306,40 @@ fn read_topic(mut bytes: &[u8]) -> Result<Option<RumourKey>, RumourError> {
         }
         LEFT => {
             let peer = get_generation(&mut bytes)?;
-            topic(peer.id, RumourSubject::Leave, Stamp { epoch: peer.epoch(), version: peer.bump().into() })
+            topic(
+                peer.id,
+                RumourSubject::Leave,
+                Stamp {
+                    epoch: peer.epoch(),
+                    version: peer.bump().into(),
+                },
+            )
         }
         ACCUSED => {
-            let Accusation { from, accused, incarnation, evidence } = read_accusation(bytes)?;
+            let Accusation {
+                from,
+                accused,
+                incarnation,
+                evidence,
+            } = read_accusation(bytes)?;
             let version = (u32::from(accused.bump()) << 16 | u32::from(incarnation)) << 1;
             let worse = u32::from(evidence == Evidence::Refused);
-            let stamp = Stamp { epoch: accused.epoch(), version: version | worse };
+            let stamp = Stamp {
+                epoch: accused.epoch(),
+                version: version | worse,
+            };
             topic(accused.id, RumourSubject::Accused(from), stamp)
         }
         HEALED => {
             let who = get_generation(&mut bytes)?;
-            topic(who.id, RumourSubject::Healed, Stamp { epoch: who.epoch(), version: who.bump().into() })
+            topic(
+                who.id,
+                RumourSubject::Healed,
+                Stamp {
+                    epoch: who.epoch(),
+                    version: who.bump().into(),
+                },
+            )
         }
         CHECK | NACK | COORDINATE => Ok(None),
         kind => Err(RumourError::Kind(kind)),
@@ -343,7 +420,15 @@ impl RumourHandler {
     /// Creates the handler and the receiver that yields new rumours.
     pub(crate) fn new(reader: RecordVerifier) -> (Self, mpsc::Receiver<Rumour>) {
         let (heard, pending) = mpsc::sync_channel(MAX_PENDING);
-        (Self { received: heard, reader, newest_metadata: BTreeMap::new(), newest: BTreeMap::new() }, pending)
+        (
+            Self {
+                received: heard,
+                reader,
+                newest_metadata: BTreeMap::new(),
+                newest: BTreeMap::new(),
+            },
+            pending,
+        )
     }
 
     fn newest(&self, (node, subject): (NodeId, RumourSubject)) -> Option<&Stamp> {
@@ -383,18 +468,28 @@ impl RumourHandler {
         let topic = read_topic(bytes)?;
         let Some(sender) = sender else {
             // Locally queued rumours are not deduplicated, because a refresh repeats the same version.
-            topic.iter().for_each(|topic| self.remember(topic.about, topic.stamp));
+            topic
+                .iter()
+                .for_each(|topic| self.remember(topic.about, topic.stamp));
             return Ok(topic);
         };
         // Check for duplicates first: most rumours are repeats, and decoding them would dominate the cost.
-        let repeats =
-            |topic: &RumourKey| self.newest(topic.about).is_some_and(|newest| *newest >= topic.stamp);
+        let repeats = |topic: &RumourKey| {
+            self.newest(topic.about)
+                .is_some_and(|newest| *newest >= topic.stamp)
+        };
         if topic.as_ref().is_some_and(repeats) {
             return Ok(None);
         }
         // If the queue is full, drop the rumour, as the network might have done.
-        let is_queued = self.received.try_send(read(bytes, sender, &self.reader)?).is_ok();
-        topic.iter().filter(|_| is_queued).for_each(|topic| self.remember(topic.about, topic.stamp));
+        let is_queued = self
+            .received
+            .try_send(read(bytes, sender, &self.reader)?)
+            .is_ok();
+        topic
+            .iter()
+            .filter(|_| is_queued)
+            .for_each(|topic| self.remember(topic.about, topic.stamp));
         Ok(None)
     }
 }

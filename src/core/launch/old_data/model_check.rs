@@ -19,7 +19,13 @@ enum Peer {
     /// Stopped, or without data.
     Down,
 }
-const PEERS: [Peer; 5] = [Peer::Current, Peer::Silent, Peer::Restored, Peer::Foreign, Peer::Down];
+const PEERS: [Peer; 5] = [
+    Peer::Current,
+    Peer::Silent,
+    Peer::Restored,
+    Peer::Foreign,
+    Peer::Down,
+];
 
 #[derive(Debug, Clone)]
 struct State {
@@ -36,12 +42,25 @@ impl State {
         let mut states = Vec::new();
         for count in [2, 4] {
             for number in 0..PEERS.len().pow(count) {
-                let peers: Vec<_> =
-                    (0..count).map(|at| PEERS[number / PEERS.len().pow(at) % PEERS.len()]).collect();
-                let leaders = (0..peers.len()).filter(|at| peers[*at] != Peer::Down).map(Some);
+                let peers: Vec<_> = (0..count)
+                    .map(|at| PEERS[number / PEERS.len().pow(at) % PEERS.len()])
+                    .collect();
+                let leaders = (0..peers.len())
+                    .filter(|at| peers[*at] != Peer::Down)
+                    .map(Some);
                 for leader in leaders.chain([None]) {
-                    for data in [OldData::Removed, OldData::RolledBack { reached: Some(ACKNOWLEDGED) }] {
-                        let state = |is_member| Self { peers: peers.clone(), leader, is_member, data };
+                    for data in [
+                        OldData::Removed,
+                        OldData::RolledBack {
+                            reached: Some(ACKNOWLEDGED),
+                        },
+                    ] {
+                        let state = |is_member| Self {
+                            peers: peers.clone(),
+                            leader,
+                            is_member,
+                            data,
+                        };
                         states.extend([true, false].map(state));
                     }
                 }
@@ -51,8 +70,14 @@ impl State {
     }
 
     fn evidence(&self) -> Evidence {
-        let leader = self.leader.map(|at| self.peers[at]).filter(|peer| *peer != Peer::Silent);
-        let running = self.peers.iter().filter(|peer| matches!(peer, Peer::Current | Peer::Restored));
+        let leader = self
+            .leader
+            .map(|at| self.peers[at])
+            .filter(|peer| *peer != Peer::Silent);
+        let running = self
+            .peers
+            .iter()
+            .filter(|peer| matches!(peer, Peer::Current | Peer::Restored));
         Evidence {
             data: self.data,
             leader: leader.map(|peer| LeaderEvidence {
@@ -73,7 +98,9 @@ impl State {
         let is_ours = |peer: &Peer| !matches!(peer, Peer::Foreign | Peer::Down);
         let voters = self.peers.len() + usize::from(self.is_member);
         let has_quorum = self.peers.iter().filter(|peer| is_ours(peer)).count() > voters / 2;
-        let Some(leader) = self.leader.map(|at| self.peers[at]).filter(is_ours) else { return false };
+        let Some(leader) = self.leader.map(|at| self.peers[at]).filter(is_ours) else {
+            return false;
+        };
         has_quorum && (!self.is_member || self.data != OldData::Removed && leader != Peer::Restored)
     }
 }
@@ -97,7 +124,11 @@ fn old_data_is_moved_if_all_peers_are_healthy() {
     let is_healthy =
         |state: &State| state.leader.is_some() && state.peers.iter().all(|it| *it == Peer::Current);
     for state in State::all().into_iter().filter(is_healthy) {
-        assert_eq!(state.evidence().check().is_ok(), state.is_safe_to_move(), "{state:?}");
+        assert_eq!(
+            state.evidence().check().is_ok(),
+            state.is_safe_to_move(),
+            "{state:?}"
+        );
     }
 }
 
@@ -117,7 +148,14 @@ fn every_mutant_is_caught() {
     };
     assert!(counterexample(assumes_leader).is_some());
     assert!(counterexample(|it| it.running = vec![String::new(); it.voters]).is_some());
-    assert!(counterexample(|it| leader(it).for_each(|leader| leader.is_same_cluster = true)).is_some());
-    assert!(counterexample(|it| leader(it).for_each(|leader| leader.lists_server = false)).is_some());
-    assert!(counterexample(|it| leader(it).for_each(|leader| leader.applied = Some(u64::MAX))).is_some());
+    assert!(
+        counterexample(|it| leader(it).for_each(|leader| leader.is_same_cluster = true)).is_some()
+    );
+    assert!(
+        counterexample(|it| leader(it).for_each(|leader| leader.lists_server = false)).is_some()
+    );
+    assert!(
+        counterexample(|it| leader(it).for_each(|leader| leader.applied = Some(u64::MAX)))
+            .is_some()
+    );
 }

@@ -24,14 +24,25 @@ enum Sandbox {
     DynamicUser,
     Container,
 }
-const SANDBOXES: [Sandbox; 4] =
-    [Sandbox::None, Sandbox::StateDirectory, Sandbox::DynamicUser, Sandbox::Container];
+const SANDBOXES: [Sandbox; 4] = [
+    Sandbox::None,
+    Sandbox::StateDirectory,
+    Sandbox::DynamicUser,
+    Sandbox::Container,
+];
 
 /// Returns what `exec` sees if the volume is `device`, or is not mounted.
-fn observe((root, point, path): (&str, &str, &str), sandbox: Sandbox, device: Option<&str>) -> DirLocation {
-    let volume = device.map(|device| format!("2 1 {device} {root} {point}")).unwrap_or_default();
+fn observe(
+    (root, point, path): (&str, &str, &str),
+    sandbox: Sandbox,
+    device: Option<&str>,
+) -> DirLocation {
+    let volume = device
+        .map(|device| format!("2 1 {device} {root} {point}"))
+        .unwrap_or_default();
     let host = format!("{volume}\n1 0 {ROOT_DEVICE} / /");
-    let (top, device, path) = device.map_or((1, ROOT_DEVICE, ESCAPED_DIR), |device| (2, device, path));
+    let (top, device, path) =
+        device.map_or((1, ROOT_DEVICE, ESCAPED_DIR), |device| (2, device, path));
     let bind = format!("{device} {path} {ESCAPED_DIR}");
     let table = match sandbox {
         Sandbox::None => host,
@@ -46,16 +57,25 @@ fn observe((root, point, path): (&str, &str, &str), sandbox: Sandbox, device: Op
 }
 
 fn counterexample(mutate: fn(&mut Volume, &DirLocation)) -> Option<String> {
-    let pairs = SANDBOXES.iter().flat_map(|first| SANDBOXES.map(|second| (*first, second)));
-    for (first, second) in pairs.filter(|(a, b)| (*a == Sandbox::Container) == (*b == Sandbox::Container)) {
+    let pairs = SANDBOXES
+        .iter()
+        .flat_map(|first| SANDBOXES.map(|second| (*first, second)));
+    for (first, second) in
+        pairs.filter(|(a, b)| (*a == Sandbox::Container) == (*b == Sandbox::Container))
+    {
         // From inside a container, the loss of a bind mount on the host looks like another volume.
-        for layout in LAYOUTS.into_iter().filter(|(root, ..)| first != Sandbox::Container || *root == "/") {
+        for layout in LAYOUTS
+            .into_iter()
+            .filter(|(root, ..)| first != Sandbox::Container || *root == "/")
+        {
             for before in [None, Some("8:2")] {
                 for after in [None, Some("8:2"), Some("8:3")] {
                     let now = observe(layout, second, after);
                     let mut record = Volume::of(&observe(layout, first, before), Some(ROOT_DEVICE));
                     record.iter_mut().for_each(|volume| mutate(volume, &now));
-                    if record.is_some_and(|it| it.is_missing(&now)) != (before.is_some() && after.is_none()) {
+                    if record.is_some_and(|it| it.is_missing(&now))
+                        != (before.is_some() && after.is_none())
+                    {
                         return Some(format!(
                             "{layout:?}: {first:?} on {before:?}, then {second:?} on {after:?}"
                         ));
@@ -75,5 +95,7 @@ fn volume_is_missing_exactly_if_none_is_mounted_in_its_place() {
 #[test]
 fn every_mutant_is_caught() {
     assert!(counterexample(|volume, _| volume.path_in_volume = None).is_some());
-    assert!(counterexample(|volume, now| volume.mount_point.clone_from(&now.mount_point)).is_some());
+    assert!(
+        counterexample(|volume, now| volume.mount_point.clone_from(&now.mount_point)).is_some()
+    );
 }

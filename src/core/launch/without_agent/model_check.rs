@@ -81,31 +81,63 @@ fn every_mutant_is_caught() {
         (Mutant::Assesses(Assessment::Rejected), DOWN),
     ];
     for (number, (mutant, expected)) in mutants.into_iter().enumerate() {
-        assert_eq!(violation(mutant).map(|(what, _)| what), Some(expected), "mutant {number}");
+        assert_eq!(
+            violation(mutant).map(|(what, _)| what),
+            Some(expected),
+            "mutant {number}"
+        );
     }
 }
 
 fn violation(mutant: Mutant) -> Option<(&'static str, Vec<&'static str>)> {
     use Fate::{
-        Cloned, Emptied, Intact, Recovered, Recovering, Removed, RestoredFiles, Reverted, StillRunning,
+        Cloned, Emptied, Intact, Recovered, Recovering, Removed, RestoredFiles, Reverted,
+        StillRunning,
     };
     let (agent, peers) = (Agent::Working, Peers::Running);
-    let first = Host { agent, fate: Intact, peers, has_record: true, has_waited: false, was_told: false };
+    let first = Host {
+        agent,
+        fate: Intact,
+        peers,
+        has_record: true,
+        has_waited: false,
+        was_told: false,
+    };
     let mut search = StateSearch::new(first);
     while let Some(host) = search.pop() {
         match host.launch(mutant) {
             Ok(next) => search.push(next, "launch"),
             Err(what) => return Some((what, search.trace())),
         };
-        search.push(Host { has_waited: !host.has_waited, ..host }, "wait or restart");
-        for agent in [Agent::Working, Agent::Missing, Agent::WrongKey, Agent::DamagedState, Agent::LostState]
-        {
+        search.push(
+            Host {
+                has_waited: !host.has_waited,
+                ..host
+            },
+            "wait or restart",
+        );
+        for agent in [
+            Agent::Working,
+            Agent::Missing,
+            Agent::WrongKey,
+            Agent::DamagedState,
+            Agent::LostState,
+        ] {
             search.push(Host { agent, ..host }, "change the agent");
         }
         for peers in [Peers::Unreachable, Peers::Stopped, Peers::Running] {
             search.push(Host { peers, ..host }, "change the peers");
         }
-        let fates = [Emptied, RestoredFiles, Reverted, Cloned, StillRunning, Removed, Recovering, Recovered];
+        let fates = [
+            Emptied,
+            RestoredFiles,
+            Reverted,
+            Cloned,
+            StillRunning,
+            Removed,
+            Recovering,
+            Recovered,
+        ];
         for fate in fates.into_iter().filter(|_| host.fate == Intact) {
             search.push(Host { fate, ..host }, "fault");
         }
@@ -115,9 +147,17 @@ fn violation(mutant: Mutant) -> Option<(&'static str, Vec<&'static str>)> {
 
 impl Host {
     fn launch(mut self, mutant: Mutant) -> Result<Self, &'static str> {
-        let mut facts = Facts { is_agent_unusable: self.has_record, ..Facts::default() };
+        let mut facts = Facts {
+            is_agent_unusable: self.has_record,
+            ..Facts::default()
+        };
         if self.agent != Agent::Missing {
-            let Some(causes) = self.causes() else { return Ok(Self { has_record: true, ..self }) };
+            let Some(causes) = self.causes() else {
+                return Ok(Self {
+                    has_record: true,
+                    ..self
+                });
+            };
             let assessment = match mutant {
                 Mutant::Assesses(assessment) => assessment,
                 Mutant::Ignores(_) | Mutant::KeepsRecord | Mutant::ForgetsRemoval => {
@@ -125,7 +165,8 @@ impl Host {
                 }
             };
             self.was_told |= self.agent == Agent::Working && self.peers != Peers::Unreachable;
-            self.has_record &= !assessment.revokes_record() || matches!(mutant, Mutant::KeepsRecord);
+            self.has_record &=
+                !assessment.revokes_record() || matches!(mutant, Mutant::KeepsRecord);
             facts.is_agent_unusable = self.has_record && assessment == Assessment::Unknown;
             (facts.disk, facts.data) = (Some(Disk::default()), Some(Data::Present));
             (facts.tasks, facts.permission) = (Some(Ok(())), Some(Permission::Withheld));
@@ -136,7 +177,8 @@ impl Host {
                 mutate(findings);
             }
             self.was_told |= self.fate == Fate::Removed && self.peers == Peers::Running;
-            self.has_record &= !findings.revokes_record() || matches!(mutant, Mutant::ForgetsRemoval);
+            self.has_record &=
+                !findings.revokes_record() || matches!(mutant, Mutant::ForgetsRemoval);
         }
         let is_time = self.has_waited && self.peers != Peers::Unreachable;
         match decide(&facts) == Instruction::StartFromRecord {
@@ -161,7 +203,9 @@ impl Host {
         Some(match (self.agent, self.fate) {
             (Agent::DamagedState, _) => &["fault", "server_holds_data"],
             (Agent::LostState, _) => &["server_holds_data", "alone"],
-            _ if self.agent == Agent::WrongKey || self.peers == Peers::Unreachable => &["rollback_check"],
+            _ if self.agent == Agent::WrongKey || self.peers == Peers::Unreachable => {
+                &["rollback_check"]
+            }
             (_, Fate::Intact) => return None,
             (_, Fate::Emptied) => &["server_state_lost"],
             (_, Fate::RestoredFiles | Fate::Reverted) => &["server_state_old"],

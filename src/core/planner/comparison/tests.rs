@@ -44,17 +44,40 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let damage = [Damage::None, Damage::None, Damage::Changed, Damage::Lost, Damage::Repeated];
-        let odd = (rng.random_range(0..MEMBERS), damage[rng.random_range(0..damage.len())]);
-        let rates = ([0.0, 0.05, 1.0][rng.random_range(0..3)], [0.0, 0.1][rng.random_range(0..2)], 0.3);
+        let damage = [
+            Damage::None,
+            Damage::None,
+            Damage::Changed,
+            Damage::Lost,
+            Damage::Repeated,
+        ];
+        let odd = (
+            rng.random_range(0..MEMBERS),
+            damage[rng.random_range(0..damage.len())],
+        );
+        let rates = (
+            [0.0, 0.05, 1.0][rng.random_range(0..3)],
+            [0.0, 0.1][rng.random_range(0..2)],
+            0.3,
+        );
         let has_keys = odd.1 != Damage::None || rng.random_bool(0.7);
-        Self { rng, log: vec![Entry::Put], applied: [0; MEMBERS], odd, rates, has_keys, may_restart: true }
+        Self {
+            rng,
+            log: vec![Entry::Put],
+            applied: [0; MEMBERS],
+            odd,
+            rates,
+            has_keys,
+            may_restart: true,
+        }
     }
 
     fn step(&mut self) {
         let (writes, compactions, faults) = self.rates;
-        self.log.extend(self.rng.random_bool(writes).then_some(Entry::Put));
-        self.log.extend(self.rng.random_bool(compactions).then_some(Entry::Compact));
+        self.log
+            .extend(self.rng.random_bool(writes).then_some(Entry::Put));
+        self.log
+            .extend(self.rng.random_bool(compactions).then_some(Entry::Compact));
         for applied in &mut self.applied {
             if !self.rng.random_bool(3.0 * faults) {
                 *applied = self.log.len();
@@ -73,7 +96,10 @@ impl World {
         let restarts = self.may_restart && self.rng.random_bool(self.rates.2 / 4.0);
         self.may_restart &= !restarts;
         let mut compacted = 0;
-        for (index, entry) in self.log[..if restarts { 0 } else { self.applied[server] }].iter().enumerate() {
+        for (index, entry) in self.log[..if restarts { 0 } else { self.applied[server] }]
+            .iter()
+            .enumerate()
+        {
             match entry {
                 Entry::Put => history.push(10 + index),
                 Entry::Compact => compacted += 1,
@@ -86,8 +112,19 @@ impl World {
         // A torn read stands for any fault that the model lacks.
         let noise = restarts && self.rng.random_bool(0.5);
         let mut hasher = DefaultHasher::new();
-        (&history[..usize::try_from(revision).unwrap()], compacted, leftovers, noise).hash(&mut hasher);
-        MemberHash { value: u32::try_from(hasher.finish() >> 32).unwrap(), compacted, revision, latest }
+        (
+            &history[..usize::try_from(revision).unwrap()],
+            compacted,
+            leftovers,
+            noise,
+        )
+            .hash(&mut hasher);
+        MemberHash {
+            value: u32::try_from(hasher.finish() >> 32).unwrap(),
+            compacted,
+            revision,
+            latest,
+        }
     }
 
     fn pass(&mut self, request: &HashRequest) -> Hashes {
@@ -99,13 +136,24 @@ impl World {
             }
         }
         let is_quiet = self.hash(0, None).latest == own.revision;
-        Hashes { revision: own.revision, is_quiet, has_keys: self.has_keys, members }
+        Hashes {
+            revision: own.revision,
+            is_quiet,
+            has_keys: self.has_keys,
+            members,
+        }
     }
 }
 
 /// Returns the property that a seed violates.
 fn simulate(seed: u64, disabled: Option<Rule>) -> Result<(), &'static str> {
-    let (mut world, mut comparator) = (World::new(seed), Comparator { disabled, ..Comparator::default() });
+    let (mut world, mut comparator) = (
+        World::new(seed),
+        Comparator {
+            disabled,
+            ..Comparator::default()
+        },
+    );
     let (ids, start, mut hashes) = (Vec::from_iter((0..MEMBERS).map(member)), start(), None);
     let odd = (world.odd.1 != Damage::None).then(|| member(world.odd.0));
     let (mut differed, mut passes) = (false, 0);
@@ -114,8 +162,11 @@ fn simulate(seed: u64, disabled: Option<Rule>) -> Result<(), &'static str> {
             world.rates = (world.rates.0.floor(), 0.0, 0.0);
         }
         world.step();
-        let subject =
-            |it: usize| Subject { is_voter: true, is_ready: true, applied: Some(world.applied[it] as u64) };
+        let subject = |it: usize| Subject {
+            is_voter: true,
+            is_ready: true,
+            applied: Some(world.applied[it] as u64),
+        };
         let members = ids.iter().zip((0..MEMBERS).map(subject)).collect();
         let commits = !world.rng.random_bool(world.rates.2);
         if commits {
@@ -124,12 +175,26 @@ fn simulate(seed: u64, disabled: Option<Rule>) -> Result<(), &'static str> {
         }
         let elapsed = Duration::from_secs(1800 * number);
         let (now, unix_ms, result) = (start + elapsed, millis(elapsed), hashes.take());
-        let round =
-            Round { me: &ids[0], members, commits, is_periodic: true, hashes: result.as_ref(), now, unix_ms };
-        hashes = comparator.advance(&round).map(|request| world.pass(&request));
+        let round = Round {
+            me: &ids[0],
+            members,
+            commits,
+            is_periodic: true,
+            hashes: result.as_ref(),
+            now,
+            unix_ms,
+        };
+        hashes = comparator
+            .advance(&round)
+            .map(|request| world.pass(&request));
         passes += u64::from(hashes.is_some() && number >= FAULTY_ROUNDS + CALM_ROUNDS - 12);
         let groups = comparator.result.as_ref().map_or(&[][..], |it| &it.groups);
-        if groups.iter().filter(|it| it.iter().any(|id| Some(id) != odd.as_ref())).count() > 1 {
+        if groups
+            .iter()
+            .filter(|it| it.iter().any(|id| Some(id) != odd.as_ref()))
+            .count()
+            > 1
+        {
             return Err("false alarm");
         }
         if std::mem::replace(&mut differed, groups.len() > 1)
@@ -139,11 +204,16 @@ fn simulate(seed: u64, disabled: Option<Rule>) -> Result<(), &'static str> {
         }
     }
     let is_named = |odd| {
-        comparator.result.as_ref().is_some_and(|it| it.groups.len() == 2 && it.groups.contains(&[odd].into()))
+        comparator
+            .result
+            .as_ref()
+            .is_some_and(|it| it.groups.len() == 2 && it.groups.contains(&[odd].into()))
     };
     match odd {
         Some(odd) => is_named(odd).then_some(()).ok_or("missed difference"),
-        None => (passes <= 2 || !world.has_keys).then_some(()).ok_or("needless passes"),
+        None => (passes <= 2 || !world.has_keys)
+            .then_some(())
+            .ok_or("needless passes"),
     }
 }
 
@@ -165,7 +235,10 @@ fn every_mutant_is_caught() {
         (Rule::CommonRevision, "missed difference"),
         (Rule::KeptDifference, "forgotten difference"),
     ] {
-        assert!((0..SEEDS).any(|seed| simulate(seed, Some(rule)) == Err(expected)), "{rule:?}");
+        assert!(
+            (0..SEEDS).any(|seed| simulate(seed, Some(rule)) == Err(expected)),
+            "{rule:?}"
+        );
     }
 }
 
@@ -176,7 +249,11 @@ fn health_is_unconfirmed_until_the_first_result_or_failure() {
         world.rates = (world.rates.0.floor(), 0.0, 0.0);
         let (ids, start, mut hashes) = (Vec::from_iter((0..MEMBERS).map(member)), start(), None);
         for number in 0..CALM_ROUNDS {
-            let subject = Subject { is_voter: true, is_ready: true, applied: Some(number) };
+            let subject = Subject {
+                is_voter: true,
+                is_ready: true,
+                applied: Some(number),
+            };
             let (members, result) = (ids.iter().map(|id| (id, subject)).collect(), hashes.take());
             let now = start + Duration::from_secs(number);
             let round = Round {
@@ -188,10 +265,23 @@ fn health_is_unconfirmed_until_the_first_result_or_failure() {
                 now,
                 unix_ms: 0,
             };
-            hashes =
-                comparator.advance(&round).map(|it| if fails { Hashes::default() } else { world.pass(&it) });
-            let is_open = if fails { number == 0 } else { comparator.result.is_none() };
-            assert_eq!(comparator.is_unconfirmed(), is_open, "seed {seed}, round {number}");
+            hashes = comparator.advance(&round).map(|it| {
+                if fails {
+                    Hashes::default()
+                } else {
+                    world.pass(&it)
+                }
+            });
+            let is_open = if fails {
+                number == 0
+            } else {
+                comparator.result.is_none()
+            };
+            assert_eq!(
+                comparator.is_unconfirmed(),
+                is_open,
+                "seed {seed}, round {number}"
+            );
         }
     }
 }

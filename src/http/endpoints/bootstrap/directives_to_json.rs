@@ -2,7 +2,9 @@
 //! gone.
 
 use chronik_core::{
-    bootstrap::{Author, AuthorName, DirectiveAction, DirectiveSummary, OverrideProposal, OverrideReply},
+    bootstrap::{
+        Author, AuthorName, DirectiveAction, DirectiveSummary, OverrideProposal, OverrideReply,
+    },
     node::NodeId,
 };
 
@@ -14,7 +16,11 @@ pub(crate) fn to_api_override(proposal: &OverrideProposal) -> schema::OverrideDi
     let missing = initial_config.founders().iter().filter_map(|founder| {
         let reply = proposal.missing.get(&founder.id)?.as_ref();
         let knows = reply.map(|reply| {
-            if let OverrideReply::Unnamed(clusters) = reply { clusters.clone() } else { [].into() }
+            if let OverrideReply::Unnamed(clusters) = reply {
+                clusters.clone()
+            } else {
+                [].into()
+            }
         });
         Some(schema::MissingFounder {
             id: founder.id,
@@ -36,7 +42,9 @@ pub(crate) fn to_api_override(proposal: &OverrideProposal) -> schema::OverrideDi
 }
 
 /// Returns operators' declarations that an agent is permanently gone, in their API form.
-pub(crate) fn gone_agent_directives(directives: &[DirectiveSummary]) -> Vec<schema::GoneAgentDirective> {
+pub(crate) fn gone_agent_directives(
+    directives: &[DirectiveSummary],
+) -> Vec<schema::GoneAgentDirective> {
     let vouched = |directive: &DirectiveSummary| {
         Some(schema::GoneAgentDirective {
             gone: directive.said.gone()?.to_string(),
@@ -50,9 +58,13 @@ pub(crate) fn gone_agent_directives(directives: &[DirectiveSummary]) -> Vec<sche
 pub(crate) fn resolve_directives(directives: &[DirectiveSummary]) -> Vec<schema::ResolveDirective> {
     let resolved = |directive: &DirectiveSummary| {
         let (keep, given_up) = match &directive.said {
-            DirectiveAction::Keep { kept, given_up } => (Some(*kept), given_up.iter().copied().collect()),
+            DirectiveAction::Keep { kept, given_up } => {
+                (Some(*kept), given_up.iter().copied().collect())
+            }
             DirectiveAction::Over(id) => (None, vec![*id]),
-            DirectiveAction::GoneId(_) | DirectiveAction::GoneAddr(_) | DirectiveAction::Forgotten(_) => {
+            DirectiveAction::GoneId(_)
+            | DirectiveAction::GoneAddr(_)
+            | DirectiveAction::Forgotten(_) => {
                 return None;
             }
         };
@@ -66,7 +78,9 @@ pub(crate) fn resolve_directives(directives: &[DirectiveSummary]) -> Vec<schema:
 }
 
 fn to_directive_origin(node: NodeId, author: &Author) -> schema::DirectiveOrigin {
-    let at = i64::try_from(author.at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    let at = i64::try_from(author.at_ms)
+        .ok()
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     schema::DirectiveOrigin {
         said_at: node,
         by: author.by.as_ref().map(|AuthorName(name)| name.clone()),

@@ -14,7 +14,10 @@ pub(crate) fn settings(config: &Config) -> Settings {
     Settings {
         retry_join: config.seed_specs(),
         bootstrap_expect: config.bootstrap_expect.map(Into::into),
-        founders: config.founders.as_ref().map(|founders| founders.ids().iter().copied().collect()),
+        founders: config
+            .founders
+            .as_ref()
+            .map(|founders| founders.ids().iter().copied().collect()),
         cluster_id: match config.admission {
             BootstrapPolicy::Only(id) => Some(id),
             BootstrapPolicy::Found | BootstrapPolicy::JoinOnly => None,
@@ -33,7 +36,9 @@ pub(crate) fn settings(config: &Config) -> Settings {
         server_cert_file: display_path(config.server_tls.cert.as_ref()),
         server_key_file: display_path(config.server_tls.key.as_ref()),
         server_secret_file: display_path(config.server_tls.secret.as_ref()),
-        voters: config.voters.map(|voters| u16::try_from(voters.get()).unwrap_or(u16::MAX)),
+        voters: config
+            .voters
+            .map(|voters| u16::try_from(voters.get()).unwrap_or(u16::MAX)),
         replace_failed: config.replace_failed.to_string(),
         tag: config.tags.clone(),
         bind: config.bind,
@@ -49,7 +54,12 @@ pub(crate) fn settings(config: &Config) -> Settings {
         reap_left: config.reap_left.to_string(),
         log_format: config.log_format.word().to_owned(),
         log_level: config.log_level.to_string(),
-        on: config.draft.hooks().iter().map(ToString::to_string).collect(),
+        on: config
+            .draft
+            .hooks()
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
     }
 }
 
@@ -69,12 +79,23 @@ mod tests {
             (vec![], None, false),
             (vec![("join-only", "true")], None, true),
             (vec![("cluster-id", id)], Some(id), false),
-            (vec![("cluster-id", id), ("join-only", "true")], Some(id), true),
+            (
+                vec![("cluster-id", id), ("join-only", "true")],
+                Some(id),
+                true,
+            ),
         ] {
-            let host = Host { name: "box".to_owned(), is_root: true, ..Host::default() };
+            let host = Host {
+                name: "box".to_owned(),
+                is_root: true,
+                ..Host::default()
+            };
             let settings = settings(&Config::resolve(&Options::from_flags(flags), &host).unwrap());
             let shown = settings.cluster_id.map(|id| id.to_string());
-            assert_eq!((shown.as_deref(), settings.join_only), (cluster_id, join_only));
+            assert_eq!(
+                (shown.as_deref(), settings.join_only),
+                (cluster_id, join_only)
+            );
         }
     }
 }

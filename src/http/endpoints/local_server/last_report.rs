@@ -34,7 +34,10 @@ impl LastReport {
         is_launcher: bool,
         configured_cluster: Option<ClusterId>,
     ) {
-        #[expect(clippy::disallowed_methods, reason = "the HTTP layer is outside the sans-IO core")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the HTTP layer is outside the sans-IO core"
+        )]
         let at = Instant::now();
         let server_id = report.server_id.clone();
         self.0.send_replace(Some(ReceivedServerReport {
@@ -65,17 +68,33 @@ impl LastReport {
     /// server from using this agent; both need repeated heartbeats.
     pub(crate) fn is_fresh_heartbeat(&self, snapshot: &Snapshot) -> bool {
         snapshot.server.is_none()
-            && self.is_current_and(snapshot, |last| !last.once && last.at.elapsed() <= HEARTBEAT_TTL)
+            && self.is_current_and(snapshot, |last| {
+                !last.once && last.at.elapsed() <= HEARTBEAT_TTL
+            })
     }
 
     /// Returns true if the last server data status received over HTTP is still the agent's current one, and passes
     /// `test`. It is no longer current if a status from elsewhere, such as a driver or a library call, has replaced it.
-    fn is_current_and(&self, snapshot: &Snapshot, test: impl FnOnce(&ReceivedServerReport) -> bool) -> bool {
-        let Some(current) = snapshot.founding.server.as_ref().map(|server| &server.report) else {
+    fn is_current_and(
+        &self,
+        snapshot: &Snapshot,
+        test: impl FnOnce(&ReceivedServerReport) -> bool,
+    ) -> bool {
+        let Some(current) = snapshot
+            .founding
+            .server
+            .as_ref()
+            .map(|server| &server.report)
+        else {
             return false;
         };
-        let is_current =
-            |last: &&ReceivedServerReport| last.server_id == current.server_id && last.once == current.once;
-        self.0.borrow().as_ref().filter(is_current).is_some_and(test)
+        let is_current = |last: &&ReceivedServerReport| {
+            last.server_id == current.server_id && last.once == current.once
+        };
+        self.0
+            .borrow()
+            .as_ref()
+            .filter(is_current)
+            .is_some_and(test)
     }
 }

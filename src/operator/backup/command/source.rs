@@ -30,7 +30,11 @@ pub(super) struct SourceFlag {
 impl SourceFlag {
     /// clap would quote a rejected value, which may contain a secret.
     pub(super) fn parse(&self) -> Result<Option<RestoreSource>, String> {
-        self.from.as_deref().map(str::parse).transpose().map_err(|why| format!("--from {why}"))
+        self.from
+            .as_deref()
+            .map(str::parse)
+            .transpose()
+            .map_err(|why| format!("--from {why}"))
     }
 }
 
@@ -43,7 +47,11 @@ pub(super) struct KeyFlag {
 
 impl KeyFlag {
     pub(super) fn or_agents(&self, agent: &AgentSettings) -> KeyFile {
-        KeyFile::of_command(self.backup_key_file.clone().or_else(|| agent.backup_key_file.clone()))
+        KeyFile::of_command(
+            self.backup_key_file
+                .clone()
+                .or_else(|| agent.backup_key_file.clone()),
+        )
     }
 }
 
@@ -94,7 +102,9 @@ impl AgentSettings {
 impl Default for AgentSettings {
     fn default() -> Self {
         Self {
-            cluster: "chronik".parse().expect("the default cluster name is valid"),
+            cluster: "chronik"
+                .parse()
+                .expect("the default cluster name is valid"),
             server: None,
             backup: None,
             backup_key_file: None,
@@ -104,8 +114,16 @@ impl Default for AgentSettings {
 
 pub(super) fn describe(source: &OpenedSource) -> String {
     let time = timestamp(source.unix_ms);
-    let doubt = if is_in_future(Time(time)) { ", which is in the future" } else { "" };
-    format!("{} ({}, dated {time:.0}{doubt})", source.description, size(source.bytes))
+    let doubt = if is_in_future(Time(time)) {
+        ", which is in the future"
+    } else {
+        ""
+    };
+    format!(
+        "{} ({}, dated {time:.0}{doubt})",
+        source.description,
+        size(source.bytes)
+    )
 }
 
 pub(super) fn size(bytes: u64) -> String {

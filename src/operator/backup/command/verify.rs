@@ -51,8 +51,8 @@ pub(super) async fn run(
 ) -> Result<Outcome, Failure> {
     let (source, server, endpoints) = open(args).await?;
     let snapshots = server.snapshots(&TlsFiles::default());
-    let snapshots =
-        snapshots.ok_or_else(|| format!("cannot restore a snapshot for --server {server} on this host"))?;
+    let snapshots = snapshots
+        .ok_or_else(|| format!("cannot restore a snapshot for --server {server} on this host"))?;
     let description = describe(&source);
     let failed = |error: io::Error| format!("cannot restore {description}: {error}");
     snapshots.check_tools(&[]).map_err(failed)?;
@@ -75,7 +75,11 @@ pub(super) async fn run(
             return Ok(Outcome::Stopped);
         }
     }
-    writeln!(output.out, "{} is intact, and a trial restore succeeded", shown(&description))?;
+    writeln!(
+        output.out,
+        "{} is intact, and a trial restore succeeded",
+        shown(&description)
+    )?;
     Ok(Outcome::Done)
 }
 
@@ -87,11 +91,21 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
     }
     let client = args.at.client()?;
     let (source, agent) = if let Some(source) = args.from.parse()? {
-        (source, AgentSettings::read(&client).await.unwrap_or_default())
+        (
+            source,
+            AgentSettings::read(&client).await.unwrap_or_default(),
+        )
     } else {
         let agent = AgentSettings::read(&client).await?;
-        let url = agent.backup.as_ref().ok_or_else(|| "the agent has no --backup: pass --from".to_owned())?;
-        (url.parse().map_err(|why| format!("the agent's --backup {why}"))?, agent)
+        let url = agent
+            .backup
+            .as_ref()
+            .ok_or_else(|| "the agent has no --backup: pass --from".to_owned())?;
+        (
+            url.parse()
+                .map_err(|why| format!("the agent's --backup {why}"))?,
+            agent,
+        )
     };
     let keys = match &args.secrets {
         // With --from, the local agent may belong to another cluster.
@@ -101,12 +115,22 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
     if args.secrets.is_some() {
         Box::pin(source.check_keys(&agent.cluster, &keys)).await?;
     }
-    let source = source.open(&agent.cluster, args.backup.as_deref(), &keys).await?;
-    if let Some(hooks @ ServerFlag::Hooks(_)) = agent.server.and_then(|server| server.parse().ok()) {
-        return Ok((source, hooks, client.get_json::<Node>("/v1/self").await?.endpoints));
+    let source = source
+        .open(&agent.cluster, args.backup.as_deref(), &keys)
+        .await?;
+    if let Some(hooks @ ServerFlag::Hooks(_)) = agent.server.and_then(|server| server.parse().ok())
+    {
+        return Ok((
+            source,
+            hooks,
+            client.get_json::<Node>("/v1/self").await?.endpoints,
+        ));
     }
     // The restored member is never started.
-    let peer = ("peer".parse().expect("the name is valid"), "127.0.0.1:2380".to_owned());
+    let peer = (
+        "peer".parse().expect("the name is valid"),
+        "127.0.0.1:2380".to_owned(),
+    );
     Ok((source, "etcd".parse()?, [peer].into()))
 }
 
@@ -115,11 +139,15 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
 async fn saved_keys(path: &Path, agent: Option<&Client>) -> Result<KeyFile, Failure> {
     use chronik_core::membership::ReservedTag;
 
-    use crate::{api::Members, fingerprints::Fingerprints, operator::setup::install::secrets::Secrets};
+    use crate::{
+        api::Members, fingerprints::Fingerprints, operator::setup::install::secrets::Secrets,
+    };
     let saved = Secrets::read("--secrets", path)?;
     if let Some(agent) = agent {
         for host in agent.get_json::<Members>("/v1/members").await?.members {
-            let ids = ReservedTag::Secrets.of(&host.tags).filter(|_| host.status.is_active());
+            let ids = ReservedTag::Secrets
+                .of(&host.tags)
+                .filter(|_| host.status.is_active());
             if ids.is_some_and(|ids| saved.is_older_than(&Fingerprints::decode(ids))) {
                 return Err(Failure::Source(format!(
                     "--secrets {} lacks the current secrets of {}: save the current file, which `secrets export` writes there",
@@ -134,7 +162,11 @@ async fn saved_keys(path: &Path, agent: Option<&Client>) -> Result<KeyFile, Fail
 
 #[cfg(not(all(feature = "tls", feature = "backup")))]
 fn saved_keys(_: &Path, _: Option<&Client>) -> std::future::Ready<Result<KeyFile, Failure>> {
-    std::future::ready(Err("--secrets needs a build with the features `tls` and `backup`".to_owned().into()))
+    std::future::ready(Err(
+        "--secrets needs a build with the features `tls` and `backup`"
+            .to_owned()
+            .into(),
+    ))
 }
 
 /// A private directory that is deleted on drop.
@@ -143,11 +175,20 @@ struct Scratch(PathBuf);
 impl Scratch {
     async fn with_snapshot(mut source: OpenedSource) -> Result<Self, String> {
         let parent = std::env::temp_dir();
-        let unusable =
-            |error| format!("cannot use {}: {error}: set TMPDIR to another directory", parent.display());
+        let unusable = |error| {
+            format!(
+                "cannot use {}: {error}: set TMPDIR to another directory",
+                parent.display()
+            )
+        };
         let scratch = Self::create(&parent, source.bytes).map_err(unusable)?;
         let mut file = File::create(scratch.0.join("snapshot")).map_err(unusable)?;
-        while let Some(chunk) = source.data.try_next().await.map_err(|error| error.to_string())? {
+        while let Some(chunk) = source
+            .data
+            .try_next()
+            .await
+            .map_err(|error| error.to_string())?
+        {
             file.write_all(&chunk).map_err(unusable)?;
         }
         Ok(scratch)
@@ -156,7 +197,10 @@ impl Scratch {
     fn create(parent: &Path, snapshot_bytes: u64) -> io::Result<Self> {
         let needed = snapshot_bytes.saturating_mul(2).saturating_add(SPARE_BYTES);
         if free_bytes(parent)? < needed {
-            return Err(io::Error::other(format!("it has less than {} MiB free", needed >> 20)));
+            return Err(io::Error::other(format!(
+                "it has less than {} MiB free",
+                needed >> 20
+            )));
         }
         let path = parent.join(format!("chronik-verify-{:016x}", rand::random::<u64>()));
         DirBuilder::new().mode(0o700).create(&path)?;
@@ -166,7 +210,10 @@ impl Scratch {
 
     fn job(&self, endpoints: Endpoints) -> RestoreJob {
         RestoreJob {
-            dirs: ServerDataDirs { dir: self.0.join("data"), log_dir: None },
+            dirs: ServerDataDirs {
+                dir: self.0.join("data"),
+                log_dir: None,
+            },
             snapshot: Some(self.0.join("snapshot")),
             name: "verify".to_owned(),
             endpoints,

@@ -30,13 +30,33 @@ pub(crate) struct PendingUpdate {
 impl PendingUpdate {
     /// Returns the event to publish, if any.
     pub(crate) fn apply(self, machine: &mut Machine, by: &Author, now: Instant) -> Option<Event> {
-        let HostUpdate { hold, replaced, adopt, report, announces_backup } = self.update;
-        let tag = RecoveryTag { report, latest: self.latest.filter(|_| announces_backup) };
+        let HostUpdate {
+            hold,
+            replaced,
+            adopt,
+            report,
+            announces_backup,
+        } = self.update;
+        let tag = RecoveryTag {
+            report,
+            latest: self.latest.filter(|_| announces_backup),
+        };
         machine.bootstrap().set_hold(hold, now);
-        machine.bootstrap().replace_clusters(&replaced, adopt, by, now);
-        machine.set_tag(ReservedTag::Recovery, serde_json::to_string(&tag).ok().as_deref(), now);
+        machine
+            .bootstrap()
+            .replace_clusters(&replaced, adopt, by, now);
+        machine.set_tag(
+            ReservedTag::Recovery,
+            serde_json::to_string(&tag).ok().as_deref(),
+            now,
+        );
         // The task may have ended.
-        self.reply.send((machine.bootstrap().started_cluster(), machine.bootstrap().branch())).ok();
+        self.reply
+            .send((
+                machine.bootstrap().started_cluster(),
+                machine.bootstrap().branch(),
+            ))
+            .ok();
         self.event
     }
 }
@@ -49,7 +69,15 @@ pub(super) async fn send(
     event: Option<Event>,
 ) -> (Option<ClusterId>, Option<u64>) {
     let (reply, applied) = oneshot::channel();
-    updates.send(PendingUpdate { update, latest, event, reply }).await.ok();
+    updates
+        .send(PendingUpdate {
+            update,
+            latest,
+            event,
+            reply,
+        })
+        .await
+        .ok();
     match applied.await {
         Ok(origin) => origin,
         Err(_) => std::future::pending().await,
@@ -68,7 +96,11 @@ impl RecoveryEvents {
         }
         let started = snapshot.about.started;
         let age = Duration::from_millis(started.unix_ms().saturating_sub(recovery.unix_ms));
-        let at = started.instant.checked_sub(age).filter(|_| !age.is_zero()).unwrap_or_else(now);
+        let at = started
+            .instant
+            .checked_sub(age)
+            .filter(|_| !age.is_zero())
+            .unwrap_or_else(now);
         let values = [("details", shown(&describe_recovery(recovery)).into_owned())];
         Some(Event {
             is_past: !age.is_zero(),

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use chronik_core::{
     bootstrap::ClusterId,
     disaster_recovery::{
-        BackupKind, Census, ClusterRecord, Event, RecordedMember, StoreHead, StoredBackup, imported_cluster,
+        BackupKind, Census, ClusterRecord, Event, RecordedMember, StoreHead, StoredBackup,
+        imported_cluster,
     },
 };
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -33,7 +34,10 @@ impl Jobs {
         new: Option<(u64, ClusterRecord)>,
     ) -> Result<Box<StoreHead>, String> {
         if let Some((number, record)) = new {
-            self.link.store.write_record(number, backup_store::format_record(record)).await?;
+            self.link
+                .store
+                .write_record(number, backup_store::format_record(record))
+                .await?;
         }
         Ok(Box::new(self.link.store.head().await?))
     }
@@ -42,7 +46,10 @@ impl Jobs {
         let saving = tokio::task::spawn_blocking(move || {
             cluster_record::write(&self.config.state_dir, record.as_ref())
         });
-        saving.await.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())
+        saving
+            .await
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(|error| error.to_string())
     }
 
     pub(super) async fn survey(
@@ -50,32 +57,64 @@ impl Jobs {
         absent: Vec<RecordedMember>,
         snapshot: Arc<Snapshot>,
     ) -> Result<(Census, Vec<StoredBackup>), String> {
-        Ok((self.providers.census(&absent, &snapshot).await, self.list().await?))
+        Ok((
+            self.providers.census(&absent, &snapshot).await,
+            self.list().await?,
+        ))
     }
 
     pub(super) async fn review(self, with_version: bool) -> Event {
         let backups = self.list().await.ok();
         let data_version = match &self.link.snapshots {
-            Some(snapshots) if with_version => snapshots.position().await.ok().and_then(|it| it.data_version),
+            Some(snapshots) if with_version => snapshots
+                .position()
+                .await
+                .ok()
+                .and_then(|it| it.data_version),
             Some(_) | None => None,
         };
-        Event::Reviewed { backups, data_version }
+        Event::Reviewed {
+            backups,
+            data_version,
+        }
     }
 
     pub(super) async fn verify(self, id: String) -> Result<bool, String> {
-        let Some(backup) = self.link.find(&id).await? else { return Ok(false) };
+        let Some(backup) = self.link.find(&id).await? else {
+            return Ok(false);
+        };
         match self.link.store.verify(&backup).await {
             Ok(()) => Ok(true),
-            Err(error) => self.link.find(&id).await?.map_or(Ok(false), |_| Err(error.into())),
+            Err(error) => self
+                .link
+                .find(&id)
+                .await?
+                .map_or(Ok(false), |_| Err(error.into())),
         }
     }
 
     pub(super) async fn import(self) -> Result<String, String> {
-        let source = self.config.draft.backup.restore_from.as_ref().ok_or("--restore-from is not set")?;
-        let opened = source.open(&self.config.cluster, None, self.link.store.keys()).await?;
-        tracing::info!(source = opened.description, "creating the cluster from --restore-from");
+        let source = self
+            .config
+            .draft
+            .backup
+            .restore_from
+            .as_ref()
+            .ok_or("--restore-from is not set")?;
+        let opened = source
+            .open(&self.config.cluster, None, self.link.store.keys())
+            .await?;
+        tracing::info!(
+            source = opened.description,
+            "creating the cluster from --restore-from"
+        );
         let origin = BackupOrigin::new(imported_cluster(), &self.config.node_name, opened.unix_ms);
-        Ok(self.link.store.upload(origin, self.link.import_encoding().await?, opened.data).await?.id)
+        Ok(self
+            .link
+            .store
+            .upload(origin, self.link.import_encoding().await?, opened.data)
+            .await?
+            .id)
     }
 
     pub(super) async fn back_up(
@@ -86,17 +125,27 @@ impl Jobs {
     ) -> Result<(String, Option<String>), String> {
         let uploaded = self.upload(cluster_id, kind).await;
         // A client may have gone.
-        clients.into_iter().for_each(|reply| drop(reply.send(uploaded.clone())));
+        clients
+            .into_iter()
+            .for_each(|reply| drop(reply.send(uploaded.clone())));
         let backup = uploaded?;
         // Older backups expire only once the new one has been read back.
         self.link.store.verify(&backup).await?;
         tracing::info!(id = backup.id, bytes = backup.bytes, "took a backup");
-        let expired = self.link.store.expire(cluster_id, self.config.draft.backup.retention).await;
+        let expired = self
+            .link
+            .store
+            .expire(cluster_id, self.config.draft.backup.retention)
+            .await;
         Ok((backup.id, expired.err().map(String::from)))
     }
 
     async fn upload(&self, cluster_id: ClusterId, kind: BackupKind) -> Result<Backup, String> {
-        let snapshots = self.link.snapshots.as_ref().ok_or("this server has no snapshots")?;
+        let snapshots = self
+            .link
+            .snapshots
+            .as_ref()
+            .ok_or("this server has no snapshots")?;
         let encoding = self.link.encoding()?;
         // Read first, so that the snapshot is at least as new as its description.
         let (unix_ms, position) = (unix_ms(), snapshots.position().await?);
@@ -113,7 +162,11 @@ impl Jobs {
         let uploaded = self
             .link
             .store
-            .upload(origin, encoding, data.inspect_err(|_| is_source_intact = false).boxed())
+            .upload(
+                origin,
+                encoding,
+                data.inspect_err(|_| is_source_intact = false).boxed(),
+            )
             .await;
         self.link.listing.send_modify(|listing| {
             listing.is_refusing = uploaded.is_err() && is_source_intact;
@@ -125,7 +178,9 @@ impl Jobs {
     async fn list(&self) -> Result<Vec<StoredBackup>, String> {
         let backups = self.link.store.list().await?;
         let intact = backup_store::intact(&backups);
-        self.link.listing.send_modify(|listing| listing.backups = backups);
+        self.link
+            .listing
+            .send_modify(|listing| listing.backups = backups);
         Ok(intact)
     }
 }

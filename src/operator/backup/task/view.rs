@@ -42,7 +42,12 @@ impl Observer {
         }
     }
 
-    pub(super) fn view<'a>(&self, handle: &Handle, snapshot: &'a Snapshot, keys: &KeyIds) -> View<'a> {
+    pub(super) fn view<'a>(
+        &self,
+        handle: &Handle,
+        snapshot: &'a Snapshot,
+        keys: &KeyIds,
+    ) -> View<'a> {
         let state = handle.operator.repair.get().server_health.state;
         let server = snapshot.server.as_ref().map(|seen| ServerFacts {
             responds: seen.answers,
@@ -71,9 +76,18 @@ impl Observer {
             membership: &snapshot.membership,
             bootstrap: &snapshot.founding,
             quorum: &snapshot.quorum,
-            peers: disaster_recovery::peers(&snapshot.membership, |text| serde_json::from_str(text).ok()),
+            peers: disaster_recovery::peers(&snapshot.membership, |text| {
+                serde_json::from_str(text).ok()
+            }),
             server: server.or_else(|| self.config.server.as_ref().map(|_| ServerFacts::default())),
-            is_writable: handle.operator.repair.get().verdict.current.as_ref().map(|(it, _)| it.is_writable),
+            is_writable: handle
+                .operator
+                .repair
+                .get()
+                .verdict
+                .current
+                .as_ref()
+                .map(|(it, _)| it.is_writable),
             odd_voters: handle
                 .operator
                 .repair
@@ -90,17 +104,29 @@ impl Observer {
 
     fn settings(&self, snapshot: &Snapshot, backup_keys: KeyIds) -> Settings {
         let (config, backup) = (&self.config, &self.config.draft.backup);
-        let keys = snapshot.encryption.keys.iter().map(ToString::to_string).collect();
+        let keys = snapshot
+            .encryption
+            .keys
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         let imports = backup.restore_from.is_some() && config.admission == BootstrapPolicy::Found;
         Settings {
             cluster: config.cluster.clone(),
-            deployment: Deployment { seeds: self.seeds.clone(), keys },
+            deployment: Deployment {
+                seeds: self.seeds.clone(),
+                keys,
+            },
             has_snapshots: self.has_snapshots,
             interval: backup.interval,
             compresses: backup.compresses,
             backup_keys,
             auto_recover: backup.auto_recover,
-            import_quorum: if imports { config.terms().map(|it| it.quorum()) } else { None },
+            import_quorum: if imports {
+                config.terms().map(|it| it.quorum())
+            } else {
+                None
+            },
         }
     }
 
@@ -115,7 +141,9 @@ impl Observer {
             index: report.index,
             log_end: report.log_end,
             staged: report.staged,
-            error: report.error.map(|error| abridged(&error, MAX_ERROR_LEN).into_owned()),
+            error: report
+                .error
+                .map(|error| abridged(&error, MAX_ERROR_LEN).into_owned()),
             failed_order: report.failed_order,
             version: report.version.map(Into::into),
             can_prepare: report.can_prepare,
@@ -132,10 +160,17 @@ impl Observer {
             // A StatefulSet runs at most one pod of a name, and only with its claim.
             self.config.draft.statefulset.clone()?
         } else {
-            let mounts: Vec<_> =
-                launcher.dirs.iter().map(|dir| (&dir.mount_point, &dir.path_in_volume)).collect();
+            let mounts: Vec<_> = launcher
+                .dirs
+                .iter()
+                .map(|dir| (&dir.mount_point, &dir.path_in_volume))
+                .collect();
             serde_json::to_string(&(&snapshot.myself()?.endpoints, mounts)).ok()?
         };
-        Some(digest(&format!("{}\n{}\n{place}", self.machine.as_ref()?, self.config.node_name)))
+        Some(digest(&format!(
+            "{}\n{}\n{place}",
+            self.machine.as_ref()?,
+            self.config.node_name
+        )))
     }
 }

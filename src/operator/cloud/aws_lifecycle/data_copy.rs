@@ -19,12 +19,22 @@ impl DataCopy {
     pub(super) fn of(snapshot: &Snapshot, node: NodeId) -> Self {
         let agent = snapshot.membership.members.get(&node);
         let is_known = agent.is_some_and(|agent| {
-            let is_holder = snapshot.founding.holders.values().any(|holder| *holder == node)
+            let is_holder = snapshot
+                .founding
+                .holders
+                .values()
+                .any(|holder| *holder == node)
                 && agent.founding.cluster_id == snapshot.founding.cluster.as_ref().map(|it| it.id);
             is_holder || agent.founding.attestation == Attestation::Blank
         });
-        let mut positions = agent.into_iter().chain(snapshot.myself()).filter_map(Position::of);
-        Self { is_known, has_diverged: positions.any(Position::has_diverged) }
+        let mut positions = agent
+            .into_iter()
+            .chain(snapshot.myself())
+            .filter_map(Position::of);
+        Self {
+            is_known,
+            has_diverged: positions.any(Position::has_diverged),
+        }
     }
 
     /// Returns the reason to keep the volume even if a working cluster can do without the server.

@@ -65,8 +65,12 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     {
         return;
     }
-    let mut health =
-        GroupHealth { handle, configuration, broken_since: BTreeMap::new(), objections: BTreeMap::new() };
+    let mut health = GroupHealth {
+        handle,
+        configuration,
+        broken_since: BTreeMap::new(),
+        objections: BTreeMap::new(),
+    };
     let mut was_failing = false;
     loop {
         sleep(INTERVAL).await;
@@ -85,7 +89,11 @@ impl GroupHealth<'_> {
     async fn exchange(&mut self, may_report: bool) -> Result<(), String> {
         self.observe();
         let unhealthy = self.read_unhealthy().await;
-        self.handle.operator.cloud.state.update(|it| it.unhealthy = unhealthy.clone().unwrap_or_default());
+        self.handle
+            .operator
+            .cloud
+            .state
+            .update(|it| it.unhealthy = unhealthy.clone().unwrap_or_default());
         if !unhealthy?.is_empty() || !may_report {
             return Ok(());
         }
@@ -105,13 +113,18 @@ impl GroupHealth<'_> {
 
     /// Updates the broken servers, and returns the verdict if it is this agent's. No time counts while repair is off.
     fn observe(&mut self) -> Option<Verdict> {
-        let (snapshot, shared) = (self.handle.snapshot(), self.handle.operator.repair.get().shared.clone());
+        let (snapshot, shared) = (
+            self.handle.snapshot(),
+            self.handle.operator.repair.get().shared.clone(),
+        );
         let settings = desired(&self.configuration.now().config, self.handle);
         let is_repair_on = settings.replace_failed.is_some() && settings.has_gossip_key;
         let before = std::mem::take(&mut self.broken_since);
-        self.objections.retain(|server, _| before.contains_key(server));
+        self.objections
+            .retain(|server, _| before.contains_key(server));
         let verdict = shared.verdict(snapshot.about.id, &snapshot.membership, now());
-        let (verdict, _) = verdict.filter(|(it, _)| it.author == snapshot.about.id && is_repair_on)?;
+        let (verdict, _) =
+            verdict.filter(|(it, _)| it.author == snapshot.about.id && is_repair_on)?;
         for server in snapshot
             .membership
             .members
@@ -134,26 +147,44 @@ impl GroupHealth<'_> {
         let ids: Vec<_> = voters_first.map(|it| it.instance.clone()).collect();
         let mut found = Ec2Lifecycle::group_instances(&ids).await?;
         found.retain(|_, it| it.is_unhealthy || it.state.starts_with("Terminating"));
-        Ok(self.broken_since.keys().filter(|it| found.contains_key(&it.instance)).map(|it| it.node).collect())
+        Ok(self
+            .broken_since
+            .keys()
+            .filter(|it| found.contains_key(&it.instance))
+            .map(|it| it.node)
+            .collect())
     }
 
     /// Reports `server` if that is due, or returns the objection.
     async fn report(&mut self, server: &BrokenServer) -> Result<Option<&'static str>, String> {
-        let Some(case) = self.case(server).filter(Case::is_due) else { return Ok(None) };
+        let Some(case) = self.case(server).filter(Case::is_due) else {
+            return Ok(None);
+        };
         if let Some(reason) = case.objection(None) {
             return Ok(Some(reason));
         }
-        let group = Ec2Lifecycle::new().await?.group_state(&server.instance).await?;
+        let group = Ec2Lifecycle::new()
+            .await?
+            .group_state(&server.instance)
+            .await?;
         let node = server.node.to_string();
-        let dry_run =
-            change_request::forward(self.handle, (ChangeOperation::Remove, ChangeTarget::new(&node)), None);
+        let dry_run = change_request::forward(
+            self.handle,
+            (ChangeOperation::Remove, ChangeTarget::new(&node)),
+            None,
+        );
         let guard_allows = group == GroupState::Settled
-            && dry_run
-                .await
-                .is_ok_and(|it| matches!(it.verdict, ChangeResultKind::Plan | ChangeResultKind::Done));
+            && dry_run.await.is_ok_and(|it| {
+                matches!(it.verdict, ChangeResultKind::Plan | ChangeResultKind::Done)
+            });
         // The cluster may have changed during the requests.
-        let Some(case) = self.case(server) else { return Ok(None) };
-        let objection = case.objection(Some(Consent { guard_allows, group }));
+        let Some(case) = self.case(server) else {
+            return Ok(None);
+        };
+        let objection = case.objection(Some(Consent {
+            guard_allows,
+            group,
+        }));
         if objection.is_none() {
             Ec2Lifecycle::report_unhealthy(&server.instance).await?;
             tracing::warn!(
@@ -169,37 +200,72 @@ impl GroupHealth<'_> {
     /// Returns the current facts about `server`; `None` if it works, was shut down, or the planner has a repair.
     fn case(&mut self, server: &BrokenServer) -> Option<Case> {
         let verdict = self.observe().filter(|verdict| verdict.next.is_none())?;
-        let (snapshot, config) = (self.handle.snapshot(), self.configuration.now().config.clone());
+        let (snapshot, config) = (
+            self.handle.snapshot(),
+            self.configuration.now().config.clone(),
+        );
         let (agents, settings) = (&snapshot.membership, desired(&config, self.handle));
-        let agent = agents.members.get(&server.node).filter(|agent| agent.status != MemberStatus::Left)?;
-        let others = verdict.members.iter().filter(|it| it.is_voter && it.node != Some(server.node));
-        let current_voters = others.clone().filter(|it| it.state_now(agents) == MemberState::Current).count();
-        let minimum = if server.is_voter { MIN_VOTER_TIMEOUT } else { MIN_REJOIN_TIMEOUT };
-        let last_failure = self.handle.operator.repair.get().shared.history.last_failure_except(server.node);
+        let agent = agents
+            .members
+            .get(&server.node)
+            .filter(|agent| agent.status != MemberStatus::Left)?;
+        let others = verdict
+            .members
+            .iter()
+            .filter(|it| it.is_voter && it.node != Some(server.node));
+        let current_voters = others
+            .clone()
+            .filter(|it| it.state_now(agents) == MemberState::Current)
+            .count();
+        let minimum = if server.is_voter {
+            MIN_VOTER_TIMEOUT
+        } else {
+            MIN_REJOIN_TIMEOUT
+        };
+        let last_failure = self
+            .handle
+            .operator
+            .repair
+            .get()
+            .shared
+            .history
+            .last_failure_except(server.node);
         Some(Case {
             broken_for: now() - *self.broken_since.get(server)?,
             timeout: settings.replace_failed.map(|timeout| timeout.max(minimum)),
             responds: agent.status == MemberStatus::Alive,
-            is_fully_replicated: config.server.as_ref()?.kind().properties().is_fully_replicated,
+            is_fully_replicated: config
+                .server
+                .as_ref()?
+                .kind()
+                .properties()
+                .is_fully_replicated,
             copy: DataCopy::of(&snapshot, server.node),
             current_voters,
             desired_voters: settings.voters.map_or(0, VoterCount::get),
             is_only_fault: verdict.is_writable
                 && current_voters == others.count()
                 && self.broken_since.len() == 1,
-            since_other_failure: last_failure.map(|at| Duration::from_millis(unix_ms().saturating_sub(at))),
+            since_other_failure: last_failure
+                .map(|at| Duration::from_millis(unix_ms().saturating_sub(at))),
         })
     }
 }
 
 /// Returns `agent`'s server if it is a member that is down, or if a repair removed it and it fails to rejoin.
 fn broken(agent: &Member, verdict: &Verdict, history: &History) -> Option<BrokenServer> {
-    let instance = ReservedTag::Instance.of(&agent.tags)?.strip_prefix("aws:")?.to_owned();
+    let instance = ReservedTag::Instance
+        .of(&agent.tags)?
+        .strip_prefix("aws:")?
+        .to_owned();
     let member = verdict.member(agent.id);
     let is_broken = match member {
         Some(member) => matches!(member.state, MemberState::Down | MemberState::Stalled),
         None => {
-            let cause = history.done().rfind(|it| it.node == Some(agent.id))?.repair_cause()?;
+            let cause = history
+                .done()
+                .rfind(|it| it.node == Some(agent.id))?
+                .repair_cause()?;
             let is_waiting =
                 agent.founding.attestation == Attestation::Blank && cause != RepairCause::NotReady;
             agent.status.is_active() && !cause.is_layout_change() && !is_waiting

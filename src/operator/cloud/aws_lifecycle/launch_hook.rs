@@ -19,7 +19,9 @@ const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// Returns once the group no longer waits for this instance, or at once if the flag is not set.
 pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     let config = configuration.now().config.clone();
-    let Some(hook) = &config.draft.aws_hooks.launch else { return };
+    let Some(hook) = &config.draft.aws_hooks.launch else {
+        return;
+    };
     let (mut had_passed, mut has_warned, mut interval) = (false, false, INTERVAL);
     loop {
         let evidence = health_evidence(handle, &handle.snapshot());
@@ -50,11 +52,18 @@ enum Launch {
 
 async fn step(hook: &str, is_ready: bool) -> Result<Launch, String> {
     let instance = Ec2Lifecycle::new().await?;
-    let is_warm = instance.target_state().await?.is_some_and(|state| state.starts_with("Warmed:"));
+    let is_warm = instance
+        .target_state()
+        .await?
+        .is_some_and(|state| state.starts_with("Warmed:"));
     if !is_ready && !is_warm {
         return Ok(Launch::Pending);
     }
-    let state = instance.in_group().await?.ok_or("no Auto Scaling group lists this instance")?.state;
+    let state = instance
+        .in_group()
+        .await?
+        .ok_or("no Auto Scaling group lists this instance")?
+        .state;
     if state == "Warmed:Pending:Wait" || state == "Pending:Wait" && is_ready {
         instance.complete_hook(hook).await?;
         tracing::info!(hook, "completed the launch hook");

@@ -42,7 +42,8 @@ pub(super) struct Consent {
 
 impl Case {
     pub(super) fn is_due(&self) -> bool {
-        self.timeout.is_some_and(|timeout| self.broken_for >= timeout)
+        self.timeout
+            .is_some_and(|timeout| self.broken_for >= timeout)
     }
 
     /// Returns the reason to keep the instance. Without `consent`, only the local conditions are checked.
@@ -57,15 +58,22 @@ impl Case {
             Some(reason)
         } else if !self.is_only_fault || self.current_voters + 1 < self.desired_voters.max(3) {
             Some("the rest of the cluster is not complete and healthy")
-        } else if self.since_other_failure.is_some_and(|age| age < self.broken_for + QUIET_TIME) {
+        } else if self
+            .since_other_failure
+            .is_some_and(|age| age < self.broken_for + QUIET_TIME)
+        {
             Some("another server failed within a day of it, which suggests a bad rollout")
         } else {
             match consent?.group {
-                GroupState::MayBeShifted => Some("the group has zonal shift enabled, and one may be active"),
-                GroupState::Suspended => Some("the group has suspended the replacement of instances"),
-                GroupState::Changing => {
-                    Some("the group is changing its instances, retains one, or does not contain this one")
+                GroupState::MayBeShifted => {
+                    Some("the group has zonal shift enabled, and one may be active")
                 }
+                GroupState::Suspended => {
+                    Some("the group has suspended the replacement of instances")
+                }
+                GroupState::Changing => Some(
+                    "the group is changing its instances, retains one, or does not contain this one",
+                ),
                 GroupState::Settled => {
                     (!consent?.guard_allows).then_some("the planner does not allow its removal")
                 }

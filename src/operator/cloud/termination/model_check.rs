@@ -48,8 +48,15 @@ fn name(instance: usize) -> String {
 }
 
 fn members((instance, is_active): View, confirmations: &str) -> [CloudMember; 3] {
-    let checker = CloudMember { confirmations: confirmations.to_owned(), ..member(0, "aws:checker", true) };
-    [checker, member(1, "aws:observer", true), member(2, &name(instance), is_active)]
+    let checker = CloudMember {
+        confirmations: confirmations.to_owned(),
+        ..member(0, "aws:checker", true)
+    };
+    [
+        checker,
+        member(1, "aws:observer", true),
+        member(2, &name(instance), is_active),
+    ]
 }
 
 impl State {
@@ -96,13 +103,27 @@ impl State {
             Machine::Stopped | Machine::Running => Presence::Exists,
         };
         let omitted = (0..2).filter(|_| mutant == Some(Mutant::OmissionIsGone));
-        let omitted = omitted.map(|instance| (name(instance), Presence::Gone)).collect();
-        [None, Some(omitted), Some((0..2).map(|instance| (name(instance), truth(instance))).collect())]
+        let omitted = omitted
+            .map(|instance| (name(instance), Presence::Gone))
+            .collect();
+        [
+            None,
+            Some(omitted),
+            Some(
+                (0..2)
+                    .map(|instance| (name(instance), truth(instance)))
+                    .collect(),
+            ),
+        ]
     }
 
     fn counts_as_terminated(&self, mutant: Option<Mutant>) -> bool {
         let (instance, is_active) = self.observer_view;
-        let instance = if mutant == Some(Mutant::FollowsTheVolume) { 0 } else { instance };
+        let instance = if mutant == Some(Mutant::FollowsTheVolume) {
+            0
+        } else {
+            instance
+        };
         let is_active = is_active && mutant != Some(Mutant::IgnoresGossip);
         !terminated(&members((instance, is_active), &self.heard)).is_empty()
     }
@@ -137,13 +158,21 @@ fn check(mutant: Option<Mutant>) -> Result<usize, Box<State>> {
 
 #[test]
 fn only_a_member_that_is_down_on_a_terminated_instance_counts() {
-    assert!(check(None).unwrap() > 0, "no termination was ever confirmed");
+    assert!(
+        check(None).unwrap() > 0,
+        "no termination was ever confirmed"
+    );
 }
 
 #[test]
 fn each_mutant_is_caught() {
     use Mutant::{FollowsTheVolume, IgnoresGossip, OmissionIsGone, StoppedIsGone};
-    for mutant in [OmissionIsGone, StoppedIsGone, FollowsTheVolume, IgnoresGossip] {
+    for mutant in [
+        OmissionIsGone,
+        StoppedIsGone,
+        FollowsTheVolume,
+        IgnoresGossip,
+    ] {
         assert!(check(Some(mutant)).is_err(), "{mutant:?}");
     }
 }

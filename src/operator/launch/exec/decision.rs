@@ -47,7 +47,10 @@ pub(super) struct Prepared {
 impl TryFrom<Value> for Decision {
     type Error = serde_json::Error;
     fn try_from(values: Value) -> Result<Self, Self::Error> {
-        Ok(Self { response: Bootstrap::deserialize(&values)?, values })
+        Ok(Self {
+            response: Bootstrap::deserialize(&values)?,
+            values,
+        })
     }
 }
 
@@ -69,9 +72,13 @@ impl Decision {
             starts: found.starts,
             unwritten: found.unwritten,
         };
-        let configured = found.configured_cluster.map(|id| format!("&configured_cluster={id}"));
+        let configured = found
+            .configured_cluster
+            .map(|id| format!("&configured_cluster={id}"));
         let path = format!("/v1/server?launcher=true{}", configured.unwrap_or_default());
-        Ok(waiting.retry(async || client.put(&path, &request).await).await?)
+        Ok(waiting
+            .retry(async || client.put(&path, &request).await)
+            .await?)
     }
 
     pub(super) fn permission(&self) -> Permission {
@@ -85,15 +92,23 @@ impl Decision {
     }
 
     pub(super) fn assessment(&self) -> Assessment {
-        let Bootstrap { decision, established, recover, cluster_id, .. } = self.response;
+        let Bootstrap {
+            decision,
+            established,
+            recover,
+            cluster_id,
+            ..
+        } = self.response;
         let reasons = self.values["reasons"].as_array().into_iter().flatten();
-        let causes = Vec::from_iter(reasons.filter_map(|it| it["cause"].as_str().or(it["code"].as_str())));
+        let causes =
+            Vec::from_iter(reasons.filter_map(|it| it["cause"].as_str().or(it["code"].as_str())));
         match decision {
             DecisionName::Resume if established && !recover => Assessment::Confirmed,
             DecisionName::Wait => Assessment::of_wait(&causes, cluster_id.is_some()),
-            DecisionName::Resume | DecisionName::Bootstrap | DecisionName::Join | DecisionName::Conflict => {
-                Assessment::Rejected
-            }
+            DecisionName::Resume
+            | DecisionName::Bootstrap
+            | DecisionName::Join
+            | DecisionName::Conflict => Assessment::Rejected,
         }
     }
 
@@ -103,8 +118,16 @@ impl Decision {
 
     /// Returns true if both have the same decision, cluster and membership.
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        let [one, other] = [&self.response, &other.response]
-            .map(|it| (it.decision, it.cluster_id, it.me, &it.founders, &it.voters, &it.members));
+        let [one, other] = [&self.response, &other.response].map(|it| {
+            (
+                it.decision,
+                it.cluster_id,
+                it.me,
+                &it.founders,
+                &it.voters,
+                &it.members,
+            )
+        });
         one == other
     }
 
@@ -115,36 +138,66 @@ impl Decision {
     pub(super) fn voter_endpoints(&self) -> Vec<Endpoints> {
         match &self.response.voters {
             Some(voters) => voters.iter().map(|it| it.endpoints.clone()).collect(),
-            None => self.founders().iter().map(|it| it.endpoints.clone()).collect(),
+            None => self
+                .founders()
+                .iter()
+                .map(|it| it.endpoints.clone())
+                .collect(),
         }
     }
 
     /// Returns the endpoints of the voters, or of the founders if none are known yet, keyed by member number.
     pub(super) fn numbered_voters(&self) -> BTreeMap<u16, Endpoints> {
         match &self.response.voters {
-            Some(voters) => {
-                voters.iter().filter_map(|it| Some((it.ordinal?, it.endpoints.clone()))).collect()
-            }
-            None => self.founders().iter().map(|it| (it.ordinal, it.endpoints.clone())).collect(),
+            Some(voters) => voters
+                .iter()
+                .filter_map(|it| Some((it.ordinal?, it.endpoints.clone())))
+                .collect(),
+            None => self
+                .founders()
+                .iter()
+                .map(|it| (it.ordinal, it.endpoints.clone()))
+                .collect(),
         }
     }
 
     /// Returns the endpoints of the servers that should already be running when the local server starts. In a new
     /// cluster, these are the founders with a lower member number. In an existing cluster, they are its members.
     pub(super) fn predecessors(&self) -> Vec<Endpoints> {
-        let Bootstrap { decision, me, members, voters, .. } = &self.response;
+        let Bootstrap {
+            decision,
+            me,
+            members,
+            voters,
+            ..
+        } = &self.response;
         if *decision == DecisionName::Bootstrap {
-            let earlier = self.founders().iter().filter(|it| Some(it.ordinal) < me.and_then(|me| me.ordinal));
+            let earlier = self
+                .founders()
+                .iter()
+                .filter(|it| Some(it.ordinal) < me.and_then(|me| me.ordinal));
             return earlier.map(|it| it.endpoints.clone()).collect();
         }
-        members.as_ref().or(voters.as_ref()).into_iter().flatten().map(|it| it.endpoints.clone()).collect()
+        members
+            .as_ref()
+            .or(voters.as_ref())
+            .into_iter()
+            .flatten()
+            .map(|it| it.endpoints.clone())
+            .collect()
     }
 
     /// Returns the endpoints of all voters and of the local server, keyed by member number, such as ZooKeeper's `myid`.
     pub(super) fn endpoints_by_ordinal(&self, node: &Node) -> BTreeMap<u16, Endpoints> {
-        let voters = self.response.voters.iter().flatten().map(|it| (it.ordinal, &it.endpoints));
+        let voters = self
+            .response
+            .voters
+            .iter()
+            .flatten()
+            .map(|it| (it.ordinal, &it.endpoints));
         let all = voters.chain(self.response.me.map(|me| (me.ordinal, &node.endpoints)));
-        all.filter_map(|(number, endpoints)| Some((number?, endpoints.clone()))).collect()
+        all.filter_map(|(number, endpoints)| Some((number?, endpoints.clone())))
+            .collect()
     }
 
     /// Renders the server's command, and writes its configuration files. Pass `data` if the server already has data.
@@ -157,17 +210,28 @@ impl Decision {
         data: Option<&DataDir>,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<Prepared, CliError> {
-        let has_peers = self.response.decision == DecisionName::Join || self.voter_endpoints().len() > 1;
+        let has_peers =
+            self.response.decision == DecisionName::Join || self.voter_endpoints().len() > 1;
         let has_data = data.is_some() || self.response.decision == DecisionName::Resume;
-        if has_peers && let Some(warning) = configuration.require_cluster_settings(words, has_data)? {
+        if has_peers
+            && let Some(warning) = configuration.require_cluster_settings(words, has_data)?
+        {
             waiting.note(&format!("warning: {warning}"));
         }
-        let own: Value = waiting.retry(async || client.get_json("/v1/self").await).await?;
-        let node =
-            Node::deserialize(&own).map_err(|it| client.invalid_response("/v1/self", it.to_string()))?;
+        let own: Value = waiting
+            .retry(async || client.get_json("/v1/self").await)
+            .await?;
+        let node = Node::deserialize(&own)
+            .map_err(|it| client.invalid_response("/v1/self", it.to_string()))?;
         let previous = data.and(Some(configuration.outputs()));
         let running = running_settings::collect(client, &self.response, previous, waiting).await?;
-        self.render((configuration, words), (node, own, running), variables, data, waiting)
+        self.render(
+            (configuration, words),
+            (node, own, running),
+            variables,
+            data,
+            waiting,
+        )
     }
 
     /// The part of [`Self::prepare`] that needs no agent. `own` is the response from which `node` was parsed.
@@ -182,15 +246,29 @@ impl Decision {
         let (mut values, outputs) = (self.values.clone(), configuration.outputs());
         values["running"] = running.into_iter().collect();
         let mut renderer = TemplateRenderer::new(values, own, configuration.set());
-        variables.iter().for_each(|(key, value)| renderer.set(key, value.clone()));
-        let (command, warning) = configuration.apply(&renderer, words, data.is_some(), waiting.output)?;
+        variables
+            .iter()
+            .for_each(|(key, value)| renderer.set(key, value.clone()));
+        let (command, warning) =
+            configuration.apply(&renderer, words, data.is_some(), waiting.output)?;
         if let Some(data) = data {
-            for (path, text) in data.updated_peer_configs(outputs, &self.endpoints_by_ordinal(&node))? {
-                RenderedConfigFile { path, text, is_private: false }.write()?;
+            for (path, text) in
+                data.updated_peer_configs(outputs, &self.endpoints_by_ordinal(&node))?
+            {
+                RenderedConfigFile {
+                    path,
+                    text,
+                    is_private: false,
+                }
+                .write()?;
             }
         }
         let decision = self.response.decision;
         waiting.notify_starting(decision.as_str(), decision == DecisionName::Join);
-        Ok(Prepared { command: command.into(), warning, endpoints: node.endpoints })
+        Ok(Prepared {
+            command: command.into(),
+            warning,
+            endpoints: node.endpoints,
+        })
     }
 }

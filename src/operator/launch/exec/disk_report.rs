@@ -23,8 +23,14 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reports why `exec` exits, if the agent responds.
 pub(super) async fn send_exit(client: &Client, obstacle: Obstacle) {
-    let report = DiskReport { obstacle: Some(obstacle), is_exiting: true, ..DiskReport::default() };
-    tokio::time::timeout(EXIT_TIMEOUT, client.put::<DiskVerdict>(PATH, &report)).await.ok();
+    let report = DiskReport {
+        obstacle: Some(obstacle),
+        is_exiting: true,
+        ..DiskReport::default()
+    };
+    tokio::time::timeout(EXIT_TIMEOUT, client.put::<DiskVerdict>(PATH, &report))
+        .await
+        .ok();
 }
 
 /// Sends `report` with the current state of `dirs`, without writing there.
@@ -39,11 +45,19 @@ pub(super) async fn send(
         Some((name.display().to_string(), mounts::locate(dir)?))
     };
     let report = || DiskReport {
-        dirs: dirs.log_dir.iter().chain([&dirs.dir]).filter_map(locate).collect(),
+        dirs: dirs
+            .log_dir
+            .iter()
+            .chain([&dirs.dir])
+            .filter_map(locate)
+            .collect(),
         free_bytes: mounts::free_bytes(&dirs.dir).ok(),
         ..report.clone()
     };
-    match waiting.retry(async || client.put(PATH, &report()).await).await {
+    match waiting
+        .retry(async || client.put(PATH, &report()).await)
+        .await
+    {
         // An earlier agent has no such route.
         Err(ClientError::Refused { status: 404, .. }) => Ok(DiskVerdict::default()),
         result => result,

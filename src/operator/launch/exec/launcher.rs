@@ -128,25 +128,38 @@ impl Launcher<'_, '_, '_> {
                 Ok(Next::Round) => round = Round::default(),
                 Ok(Next::Reopen) => (opened, round) = (None, Round::default()),
                 Ok(Next::End(end)) => return Ok(end),
-                Err(CliError::Client(error)) if self.waiting.fails_fast && !self.waiting.is_expired() => {
-                    (round.facts.is_agent_unusable, round.agent_problem) = (true, error.to_string());
+                Err(CliError::Client(error))
+                    if self.waiting.fails_fast && !self.waiting.is_expired() =>
+                {
+                    (round.facts.is_agent_unusable, round.agent_problem) =
+                        (true, error.to_string());
                 }
                 Err(error) => return Err(error),
             }
         }
     }
 
-    async fn step(&mut self, opened: &mut Option<Opened>, round: &mut Round) -> Result<Next, CliError> {
+    async fn step(
+        &mut self,
+        opened: &mut Option<Opened>,
+        round: &mut Round,
+    ) -> Result<Next, CliError> {
         Ok(match (launch::decide(&round.facts), opened) {
-            (Instruction::Check(Check::Disk), opened) => self.check_disk(opened.as_mut(), round).await?,
+            (Instruction::Check(Check::Disk), opened) => {
+                self.check_disk(opened.as_mut(), round).await?
+            }
             (Instruction::Check(Check::Record), _) => Box::pin(self.check_record(round)).await?,
             (Instruction::StartFromRecord, _) => Box::pin(self.start_from_record(round)).await?,
             (Instruction::Wait(obstacle), _) if round.facts.is_agent_unusable => {
                 let detail = format!("{}; {}", round.agent_problem, obstacle.detail);
                 let is_checking = self.countdown.is_check_due(self.waiting.elapsed());
-                let time =
-                    if is_checking || round.decision.is_some() { RECHECK_INTERVAL } else { RETRY_INTERVAL };
-                self.pause(Obstacle { detail, ..obstacle }, time, Next::Round).await?
+                let time = if is_checking || round.decision.is_some() {
+                    RECHECK_INTERVAL
+                } else {
+                    RETRY_INTERVAL
+                };
+                self.pause(Obstacle { detail, ..obstacle }, time, Next::Round)
+                    .await?
             }
             // Nothing may touch the directory of a missing volume.
             (Instruction::Wait(obstacle), _) if round.facts.data.is_none() => {
@@ -156,8 +169,12 @@ impl Launcher<'_, '_, '_> {
                 let opened = opened.insert(self.open(&round.verdict).await?);
                 self.await_decision(opened, round).await?
             }
-            (Instruction::Check(check), Some(opened)) => Box::pin(self.check(check, opened, round)).await?,
-            (Instruction::AwaitDecision, Some(opened)) => self.await_decision(opened, round).await?,
+            (Instruction::Check(check), Some(opened)) => {
+                Box::pin(self.check(check, opened, round)).await?
+            }
+            (Instruction::AwaitDecision, Some(opened)) => {
+                self.await_decision(opened, round).await?
+            }
             (Instruction::Wait(obstacle), Some(opened))
                 if opened.found.is_ok() || !self.waiting.is_expired() =>
             {
@@ -168,9 +185,15 @@ impl Launcher<'_, '_, '_> {
                 Next::Reopen
             }
             (Instruction::MoveAside(evidence), Some(opened)) => {
-                let moved = opened.old_data.move_aside(&opened.server, &evidence, self.waiting);
+                let moved = opened
+                    .old_data
+                    .move_aside(&opened.server, &evidence, self.waiting);
                 round.facts.old_data = moved.err().map(Err);
-                if round.facts.old_data.is_some() { Next::Check } else { Next::Reopen }
+                if round.facts.old_data.is_some() {
+                    Next::Check
+                } else {
+                    Next::Reopen
+                }
             }
             (Instruction::Start, Some(opened)) => Box::pin(self.start(opened, round)).await?,
         })
@@ -184,15 +207,19 @@ impl Launcher<'_, '_, '_> {
         old_data::finish_move(self.dir, self.waiting)?;
         round.recorded = RecordedServer::open(self.dir, self.command, self.configuration)?;
         match &round.recorded {
-            Some(it) if !self.agent_timeout.applies_to(&it.server)? => ResumeRecord::revoke(self.dir),
+            Some(it) if !self.agent_timeout.applies_to(&it.server)? => {
+                ResumeRecord::revoke(self.dir)
+            }
             Some(it) => {
                 let found = self.waiting.report_during(Box::pin(it.examine())).await;
                 *findings = self.countdown.complete(found, self.waiting.elapsed());
                 if ResumeRecord::read(self.dir).is_none()
                     && let Some(obstacle) = findings.obstacle()
                 {
-                    self.waiting
-                        .note(&format!("warning: {}; from now on, it needs its agent", obstacle.detail));
+                    self.waiting.note(&format!(
+                        "warning: {}; from now on, it needs its agent",
+                        obstacle.detail
+                    ));
                 }
             }
             None => findings.is_other_data = true,
@@ -201,14 +228,21 @@ impl Launcher<'_, '_, '_> {
     }
 
     async fn start_from_record(&mut self, round: &mut Round) -> Result<Next, CliError> {
-        let Some(recorded) = round.recorded.take() else { return Ok(Next::Round) };
-        let RecordedServer { server, decision, .. } = &recorded;
-        let step = match preconditions::peers(None, server, &server.data.inspect()?, decision).await {
+        let Some(recorded) = round.recorded.take() else {
+            return Ok(Next::Round);
+        };
+        let RecordedServer {
+            server, decision, ..
+        } = &recorded;
+        let step = match preconditions::peers(None, server, &server.data.inspect()?, decision).await
+        {
             Ok(step) => step,
             Err(obstacle) => return self.pause(obstacle, REPORT_INTERVAL, Next::Round).await,
         };
         let why = &round.agent_problem;
-        self.waiting.note(&format!("warning: restarting the server without the agent's decision: {why}"));
+        self.waiting.note(&format!(
+            "warning: restarting the server without the agent's decision: {why}"
+        ));
         let (prepared, mut supervised) = recorded.prepare(self.waiting).await?;
         supervised.companion = preconditions::finish(&supervised.server, step, self.waiting)?;
         Ok(Next::End(End::Start(prepared.command, Some(supervised))))
@@ -228,10 +262,19 @@ impl Launcher<'_, '_, '_> {
 
     async fn locate(&mut self) -> Result<Location, CliError> {
         let client = self.client;
-        let response = self.waiting.retry(async || client.get("/v1/info", Duration::ZERO).await).await?;
+        let response = self
+            .waiting
+            .retry(async || client.get("/v1/info", Duration::ZERO).await)
+            .await?;
         let NewerInfo { config } = client.parse("/v1/info", &response)?;
         let info = (client.parse("/v1/info", &response)?, config);
-        Ok(Location::new(info, self.dir, self.command, self.configuration.clone(), self.condition.decides())?)
+        Ok(Location::new(
+            info,
+            self.dir,
+            self.command,
+            self.configuration.clone(),
+            self.condition.decides(),
+        )?)
     }
 
     /// Opens the directory and reports its data, on which the agent's verdict about the disk depends.
@@ -264,10 +307,14 @@ impl Launcher<'_, '_, '_> {
             .filter(|_| self.agent_timeout != AgentTimeout::Never && !self.is_volume_missing);
         self.waiting.fails_fast = record.is_some();
         let client = self.client;
-        let info: serde_json::Value = self.waiting.retry(async || client.get_json("/v1/info").await).await?;
+        let info: serde_json::Value = self
+            .waiting
+            .retry(async || client.get_json("/v1/info").await)
+            .await?;
         let flag = &info["config"]["server"];
         if record.is_some_and(|it| it.info["config"]["server"] != *flag)
-            && let Ok(Some(recorded)) = RecordedServer::open(self.dir, self.command, self.configuration)
+            && let Ok(Some(recorded)) =
+                RecordedServer::open(self.dir, self.command, self.configuration)
             && is_other_kind(&recorded.server, &info)
         {
             round.facts.is_agent_unusable = true;
@@ -277,7 +324,9 @@ impl Launcher<'_, '_, '_> {
             );
             return Ok(Some(Next::Check));
         }
-        Ok(opened.filter(|it| it.server.info.config.server.as_deref() != flag.as_str()).map(|_| Next::Reopen))
+        Ok(opened
+            .filter(|it| it.server.info.config.server.as_deref() != flag.as_str())
+            .map(|_| Next::Reopen))
     }
 
     async fn check_disk(
@@ -293,7 +342,13 @@ impl Launcher<'_, '_, '_> {
             None => {
                 let location = self.locate().await?;
                 self.installation = self.installation.take().or_else(|| location.snapshots());
-                (location.dirs.clone(), DiskReport { has_data: location.has_data(), ..DiskReport::default() })
+                (
+                    location.dirs.clone(),
+                    DiskReport {
+                        has_data: location.has_data(),
+                        ..DiskReport::default()
+                    },
+                )
             }
         };
         if let Some(installation) = &self.installation {
@@ -316,8 +371,12 @@ impl Launcher<'_, '_, '_> {
         opened: &mut Opened,
         round: &mut Round,
     ) -> Result<Next, CliError> {
-        let (client, waiting, server, facts) =
-            (self.client, &mut *self.waiting, &*opened.server, &mut round.facts);
+        let (client, waiting, server, facts) = (
+            self.client,
+            &mut *self.waiting,
+            &*opened.server,
+            &mut round.facts,
+        );
         match (check, opened.found.as_ref().ok(), &round.decision) {
             (Check::Data, previous, _) => {
                 let was_readable = previous.is_some();
@@ -334,12 +393,17 @@ impl Launcher<'_, '_, '_> {
                 facts.data = Some(symptoms::classify(&opened.found));
             }
             (Check::Tasks, found, _) => {
-                let mut result = match opened.restorer.as_mut().filter(|_| round.verdict.has_recovery_tasks())
+                let mut result = match opened
+                    .restorer
+                    .as_mut()
+                    .filter(|_| round.verdict.has_recovery_tasks())
                 {
                     Some(restorer) => Box::pin(restorer.advance(client, waiting)).await?,
                     None => None,
                 };
-                if let (None, Some((task, found))) = (&result, round.verdict.clone.as_ref().zip(found)) {
+                if let (None, Some((task, found))) =
+                    (&result, round.verdict.clone.as_ref().zip(found))
+                {
                     result = copied_data::advance(client, task, server, found, waiting).await?;
                 }
                 if result == Some(Ok(())) {
@@ -399,7 +463,8 @@ impl Launcher<'_, '_, '_> {
             match opened.server.check_movable() {
                 Ok(()) => opened.report.can_move_data = true,
                 Err(why) => {
-                    obstacle.detail = format!("{}; it cannot be rebuilt, because {why}", obstacle.detail)
+                    obstacle.detail =
+                        format!("{}; it cannot be rebuilt, because {why}", obstacle.detail)
                 }
             }
         }
@@ -410,11 +475,24 @@ impl Launcher<'_, '_, '_> {
         if round.facts.permission == Some(Permission::DataIsOld) {
             return self.await_decision(opened, round).await;
         }
-        self.pause(obstacle, if is_unreadable { REPORT_INTERVAL } else { RECHECK_INTERVAL }, Next::Round)
-            .await
+        self.pause(
+            obstacle,
+            if is_unreadable {
+                REPORT_INTERVAL
+            } else {
+                RECHECK_INTERVAL
+            },
+            Next::Round,
+        )
+        .await
     }
 
-    async fn pause(&mut self, obstacle: Obstacle, time: Duration, next: Next) -> Result<Next, CliError> {
+    async fn pause(
+        &mut self,
+        obstacle: Obstacle,
+        time: Duration,
+        next: Next,
+    ) -> Result<Next, CliError> {
         self.waiting.set_reason(obstacle.detail);
         if self.waiting.is_expired() {
             return Ok(Next::End(End::Exit(self.waiting.report_timeout()?)));
@@ -424,8 +502,14 @@ impl Launcher<'_, '_, '_> {
     }
 
     /// Waits for the condition of `--for` and then for the decision, until the next report is due.
-    async fn await_decision(&mut self, opened: &mut Opened, round: &Round) -> Result<Next, CliError> {
-        let Ok(found) = &opened.found else { return Ok(Next::Round) };
+    async fn await_decision(
+        &mut self,
+        opened: &mut Opened,
+        round: &Round,
+    ) -> Result<Next, CliError> {
+        let Ok(found) = &opened.found else {
+            return Ok(Next::Round);
+        };
         let requester = DecisionRequester::Launcher(Some(found.server_id.clone()));
         let interval = match &opened.restorer {
             Some(restorer) if round.verdict.can_recover => restorer.report_interval(),
@@ -433,7 +517,9 @@ impl Launcher<'_, '_, '_> {
         };
         for condition in self.condition.then_bootstrap() {
             let limit = self.waiting.remaining().unwrap_or(interval).min(interval);
-            let waited = condition.wait(self.client, &requester, Some(limit), self.waiting).await?;
+            let waited = condition
+                .wait(self.client, &requester, Some(limit), self.waiting)
+                .await?;
             if let Some(outcome) = outcome_if_unmet(&waited, self.waiting)? {
                 return Ok(Next::End(End::Exit(outcome)));
             }
@@ -447,25 +533,48 @@ impl Launcher<'_, '_, '_> {
 
     /// Prepares the command, and tells the agent that the server is starting, which it may no longer allow.
     async fn start(&mut self, opened: &mut Opened, round: &mut Round) -> Result<Next, CliError> {
-        let (Ok(found), Some(decision)) = (&opened.found, &round.decision) else { return Ok(Next::Round) };
-        let (client, waiting, server, verdict) =
-            (self.client, &mut *self.waiting, &opened.server, &round.verdict);
+        let (Ok(found), Some(decision)) = (&opened.found, &round.decision) else {
+            return Ok(Next::Round);
+        };
+        let (client, waiting, server, verdict) = (
+            self.client,
+            &mut *self.waiting,
+            &opened.server,
+            &round.verdict,
+        );
         // The request may be newer than this round's check of the tasks.
-        if let Some(restorer) = opened.restorer.as_mut().filter(|_| verdict.has_recovery_tasks())
+        if let Some(restorer) = opened
+            .restorer
+            .as_mut()
+            .filter(|_| verdict.has_recovery_tasks())
             && decision.response.recover
             && Box::pin(restorer.advance(client, waiting)).await?.is_some()
         {
             return Ok(Next::Reopen);
         }
         let args = (&server.configuration, &*server.command);
-        let node: Node = waiting.retry(async || client.get_json("/v1/self").await).await?;
-        let tls = ServerTls::prepare(server, &node.endpoints, decision).await?.map(Box::new);
+        let node: Node = waiting
+            .retry(async || client.get_json("/v1/self").await)
+            .await?;
+        let tls = ServerTls::prepare(server, &node.endpoints, decision)
+            .await?
+            .map(Box::new);
         let variables = tls.as_ref().map_or(&[][..], |it| &it.template_variables);
         let mut prepared = decision
-            .prepare(client, args, variables, found.has_state.then_some(&server.data), waiting)
+            .prepare(
+                client,
+                args,
+                variables,
+                found.has_state.then_some(&server.data),
+                waiting,
+            )
             .await?;
         let report = DiskReport {
-            stage: if found.has_state { LaunchStage::StartingOnData } else { LaunchStage::StartingEmpty },
+            stage: if found.has_state {
+                LaunchStage::StartingOnData
+            } else {
+                LaunchStage::StartingEmpty
+            },
             can_move_data: verdict.has_start_failed
                 && verdict.allows_rebuild
                 && server.check_movable().is_ok(),
@@ -474,7 +583,11 @@ impl Launcher<'_, '_, '_> {
             old_copies: Some(space::old_copies(&server.dirs)),
             ..round.with_versions(DiskReport::default())
         };
-        if !disk_report::send(client, &server.dirs, report, waiting).await?.disk().allows_start() {
+        if !disk_report::send(client, &server.dirs, report, waiting)
+            .await?
+            .disk()
+            .allows_start()
+        {
             return Ok(Next::Reopen);
         }
         let starting = server.data.record_start()?;
@@ -485,7 +598,13 @@ impl Launcher<'_, '_, '_> {
         if !last.is_like(decision) {
             // The agent has already recorded the start, so start with the latest decision.
             prepared = last
-                .prepare(client, args, variables, starting.has_state.then_some(&server.data), waiting)
+                .prepare(
+                    client,
+                    args,
+                    variables,
+                    starting.has_state.then_some(&server.data),
+                    waiting,
+                )
                 .await?;
         }
         let companion = preconditions::finish(server, round.start_step.take(), waiting)?;
@@ -501,13 +620,23 @@ impl Launcher<'_, '_, '_> {
         std::fs::remove_file(server.dirs.dir.join(EJECTED_FILE)).ok();
         std::fs::remove_file(server.dirs.dir.join(SUCCESSORS_FILE)).ok();
         let has_store = verdict.has_recovery_tasks().then_some(verdict.can_recover);
-        let mut restorer = has_store.and_then(|it| Restorer::new(server.clone(), it)).map(Box::new);
-        restorer.iter_mut().for_each(|it| it.is_in_place = last.response.recover);
+        let mut restorer = has_store
+            .and_then(|it| Restorer::new(server.clone(), it))
+            .map(Box::new);
+        restorer
+            .iter_mut()
+            .for_each(|it| it.is_in_place = last.response.recover);
         let recorder = self
             .agent_timeout
             .applies_to(server)?
             .then(|| Recorder::new(server.clone(), &last, has_store, true));
-        let supervised = Supervised { server: server.clone(), restorer, tls, recorder, companion };
+        let supervised = Supervised {
+            server: server.clone(),
+            restorer,
+            tls,
+            recorder,
+            companion,
+        };
         let supervised = (supervised.has_work() || verdict.can_defragment).then_some(supervised);
         Ok(Next::End(End::Start(prepared.command, supervised)))
     }
@@ -534,7 +663,9 @@ pub(super) fn outcome_if_unmet(
             writeln!(waiting.output.err, "conflict: {why}")?;
             Ok(Some(Outcome::Failed))
         }
-        ConditionWaitResult::TimedOut if waiting.is_expired() => Ok(Some(waiting.report_timeout()?)),
+        ConditionWaitResult::TimedOut if waiting.is_expired() => {
+            Ok(Some(waiting.report_timeout()?))
+        }
         ConditionWaitResult::Met(_) | ConditionWaitResult::TimedOut => Ok(None),
     }
 }

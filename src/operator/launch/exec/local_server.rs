@@ -70,7 +70,11 @@ impl Location {
         uses_defaults: bool,
     ) -> Result<Self, ExecError> {
         // Treat a server kind that only a newer agent knows as having no driver.
-        let server = info.config.server.as_ref().and_then(|server| server.parse::<ServerFlag>().ok());
+        let server = info
+            .config
+            .server
+            .as_ref()
+            .and_then(|server| server.parse::<ServerFlag>().ok());
         let tls = &mut settings.tls;
         tls.ca_file = tls
             .ca_file
@@ -80,14 +84,19 @@ impl Location {
         if tls.ca_file.is_some() && info.config.server_ca_file.is_some() {
             // The agent's own certificate is in its private state directory.
             let (config, files) = (&mut info.config, pki::host::files(dir));
-            [config.server_ca_file, config.server_cert_file, config.server_key_file] =
-                files.map(|it| Some(it.display().to_string()));
+            [
+                config.server_ca_file,
+                config.server_cert_file,
+                config.server_key_file,
+            ] = files.map(|it| Some(it.display().to_string()));
         }
         configuration.secret_variables =
             secret_sources(&info, tls.ca_file.iter().chain(&settings.backup_key_file))
                 .filter_map(|path| private_file::variable(path).map(OsString::from))
                 .collect();
-        let has_managed_tls = server.as_ref().is_some_and(|it| it.managed_tls(&tls_files(&info)).is_some());
+        let has_managed_tls = server
+            .as_ref()
+            .is_some_and(|it| it.managed_tls(&tls_files(&info)).is_some());
         let driver = server.map(|server| server.driver(&Endpoints::new(), &tls_files(&info), None));
         let kind = driver.as_ref().map(|driver| driver.kind());
         if uses_defaults {
@@ -98,13 +107,17 @@ impl Location {
             }
             configuration.apply_defaults(kind, dir, values);
         }
-        configuration.is_managed_otherwise =
-            info.config.server.is_some() && kind.is_none_or(|it| it.properties().templates.is_empty());
+        configuration.is_managed_otherwise = info.config.server.is_some()
+            && kind.is_none_or(|it| it.properties().templates.is_empty());
         let log_settings = kind.and_then(|kind| kind.facts().data);
         configuration.set_reported_data_dir(command, dir, log_settings.is_some())?;
-        let log_dir = log_settings.map_or(Ok(None), |names| configuration.log_dir(command, names))?;
+        let log_dir =
+            log_settings.map_or(Ok(None), |names| configuration.log_dir(command, names))?;
         Ok(Self {
-            dirs: ServerDataDirs { dir: dir.to_owned(), log_dir },
+            dirs: ServerDataDirs {
+                dir: dir.to_owned(),
+                log_dir,
+            },
             info,
             settings,
             configuration,
@@ -114,21 +127,38 @@ impl Location {
 
     /// Returns true if a driver can read this server's data.
     pub(super) fn is_inspected(&self) -> bool {
-        self.driver.as_ref().is_some_and(|it| it.kind().facts().data.is_some())
+        self.driver
+            .as_ref()
+            .is_some_and(|it| it.kind().facts().data.is_some())
     }
 
     /// Returns true if the driver finds data, which writes nothing.
     pub(super) fn has_data(&self) -> bool {
         self.is_inspected()
-            && self.driver.as_ref().is_some_and(|it| matches!(it.look(&self.dirs), Ok(Some(_))))
+            && self
+                .driver
+                .as_ref()
+                .is_some_and(|it| matches!(it.look(&self.dirs), Ok(Some(_))))
     }
 
     pub(super) fn snapshots(&self) -> Option<Arc<dyn Snapshots>> {
-        self.info.config.server.as_ref()?.parse::<ServerFlag>().ok()?.snapshots(&TlsFiles::default())
+        self.info
+            .config
+            .server
+            .as_ref()?
+            .parse::<ServerFlag>()
+            .ok()?
+            .snapshots(&TlsFiles::default())
     }
 
     pub(super) fn open(self, command: &[OsString]) -> Result<LocalServer, ExecError> {
-        let Self { dirs, info, settings, configuration, driver } = self;
+        let Self {
+            dirs,
+            info,
+            settings,
+            configuration,
+            driver,
+        } = self;
         let data = match driver {
             Some(driver) if driver.kind().facts().data.is_some() => {
                 DataDir::driver_inspected(driver, dirs.clone(), info.id)
@@ -136,13 +166,30 @@ impl Location {
             // No driver can read this server's identity from its data, so `exec` stores it in its own file.
             driver => {
                 let name = info.config.node_name.to_string();
-                DataDir::generic(driver, &dirs.dir, &configuration.generated_files(&dirs.dir), &name)?
+                DataDir::generic(
+                    driver,
+                    &dirs.dir,
+                    &configuration.generated_files(&dirs.dir),
+                    &name,
+                )?
             }
         };
 
-        let flag = info.config.server.as_ref().and_then(|server| server.parse::<ServerFlag>().ok());
+        let flag = info
+            .config
+            .server
+            .as_ref()
+            .and_then(|server| server.parse::<ServerFlag>().ok());
         let start_guard = flag.and_then(|flag| flag.start_guard(&tls_files(&info)));
-        Ok(LocalServer { dirs, data, info, settings, configuration, command: command.to_vec(), start_guard })
+        Ok(LocalServer {
+            dirs,
+            data,
+            info,
+            settings,
+            configuration,
+            command: command.to_vec(),
+            start_guard,
+        })
     }
 }
 
@@ -166,12 +213,18 @@ impl LocalServer {
 
     /// Reads the last committed index from the data, if this kind of server stores one.
     pub(super) fn committed_index(&self) -> Option<u64> {
-        let flag = self.flag().filter(|flag| flag.kind().properties().has_committed_index)?;
-        flag.snapshots(&TlsFiles::default())?.stored_position(&self.dirs).ok()?.index
+        let flag = self
+            .flag()
+            .filter(|flag| flag.kind().properties().has_committed_index)?;
+        flag.snapshots(&TlsFiles::default())?
+            .stored_position(&self.dirs)
+            .ok()?
+            .index
     }
 
     pub(super) fn entries(&self) -> io::Result<DataEntries> {
-        self.data.entries(&self.configuration.generated_files(&self.dirs.dir))
+        self.data
+            .entries(&self.configuration.generated_files(&self.dirs.dir))
     }
 
     /// Checks that nothing on this host would prevent a move. It lists every file, so a normal start does without it.
@@ -181,15 +234,31 @@ impl LocalServer {
 
     /// Returns the agent's own files and the files named in the server's command, none of which may be moved.
     pub(super) fn needed_paths(&self, info: &api::Info) -> Vec<PathBuf> {
-        let words = self.command.iter().filter_map(|word| word.to_str()?.rsplit('=').next());
-        let values = self.configuration.set().iter().map(|(_, value)| value.as_str());
-        let named =
-            words.chain(values).map(PathBuf::from).filter(|path| path.is_absolute() && path.is_file());
-        secret_sources(info, self.settings.tls.ca_file.iter().chain(&self.settings.backup_key_file))
-            .chain([Path::new(&info.config.state_dir)])
+        let words = self
+            .command
+            .iter()
+            .filter_map(|word| word.to_str()?.rsplit('=').next());
+        let values = self
+            .configuration
+            .set()
+            .iter()
+            .map(|(_, value)| value.as_str());
+        let named = words
+            .chain(values)
             .map(PathBuf::from)
-            .chain(named)
-            .collect()
+            .filter(|path| path.is_absolute() && path.is_file());
+        secret_sources(
+            info,
+            self.settings
+                .tls
+                .ca_file
+                .iter()
+                .chain(&self.settings.backup_key_file),
+        )
+        .chain([Path::new(&info.config.state_dir)])
+        .map(PathBuf::from)
+        .chain(named)
+        .collect()
     }
 }
 
@@ -207,7 +276,11 @@ fn secret_sources<'a>(
         &config.server_cert_file,
         &config.server_key_file,
     ];
-    released.into_iter().flatten().map(Path::new).chain(newer.map(PathBuf::as_path))
+    released
+        .into_iter()
+        .flatten()
+        .map(Path::new)
+        .chain(newer.map(PathBuf::as_path))
 }
 
 fn tls_files(info: &api::Info) -> TlsFiles {

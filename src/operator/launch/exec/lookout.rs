@@ -40,7 +40,10 @@ pub(super) struct AgentView {
 }
 
 /// Returns only if the server must stop, with the reason.
-pub(super) async fn watch(server: Arc<LocalServer>, mut agent: watch::Receiver<AgentView>) -> String {
+pub(super) async fn watch(
+    server: Arc<LocalServer>,
+    mut agent: watch::Receiver<AgentView>,
+) -> String {
     if server.peer_inspection().is_none() {
         return std::future::pending().await;
     }
@@ -48,7 +51,8 @@ pub(super) async fn watch(server: Arc<LocalServer>, mut agent: watch::Receiver<A
     let mut lookout = Lookout::default();
     let mut identity = None;
     loop {
-        let is_due = |it: &AgentView| lookout.is_due(it.voters.iter().map(|it| &*it.name), it.is_supervised);
+        let is_due =
+            |it: &AgentView| lookout.is_due(it.voters.iter().map(|it| &*it.name), it.is_supervised);
         let Ok(view) = agent.wait_for(is_due).await.map(|it| it.clone()) else {
             return std::future::pending().await;
         };
@@ -56,7 +60,10 @@ pub(super) async fn watch(server: Arc<LocalServer>, mut agent: watch::Receiver<A
         // A server that has started empty gets its identity later.
         if identity.is_none() {
             let server = server.clone();
-            identity = spawn_blocking(move || server.data.identity()).await.ok().flatten();
+            identity = spawn_blocking(move || server.data.identity())
+                .await
+                .ok()
+                .flatten();
         }
         if let Some(me) = &identity {
             let mut answers = voter_check::ask(&server, Some(me), &view.voters).await;
@@ -68,8 +75,13 @@ pub(super) async fn watch(server: Arc<LocalServer>, mut agent: watch::Receiver<A
             if let Some(name) = successor {
                 let cluster = me.group.clone();
                 write(move || {
-                    let remembered = voter_check::remember(&dir, &cluster, &answers, &BTreeSet::new());
-                    let kept = if must_keep { keep_data(&dir, true) } else { Ok(()) };
+                    let remembered =
+                        voter_check::remember(&dir, &cluster, &answers, &BTreeSet::new());
+                    let kept = if must_keep {
+                        keep_data(&dir, true)
+                    } else {
+                        Ok(())
+                    };
                     kept.and(remembered.map(drop))
                 })
                 .await;
@@ -87,14 +99,23 @@ pub(super) async fn watch(server: Arc<LocalServer>, mut agent: watch::Receiver<A
 }
 
 /// Without an agent, the list of voters ages. A host that the cluster has since removed may serve any other.
-fn disregard_former_members(server: &LocalServer, voters: &[OtherVoter], answers: &mut [VoterAnswer]) {
+fn disregard_former_members(
+    server: &LocalServer,
+    voters: &[OtherVoter],
+    answers: &mut [VoterAnswer],
+) {
     for (voter, found) in voters.iter().zip(answers) {
         if found.answer != Answer::Successor {
             continue;
         }
 
-        let members = server.peer_inspection().map(|it| it.stored_members(&server.dirs)).unwrap_or_default();
-        let is_member = members.iter().any(|(_, it)| voter_check::share_address(it, &voter.endpoints));
+        let members = server
+            .peer_inspection()
+            .map(|it| it.stored_members(&server.dirs))
+            .unwrap_or_default();
+        let is_member = members
+            .iter()
+            .any(|(_, it)| voter_check::share_address(it, &voter.endpoints));
         if !members.is_empty() && !is_member {
             found.answer = Answer::Unrelated;
         }
@@ -113,7 +134,10 @@ pub(super) fn keep_data(dir: &Path, must_keep: bool) -> io::Result<()> {
 
 async fn write(change: impl FnOnce() -> io::Result<()> + Send + 'static) {
     if let Ok(Ok(Err(error))) = timeout(WRITE_TIMEOUT, spawn_blocking(change)).await {
-        writeln!(io::stderr(), "chronik-agent: warning: cannot record what the other voters show: {error}")
-            .ok();
+        writeln!(
+            io::stderr(),
+            "chronik-agent: warning: cannot record what the other voters show: {error}"
+        )
+        .ok();
     }
 }

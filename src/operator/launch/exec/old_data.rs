@@ -42,10 +42,14 @@ impl OldDataCheck {
         if waiting.elapsed() >= *self.due.get_or_insert(waiting.elapsed() + CHECK_INTERVAL) {
             let request = async {
                 self.info = Some(client.get_json("/v1/info").await?);
-                client.get_json::<OldDataVerdict>("/v1/server/old-data").await
+                client
+                    .get_json::<OldDataVerdict>("/v1/server/old-data")
+                    .await
             };
             let limit = waiting.remaining().unwrap_or(Duration::MAX);
-            let response = waiting.report_during(tokio::time::timeout(limit, request)).await;
+            let response = waiting
+                .report_during(tokio::time::timeout(limit, request))
+                .await;
             self.due = Some(waiting.elapsed() + CHECK_INTERVAL);
             // An earlier agent has no such route. Another volume may have been mounted while the agent was checking.
             if let Ok(Ok(verdict)) = response
@@ -55,12 +59,20 @@ impl OldDataCheck {
                 if verdict.may_move {
                     return Ok(verdict.message);
                 }
-                let kind = if verdict.needs_operator { ObstacleKind::Refused } else { ObstacleKind::Delayed };
+                let kind = if verdict.needs_operator {
+                    ObstacleKind::Refused
+                } else {
+                    ObstacleKind::Delayed
+                };
                 self.keep(kind, &verdict.message, server, waiting);
             }
         }
-        let unchecked = "the old data stays until the agent confirms that the cluster can do without it";
-        Err(self.obstacle.clone().unwrap_or_else(|| ObstacleKind::Delayed.because(unchecked)))
+        let unchecked =
+            "the old data stays until the agent confirms that the cluster can do without it";
+        Err(self
+            .obstacle
+            .clone()
+            .unwrap_or_else(|| ObstacleKind::Delayed.because(unchecked)))
     }
 
     pub(super) fn move_aside(
@@ -70,7 +82,9 @@ impl OldDataCheck {
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<(), Obstacle> {
         let needed = server.needed_paths(self.info.as_ref().unwrap_or(&server.info));
-        let moved = server.entries().and_then(|entries| entries.move_aside(&needed, now()));
+        let moved = server
+            .entries()
+            .and_then(|entries| entries.move_aside(&needed, now()));
         let copies = moved.map_err(|why| {
             let kind = if why.kind() == std::io::ErrorKind::WouldBlock {
                 ObstacleKind::Delayed
@@ -79,7 +93,10 @@ impl OldDataCheck {
             };
             self.keep(kind, &why.to_string(), server, waiting)
         })?;
-        waiting.note(&format!("moved the old data to {}, because {evidence}", list_copies(&copies)));
+        waiting.note(&format!(
+            "moved the old data to {}, because {evidence}",
+            list_copies(&copies)
+        ));
         Ok(())
     }
 
@@ -90,8 +107,10 @@ impl OldDataCheck {
         server: &LocalServer,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Obstacle {
-        let obstacle =
-            kind.because(format!("the old data stays in {}, because {why}", server.dirs.dir.display()));
+        let obstacle = kind.because(format!(
+            "the old data stays in {}, because {why}",
+            server.dirs.dir.display()
+        ));
         if self.obstacle.replace(obstacle.clone()).as_ref() != Some(&obstacle) {
             waiting.note(&obstacle.detail);
         }
@@ -101,7 +120,10 @@ impl OldDataCheck {
 
 /// Completes a move that was interrupted, so that no server starts on a part of its data.
 /// Returns true if there was one.
-pub(super) fn finish_move(dir: &Path, waiting: &mut WaitProgress<'_, '_>) -> Result<bool, CliError> {
+pub(super) fn finish_move(
+    dir: &Path,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<bool, CliError> {
     let what = "cannot finish moving the old data aside in";
     let was_interrupted = data_archive::finish_move(dir).map_err(|error| ExecError::File {
         what,
@@ -109,11 +131,20 @@ pub(super) fn finish_move(dir: &Path, waiting: &mut WaitProgress<'_, '_>) -> Res
         error,
     })?;
     if was_interrupted {
-        writeln!(waiting.output.err, "finished moving the old data aside in {}", dir.display()).ok();
+        writeln!(
+            waiting.output.err,
+            "finished moving the old data aside in {}",
+            dir.display()
+        )
+        .ok();
     }
     Ok(was_interrupted)
 }
 
 pub(super) fn list_copies(copies: &BTreeSet<PathBuf>) -> String {
-    copies.iter().map(|copy| copy.display().to_string()).collect::<Vec<_>>().join(" and ")
+    copies
+        .iter()
+        .map(|copy| copy.display().to_string())
+        .collect::<Vec<_>>()
+        .join(" and ")
 }

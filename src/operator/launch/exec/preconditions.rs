@@ -41,13 +41,25 @@ const STARTUP_SYNC_WINDOW: Duration = Duration::from_secs(5);
 /// addresses have changed. The delay is bounded even if the wall clock jumps.
 pub(super) async fn sync(
     client: &Client,
-    LocalServer { data, configuration, .. }: &LocalServer,
+    LocalServer {
+        data,
+        configuration,
+        ..
+    }: &LocalServer,
     decision: &Decision,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Result<(), Obstacle>, CliError> {
-    let node: Node = waiting.retry(async || client.get_json("/v1/self").await).await?;
-    let age = Duration::from_millis(data_dir::unix_ms().saturating_sub(node.epoch)).max(waiting.elapsed());
-    let moved = || data.updated_peer_configs(configuration.outputs(), &decision.endpoints_by_ordinal(&node));
+    let node: Node = waiting
+        .retry(async || client.get_json("/v1/self").await)
+        .await?;
+    let age = Duration::from_millis(data_dir::unix_ms().saturating_sub(node.epoch))
+        .max(waiting.elapsed());
+    let moved = || {
+        data.updated_peer_configs(
+            configuration.outputs(),
+            &decision.endpoints_by_ordinal(&node),
+        )
+    };
     if age >= STARTUP_SYNC_WINDOW || !data.rejoins_on_start() && moved()?.is_empty() {
         return Ok(Ok(()));
     }
@@ -63,7 +75,9 @@ pub(super) async fn founders(
     server: &LocalServer,
     decision: &Decision,
 ) -> Result<(), Obstacle> {
-    let peer = server.flag().and_then(|flag| flag.kind().facts().endpoints.first());
+    let peer = server
+        .flag()
+        .and_then(|flag| flag.kind().facts().endpoints.first());
     let lacks_peer = |endpoints: &Endpoints| peer.is_some_and(|it| it.of(endpoints).is_none());
     let (response, founders) = (&decision.response, decision.founders());
     let is_new = response.decision == DecisionName::Bootstrap && !response.established;
@@ -73,8 +87,13 @@ pub(super) async fn founders(
     {
         return Ok(());
     }
-    let is_ready =
-        |id| response.voters.iter().flatten().any(|it| it.id == Some(id) && !lacks_peer(&it.endpoints));
+    let is_ready = |id| {
+        response
+            .voters
+            .iter()
+            .flatten()
+            .any(|it| it.id == Some(id) && !lacks_peer(&it.endpoints))
+    };
     if let Some(late) = founders.iter().find(|it| !is_ready(it.id)) {
         return Err(Refused.because(format!(
             "{} announces no server: restart its agent with the same --server and key",
@@ -86,9 +105,17 @@ pub(super) async fn founders(
     let must_repeat = missing.any(|it| it.id == server.info.id && it.unsaid);
     if founders[0].id == server.info.id || must_repeat {
         let founders = founders.iter().map(|it| it.id.to_string()).collect();
-        let request = OverrideRequest { founders, i_will_lose_data: false };
-        if let Err(error) = client.post::<OverrideResponse>("/v1/bootstrap/override", &request).await {
-            return Err(Refused.because(format!("cannot add the initial members' endpoints: {error}")));
+        let request = OverrideRequest {
+            founders,
+            i_will_lose_data: false,
+        };
+        if let Err(error) = client
+            .post::<OverrideResponse>("/v1/bootstrap/override", &request)
+            .await
+        {
+            return Err(Refused.because(format!(
+                "cannot add the initial members' endpoints: {error}"
+            )));
         }
     }
     let first = &founders[0].name;
@@ -105,16 +132,25 @@ pub(super) fn package_data(
     decision: &Decision,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<(), Obstacle> {
-    let DataDir::DriverInspected { driver, dirs, .. } = &server.data else { return Ok(()) };
-    let Some(subdir) = driver.kind().properties().package_subdir else { return Ok(()) };
-    let packaged = ServerDataDirs { dir: dirs.dir.join(subdir), log_dir: None };
+    let DataDir::DriverInspected { driver, dirs, .. } = &server.data else {
+        return Ok(());
+    };
+    let Some(subdir) = driver.kind().properties().package_subdir else {
+        return Ok(());
+    };
+    let packaged = ServerDataDirs {
+        dir: dirs.dir.join(subdir),
+        log_dir: None,
+    };
     // A directory that cannot be read may hold data.
     if !packaged.dir.is_dir() || matches!(driver.look(&packaged), Ok(None)) {
         return Ok(());
     }
     let (other, own) = (packaged.dir.display(), dirs.dir.display());
     if decision.response.decision != DecisionName::Bootstrap || found.has_state {
-        waiting.note(&format!("warning: the server uses {own}, and ignores the data in {other}"));
+        waiting.note(&format!(
+            "warning: the server uses {own}, and ignores the data in {other}"
+        ));
         return Ok(());
     }
     Err(Refused.because(format!(
@@ -139,7 +175,10 @@ pub(super) async fn peers(
         found.has_state || response.decision == DecisionName::Bootstrap && response.established;
 
     if !found.has_state
-        && let Some(why) = server.data.unmet_precondition(&decision.predecessors()).await
+        && let Some(why) = server
+            .data
+            .unmet_precondition(&decision.predecessors())
+            .await
     {
         return Err(Delayed.because(why));
     }
@@ -193,7 +232,10 @@ async fn check_restart(
 ) -> Result<(), Obstacle> {
     Box::pin(check_successors(client, server, decision)).await?;
 
-    let blocker = server.data.restart_blocker(&server.command, &decision.voter_endpoints()).await;
+    let blocker = server
+        .data
+        .restart_blocker(&server.command, &decision.voter_endpoints())
+        .await;
     blocker.map_or(Ok(()), |why| Err(Delayed.because(why)))
 }
 
@@ -209,7 +251,12 @@ async fn check_successors(
     let dir = &server.dirs.dir;
     let file = dir.join(SUCCESSORS_FILE);
 
-    let answers = voter_check::ask(server, Some(&me), &voter_check::other_voters(server, decision)).await;
+    let answers = voter_check::ask(
+        server,
+        Some(&me),
+        &voter_check::other_voters(server, decision),
+    )
+    .await;
     let agreeing = match client {
         Some(client) if file.exists() => settled_agents(client).await,
         Some(_) | None => BTreeSet::new(),
@@ -234,7 +281,10 @@ async fn check_successors(
 
 /// Returns the names of the servers' agents that have been in contact for long enough to have reported a recovery.
 async fn settled_agents(client: &Client) -> BTreeSet<String> {
-    let Ok(servers) = client.get_json::<api::Members>(running_settings::SERVERS_PATH).await else {
+    let Ok(servers) = client
+        .get_json::<api::Members>(running_settings::SERVERS_PATH)
+        .await
+    else {
         return BTreeSet::new();
     };
 
@@ -242,7 +292,9 @@ async fn settled_agents(client: &Client) -> BTreeSet<String> {
     for member in servers.members {
         let since_ms = u64::try_from(member.since.0.as_millisecond()).unwrap_or_default();
         let age = Duration::from_millis(data_dir::unix_ms().saturating_sub(since_ms));
-        if member.status == MemberStatus::Alive && member.last_heard_s.is_some() && age >= STARTUP_SYNC_WINDOW
+        if member.status == MemberStatus::Alive
+            && member.last_heard_s.is_some()
+            && age >= STARTUP_SYNC_WINDOW
         {
             names.insert(member.name.to_string());
         }

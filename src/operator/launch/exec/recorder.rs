@@ -56,7 +56,10 @@ impl Recorder {
         is_confirmed: bool,
     ) -> Box<Self> {
         let voters = other_voters(&server, decision);
-        let agent = watch::Sender::new(AgentView { voters, is_supervised: is_confirmed });
+        let agent = watch::Sender::new(AgentView {
+            voters,
+            is_supervised: is_confirmed,
+        });
         Box::new(Self {
             server,
             has_store,
@@ -79,8 +82,14 @@ impl Recorder {
 
     fn inform_lookout(&mut self, decision: Option<&Decision>) {
         let can_decide = decision.is_some_and(|it| it.assessment() != Assessment::Unknown);
-        self.silent_since = if can_decide { None } else { self.silent_since.or(Some(now())) };
-        let is_given_up = self.silent_since.is_some_and(|since| now() >= since + AGENT_GRACE);
+        self.silent_since = if can_decide {
+            None
+        } else {
+            self.silent_since.or(Some(now()))
+        };
+        let is_given_up = self
+            .silent_since
+            .is_some_and(|since| now() >= since + AGENT_GRACE);
 
         let allowing = decision.filter(|it| it.allows_start());
         let listing = allowing.filter(|it| it.response.config_index > 0);
@@ -111,7 +120,9 @@ impl Recorder {
                 if assessment.revokes_record() {
                     self.stored = None;
                     // A hung disk must not keep signals from reaching the server.
-                    spawn_blocking(move || ResumeRecord::revoke(&dir)).await.ok();
+                    spawn_blocking(move || ResumeRecord::revoke(&dir))
+                        .await
+                        .ok();
                 }
                 if assessment == Assessment::Unsafe && !self.is_confirmed {
                     return decision.response.why();
@@ -120,7 +131,9 @@ impl Recorder {
                     self.is_confirmed = true;
                     // From here on, the agent knows which voters this server outlives.
                     let dir = self.server.dirs.dir.clone();
-                    spawn_blocking(move || lookout::keep_data(&dir, false)).await.ok();
+                    spawn_blocking(move || lookout::keep_data(&dir, false))
+                        .await
+                        .ok();
                     index = Box::pin(self.store(&client, decision)).await.and(index);
                 }
             }
@@ -133,7 +146,10 @@ impl Recorder {
         let info: Value = client.get_json("/v1/info").await.ok()?;
         let config = info["config"].clone();
         if is_other_kind(&self.server, &info)
-            || self.stored.as_ref().is_some_and(|it| it.0.is_like(&decision) && it.1 == config)
+            || self
+                .stored
+                .as_ref()
+                .is_some_and(|it| it.0.is_like(&decision) && it.1 == config)
         {
             return Some(());
         }
@@ -153,7 +169,11 @@ impl Recorder {
                 has_store,
             };
             let bytes = serde_json::to_vec(&record).ok()?;
-            Some(atomic_file::replace(&server.dirs.dir.join(RESUME_FILE), &bytes, MODE))
+            Some(atomic_file::replace(
+                &server.dirs.dir.join(RESUME_FILE),
+                &bytes,
+                MODE,
+            ))
         });
         match written.await.ok()?? {
             Ok(()) => self.stored = Some((decision, config)),
@@ -173,12 +193,17 @@ impl Recorder {
 
 /// Returns true if the agent that has sent this `/v1/info` manages another kind of server.
 pub(super) fn is_other_kind(server: &LocalServer, info: &Value) -> bool {
-    let flag = info["config"]["server"].as_str().and_then(|it| it.parse::<ServerFlag>().ok());
-    flag.zip(server.flag()).is_some_and(|(one, other)| one.kind() != other.kind())
+    let flag = info["config"]["server"]
+        .as_str()
+        .and_then(|it| it.parse::<ServerFlag>().ok());
+    flag.zip(server.flag())
+        .is_some_and(|(one, other)| one.kind() != other.kind())
 }
 
 async fn next_decision(client: &Client, after: Option<u64>) -> Option<Decision> {
     let query = after.map(|index| format!("&index={index}&wait={}s", LONG_POLL.as_secs()));
     let path = format!("{BOOTSTRAP_PEEK_PATH}{}", query.unwrap_or_default());
-    client.parse(&path, &client.get(&path, LONG_POLL).await.ok()?).ok()
+    client
+        .parse(&path, &client.get(&path, LONG_POLL).await.ok()?)
+        .ok()
 }

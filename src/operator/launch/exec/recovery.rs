@@ -119,7 +119,11 @@ impl Restorer {
     }
 
     pub(super) fn report_interval(&self) -> Duration {
-        if self.is_urgent == Some(false) { REPORT_INTERVAL } else { URGENT_INTERVAL }
+        if self.is_urgent == Some(false) {
+            REPORT_INTERVAL
+        } else {
+            URGENT_INTERVAL
+        }
     }
 
     pub(super) fn snapshots(&self) -> &dyn Snapshots {
@@ -133,46 +137,79 @@ impl Restorer {
         client: &Client,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<Option<Result<(), Obstacle>>, CliError> {
-        let journal = RestoreJournal::read(&self.server.dirs.dir).map_err(|error| self.file_error(error))?;
-        if let Some(journal) = journal.clone().filter(|it| it.is_moved && !it.staged.is_installed) {
-            self.install(journal).map_err(|error| self.file_error(error))?;
+        let journal =
+            RestoreJournal::read(&self.server.dirs.dir).map_err(|error| self.file_error(error))?;
+        if let Some(journal) = journal
+            .clone()
+            .filter(|it| it.is_moved && !it.staged.is_installed)
+        {
+            self.install(journal)
+                .map_err(|error| self.file_error(error))?;
             return Ok(Some(Ok(())));
         }
         let report = self.describe_stopped();
-        let Instruction { task, is_urgent, last_backup } = send(client, &report).await.unwrap_or_default();
+        let Instruction {
+            task,
+            is_urgent,
+            last_backup,
+        } = send(client, &report).await.unwrap_or_default();
         self.is_urgent = Some(is_urgent);
-        if last_backup == Some(LastBackup::Export) && !std::mem::replace(&mut self.has_exported, true) {
+        if last_backup == Some(LastBackup::Export)
+            && !std::mem::replace(&mut self.has_exported, true)
+        {
             let message = waiting.report_during(self.export(client, &report)).await;
             waiting.note(&message);
             return Ok(None);
         }
         let restoration = match &task {
             Some(Task::Stage(wanted)) => Some(wanted),
-            Some(Task::Install(_) | Task::Stop) => journal.as_ref().map(|it| &it.staged.restoration),
+            Some(Task::Install(_) | Task::Stop) => {
+                journal.as_ref().map(|it| &it.staged.restoration)
+            }
             Some(Task::MoveAside) | None => None,
         };
         let is_local = restoration.is_some_and(Restoration::is_local);
         let is_installed = journal.as_ref().is_some_and(|it| it.staged.is_installed);
-        let order = if let Some(Task::Stage(wanted)) = &task { Some(wanted.order) } else { None };
+        let order = if let Some(Task::Stage(wanted)) = &task {
+            Some(wanted.order)
+        } else {
+            None
+        };
         let result = match (task, journal) {
             (Some(Task::Stage(_)), _) if is_local && !self.can_stage() => return Ok(None),
-            _ if self.failure.as_ref().is_some_and(|it| waiting.elapsed() < it.retry_at) => None,
+            _ if self
+                .failure
+                .as_ref()
+                .is_some_and(|it| waiting.elapsed() < it.retry_at) =>
+            {
+                None
+            }
             (Some(Task::Stage(wanted)), journal)
-                if journal.as_ref().is_none_or(|it| it.staged.restoration != wanted) =>
+                if journal
+                    .as_ref()
+                    .is_none_or(|it| it.staged.restoration != wanted) =>
             {
                 waiting.note("staging the data as a new cluster");
-                Some(waiting.report_during(self.stage(client, wanted, report)).await)
+                Some(
+                    waiting
+                        .report_during(self.stage(client, wanted, report))
+                        .await,
+                )
             }
             (Some(Task::Install(id)), Some(journal))
                 if journal.staged.cluster_id == id && !journal.is_moved =>
             {
                 Some(self.move_aside(&report).and_then(|moved| {
-                    self.install(journal).map(|()| format!("installed the restored data{moved}"))
+                    self.install(journal)
+                        .map(|()| format!("installed the restored data{moved}"))
                 }))
             }
-            (Some(Task::MoveAside), _) if report.server_id.is_some() || report.is_unreadable => Some(
-                self.move_aside(&report).map(|moved| format!("a recovery has replaced the cluster{moved}")),
-            ),
+            (Some(Task::MoveAside), _) if report.server_id.is_some() || report.is_unreadable => {
+                Some(
+                    self.move_aside(&report)
+                        .map(|moved| format!("a recovery has replaced the cluster{moved}")),
+                )
+            }
             _ => None,
         };
         match result {
@@ -189,7 +226,11 @@ impl Restorer {
             Some(Err(error)) => {
                 self.failed_attempts += u32::from(is_local);
                 let retry_at = waiting.elapsed() + RETRY_INTERVAL;
-                self.failure = Some(Failure { error: error.to_string(), order, retry_at });
+                self.failure = Some(Failure {
+                    error: error.to_string(),
+                    order,
+                    retry_at,
+                });
             }
             None => {}
         }
@@ -209,14 +250,20 @@ impl Restorer {
     }
 
     /// Readies the data for a recovery that keeps the cluster id, which the server carries out at its start.
-    pub(super) fn prepare_in_place(&self, waiting: &mut WaitProgress<'_, '_>) -> Result<(), ExecError> {
+    pub(super) fn prepare_in_place(
+        &self,
+        waiting: &mut WaitProgress<'_, '_>,
+    ) -> Result<(), ExecError> {
         waiting.note("recovering under the same cluster id; a new one needs a gossip key, the server's restore tool, space for a copy, and no --cluster-id");
-        self.snapshots.commit_log(&self.server.dirs).map_err(|error| self.file_error(error))
+        self.snapshots
+            .commit_log(&self.server.dirs)
+            .map_err(|error| self.file_error(error))
     }
 
     /// Returns false if a recovery without the store must be made in place, which needs no tool and no space.
     fn can_stage(&self) -> bool {
-        self.failed_attempts < MAX_LOCAL_ATTEMPTS && self.snapshots.check_tools(&self.server.command).is_ok()
+        self.failed_attempts < MAX_LOCAL_ATTEMPTS
+            && self.snapshots.check_tools(&self.server.command).is_ok()
     }
 
     /// Reports the running server, and stages a backup beside it if asked to. Returns true if the server must stop.
@@ -233,11 +280,18 @@ impl Restorer {
             Some((Some(Task::Stage(wanted)), _))
                 if wanted.backup.is_some()
                     && report.failed_order != Some(wanted.order)
-                    && report.staged.as_ref().is_none_or(|it| it.restoration != wanted) =>
+                    && report
+                        .staged
+                        .as_ref()
+                        .is_none_or(|it| it.restoration != wanted) =>
             {
-                let (order, staged) = (Some(wanted.order), self.stage(client, wanted, report).await);
-                self.failure =
-                    staged.err().map(|it| Failure { error: it.to_string(), order, retry_at: Duration::MAX });
+                let (order, staged) =
+                    (Some(wanted.order), self.stage(client, wanted, report).await);
+                self.failure = staged.err().map(|it| Failure {
+                    error: it.to_string(),
+                    order,
+                    retry_at: Duration::MAX,
+                });
             }
             // The restore was given up. Whatever cannot be removed now goes at the next start.
             Some((None, false))
@@ -253,38 +307,68 @@ impl Restorer {
     /// Reports a step of a shutdown until the agent has nothing more to do in it. Returns a message about any export.
     pub(super) async fn report_shutdown(&self, client: &Client, step: Shutdown) -> Option<String> {
         let has_data = step == Shutdown::Exited && self.snapshots.can_export();
-        let described = if has_data { self.describe_stopped() } else { self.describe() };
-        let report = LauncherReport { is_running: true, shutdown: Some(step), ..described };
+        let described = if has_data {
+            self.describe_stopped()
+        } else {
+            self.describe()
+        };
+        let report = LauncherReport {
+            is_running: true,
+            shutdown: Some(step),
+            ..described
+        };
         while send(client, &report).await?.last_backup? == LastBackup::Wait {
             tokio::time::sleep(URGENT_INTERVAL).await;
         }
-        if has_data { Some(self.export(client, &report).await) } else { None }
+        if has_data {
+            Some(self.export(client, &report).await)
+        } else {
+            None
+        }
     }
 
     /// Backs up the stopped server's data through the agent, and returns the result as a message.
     async fn export(&self, client: &Client, report: &LauncherReport) -> String {
-        let (snapshots, dirs, command) =
-            (self.snapshots.clone(), self.server.dirs.clone(), self.server.command.clone());
+        let (snapshots, dirs, command) = (
+            self.snapshots.clone(),
+            self.server.dirs.clone(),
+            self.server.command.clone(),
+        );
         let chunks = Arc::new(AtomicU64::new(0));
         let (counter, mut last) = (chunks.clone(), None);
         let progress = || {
-            let now = Some((mounts::free_bytes(&self.server.dirs.dir).ok(), chunks.load(Ordering::Relaxed)));
+            let now = Some((
+                mounts::free_bytes(&self.server.dirs.dir).ok(),
+                chunks.load(Ordering::Relaxed),
+            ));
             if std::mem::replace(&mut last, now).is_some_and(|before| Some(before) != now) {
                 systemd::extend_timeout(EXPORT_STALL_TIMEOUT);
             }
             now
         };
         let upload = async {
-            let file = tokio::task::spawn_blocking(move || snapshots.export(&dirs, &command)).await??;
-            let data =
-                backup_store::read_file(file).inspect(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
-            client.upload("/v1/server/recovery/export", data.boxed()).await.map_err(io::Error::other)
+            let file =
+                tokio::task::spawn_blocking(move || snapshots.export(&dirs, &command)).await??;
+            let data = backup_store::read_file(file)
+                .inspect(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
+            client
+                .upload("/v1/server/recovery/export", data.boxed())
+                .await
+                .map_err(io::Error::other)
         };
-        let uploaded =
-            unless_stalled(EXPORT_STALL_TIMEOUT, progress, Box::pin(keep_reporting(client, report, upload)));
-        match uploaded.await.unwrap_or_else(|| Err(io::Error::other("the backup has stalled"))) {
+        let uploaded = unless_stalled(
+            EXPORT_STALL_TIMEOUT,
+            progress,
+            Box::pin(keep_reporting(client, report, upload)),
+        );
+        match uploaded
+            .await
+            .unwrap_or_else(|| Err(io::Error::other("the backup has stalled")))
+        {
             Ok(BackupEntry { id, .. }) => format!("took the backup {id} of the stopped server"),
-            Err(error) => format!("cannot back up the stopped server, whose data stays on its disk: {error}"),
+            Err(error) => {
+                format!("cannot back up the stopped server, whose data stays on its disk: {error}")
+            }
         }
     }
 
@@ -296,34 +380,54 @@ impl Restorer {
     /// Removes a copy that was staged before the store was given up, unless it has begun to replace the data.
     /// A recovery without a store is complete once the server may start.
     pub(super) fn discard_unused(&self) {
-        if RestoreJournal::read(&self.server.dirs.dir)
-            .is_ok_and(|journal| journal.is_none_or(|it| !it.is_moved || it.staged.restoration.is_local()))
-        {
+        if RestoreJournal::read(&self.server.dirs.dir).is_ok_and(|journal| {
+            journal.is_none_or(|it| !it.is_moved || it.staged.restoration.is_local())
+        }) {
             self.finish().ok();
         }
     }
 
     fn file_error(&self, error: io::Error) -> ExecError {
-        ExecError::File { what: "cannot finish the recovery in", path: self.server.dirs.dir.clone(), error }
+        ExecError::File {
+            what: "cannot finish the recovery in",
+            path: self.server.dirs.dir.clone(),
+            error,
+        }
     }
 
     /// Describes the host of a running server.
     fn describe(&self) -> LauncherReport {
         let (dir, is_urgent) = (&self.server.dirs.dir, self.is_urgent == Some(true));
-        let staged = RestoreJournal::read(dir).ok().flatten().map(|journal| journal.staged);
+        let staged = RestoreJournal::read(dir)
+            .ok()
+            .flatten()
+            .map(|journal| journal.staged);
         if !self.has_store {
-            return LauncherReport { is_running: true, staged, ..LauncherReport::default() };
+            return LauncherReport {
+                is_running: true,
+                staged,
+                ..LauncherReport::default()
+            };
         }
         let tools = self.snapshots.check_tools(&self.server.command);
-        let ready = tools.and_then(|()| if is_urgent { self.check_movable(true) } else { Ok(()) });
+        let ready = tools.and_then(|()| {
+            if is_urgent {
+                self.check_movable(true)
+            } else {
+                Ok(())
+            }
+        });
         let (error, failed_order) = match (ready, &self.failure) {
             (Err(error), _) => (Some(error.to_string()), None),
-            (Ok(()), failure) => {
-                failure.as_ref().map_or((None, None), |it| (Some(it.error.clone()), it.order))
-            }
+            (Ok(()), failure) => failure
+                .as_ref()
+                .map_or((None, None), |it| (Some(it.error.clone()), it.order)),
         };
-        let free_bytes =
-            || mounts::free_bytes(dir).unwrap_or(u64::MAX).saturating_sub(self.snapshots.overhead_bytes());
+        let free_bytes = || {
+            mounts::free_bytes(dir)
+                .unwrap_or(u64::MAX)
+                .saturating_sub(self.snapshots.overhead_bytes())
+        };
         LauncherReport {
             is_running: true,
             staged,
@@ -339,7 +443,11 @@ impl Restorer {
 
     fn describe_stopped(&self) -> LauncherReport {
         let found = self.server.data.inspect();
-        let server_id = found.as_ref().ok().filter(|it| it.has_state).map(|it| it.server_id.clone());
+        let server_id = found
+            .as_ref()
+            .ok()
+            .filter(|it| it.has_state)
+            .map(|it| it.server_id.clone());
         let position = server_id
             .as_ref()
             .filter(|_| self.has_store)
@@ -347,7 +455,14 @@ impl Restorer {
             .transpose();
         let is_unreadable = found.is_err() || position.is_err();
         let StoredPosition { index, log_end } = position.ok().flatten().unwrap_or_default();
-        LauncherReport { server_id, is_unreadable, index, log_end, is_running: false, ..self.describe() }
+        LauncherReport {
+            server_id,
+            is_unreadable,
+            index,
+            log_end,
+            is_running: false,
+            ..self.describe()
+        }
     }
 
     /// After the commit, it would be too late to find that the old data cannot make way.
@@ -357,7 +472,11 @@ impl Restorer {
         }
         let entries = self.server.entries()?;
         let needed = self.server.needed_paths(&self.server.info);
-        if may_run { entries.check_paths(&needed) } else { entries.check_replaceable(&needed) }
+        if may_run {
+            entries.check_paths(&needed)
+        } else {
+            entries.check_replaceable(&needed)
+        }
     }
 
     async fn stage(
@@ -367,13 +486,19 @@ impl Restorer {
         report: LauncherReport,
     ) -> io::Result<String> {
         self.check_movable(report.is_running)?;
-        let report = LauncherReport { staged: None, ..report };
+        let report = LauncherReport {
+            staged: None,
+            ..report
+        };
         let mut work = Box::pin(self.prepare(client, restoration));
-        if let Ok(result) = timeout(LONG_ATTEMPT, keep_reporting(client, &report, &mut work)).await {
+        if let Ok(result) = timeout(LONG_ATTEMPT, keep_reporting(client, &report, &mut work)).await
+        {
             return result;
         }
         // The recovery is cancelled if the last attempt's error stays.
-        let error = report.error.filter(|_| self.long_attempts >= MAX_LONG_ATTEMPTS);
+        let error = report
+            .error
+            .filter(|_| self.long_attempts >= MAX_LONG_ATTEMPTS);
         let result = keep_reporting(client, &LauncherReport { error, ..report }, work).await;
         self.long_attempts += 1;
         result
@@ -387,18 +512,32 @@ impl Restorer {
         let login = if restoration.is_local() {
             None
         } else {
-            match client.post_slow("/v1/server/recovery/login", &restoration).await {
+            match client
+                .post_slow("/v1/server/recovery/login", &restoration)
+                .await
+            {
                 // An earlier agent has no such route.
                 Err(ClientError::Refused { status: 404, .. }) => None,
                 login => Some(login.map_err(io::Error::other)?),
             }
         };
         if let Some(id) = &restoration.backup {
-            let file = File::options().write(true).create_new(true).mode(0o600).open(&download)?;
-            let fetched = client.download("/v1/server/recovery/backup", &restoration, file).await;
-            fetched.map_err(|error| io::Error::other(format!("cannot download the backup {id}: {error}")))?;
+            let file = File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(&download)?;
+            let fetched = client
+                .download("/v1/server/recovery/backup", &restoration, file)
+                .await;
+            fetched.map_err(|error| {
+                io::Error::other(format!("cannot download the backup {id}: {error}"))
+            })?;
         }
-        let node: api::LocalAgentInfo = client.get_json("/v1/self").await.map_err(io::Error::other)?;
+        let node: api::LocalAgentInfo = client
+            .get_json("/v1/self")
+            .await
+            .map_err(io::Error::other)?;
         let token = ClusterId::from(rand::random::<[u8; 16]>());
         let job = RestoreJob {
             dirs: self.server.dirs.clone(),
@@ -418,19 +557,30 @@ impl Restorer {
             ClusterId::of_server_data(&self.server.info.config.cluster, &it.server_id(self.kind)?)
         });
         let cluster_id = derived.unwrap_or(token);
-        RestoreJournal::new(Staged { restoration, cluster_id, is_installed: false }).write(dir)?;
-        Ok(format!("staged the restored data as the cluster {cluster_id}"))
+        RestoreJournal::new(Staged {
+            restoration,
+            cluster_id,
+            is_installed: false,
+        })
+        .write(dir)?;
+        Ok(format!(
+            "staged the restored data as the cluster {cluster_id}"
+        ))
     }
 
     /// Moves any data aside, and returns the end of a sentence that says where it went.
     fn move_aside(&self, report: &LauncherReport) -> io::Result<String> {
         let entries = self.server.entries()?;
-        let is_blank = report.server_id.is_none() && matches!(self.server.data, DataDir::Generic { .. });
+        let is_blank =
+            report.server_id.is_none() && matches!(self.server.data, DataDir::Generic { .. });
         if is_blank || entries.is_empty() {
             return Ok(String::new());
         }
         let copies = entries.replace(&self.server.needed_paths(&self.server.info), now())?;
-        Ok(format!("; moved the old data to {}", old_data::list_copies(&copies)))
+        Ok(format!(
+            "; moved the old data to {}",
+            old_data::list_copies(&copies)
+        ))
     }
 
     fn install(&self, mut journal: RestoreJournal) -> io::Result<()> {
@@ -443,7 +593,11 @@ impl Restorer {
 }
 
 /// Repeats `report` until `work` is done.
-async fn keep_reporting<T>(client: &Client, report: &LauncherReport, work: impl Future<Output = T>) -> T {
+async fn keep_reporting<T>(
+    client: &Client,
+    report: &LauncherReport,
+    work: impl Future<Output = T>,
+) -> T {
     let reporting = async {
         loop {
             send(client, report).await;

@@ -1,6 +1,8 @@
 //! Defines the record from which a voter can restart without its agent. It is beside the data, so it shares that data's fate.
 
-use std::{fs, net::ToSocketAddrs as _, os::unix::fs::MetadataExt as _, path::Path, time::UNIX_EPOCH};
+use std::{
+    fs, net::ToSocketAddrs as _, os::unix::fs::MetadataExt as _, path::Path, time::UNIX_EPOCH,
+};
 
 use chronik_core::node::Endpoints;
 use serde::{Deserialize, Serialize};
@@ -51,17 +53,40 @@ impl DataIdentity {
     pub(super) fn of(server: &LocalServer) -> Option<Self> {
         let (server_id, dir) = match &server.data {
             // Unlike an inspection, this does not read the log that a running server is writing.
-            DataDir::DriverInspected { driver, dirs, .. } => {
-                (driver.look(dirs).ok()??.server_id(driver.kind())?.to_string(), driver.first_filled(dirs))
-            }
-            DataDir::Generic { dir, .. } => {
-                (server.data.inspect().ok().filter(|it| it.has_state)?.server_id, dir.clone())
-            }
+            DataDir::DriverInspected { driver, dirs, .. } => (
+                driver
+                    .look(dirs)
+                    .ok()??
+                    .server_id(driver.kind())?
+                    .to_string(),
+                driver.first_filled(dirs),
+            ),
+            DataDir::Generic { dir, .. } => (
+                server
+                    .data
+                    .inspect()
+                    .ok()
+                    .filter(|it| it.has_state)?
+                    .server_id,
+                dir.clone(),
+            ),
         };
         let found = fs::metadata(dir).ok()?;
-        let created =
-            || u64::try_from(found.created().ok()?.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok();
-        Some(Self { server_id, directory: created().unwrap_or(found.ino()) })
+        let created = || {
+            u64::try_from(
+                found
+                    .created()
+                    .ok()?
+                    .duration_since(UNIX_EPOCH)
+                    .ok()?
+                    .as_nanos(),
+            )
+            .ok()
+        };
+        Some(Self {
+            server_id,
+            directory: created().unwrap_or(found.ino()),
+        })
     }
 }
 
@@ -69,7 +94,11 @@ impl HostIdentity {
     pub(super) fn of(endpoints: &Endpoints) -> Self {
         Self {
             machine: machine_digest(),
-            endpoints: endpoints.values().filter(|it| is_local(it)).cloned().collect(),
+            endpoints: endpoints
+                .values()
+                .filter(|it| is_local(it))
+                .cloned()
+                .collect(),
         }
     }
 
@@ -81,7 +110,11 @@ impl HostIdentity {
 /// A successful bind would prove nothing: with `ip_nonlocal_bind`, a clone can bind its original's address.
 fn is_local(endpoint: &str) -> bool {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-    let mut addresses = endpoint.to_socket_addrs().into_iter().flatten().map(|address| address.ip());
+    let mut addresses = endpoint
+        .to_socket_addrs()
+        .into_iter()
+        .flatten()
+        .map(|address| address.ip());
     addresses.any(|ip| ip.is_loopback() || interfaces.iter().any(|interface| interface.ip() == ip))
 }
 
@@ -94,7 +127,9 @@ impl ResumeRecord {
 
     /// Deletes any record. No server could start on a volume that refuses that.
     pub(super) fn revoke(dir: &Path) {
-        fs::remove_file(dir.join(RESUME_FILE)).and_then(|()| atomic_file::sync_dir(dir)).ok();
+        fs::remove_file(dir.join(RESUME_FILE))
+            .and_then(|()| atomic_file::sync_dir(dir))
+            .ok();
     }
 }
 
@@ -110,11 +145,18 @@ mod tests {
 
     #[test]
     fn record_of_version_1_is_read_whole() {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files/resume-1");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/golden/state/auxiliary-files/resume-1");
         let record = ResumeRecord::read(&dir).unwrap();
-        let stored: Value = serde_json::from_slice(&fs::read(dir.join(RESUME_FILE)).unwrap()).unwrap();
+        let stored: Value =
+            serde_json::from_slice(&fs::read(dir.join(RESUME_FILE)).unwrap()).unwrap();
         assert_eq!(serde_json::to_value(&record).unwrap(), stored);
-        assert!(api::Info::deserialize(&record.info).is_ok() && Node::deserialize(&record.node).is_ok());
-        assert_eq!(Decision::try_from(record.decision).unwrap().assessment(), Assessment::Confirmed);
+        assert!(
+            api::Info::deserialize(&record.info).is_ok() && Node::deserialize(&record.node).is_ok()
+        );
+        assert_eq!(
+            Decision::try_from(record.decision).unwrap().assessment(),
+            Assessment::Confirmed
+        );
     }
 }

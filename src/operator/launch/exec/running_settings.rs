@@ -21,13 +21,19 @@ pub(super) async fn collect(
     previous: Option<&[PathBuf]>,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Values, CliError> {
-    let servers =
-        if adopted_voters(decision).is_some() { servers(client, waiting).await? } else { Vec::new() };
+    let servers = if adopted_voters(decision).is_some() {
+        servers(client, waiting).await?
+    } else {
+        Vec::new()
+    };
     Ok(of(&servers, decision, previous))
 }
 
 fn adopted_voters(decision: &api::bootstrap::Bootstrap) -> Option<&[api::bootstrap::Voter]> {
-    decision.voters.as_deref().filter(|_| decision.founders.as_ref().is_none_or(Vec::is_empty))
+    decision
+        .voters
+        .as_deref()
+        .filter(|_| decision.founders.as_ref().is_none_or(Vec::is_empty))
 }
 
 /// Returns the template variable `running`. `previous` lists the generated files of a server that has data, and is
@@ -37,13 +43,25 @@ pub(super) fn of(
     decision: &api::bootstrap::Bootstrap,
     previous: Option<&[PathBuf]>,
 ) -> Values {
-    let Some(voters) = adopted_voters(decision) else { return Values::new() };
+    let Some(voters) = adopted_voters(decision) else {
+        return Values::new();
+    };
     let is_voter = |server: &&api::Member| voters.iter().any(|voter| voter.id == Some(server.id));
-    let shared = servers.iter().filter(is_voter).map(|voter| Announcement::of(&voter.tags).settings.shared);
+    let shared = servers
+        .iter()
+        .filter(is_voter)
+        .map(|voter| Announcement::of(&voter.tags).settings.shared);
     let shared: Vec<Values> = shared.filter(|values| !values.is_empty()).collect();
-    let common = shared.iter().max_by_key(|one| shared.iter().filter(|other| other == one).count()).cloned();
-    let Some(previous) = previous else { return common.unwrap_or_default() };
-    let mut values = common.or_else(|| read_comment(previous)).unwrap_or_default();
+    let common = shared
+        .iter()
+        .max_by_key(|one| shared.iter().filter(|other| other == one).count())
+        .cloned();
+    let Some(previous) = previous else {
+        return common.unwrap_or_default();
+    };
+    let mut values = common
+        .or_else(|| read_comment(previous))
+        .unwrap_or_default();
     values.extend(local(servers).own);
     values
 }
@@ -62,8 +80,13 @@ pub(super) async fn keep_name(
     Ok(())
 }
 
-async fn servers(client: &Client, waiting: &mut WaitProgress<'_, '_>) -> Result<Vec<api::Member>, CliError> {
-    let list: api::Members = waiting.retry(async || client.get_json(SERVERS_PATH).await).await?;
+async fn servers(
+    client: &Client,
+    waiting: &mut WaitProgress<'_, '_>,
+) -> Result<Vec<api::Member>, CliError> {
+    let list: api::Members = waiting
+        .retry(async || client.get_json(SERVERS_PATH).await)
+        .await?;
     Ok(list.members)
 }
 
@@ -78,6 +101,10 @@ fn local(servers: &[api::Member]) -> RunningSettings {
 fn read_comment(files: &[PathBuf]) -> Option<Values> {
     files.iter().find_map(|file| {
         let text = config_file::read_previous(file);
-        serde_json::from_str(text.lines().find_map(|line| line.strip_prefix(FILE_COMMENT))?).ok()
+        serde_json::from_str(
+            text.lines()
+                .find_map(|line| line.strip_prefix(FILE_COMMENT))?,
+        )
+        .ok()
     })
 }

@@ -91,7 +91,11 @@ fn parse_key_value(text: &str) -> Result<(String, String), String> {
 impl ServerConfigArgs {
     /// Checks that there is exactly one `--output` for each template that produces a file.
     pub(crate) fn check(&self) -> Result<(), ExecError> {
-        let files = self.templates.iter().filter(|template| template.generates_file()).count();
+        let files = self
+            .templates
+            .iter()
+            .filter(|template| template.generates_file())
+            .count();
         let outputs = self.outputs.len();
         match files.cmp(&outputs) {
             std::cmp::Ordering::Equal => Ok(()),
@@ -125,7 +129,9 @@ impl ServerConfigArgs {
 
     /// Returns true if any built-in template is used.
     pub(crate) fn has_built_in_template(&self) -> bool {
-        self.templates.iter().any(|template| !matches!(template, Template::File(_)))
+        self.templates
+            .iter()
+            .any(|template| !matches!(template, Template::File(_)))
     }
 
     /// Returns the server's data directory. This is normally `named`, the directory given on the command line. A
@@ -136,10 +142,17 @@ impl ServerConfigArgs {
         named: Option<PathBuf>,
         output: &mut Output<'_>,
     ) -> io::Result<Option<PathBuf>> {
-        let mut files = self.templates.iter().filter(|template| template.generates_file()).zip(&self.outputs);
-        let chooser = files.find_map(|(template, file)| Some((template.rules().choose_data_dir?, file)));
+        let mut files = self
+            .templates
+            .iter()
+            .filter(|template| template.generates_file())
+            .zip(&self.outputs);
+        let chooser =
+            files.find_map(|(template, file)| Some((template.rules().choose_data_dir?, file)));
         let is_set = self.set.iter().any(|(key, _)| key == "data_dir");
-        let Some((choose, file)) = chooser.filter(|_| !is_set) else { return Ok(named) };
+        let Some((choose, file)) = chooser.filter(|_| !is_set) else {
+            return Ok(named);
+        };
         let (dir, note) = choose(named, file, &self.outputs);
         if let Some(note) = note {
             writeln!(output.err, "{note}")?;
@@ -161,9 +174,13 @@ impl ServerConfigArgs {
 
     /// Returns the data directory specified by the server's command line or configuration.
     pub(crate) fn data_dir(&self, words: &[OsString]) -> Result<Option<PathBuf>, ExecError> {
-        let effective = self.directories(words)?.and_then(|(_, directories)| directories.data?.into_path());
+        let effective = self
+            .directories(words)?
+            .and_then(|(_, directories)| directories.data?.into_path());
         let set = data_dir::find_dir_setting(&[], &self.set, "data_dir");
-        Ok(set.or(effective).or_else(|| data_dir::find_dir_setting(words, &[], "data_dir")))
+        Ok(set
+            .or(effective)
+            .or_else(|| data_dir::find_dir_setting(words, &[], "data_dir")))
     }
 
     /// Returns the server's write-ahead log directory, if it has a separate one.
@@ -172,8 +189,11 @@ impl ServerConfigArgs {
         words: &[OsString],
         names: LogDirSettings,
     ) -> Result<Option<PathBuf>, ExecError> {
-        let variable =
-            || std::env::var_os(names.log_dir_variable).filter(|dir| !dir.is_empty()).map(PathBuf::from);
+        let variable = || {
+            std::env::var_os(names.log_dir_variable)
+                .filter(|dir| !dir.is_empty())
+                .map(PathBuf::from)
+        };
         Ok(match self.directories(words)? {
             Some((_, directories)) => data_dir::find_dir_setting(&[], &self.set, names.log_dir)
                 .or_else(|| directories.log?.into_path()),
@@ -190,9 +210,14 @@ impl ServerConfigArgs {
         dir: &Path,
         is_exact: bool,
     ) -> Result<(), ExecError> {
-        let visible = self.directories(words)?.filter(|(launch, _)| !launch.is_in_container());
+        let visible = self
+            .directories(words)?
+            .filter(|(launch, _)| !launch.is_in_container());
         let used = visible.and_then(|(_, directories)| directories.data);
-        let attested = self.attested.insert(ReportedDataDir { dir: dir.to_owned(), is_exact });
+        let attested = self.attested.insert(ReportedDataDir {
+            dir: dir.to_owned(),
+            is_exact,
+        });
         used.map_or(Ok(()), |used| attested.check(&used))
     }
 
@@ -205,14 +230,22 @@ impl ServerConfigArgs {
         dir: &Path,
         values: Vec<(&'static str, String)>,
     ) {
-        let own = kind.map(|kind| kind.properties().templates).unwrap_or_default();
-        for (key, value) in values.into_iter().chain([("data_dir", dir.display().to_string())]) {
+        let own = kind
+            .map(|kind| kind.properties().templates)
+            .unwrap_or_default();
+        for (key, value) in values
+            .into_iter()
+            .chain([("data_dir", dir.display().to_string())])
+        {
             if self.set.iter().all(|(known, _)| known != key) {
                 self.set.push((key.to_owned(), value));
             }
         }
         if self.templates.is_empty() {
-            self.outputs.extend(own.iter().filter_map(|template| Some(dir.join(template.output?))));
+            self.outputs.extend(
+                own.iter()
+                    .filter_map(|template| Some(dir.join(template.output?))),
+            );
             self.templates = own.iter().map(Template::BuiltIn).collect();
         }
     }
@@ -224,24 +257,36 @@ impl ServerConfigArgs {
         words: &[OsString],
         has_data: bool,
     ) -> Result<Option<String>, ExecError> {
-        let is_waived = self.set.iter().any(|(key, value)| key == "cluster_settings" && value == "own");
+        let is_waived = self
+            .set
+            .iter()
+            .any(|(key, value)| key == "cluster_settings" && value == "own");
         if !self.templates.is_empty() || self.is_managed_otherwise || is_waived {
             return Ok(None);
         }
-        let mut kinds =
-            Kind::ALL.iter().filter_map(|kind| Some((*kind, kind.properties().templates.first()?)));
-        let found =
-            kinds.find(|(_, it)| own_settings::are_missing(&self.unrendered_command(words, it.programs), it));
-        let Some((kind, template)) = found else { return Ok(None) };
+        let mut kinds = Kind::ALL
+            .iter()
+            .filter_map(|kind| Some((*kind, kind.properties().templates.first()?)));
+        let found = kinds.find(|(_, it)| {
+            own_settings::are_missing(&self.unrendered_command(words, it.programs), it)
+        });
+        let Some((kind, template)) = found else {
+            return Ok(None);
+        };
         // A Redis master has no such setting, and RabbitMQ nodes are often joined once they run.
         let (may_join_later, kind) = (matches!(kind, Kind::Redis | Kind::RabbitMq), kind.word());
-        let cause =
-            format!("the command gives {kind} no cluster settings, so it may run as a separate cluster");
+        let cause = format!(
+            "the command gives {kind} no cluster settings, so it may run as a separate cluster"
+        );
         let fix = format!(
             "start the agents with --server {kind} and `exec` without --for, or add --set cluster_settings=own if it \
              gets them in another way"
         );
-        let generated = self.attested.as_ref().zip(template.output).map(|(it, file)| it.dir.join(file));
+        let generated = self
+            .attested
+            .as_ref()
+            .zip(template.output)
+            .map(|(it, file)| it.dir.join(file));
         if (has_data || may_join_later) && !generated.is_some_and(|file| file.exists()) {
             return Ok(Some(format!("{cause}; {fix}")));
         }
@@ -257,8 +302,12 @@ impl ServerConfigArgs {
         output: &mut Output<'_>,
     ) -> Result<(Command, Option<String>), CliError> {
         let plan = self.plan(renderer, words, has_data)?;
-        plan.notes.iter().try_for_each(|note| writeln!(output.err, "{note}"))?;
-        plan.files.iter().try_for_each(config_file::RenderedConfigFile::write)?;
+        plan.notes
+            .iter()
+            .try_for_each(|note| writeln!(output.err, "{note}"))?;
+        plan.files
+            .iter()
+            .try_for_each(config_file::RenderedConfigFile::write)?;
         plan.warning
             .iter()
             .try_for_each(|warning| writeln!(output.err, "chronik-agent: warning: {warning}"))?;
@@ -278,8 +327,16 @@ impl ServerConfigArgs {
             warning: None,
         };
         let mut outputs = self.outputs.iter();
-        let paired =
-            self.templates.iter().map(|it| (it, if it.generates_file() { outputs.next() } else { None }));
+        let paired = self.templates.iter().map(|it| {
+            (
+                it,
+                if it.generates_file() {
+                    outputs.next()
+                } else {
+                    None
+                },
+            )
+        });
         let mut paired: Vec<_> = paired.collect();
         // The user's templates first: the server's configuration may be one of their outputs.
         paired.sort_by_key(|(template, _)| !matches!(template, Template::File(_)));
@@ -307,7 +364,12 @@ impl ServerConfigArgs {
         renderer: &TemplateRenderer,
         has_data: bool,
     ) -> Result<(), ExecError> {
-        let ServerLaunchPlan { launch, files, notes, warning } = plan;
+        let ServerLaunchPlan {
+            launch,
+            files,
+            notes,
+            warning,
+        } = plan;
         let rules = template.rules();
         let (name, text) = template.read()?;
         let rendered = renderer.render(&name, &text);
@@ -369,7 +431,10 @@ impl ServerConfigArgs {
                 is_private: false,
             });
         }
-        if let Some(instructions) = rules.join_instructions.filter(|_| renderer.needs_admission()) {
+        if let Some(instructions) = rules
+            .join_instructions
+            .filter(|_| renderer.needs_admission())
+        {
             notes.push(renderer.render(&name, instructions)?);
         }
         Ok(())
@@ -379,25 +444,48 @@ impl ServerConfigArgs {
     /// server's command, whose `{{ }}` templates are not rendered yet. The kind of server is taken from `--template`,
     /// or else from the name of the executable. Returns `None` if reading the directories is not supported for that
     /// kind.
-    fn directories(&self, words: &[OsString]) -> Result<Option<(ServerCommandLine, Directories)>, ExecError> {
+    fn directories(
+        &self,
+        words: &[OsString],
+    ) -> Result<Option<(ServerCommandLine, Directories)>, ExecError> {
         for template in Kind::all_templates() {
-            let Some(read) = template.read_directories else { continue };
+            let Some(read) = template.read_directories else {
+                continue;
+            };
             let launch = self.unrendered_command(words, template.programs);
-            let is_selected = self.templates.iter().any(|selected| selected.rules().name == template.name);
+            let is_selected = self
+                .templates
+                .iter()
+                .any(|selected| selected.rules().name == template.name);
             if is_selected || self.templates.is_empty() && launch.names_server() {
                 // An output may be the configuration file, and is not rendered yet.
-                let pending =
-                    |path: &PathBuf| config_file::RenderedConfigFile::private(path.clone(), String::new());
-                let directories = read(&launch, &self.outputs.iter().map(pending).collect::<Vec<_>>())?;
+                let pending = |path: &PathBuf| {
+                    config_file::RenderedConfigFile::private(path.clone(), String::new())
+                };
+                let directories = read(
+                    &launch,
+                    &self.outputs.iter().map(pending).collect::<Vec<_>>(),
+                )?;
                 return Ok(Some((launch, directories)));
             }
         }
         Ok(None)
     }
 
-    fn unrendered_command(&self, words: &[OsString], programs: &'static [&'static str]) -> ServerCommandLine {
-        let given = self.env.iter().map(|(name, value)| (name.into(), value.into()));
-        ServerCommandLine { argv: words.to_vec(), env: std::env::vars_os().chain(given).collect(), programs }
+    fn unrendered_command(
+        &self,
+        words: &[OsString],
+        programs: &'static [&'static str],
+    ) -> ServerCommandLine {
+        let given = self
+            .env
+            .iter()
+            .map(|(name, value)| (name.into(), value.into()));
+        ServerCommandLine {
+            argv: words.to_vec(),
+            env: std::env::vars_os().chain(given).collect(),
+            programs,
+        }
     }
 
     /// Builds the command, rendering `{{ }}` templates in its arguments and environment variables.
@@ -408,7 +496,11 @@ impl ServerConfigArgs {
     ) -> Result<ServerCommandLine, ExecError> {
         let mut rendered = Vec::new();
         for (at, word) in words.iter().enumerate() {
-            let place = if at == 0 { "the command".to_owned() } else { format!("argument {at}") };
+            let place = if at == 0 {
+                "the command".to_owned()
+            } else {
+                format!("argument {at}")
+            };
             let text = render_if_template(renderer, &place, word)?;
             // Drop an argument whose conditional renders as empty, such as
             // `{% if decision == "join" %}--join{% endif %}`.
@@ -417,12 +509,19 @@ impl ServerConfigArgs {
                 rendered.push(text);
             }
         }
-        let mut launch = ServerCommandLine { argv: rendered, ..ServerCommandLine::default() };
+        let mut launch = ServerCommandLine {
+            argv: rendered,
+            ..ServerCommandLine::default()
+        };
         for (name, value) in std::env::vars_os() {
             let rendered = if self.secret_variables.contains(&name) {
                 value
             } else {
-                render_if_template(renderer, &format!("variable {}", name.to_string_lossy()), &value)?
+                render_if_template(
+                    renderer,
+                    &format!("variable {}", name.to_string_lossy()),
+                    &value,
+                )?
             };
             launch.env.insert(name, rendered);
         }

@@ -27,7 +27,9 @@ pub(super) struct Defragmentation {
 }
 
 pub(super) fn old_copies(dirs: &ServerDataDirs) -> OldCopies {
-    all(dirs).flat_map(|dir| data_archive::copies(dir)).collect()
+    all(dirs)
+        .flat_map(|dir| data_archive::copies(dir))
+        .collect()
 }
 
 /// Reports until the agent asks for a defragmentation.
@@ -41,28 +43,48 @@ pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentati
             let (tool, dirs, command) = (tool.clone(), server.dirs.clone(), server.command.clone());
             // A hung disk must not keep signals from reaching the server.
             let inspection = tokio::task::spawn_blocking(move || {
-                let job = tool.map(|it| it.prepare_offline(&command, &dirs.dir)).transpose();
+                let job = tool
+                    .map(|it| it.prepare_offline(&command, &dirs.dir))
+                    .transpose();
                 let volumes = Vec::from_iter(all(&dirs).map_while(|dir| VolumeSpace::of(dir)));
                 let is_listed = round == 0 && volumes.iter().any(VolumeSpace::is_nearly_full);
-                let (old_copies, error) =
-                    (is_listed.then(|| old_copies(&dirs)), job.as_ref().err().map(ToString::to_string));
+                let (old_copies, error) = (
+                    is_listed.then(|| old_copies(&dirs)),
+                    job.as_ref().err().map(ToString::to_string),
+                );
                 let stored_bytes = if round == 0 {
                     Some(all(&dirs).map(|dir| data_archive::data_bytes(dir)).sum())
                 } else {
                     stored_bytes
                 };
-                (SpaceReport { volumes, old_copies, stored_bytes, defrag: None, error }, job)
+                (
+                    SpaceReport {
+                        volumes,
+                        old_copies,
+                        stored_bytes,
+                        defrag: None,
+                        error,
+                    },
+                    job,
+                )
             });
-            let Ok((report, job)) = inspection.await else { continue };
+            let Ok((report, job)) = inspection.await else {
+                continue;
+            };
             stored_bytes = report.stored_bytes;
             if most_bytes.is_some() && stored_bytes > most_bytes {
                 systemd::extend_timeout(START_EXTENSION);
             }
             most_bytes = most_bytes.max(stored_bytes);
-            if send(api, &keep_alive, &report).await.is_some_and(|it| it.defragment)
+            if send(api, &keep_alive, &report)
+                .await
+                .is_some_and(|it| it.defragment)
                 && let Ok(Some(job)) = job
             {
-                return Defragmentation { job, volumes: report.volumes };
+                return Defragmentation {
+                    job,
+                    volumes: report.volumes,
+                };
             }
         }
     }
@@ -96,7 +118,17 @@ fn all(dirs: &ServerDataDirs) -> impl Iterator<Item = &PathBuf> {
 }
 
 /// A new client reads the API token again, which may have been rotated.
-async fn send(api: &ApiFlags, keep_alive: &KeepAlive, report: &SpaceReport) -> Option<SpaceInstruction> {
+async fn send(
+    api: &ApiFlags,
+    keep_alive: &KeepAlive,
+    report: &SpaceReport,
+) -> Option<SpaceInstruction> {
     let client = api.client().ok()?.with_keep_alive(keep_alive);
-    timeout(REPORT_TIMEOUT, Box::pin(client.put("/v1/server/space", report))).await.ok()?.ok()
+    timeout(
+        REPORT_TIMEOUT,
+        Box::pin(client.put("/v1/server/space", report)),
+    )
+    .await
+    .ok()?
+    .ok()
 }

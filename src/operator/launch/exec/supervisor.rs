@@ -41,8 +41,14 @@ use super::{
 };
 use crate::cli::{api_flags::ApiFlags, client::KeepAlive, output::Output};
 
-const FORWARDED: [Signal; 6] =
-    [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
+const FORWARDED: [Signal; 6] = [
+    Signal::TERM,
+    Signal::INT,
+    Signal::HUP,
+    Signal::QUIT,
+    Signal::USR1,
+    Signal::USR2,
+];
 const STOPPING: [Signal; 2] = [Signal::TERM, Signal::INT];
 /// How long a last backup may keep a server running, so that it can still stop within a pod's default grace period.
 const LIVE_BACKUP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -67,7 +73,10 @@ pub(super) struct Supervised {
 impl Supervised {
     /// Returns true if anything must run beside the server.
     pub(super) fn has_work(&self) -> bool {
-        self.restorer.is_some() || self.tls.is_some() || self.recorder.is_some() || self.companion.is_some()
+        self.restorer.is_some()
+            || self.tls.is_some()
+            || self.recorder.is_some()
+            || self.companion.is_some()
     }
 }
 
@@ -92,14 +101,23 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> io::Result<Infallible> {
     check_program(server)?;
-    let listeners = FORWARDED.iter().map(|it| signal(SignalKind::from_raw(it.as_raw())));
+    let listeners = FORWARDED
+        .iter()
+        .map(|it| signal(SignalKind::from_raw(it.as_raw())));
     let listeners = listeners.collect::<io::Result<Vec<_>>>()?;
     let mut command = this_program();
     command.args(["exec", "--parent", &std::process::id().to_string(), "--"]);
     command.arg(server.get_program()).args(server.get_args());
-    command.env_clear().envs(server.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command.env_clear().envs(
+        server
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
     let relay = relay_notifications(notification_socket(&mut command)?);
-    let server = Server { child: tokio::process::Command::from(command).spawn()?, listeners };
+    let server = Server {
+        child: tokio::process::Command::from(command).spawn()?,
+        listeners,
+    };
     let companion = run_companion(supervised.companion.take());
     tokio::select! {
         status = server.supervise(supervised, api, output) => exit_like(status?),
@@ -118,17 +136,32 @@ async fn run_companion(companion: Option<BoxFuture<'static, ()>>) -> Infallible 
 impl Server {
     async fn supervise(
         mut self,
-        Supervised { server, mut restorer, tls, recorder, .. }: Supervised,
+        Supervised {
+            server,
+            mut restorer,
+            tls,
+            recorder,
+            ..
+        }: Supervised,
         api: &ApiFlags,
         output: &mut Output<'_>,
     ) -> io::Result<ExitStatus> {
-        let recovery = Box::pin(await_objection(&server, restorer.as_deref_mut(), recorder, api));
+        let recovery = Box::pin(await_objection(
+            &server,
+            restorer.as_deref_mut(),
+            recorder,
+            api,
+        ));
         let renewed = tls.zip(self.child.id());
         let renewal = async {
-            let Some((tls, pid)) = renewed else { return std::future::pending().await };
+            let Some((tls, pid)) = renewed else {
+                return std::future::pending().await;
+            };
             Box::pin(tls.renew(&server, pid, api, output)).await
         };
-        let bad_starts = std::env::var_os(BAD_STARTS).and_then(|it| it.to_str()?.parse().ok()).unwrap_or(0);
+        let bad_starts = std::env::var_os(BAD_STARTS)
+            .and_then(|it| it.to_str()?.parse().ok())
+            .unwrap_or(0);
         let mut is_bad_start = false;
         let watching = async {
             tokio::select! {
@@ -152,7 +185,11 @@ impl Server {
             }
         };
         if is_bad_start {
-            writeln!(output.err, "chronik-agent: restarting etcd, which rejects its plain clients").ok();
+            writeln!(
+                output.err,
+                "chronik-agent: restarting etcd, which rejects its plain clients"
+            )
+            .ok();
         }
         send_signal(&self.child, Signal::TERM);
         let interruption = self.during(sleep(stop_timeout)).await;
@@ -162,7 +199,8 @@ impl Server {
             return Ok(ExitStatus::default());
         }
         if let Some(defragmentation) = defragmentation {
-            let stopped = async { while !STOPPING.contains(&next_signal(&mut self.listeners).await) {} };
+            let stopped =
+                async { while !STOPPING.contains(&next_signal(&mut self.listeners).await) {} };
             tokio::select! {
                 biased;
                 () = stopped => return Ok(ExitStatus::default()),
@@ -170,11 +208,18 @@ impl Server {
             }
         }
         let count = is_bad_start.then(|| (BAD_STARTS, (bad_starts + 1).to_string()));
-        Err(this_program().args(std::env::args_os().skip(1)).envs(count).exec())
+        Err(this_program()
+            .args(std::env::args_os().skip(1))
+            .envs(count)
+            .exec())
     }
 
     /// Passes on `signal`, and repeats `work` until the server has exited.
-    async fn stop<F: Future>(&mut self, signal: Signal, work: impl Fn() -> F) -> io::Result<ExitStatus> {
+    async fn stop<F: Future>(
+        &mut self,
+        signal: Signal,
+        work: impl Fn() -> F,
+    ) -> io::Result<ExitStatus> {
         send_signal(&self.child, signal);
         loop {
             match self.during(work()).await {
@@ -196,13 +241,17 @@ impl Server {
         let report = async |step| restorer.report_shutdown(&api.client().ok()?, step).await;
         let can_export = restorer.snapshots().can_export();
         if !can_export {
-            self.during(timeout(LIVE_BACKUP_TIMEOUT, report(Shutdown::Begun))).await.ok();
+            self.during(timeout(LIVE_BACKUP_TIMEOUT, report(Shutdown::Begun)))
+                .await
+                .ok();
         }
-        let reporting = || async { tokio::join!(report(Shutdown::Begun), sleep(restorer.report_interval())) };
+        let reporting =
+            || async { tokio::join!(report(Shutdown::Begun), sleep(restorer.report_interval())) };
         let status = self.stop(signal, reporting).await;
         if can_export {
             // A second Ctrl-C skips the backup. SIGTERM does not, because the kubelet may send it twice.
-            let interrupted = async { while next_signal(&mut self.listeners).await != Signal::INT {} };
+            let interrupted =
+                async { while next_signal(&mut self.listeners).await != Signal::INT {} };
             tokio::select! {
                 reported = report(Shutdown::Exited) => {
                     if let Some(message) = reported {
@@ -212,7 +261,9 @@ impl Server {
                 () = interrupted => {}
             }
         }
-        timeout(FAREWELL_TIMEOUT, report(Shutdown::Finished)).await.ok();
+        timeout(FAREWELL_TIMEOUT, report(Shutdown::Finished))
+            .await
+            .ok();
         status
     }
 
@@ -243,7 +294,9 @@ async fn await_objection(
     api: &ApiFlags,
 ) -> Duration {
     let recovery = async {
-        let Some(restorer) = restorer else { return std::future::pending().await };
+        let Some(restorer) = restorer else {
+            return std::future::pending().await;
+        };
         let keep_alive = KeepAlive::default();
         loop {
             // A new client reads the API token again, which may have been rotated.
@@ -256,9 +309,16 @@ async fn await_objection(
         }
     };
     let recording = async {
-        let Some(mut recorder) = recorder else { return std::future::pending().await };
+        let Some(mut recorder) = recorder else {
+            return std::future::pending().await;
+        };
         let why = Box::pin(recorder.run(api)).await;
-        writeln!(io::stderr(), "chronik-agent: stopping the server, because {}", shown(&why)).ok();
+        writeln!(
+            io::stderr(),
+            "chronik-agent: stopping the server, because {}",
+            shown(&why)
+        )
+        .ok();
         SPARE_STOP_TIMEOUT
     };
     let stop_timeout = tokio::select! {
@@ -267,18 +327,28 @@ async fn await_objection(
     };
     let dir = server.dirs.dir.clone();
     // A hung disk must not keep the server running.
-    timeout(FAREWELL_TIMEOUT, tokio::task::spawn_blocking(move || ResumeRecord::revoke(&dir))).await.ok();
+    timeout(
+        FAREWELL_TIMEOUT,
+        tokio::task::spawn_blocking(move || ResumeRecord::revoke(&dir)),
+    )
+    .await
+    .ok();
     stop_timeout
 }
 
 async fn next_signal(listeners: &mut [unix::Signal]) -> Signal {
-    FORWARDED[select_all(listeners.iter_mut().map(|it| Box::pin(it.recv()))).await.1]
+    FORWARDED[select_all(listeners.iter_mut().map(|it| Box::pin(it.recv())))
+        .await
+        .1]
 }
 
 /// Replaces this process with `command`, which dies with `parent` as if the two were one process.
 pub(super) fn exec_child(parent: i32, command: &[OsString]) -> io::Result<Infallible> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    match command.split_first().filter(|_| Pid::as_raw(getppid()) == parent) {
+    match command
+        .split_first()
+        .filter(|_| Pid::as_raw(getppid()) == parent)
+    {
         Some((program, arguments)) => Err(Command::new(program).args(arguments).exec()),
         None => Err(io::Error::other("its parent has exited")),
     }
@@ -286,7 +356,9 @@ pub(super) fn exec_child(parent: i32, command: &[OsString]) -> io::Result<Infall
 
 /// Finds a missing program here, because the child cannot tell the agent.
 fn check_program(server: &Command) -> io::Result<()> {
-    let Some((_, Some(path))) = server.get_envs().find(|(name, _)| *name == "PATH") else { return Ok(()) };
+    let Some((_, Some(path))) = server.get_envs().find(|(name, _)| *name == "PATH") else {
+        return Ok(());
+    };
     let check = |dir: PathBuf| access(dir.join(server.get_program()), Access::EXEC_OK);
     if std::env::split_paths(path).any(|dir| check(dir).is_ok()) {
         Ok(())
@@ -311,12 +383,19 @@ fn send_signal(child: &Child, signal: Signal) {
 /// Ends this process so that a service manager sees what became of the server. As for systemd, an end by SIGTERM or SIGINT
 /// is a success.
 fn exit_like(status: ExitStatus) -> ! {
-    let fatal = status.signal().filter(|it| !STOPPING.map(Signal::as_raw).contains(it));
+    let fatal = status
+        .signal()
+        .filter(|it| !STOPPING.map(Signal::as_raw).contains(it));
     if fatal.is_some() {
         // The server's own signal might be handled here, or dump a useless core. PID 1 ignores this one too.
         kill_process(getpid(), Signal::KILL).ok();
     }
-    std::process::exit(status.code().or(fatal.map(|signal| 128 + signal)).unwrap_or(0))
+    std::process::exit(
+        status
+            .code()
+            .or(fatal.map(|signal| 128 + signal))
+            .unwrap_or(0),
+    )
 }
 
 /// Gives the server a socket in place of systemd's, which accepts notifications only from the main process.
@@ -327,7 +406,9 @@ fn notification_socket(command: &mut Command) -> io::Result<Option<UnixDatagram>
     let name = format!("chronik-agent/{:x}", rand::random::<u64>());
     let socket = net::UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(&name)?)?;
     socket.set_nonblocking(true)?;
-    command.env(NOTIFY_SOCKET, format!("@{name}")).env_remove("WATCHDOG_PID");
+    command
+        .env(NOTIFY_SOCKET, format!("@{name}"))
+        .env_remove("WATCHDOG_PID");
     UnixDatagram::from_std(socket).map(Some)
 }
 
@@ -338,7 +419,10 @@ async fn relay_notifications(socket: Option<UnixDatagram>) -> Infallible {
         && let Ok(length) = socket.recv(&mut buffer).await
     {
         let message = String::from_utf8_lossy(&buffer[..length]);
-        for line in message.lines().filter(|line| ["READY=1", "WATCHDOG=1"].contains(line)) {
+        for line in message
+            .lines()
+            .filter(|line| ["READY=1", "WATCHDOG=1"].contains(line))
+        {
             sd_notify::notify(&[sd_notify::NotifyState::Custom(line)]).ok();
         }
     }

@@ -28,7 +28,10 @@ pub(super) fn classify(found: &Result<DataDirInspection, ExecError>) -> Data {
         Ok(found) if found.has_state => Data::Present,
         Ok(_) => Data::Empty,
         Err(ExecError::Data(error)) => match of_data(error) {
-            Obstacle { kind: ObstacleKind::Refused, .. } => Data::Inaccessible,
+            Obstacle {
+                kind: ObstacleKind::Refused,
+                ..
+            } => Data::Inaccessible,
             obstacle => Data::Unreadable(obstacle),
         },
         Err(_) => Data::Inaccessible,
@@ -39,17 +42,26 @@ pub(super) fn of_error(error: &ExecError) -> Obstacle {
     let kind = match error {
         ExecError::Data(error) => return of_data(error),
         ExecError::File { error, .. } => mounts::disk_fault(error),
-        ExecError::Template(_) | ExecError::Usage(_) | ExecError::Secret(_) | ExecError::Start { .. } => None,
+        ExecError::Template(_)
+        | ExecError::Usage(_)
+        | ExecError::Secret(_)
+        | ExecError::Start { .. } => None,
     };
     // Further lines may quote a configuration file, which must not leave this host.
-    kind.unwrap_or(ObstacleKind::Refused).because(error.to_string().lines().next().unwrap_or_default())
+    kind.unwrap_or(ObstacleKind::Refused)
+        .because(error.to_string().lines().next().unwrap_or_default())
 }
 
 fn of_data(DataError { path, problem }: &DataError) -> Obstacle {
     let detail = format!("cannot read the data in {} ({problem})", path.display());
-    match File::open(path).and_then(|mut file| file.read(&mut [0])).err() {
+    match File::open(path)
+        .and_then(|mut file| file.read(&mut [0]))
+        .err()
+    {
         Some(error) if error.kind() == ErrorKind::PermissionDenied => ObstacleKind::Refused
-            .because(format!("{detail}: run `exec` as its owner, or correct its permissions")),
+            .because(format!(
+                "{detail}: run `exec` as its owner, or correct its permissions"
+            )),
         error => error
             .as_ref()
             .and_then(mounts::disk_fault)
@@ -66,7 +78,12 @@ pub(super) fn observe(server: &LocalServer, prepared: &Prepared) -> Option<Obsta
         .or_else(|| {
             let kind = server.flag()?.kind();
             // A companion process, such as Sentinel, rightly holds its port.
-            let companions = || kind.properties().templates.iter().filter(|it| it.programs.is_empty());
+            let companions = || {
+                kind.properties()
+                    .templates
+                    .iter()
+                    .filter(|it| it.programs.is_empty())
+            };
             let own = kind
                 .facts()
                 .endpoints
@@ -84,8 +101,8 @@ fn of_volume(dir: &Path) -> Option<Obstacle> {
     let name = dir.display();
     if let Err(error) = access(dir, Access::WRITE_OK).map_err(io::Error::from) {
         let detail = format!("cannot write to {name}: {error}");
-        let denied =
-            (error.kind() == ErrorKind::PermissionDenied).then(|| exits_and(&format!("`exec` {detail}")));
+        let denied = (error.kind() == ErrorKind::PermissionDenied)
+            .then(|| exits_and(&format!("`exec` {detail}")));
         return denied.or_else(|| Some(mounts::disk_fault(&error)?.because(detail)));
     }
     // Some file systems report no totals, and so nothing free.
@@ -100,12 +117,19 @@ fn of_volume(dir: &Path) -> Option<Obstacle> {
 }
 
 fn exits_and(observation: &str) -> Obstacle {
-    ObstacleKind::CrashLoop.because(format!("the server exits after each start, and {observation}"))
+    ObstacleKind::CrashLoop.because(format!(
+        "the server exits after each start, and {observation}"
+    ))
 }
 
 /// Binds without listening, which neither accepts a peer's connection nor keeps a server from binding.
 fn is_in_use(addr: SocketAddr) -> bool {
-    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-    let bound = socket.and_then(|socket| socket.set_reuseaddr(true).and_then(|()| socket.bind(addr)));
+    let socket = if addr.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    };
+    let bound =
+        socket.and_then(|socket| socket.set_reuseaddr(true).and_then(|()| socket.bind(addr)));
     bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
 }

@@ -47,9 +47,18 @@ pub(super) struct ServerTls {
 /// Returns `None` without automatic TLS.
 fn host_certificate(server: &LocalServer, endpoints: &Endpoints) -> Option<HostCertificate> {
     let (settings, config) = (&server.settings.tls, &server.info.config);
-    let local = server.flag().and_then(|it| Some(it.address()?.rsplit_once(':')?.0.to_owned()));
+    let local = server
+        .flag()
+        .and_then(|it| Some(it.address()?.rsplit_once(':')?.0.to_owned()));
     let mut names = server_names(&config.cluster, endpoints);
-    names.extend(settings.names.iter().cloned().chain(local).chain([config.node_name.to_string()]));
+    names.extend(
+        settings
+            .names
+            .iter()
+            .cloned()
+            .chain(local)
+            .chain([config.node_name.to_string()]),
+    );
     // Any other server would go on presenting its first certificate.
     let is_reloaded = server.managed_tls().is_some() || server.configuration.tls_reload.is_some();
     let dir = std::path::absolute(&server.dirs.dir).unwrap_or_else(|_| server.dirs.dir.clone());
@@ -63,7 +72,9 @@ fn host_certificate(server: &LocalServer, endpoints: &Endpoints) -> Option<HostC
 
 /// Provides a certificate for the checks before the start, some of which connect to other servers.
 pub(super) fn ensure_certificate(server: &LocalServer) {
-    let Some(mut certificate) = host_certificate(server, &Endpoints::new()) else { return };
+    let Some(mut certificate) = host_certificate(server, &Endpoints::new()) else {
+        return;
+    };
     if !certificate.is_usable(now()) {
         // The start reports a failure.
         certificate.refresh(|_| true, now());
@@ -72,13 +83,18 @@ pub(super) fn ensure_certificate(server: &LocalServer) {
     // After a rotation that this host has missed, the others reject its certificate.
     let [last, chain] = [0, 1].map(|at| read_certificates(&certificate.files()[at]));
     certificate.kept.clone_from(&last);
-    certificate
-        .refresh(|ca| ca.is_trusted_by(&last) && find_anchor(ca.certificates(), &chain).is_none(), now());
+    certificate.refresh(
+        |ca| ca.is_trusted_by(&last) && find_anchor(ca.certificates(), &chain).is_none(),
+        now(),
+    );
 }
 
 /// Returns true if a server with `--tls-allow-plain` has come up without serving its plain clients.
 pub(super) async fn has_started_badly(server: &LocalServer) -> bool {
-    let Some(managed) = server.managed_tls().filter(|_| server.settings.tls.allows_plain) else {
+    let Some(managed) = server
+        .managed_tls()
+        .filter(|_| server.settings.tls.allows_plain)
+    else {
         return false;
     };
     loop {
@@ -96,7 +112,9 @@ impl ServerTls {
         endpoints: &Endpoints,
         decision: &Decision,
     ) -> Result<Option<Self>, ExecError> {
-        let Some(mut certificate) = host_certificate(server, endpoints) else { return Ok(None) };
+        let Some(mut certificate) = host_certificate(server, endpoints) else {
+            return Ok(None);
+        };
         let last = read_certificates(&certificate.files()[0]);
         certificate.kept = still_needed(&last, server, decision).await;
         // With an unrelated CA, the server would be cut off from the running voters.
@@ -109,11 +127,20 @@ impl ServerTls {
         certificate.kept = read_certificates(&certificate.files()[0]);
         let allows_plain = server.settings.tls.allows_plain;
         let [ca, cert, key] = certificate.files().map(|it| it.display().to_string());
-        let files = json!({"ca_file": ca, "cert_file": cert, "key_file": key, "allow_plain": allows_plain});
-        let mut tls = Self { certificate, plain: None, template_variables: vec![("auto_tls", files)] };
+        let files =
+            json!({"ca_file": ca, "cert_file": cert, "key_file": key, "allow_plain": allows_plain});
+        let mut tls = Self {
+            certificate,
+            plain: None,
+            template_variables: vec![("auto_tls", files)],
+        };
         if let Some(managed) = server.managed_tls() {
             let is_new = decision.response.decision == DecisionName::Bootstrap;
-            let voters = &if is_new { Vec::new() } else { decision.voter_endpoints() };
+            let voters = &if is_new {
+                Vec::new()
+            } else {
+                decision.voter_endpoints()
+            };
             let member = StartingMember {
                 dirs: &server.dirs,
                 endpoints,
@@ -123,12 +150,22 @@ impl ServerTls {
             };
             let schemes = managed.settle_schemes(&member).await;
             tls.template_variables.extend([
-                ("scheme", json!(if schemes.plain.is_some() { "http" } else { "https" })),
+                (
+                    "scheme",
+                    json!(if schemes.plain.is_some() {
+                        "http"
+                    } else {
+                        "https"
+                    }),
+                ),
                 ("peer_schemes", json!(schemes.listed)),
                 ("peer_url_updated", json!("true")),
             ]);
-            tls.plain =
-                if allows_plain { Some(Finding::PlainAllowed) } else { schemes.plain.map(Finding::from) };
+            tls.plain = if allows_plain {
+                Some(Finding::PlainAllowed)
+            } else {
+                schemes.plain.map(Finding::from)
+            };
         }
         Ok(Some(tls))
     }
@@ -143,7 +180,8 @@ impl ServerTls {
     ) -> Infallible {
         let (mut needs_reload, mut last) = (false, Vec::new());
         loop {
-            let (mut certificate, trusted) = (self.certificate.clone(), self.certificate.kept.clone());
+            let (mut certificate, trusted) =
+                (self.certificate.clone(), self.certificate.kept.clone());
             // A hung disk must not keep signals from reaching the server.
             let refreshed = spawn_blocking(move || {
                 let result = certificate.refresh(|it| it.is_trusted_by(&trusted), now());
@@ -167,8 +205,16 @@ impl ServerTls {
             }
             last.clone_from(&findings);
             if let Ok(client) = api.client() {
-                let report = TlsReport { findings, trusted: key_ids(&self.certificate.kept) };
-                timeout(REPORT_TIMEOUT, Box::pin(client.put::<Value>("/v1/server/tls", &report))).await.ok();
+                let report = TlsReport {
+                    findings,
+                    trusted: key_ids(&self.certificate.kept),
+                };
+                timeout(
+                    REPORT_TIMEOUT,
+                    Box::pin(client.put::<Value>("/v1/server/tls", &report)),
+                )
+                .await
+                .ok();
             }
             sleep(server.settings.tls.lifetime.check_interval()).await;
         }
@@ -176,19 +222,35 @@ impl ServerTls {
 }
 
 /// Returns those of the `last` CAs without which the CA file would reject a running voter.
-async fn still_needed(last: &[Certificate], server: &LocalServer, decision: &Decision) -> Vec<Certificate> {
-    let next = server.settings.tls.ca_file.as_deref().map(read_certificates).unwrap_or_default();
+async fn still_needed(
+    last: &[Certificate],
+    server: &LocalServer,
+    decision: &Decision,
+) -> Vec<Certificate> {
+    let next = server
+        .settings
+        .tls
+        .ca_file
+        .as_deref()
+        .map(read_certificates)
+        .unwrap_or_default();
     if last.iter().all(|it| next.contains(it)) {
         return Vec::new();
     }
     let (voters, files) = (decision.voter_endpoints(), server.tls_files());
     let has_greeting = server.flag().is_some_and(|it| it.kind() == Kind::Nats);
-    let chains =
-        voters.iter().flat_map(Endpoints::values).map(|it| presented_chain(it, &files, has_greeting));
+    let chains = voters
+        .iter()
+        .flat_map(Endpoints::values)
+        .map(|it| presented_chain(it, &files, has_greeting));
     let mut rejected = Vec::from_iter(join_all(chains).await.into_iter().flatten());
     rejected.retain(|chain| find_anchor(&next, chain).is_none());
     last.iter()
-        .filter(|it| rejected.iter().any(|chain| find_anchor(last, chain) == Some(it)))
+        .filter(|it| {
+            rejected
+                .iter()
+                .any(|chain| find_anchor(last, chain) == Some(it))
+        })
         .cloned()
         .collect()
 }
@@ -197,33 +259,57 @@ async fn still_needed(last: &[Certificate], server: &LocalServer, decision: &Dec
 ///
 /// Its cluster cannot be read then. That it serves at all shows that it has found a quorum without this host, because etcd
 /// completes no handshake on its client port before that.
-pub(super) async fn serves_under_newer_ca(server: &LocalServer, name: &str, endpoints: &Endpoints) -> bool {
-    let (Some(own), Some(peers)) = (host_certificate(server, &Endpoints::new()), server.peer_inspection())
-    else {
+pub(super) async fn serves_under_newer_ca(
+    server: &LocalServer,
+    name: &str,
+    endpoints: &Endpoints,
+) -> bool {
+    let (Some(own), Some(peers)) = (
+        host_certificate(server, &Endpoints::new()),
+        server.peer_inspection(),
+    ) else {
         return false;
     };
     let [ca, cert, key] = own.files();
-    let mut trusted = server.settings.tls.ca_file.as_deref().map(read_certificates).unwrap_or_default();
+    let mut trusted = server
+        .settings
+        .tls
+        .ca_file
+        .as_deref()
+        .map(read_certificates)
+        .unwrap_or_default();
     trusted.extend(read_certificates(&ca));
     let Some(newest) = trusted.iter().map(|it| it.validity.not_before).max() else {
         return false;
     };
 
     let own_name = server.info.config.node_name.as_str();
-    let is_named_after_host = read_certificates(&cert).first().is_some_and(|it| it.has_name(own_name));
-    let files = TlsFiles { ca: Some(ca), cert: Some(cert), key: Some(key), secret: None };
+    let is_named_after_host = read_certificates(&cert)
+        .first()
+        .is_some_and(|it| it.has_name(own_name));
+    let files = TlsFiles {
+        ca: Some(ca),
+        cert: Some(cert),
+        key: Some(key),
+        secret: None,
+    };
 
-    let Some((_, address)) = endpoints.iter().find(|(key, _)| key.as_str().ends_with("client")) else {
+    let Some((_, address)) = endpoints
+        .iter()
+        .find(|(key, _)| key.as_str().ends_with("client"))
+    else {
         return false;
     };
-    let chain = presented_chain(address, &files, false).await.unwrap_or_default();
+    let chain = presented_chain(address, &files, false)
+        .await
+        .unwrap_or_default();
     let Some((leaf, issuers)) = chain.split_first() else {
         return false;
     };
 
     // A rotated CA is always in the chain, signed by its predecessor.
-    let is_newer =
-        leaf.subject.contains(HOST_NAME) && issuers.iter().any(|it| it.validity.not_before > newest);
+    let is_newer = leaf.subject.contains(HOST_NAME)
+        && issuers.iter().any(|it| it.validity.not_before > newest);
     // An unrelated deployment that has taken over the address has another host name.
     let is_same_host = !is_named_after_host || leaf.has_name(name);
 
@@ -233,8 +319,14 @@ pub(super) async fn serves_under_newer_ca(server: &LocalServer, name: &str, endp
 
 async fn reload(script: &str, pid: u32) -> Result<(), String> {
     let mut command = Command::new("/bin/sh");
-    command.args(["-c", script]).env("SERVER_PID", pid.to_string()).kill_on_drop(true);
-    match timeout(RELOAD_TIMEOUT, command.status()).await.map_err(|_| "it timed out")? {
+    command
+        .args(["-c", script])
+        .env("SERVER_PID", pid.to_string())
+        .kill_on_drop(true);
+    match timeout(RELOAD_TIMEOUT, command.status())
+        .await
+        .map_err(|_| "it timed out")?
+    {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(status.to_string()),
         Err(error) => Err(error.to_string()),

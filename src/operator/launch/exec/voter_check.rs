@@ -49,7 +49,10 @@ pub(super) fn other_voters(server: &LocalServer, decision: &Decision) -> Vec<Oth
         if voter.id != Some(server.info.id)
             && let Some(name) = name.or_else(|| voter.endpoints.values().next().cloned())
         {
-            voters.push(OtherVoter { name, endpoints: voter.endpoints.clone() });
+            voters.push(OtherVoter {
+                name,
+                endpoints: voter.endpoints.clone(),
+            });
         }
     }
 
@@ -58,7 +61,12 @@ pub(super) fn other_voters(server: &LocalServer, decision: &Decision) -> Vec<Oth
         && !response.recover
         && let Some(peers) = server.peer_inspection()
     {
-        let listed: Vec<&Endpoints> = response.voters.iter().flatten().map(|it| &it.endpoints).collect();
+        let listed: Vec<&Endpoints> = response
+            .voters
+            .iter()
+            .flatten()
+            .map(|it| &it.endpoints)
+            .collect();
         for (name, endpoints) in peers.stored_members(&server.dirs) {
             if !listed.iter().any(|it| share_address(it, &endpoints)) {
                 voters.push(OtherVoter { name, endpoints });
@@ -75,9 +83,19 @@ pub(super) async fn ask(
     me: Option<&Identity>,
     voters: &[OtherVoter],
 ) -> Vec<VoterAnswer> {
-    let answers = join_all(voters.iter().map(|voter| Box::pin(ask_voter(server, me, voter)))).await;
+    let answers = join_all(
+        voters
+            .iter()
+            .map(|voter| Box::pin(ask_voter(server, me, voter))),
+    )
+    .await;
     let named = voters.iter().zip(answers);
-    named.map(|(voter, answer)| VoterAnswer { name: voter.name.clone(), answer }).collect()
+    named
+        .map(|(voter, answer)| VoterAnswer {
+            name: voter.name.clone(),
+            answer,
+        })
+        .collect()
 }
 
 async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVoter) -> Answer {
@@ -86,7 +104,10 @@ async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVot
         return check_port().await;
     };
 
-    let mut request = Box::pin(timeout(ANSWER_TIMEOUT, peers.members_at(&voter.endpoints, &server.command)));
+    let mut request = Box::pin(timeout(
+        ANSWER_TIMEOUT,
+        peers.members_at(&voter.endpoints, &server.command),
+    ));
     let listed = match timeout(PORT_CHECK_DELAY, &mut request).await {
         Ok(Ok(Some(listed))) => Some(listed),
         early => {
@@ -94,17 +115,29 @@ async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVot
             if !port.is_listening() {
                 return port;
             }
-            if early.is_err() { request.await.ok().flatten() } else { None }
+            if early.is_err() {
+                request.await.ok().flatten()
+            } else {
+                None
+            }
         }
     };
 
     let Some((cluster, members)) = listed else {
         let has_newer_ca = tls::serves_under_newer_ca(server, &voter.name, &voter.endpoints).await;
-        return if has_newer_ca { Answer::Successor } else { Answer::Open };
+        return if has_newer_ca {
+            Answer::Successor
+        } else {
+            Answer::Open
+        };
     };
     if cluster == me.group {
         let lists_server = members.iter().any(|it| it.member == me.member);
-        return if lists_server { Answer::ListsServer } else { Answer::OmitsServer };
+        return if lists_server {
+            Answer::ListsServer
+        } else {
+            Answer::OmitsServer
+        };
     }
 
     // The name must match too, because an unrelated deployment may have taken over the address. An adopted server
@@ -116,11 +149,16 @@ async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVot
         }
     }
     let is_same_voter = members.iter().any(|it| names.contains(&it.name));
-    if is_same_voter { Answer::Successor } else { Answer::Unrelated }
+    if is_same_voter {
+        Answer::Successor
+    } else {
+        Answer::Unrelated
+    }
 }
 
 pub(super) fn share_address(one: &Endpoints, other: &Endpoints) -> bool {
-    one.values().any(|address| other.values().any(|it| it == address))
+    one.values()
+        .any(|address| other.values().any(|it| it == address))
 }
 
 /// Returns the stored successors of `cluster`.
@@ -133,9 +171,16 @@ pub(super) fn load(dir: &Path, cluster: &str) -> io::Result<Successors> {
 
     let stored: Stored = serde_json::from_slice(&bytes)?;
     if stored.version != VERSION {
-        return Err(io::Error::other(format!("it has the unknown version {}", stored.version)));
+        return Err(io::Error::other(format!(
+            "it has the unknown version {}",
+            stored.version
+        )));
     }
-    Ok(if stored.cluster == cluster { stored.voters } else { Successors::default() })
+    Ok(if stored.cluster == cluster {
+        stored.voters
+    } else {
+        Successors::default()
+    })
 }
 
 /// Adds `answers` to the stored successors, and returns the result. Any successor revokes the resume record.
@@ -154,8 +199,16 @@ pub(super) fn remember(
         ResumeRecord::revoke(dir);
     }
     if voters != stored {
-        let record = Stored { version: VERSION, cluster: cluster.to_owned(), voters: voters.clone() };
-        atomic_file::replace(&dir.join(SUCCESSORS_FILE), &serde_json::to_vec(&record)?, MODE)?;
+        let record = Stored {
+            version: VERSION,
+            cluster: cluster.to_owned(),
+            voters: voters.clone(),
+        };
+        atomic_file::replace(
+            &dir.join(SUCCESSORS_FILE),
+            &serde_json::to_vec(&record)?,
+            MODE,
+        )?;
     }
     Ok(voters)
 }
@@ -166,8 +219,8 @@ mod tests {
 
     #[test]
     fn file_of_version_1_applies_only_to_its_cluster() {
-        let dir =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files/successors-1");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/golden/state/auxiliary-files/successors-1");
 
         assert_eq!(load(&dir, "cdf818194e3a8c32").unwrap().first(), Some("h3"));
         assert_eq!(load(&dir, "1f").unwrap().first(), None);

@@ -1,6 +1,8 @@
 //! Checks a voter against its resume record, and prepares its start, while the agent gives no decision.
 
-use std::{collections::BTreeSet, ffi::OsString, path::Path, str::FromStr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet, ffi::OsString, path::Path, str::FromStr, sync::Arc, time::Duration,
+};
 
 use chronik_core::launch::without_agent::Findings;
 use serde::Deserialize as _;
@@ -43,8 +45,11 @@ impl FromStr for AgentTimeout {
             "" | "auto" => Ok(Self::Auto),
             "never" => Ok(Self::Never),
             text => {
-                let time = humantime::parse_duration(text).ok().filter(|it| !it.is_zero());
-                time.map(Self::After).ok_or("write a duration such as 20s, or `never` to wait for the agent")
+                let time = humantime::parse_duration(text)
+                    .ok()
+                    .filter(|it| !it.is_zero());
+                time.map(Self::After)
+                    .ok_or("write a duration such as 20s, or `never` to wait for the agent")
             }
         }
     }
@@ -74,8 +79,15 @@ pub(super) struct Countdown {
 
 impl Countdown {
     pub(super) fn new(setting: AgentTimeout) -> Self {
-        let timeout = if let AgentTimeout::After(time) = setting { time } else { DEFAULT_TIMEOUT };
-        Self { timeout, due: timeout }
+        let timeout = if let AgentTimeout::After(time) = setting {
+            time
+        } else {
+            DEFAULT_TIMEOUT
+        };
+        Self {
+            timeout,
+            due: timeout,
+        }
     }
 
     pub(super) fn restart(&mut self, elapsed: Duration) {
@@ -91,7 +103,10 @@ impl Countdown {
         if findings.is_isolated {
             self.due = elapsed.saturating_add(self.timeout / 2);
         }
-        Findings { is_due: elapsed >= self.due, ..findings }
+        Findings {
+            is_due: elapsed >= self.due,
+            ..findings
+        }
     }
 }
 
@@ -131,13 +146,21 @@ impl RecordedServer {
         }
         let server = Arc::new(location.open(command)?);
         let is_same = DataIdentity::of(&server).as_ref() == Some(&record.data);
-        Ok(is_same.then_some(Self { server, decision, node, record }))
+        Ok(is_same.then_some(Self {
+            server,
+            decision,
+            node,
+            record,
+        }))
     }
 
     /// Checks this host and asks the other voters. It revokes the record if they show a removal or a newer cluster.
     pub(super) async fn examine(&self) -> Findings {
         if !self.record.host.is_this_host() {
-            return Findings { is_other_host: true, ..Findings::default() };
+            return Findings {
+                is_other_host: true,
+                ..Findings::default()
+            };
         }
 
         tls::ensure_certificate(&self.server);
@@ -147,7 +170,10 @@ impl RecordedServer {
             port_check::check(self.node.endpoints.values()),
             voter_check::ask(&self.server, me.as_ref(), &voters)
         );
-        let mut findings = Findings { is_running: own_port.is_listening(), ..Findings::of_voters(&answers) };
+        let mut findings = Findings {
+            is_running: own_port.is_listening(),
+            ..Findings::of_voters(&answers)
+        };
 
         let dir = &self.server.dirs.dir;
         if findings.revokes_record() {
@@ -164,13 +190,40 @@ impl RecordedServer {
         self,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<(Prepared, Supervised), CliError> {
-        let Self { server, decision, node, record } = self;
-        let tls = ServerTls::prepare(&server, &node.endpoints, &decision).await?.map(Box::new);
+        let Self {
+            server,
+            decision,
+            node,
+            record,
+        } = self;
+        let tls = ServerTls::prepare(&server, &node.endpoints, &decision)
+            .await?
+            .map(Box::new);
         let variables = tls.as_ref().map_or(&[][..], |it| &it.template_variables);
-        let (args, local) = ((&server.configuration, &*server.command), (node, record.node, record.running));
+        let (args, local) = (
+            (&server.configuration, &*server.command),
+            (node, record.node, record.running),
+        );
         let prepared = decision.render(args, local, variables, Some(&server.data), waiting)?;
-        let restorer = record.has_store.and_then(|it| Restorer::new(server.clone(), it)).map(Box::new);
-        let recorder = Some(Recorder::new(server.clone(), &decision, record.has_store, false));
-        Ok((prepared, Supervised { server, restorer, tls, recorder, companion: None }))
+        let restorer = record
+            .has_store
+            .and_then(|it| Restorer::new(server.clone(), it))
+            .map(Box::new);
+        let recorder = Some(Recorder::new(
+            server.clone(),
+            &decision,
+            record.has_store,
+            false,
+        ));
+        Ok((
+            prepared,
+            Supervised {
+                server,
+                restorer,
+                tls,
+                recorder,
+                companion: None,
+            },
+        ))
     }
 }

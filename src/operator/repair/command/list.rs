@@ -23,7 +23,9 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
     if matches!(format, Format::Json) {
-        output.out.write_all(&client.get("/v1/voters", Duration::ZERO).await?.body)?;
+        output
+            .out
+            .write_all(&client.get("/v1/voters", Duration::ZERO).await?.body)?;
         return Ok(Outcome::Done);
     }
     let mut response: VotersResponse = client.get_json("/v1/voters").await?;
@@ -38,7 +40,12 @@ pub(super) async fn run(
         writeln!(output.err, "{problem}")?;
     }
     for (name, fix) in &response.data_lost {
-        writeln!(output.err, "the server of {} has lost its data: {}", shown(name), shown(fix))?;
+        writeln!(
+            output.err,
+            "the server of {} has lost its data: {}",
+            shown(name),
+            shown(fix)
+        )?;
     }
     let members = &response.voters.members;
     if members.is_empty() {
@@ -48,20 +55,37 @@ pub(super) async fn run(
         )?;
         return Ok(Outcome::NothingMatched);
     }
-    let mut rows = vec![["NAME", "VOTES", "SERVER", "ADDRESS", "MEMBER", "ID"].map(str::to_owned).to_vec()];
-    rows.extend(members.iter().map(|member| row(member, &response, output.terminal)));
+    let mut rows = vec![
+        ["NAME", "VOTES", "SERVER", "ADDRESS", "MEMBER", "ID"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
+    rows.extend(
+        members
+            .iter()
+            .map(|member| row(member, &response, output.terminal)),
+    );
     table::show(output, &rows)?;
     for wait in &response.voters.waits {
         writeln!(output.out, "{} is waiting: {}", wait.name, wait.message)?;
     }
     for member in members {
         if let Some(error) = response.unknown.get(&member.member) {
-            writeln!(output.err, "the state of {} is unknown: {error}", member.name)?;
+            writeln!(
+                output.err,
+                "the state of {} is unknown: {error}",
+                member.name
+            )?;
         }
     }
     if response.versions.values().min() != response.versions.values().max() {
         for (name, version) in &response.versions {
-            writeln!(output.err, "{} runs version {}", shown(name), shown(version))?;
+            writeln!(
+                output.err,
+                "{} runs version {}",
+                shown(name),
+                shown(version)
+            )?;
         }
     }
     if let Some(detail) = &response.replication_pending {
@@ -78,7 +102,12 @@ fn row(member: &Member, response: &VotersResponse, terminal: bool) -> Vec<String
     } else if !response.voters.answers || response.unknown.contains_key(&member.member) {
         // The list is out of date while the local server cannot be queried.
         "unknown"
-    } else if response.voters.leader.as_ref().is_some_and(|leader| leader.member == member.member) {
+    } else if response
+        .voters
+        .leader
+        .as_ref()
+        .is_some_and(|leader| leader.member == member.member)
+    {
         if terminal { "leader" } else { "leads" }
     } else if member.up {
         "up"
@@ -91,6 +120,8 @@ fn row(member: &Member, response: &VotersResponse, terminal: bool) -> Vec<String
         state.to_owned(),
         member.address.clone().unwrap_or_else(|| "-".to_owned()),
         member.member.clone(),
-        member.id.map_or_else(|| "-".to_owned(), |id| id.to_string()),
+        member
+            .id
+            .map_or_else(|| "-".to_owned(), |id| id.to_string()),
     ]
 }

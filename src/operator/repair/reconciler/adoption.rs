@@ -40,13 +40,23 @@ pub(super) struct SettingsWatch {
 impl SettingsWatch {
     pub(super) fn load(state_dir: PathBuf) -> Self {
         let stored = server_settings::load(&state_dir);
-        let announced = Announcement { settings: stored.clone(), problem: None };
-        Self { state_dir, announced, stored, read_at: None }
+        let announced = Announcement {
+            settings: stored.clone(),
+            problem: None,
+        };
+        Self {
+            state_dir,
+            announced,
+            stored,
+            read_at: None,
+        }
     }
 
     /// Returns the value of the reserved tag. A bootstrapped cluster has none.
     pub(super) fn tag(&self, snapshot: &Snapshot) -> Option<String> {
-        self.announced.to_tag().filter(|_| !is_bootstrapped(snapshot))
+        self.announced
+            .to_tag()
+            .filter(|_| !is_bootstrapped(snapshot))
     }
 
     /// Records a failed poll, and its `problem` if the server runs but the agent cannot manage it.
@@ -58,14 +68,23 @@ impl SettingsWatch {
     }
 
     /// Reads the settings if they are due. Without a leader, the server may have been started with wrong ones.
-    pub(super) async fn handle_poll(&mut self, poll: Poll<'_>, own: &Endpoints, snapshot: &Snapshot) {
+    pub(super) async fn handle_poll(
+        &mut self,
+        poll: Poll<'_>,
+        own: &Endpoints,
+        snapshot: &Snapshot,
+    ) {
         let Poll { driver, response } = poll;
         if snapshot.founding.cluster.is_some() {
             self.set_problem(None);
-            if is_bootstrapped(snapshot) || self.read_at.is_some_and(|at| now() - at < READ_INTERVAL) {
+            if is_bootstrapped(snapshot)
+                || self.read_at.is_some_and(|at| now() - at < READ_INTERVAL)
+            {
                 return;
             }
-        } else if let Ok(checked) = timeout(READ_TIMEOUT, driver.check_adoption(response, own)).await {
+        } else if let Ok(checked) =
+            timeout(READ_TIMEOUT, driver.check_adoption(response, own)).await
+        {
             self.set_problem(checked.err().as_deref());
         }
         if response.leader.is_none() {
@@ -86,19 +105,30 @@ impl SettingsWatch {
         let dir = self.state_dir.clone();
         match tokio::task::spawn_blocking(move || server_settings::save(&dir, settings)).await {
             Ok(Ok(())) => self.stored = self.announced.settings.clone(),
-            Ok(Err(error)) if is_new => tracing::warn!(%error, "cannot save the server's settings; retrying"),
+            Ok(Err(error)) if is_new => {
+                tracing::warn!(%error, "cannot save the server's settings; retrying")
+            }
             _ => {}
         }
     }
 
     fn set_problem(&mut self, problem: Option<&str>) {
-        self.announced.problem =
-            problem.map(|it| shown(it).to_string().chars().take(MAX_PROBLEM_CHARS).collect());
+        self.announced.problem = problem.map(|it| {
+            shown(it)
+                .to_string()
+                .chars()
+                .take(MAX_PROBLEM_CHARS)
+                .collect()
+        });
     }
 }
 
 fn is_bootstrapped(snapshot: &Snapshot) -> bool {
-    snapshot.founding.cluster.as_ref().is_some_and(|cluster| cluster.founding.is_some())
+    snapshot
+        .founding
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| cluster.founding.is_some())
 }
 
 /// Gives the responding server its agent's address, if it is queried on this host and nothing else can identify it:
@@ -112,13 +142,26 @@ pub(super) fn locate(
     snapshot: &Snapshot,
 ) {
     let (facts, place) = (driver.kind().facts(), driver.place());
-    let Some((_, announced)) = facts.endpoints.first().and_then(|endpoint| endpoint.of(own)) else { return };
+    let Some((_, announced)) = facts
+        .endpoints
+        .first()
+        .and_then(|endpoint| endpoint.of(own))
+    else {
+        return;
+    };
     let (host, port) = split_address(announced);
     let (queried, _) = split_address(place.rsplit('/').next().unwrap_or_default());
-    let mut voters = snapshot.founding.cluster.iter().flat_map(|cluster| &cluster.voters);
+    let mut voters = snapshot
+        .founding
+        .cluster
+        .iter()
+        .flat_map(|cluster| &cluster.voters);
     let has_numbers = is_bootstrapped(snapshot) || voters.any(|voter| voter.ordinal.is_some());
     let is_wildcard = |address: &String| {
-        facts.is_named_by_exec && address.parse().is_ok_and(|addr: SocketAddr| addr.ip().is_unspecified())
+        facts.is_named_by_exec
+            && address
+                .parse()
+                .is_ok_and(|addr: SocketAddr| addr.ip().is_unspecified())
     };
     for member in &mut response.members {
         let is_anonymous = match member.addresses.first() {

@@ -13,8 +13,8 @@ use chronik_core::{
     membership_rpc::{ChangeResult, ChangeResultKind},
     node::Endpoints,
     planner::{
-        self, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request, ServerView, Update,
-        WaitingServer,
+        self, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request, ServerView,
+        Update, WaitingServer,
         second_voter::{NewVoter, voter_list_with},
     },
     string_enum::StringEnum as _,
@@ -104,30 +104,49 @@ impl ChangeApplier {
 
     /// Describes a change that the server keeps refusing, or a failure to restore replicas.
     pub(super) fn problem(&self) -> Option<String> {
-        self.refusals.problem(now()).or_else(|| self.replication.problem())
+        self.refusals
+            .problem(now())
+            .or_else(|| self.replication.problem())
     }
 
     /// Tells the other agents that the local server gives no view of the cluster.
     pub(super) async fn skip_round(&mut self, is_slow: bool) -> Result<(), Stopped> {
         self.interval = POLL_INTERVAL;
         self.link
-            .share(Update { host: observe::host_report(&self.handle, is_slow), ..Update::default() })
+            .share(Update {
+                host: observe::host_report(&self.handle, is_slow),
+                ..Update::default()
+            })
             .await
     }
 
     /// Confirms its admission to a second voter that has yet to start, whether or not the local server still leads.
     pub(super) async fn notify_second_voter(&mut self) -> Result<(), Stopped> {
         let snapshot = self.handle.snapshot();
-        let Some(status) = self.new_voter.status(&snapshot.founding, &snapshot.membership) else {
+        let Some(status) = self
+            .new_voter
+            .status(&snapshot.founding, &snapshot.membership)
+        else {
             return Ok(());
         };
-        self.handle.council(MembershipRpcCommand::Tell(vec![status])).await
+        self.handle
+            .council(MembershipRpcCommand::Tell(vec![status]))
+            .await
     }
 
     /// Starts afresh in a restored cluster. The old members would otherwise seem to have been removed by hand.
     fn follow_cluster(&mut self, id: ClusterId) {
-        if self.cluster_id.replace(id).is_some_and(|before| before != id) {
-            (self.planner, self.refusals, self.replication, self.pending_joins) = Default::default();
+        if self
+            .cluster_id
+            .replace(id)
+            .is_some_and(|before| before != id)
+        {
+            (
+                self.planner,
+                self.refusals,
+                self.replication,
+                self.pending_joins,
+            ) = Default::default();
         }
     }
 
@@ -140,18 +159,30 @@ impl ChangeApplier {
     ) -> Result<ReconcileStatus, Stopped> {
         self.follow_cluster(cluster.id);
         let driver = self.driver.clone();
-        let poll = Poll { driver: &*driver, response: &self.pending_joins.merge_into(reported) };
+        let poll = Poll {
+            driver: &*driver,
+            response: &self.pending_joins.merge_into(reported),
+        };
         let Some(view) = poll.view(&self.own_endpoints, &self.handle.snapshot()) else {
-            return self.skip_round(false).await.map(|()| ReconcileStatus::default());
+            return self
+                .skip_round(false)
+                .await
+                .map(|()| ReconcileStatus::default());
         };
         let hashes = self.hashing.take_result();
         let (checks, update) = self.with_inputs(&view, cluster, request, Planner::checks);
-        let survey =
-            self.link.survey(update, checks.survey.clone().unwrap_or_default(), checks.about.clone());
-        let placement = self.replication.check(&*driver, reported, checks.placement, now());
+        let survey = self.link.survey(
+            update,
+            checks.survey.clone().unwrap_or_default(),
+            checks.about.clone(),
+        );
+        let placement = self
+            .replication
+            .check(&*driver, reported, checks.placement, now());
         let (evidence, reports, placement) = tokio::join!(poll.check(&checks), survey, placement);
         let reports = checks.survey.and(Some(reports?)).unwrap_or_default();
-        let writes = space_alarm::explain(evidence.writes, reported, &self.configuration.now().config);
+        let writes =
+            space_alarm::explain(evidence.writes, reported, &self.configuration.now().config);
         let evidence = Evidence {
             writes,
             reports,
@@ -159,48 +190,75 @@ impl ChangeApplier {
             placement: placement.map(|it| poll.server_id(it)),
             ..evidence
         };
-        let plan =
-            self.with_inputs(&view, cluster, request, |planner, inputs| planner.plan(inputs, &evidence));
+        let plan = self.with_inputs(&view, cluster, request, |planner, inputs| {
+            planner.plan(inputs, &evidence)
+        });
         let mut status = status(&plan, poll, evidence.placement.pending);
         self.interval = plan.interval;
         if let Some(request) = plan.hashes.clone() {
-            self.hashing.start(request, poll, &self.configuration.now().config);
+            self.hashing
+                .start(request, poll, &self.configuration.now().config);
         }
         repair_log::record(&plan.confirmed, None, &self.handle);
-        let announce_to = plan.step.as_ref().map(|it| it.announce_to.clone()).unwrap_or_default();
-        self.link.survey(plan.update.clone(), announce_to, BTreeSet::new()).await?;
+        let announce_to = plan
+            .step
+            .as_ref()
+            .map(|it| it.announce_to.clone())
+            .unwrap_or_default();
+        self.link
+            .survey(plan.update.clone(), announce_to, BTreeSet::new())
+            .await?;
         if plan.clears_space_alarm {
             space_alarm::clear(&self.configuration.now().config).await;
         }
         if let Some(planned) = &plan.step {
             let change = &planned.step.change;
             if now() >= planned.expires_at {
-                let why = format!("{change}: the agent was paused, and must check the cluster again");
+                let why =
+                    format!("{change}: the agent was paused, and must check the cluster again");
                 status.response = Some(ChangeResult::of(ChangeResultKind::Waits)(why));
                 return Ok(status);
             }
-            let Err(error) = self.apply_and_record(planned, &plan.observation, poll).await else {
+            let Err(error) = self
+                .apply_and_record(planned, &plan.observation, poll)
+                .await
+            else {
                 repair_log::record(&planned.records, Some(planned.waited), &self.handle);
                 self.link.share(self.planner.applied(&plan, now())).await?;
                 self.interval = Duration::ZERO;
-                return self.report_new_voter(&plan, &view, reported.index, cluster).await.map(|()| status);
+                return self
+                    .report_new_voter(&plan, &view, reported.index, cluster)
+                    .await
+                    .map(|()| status);
             };
             status.response = Some(ChangeResult::of(ChangeResultKind::Refused)(format!(
                 "{change}: {error}; retry in a moment"
             )));
             // An admission status must follow the survey that it is based on, with no other in between.
-            let Some(problem) = self.refusals.problem(now()).filter(|_| planned.announce_to.is_empty())
+            let Some(problem) = self
+                .refusals
+                .problem(now())
+                .filter(|_| planned.announce_to.is_empty())
             else {
                 return Ok(status);
             };
             self.interval = POLL_INTERVAL;
             self.notify_refusal(change, problem, cluster).await?;
         }
-        move_leadership(&plan, Poll { response: reported, ..poll }).await;
+        move_leadership(
+            &plan,
+            Poll {
+                response: reported,
+                ..poll
+            },
+        )
+        .await;
         if !plan.is_acting {
             self.refusals.clear();
         } else if request.is_none() {
-            self.handle.council(MembershipRpcCommand::Tell(plan.statuses)).await?;
+            self.handle
+                .council(MembershipRpcCommand::Tell(plan.statuses))
+                .await?;
             self.replication.restore(&*driver, reported).await;
         }
         Ok(status)
@@ -214,7 +272,10 @@ impl ChangeApplier {
         request: Option<&Request>,
         call: impl FnOnce(&mut Planner, &Inputs<'_>) -> T,
     ) -> T {
-        let (snapshot, shared) = (self.handle.snapshot(), self.handle.operator.repair.get().shared.clone());
+        let (snapshot, shared) = (
+            self.handle.snapshot(),
+            self.handle.operator.repair.get().shared.clone(),
+        );
         let terminated = self
             .handle
             .operator
@@ -259,9 +320,13 @@ impl ChangeApplier {
             return Ok(());
         };
         tracing::debug!(server, %error, "{change}: refused");
-        let all_voters_up =
-            observation.list.members.values().all(|it| !it.is_voter || it.seen != ObservedHealth::Down);
-        self.refusals.record(change, &error, all_voters_up, started..now());
+        let all_voters_up = observation
+            .list
+            .members
+            .values()
+            .all(|it| !it.is_voter || it.seen != ObservedHealth::Down);
+        self.refusals
+            .record(change, &error, all_voters_up, started..now());
         if let Some(transfer) = self.driver.clear_stuck_leader(poll.response, &error)
             && self.refusals.take_transfer(now())
         {
@@ -286,19 +351,27 @@ impl ChangeApplier {
         if planned.is_takeover {
             return self.take_over(planned, observation).await;
         }
-        let Some(change) = member_change(planned, observation, poll, &self.handle.snapshot().membership)
-        else {
-            return Err(
-                self.refusal(&"the member's agent announces no peer address: start it with --endpoint")
-            );
+        let Some(change) = member_change(
+            planned,
+            observation,
+            poll,
+            &self.handle.snapshot().membership,
+        ) else {
+            return Err(self.refusal(
+                &"the member's agent announces no peer address: start it with --endpoint",
+            ));
         };
-        let is_here =
-            self.driver.joins_itself() && self.pending_joins.record_change(&planned.step.change, &change);
+        let is_here = self.driver.joins_itself()
+            && self
+                .pending_joins
+                .record_change(&planned.step.change, &change);
         match &planned.data_given_up {
             _ if is_here => Ok(()),
             None => self.driver.change(&change, planned.step.on_version).await,
             Some(data) => {
-                self.driver.change_with_data_loss(&change, planned.step.on_version).await?;
+                self.driver
+                    .change_with_data_loss(&change, planned.step.on_version)
+                    .await?;
                 tracing::warn!(change = %planned.step.change, data, "the change may have lost data with no other current copy");
                 Ok(())
             }
@@ -320,11 +393,14 @@ impl ChangeApplier {
         }
 
         let snapshot = self.handle.snapshot();
-        let (Some(number), Some(successor)) = (joiner.number, snapshot.membership.members.get(&joiner.node))
+        let (Some(number), Some(successor)) =
+            (joiner.number, snapshot.membership.members.get(&joiner.node))
         else {
             return Err(self.refusal(&"the successor's agent is gone"));
         };
-        self.driver.prepare_takeover(number, &successor.endpoints).await?;
+        self.driver
+            .prepare_takeover(number, &successor.endpoints)
+            .await?;
 
         match self.handle.establish(report).await {
             // The event loop repeats a failed write, and reports it.
@@ -340,7 +416,11 @@ impl ChangeApplier {
 
     fn refusal(&self, problem: &impl ToString) -> ServerRequestError {
         let fault = Fault::Refused(problem.to_string());
-        ServerRequestError { place: self.driver.place(), path: String::new(), fault }
+        ServerRequestError {
+            place: self.driver.place(),
+            path: String::new(),
+            fault,
+        }
     }
 
     /// Records the new voter list right after a change, if the next poll might not.
@@ -351,7 +431,10 @@ impl ChangeApplier {
         index: Option<u64>,
         cluster: &Cluster,
     ) -> Result<(), Stopped> {
-        let Some(report) = self.new_voter.applied(plan, &view.abilities, index, cluster.id) else {
+        let Some(report) = self
+            .new_voter
+            .applied(plan, &view.abilities, index, cluster.id)
+        else {
             return Ok(());
         };
         match self.handle.establish(report).await {
@@ -368,11 +451,20 @@ impl ChangeApplier {
         problem: String,
         cluster: &Cluster,
     ) -> Result<(), Stopped> {
-        let (Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner)) = change else { return Ok(()) };
+        let (Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner)) = change else {
+            return Ok(());
+        };
         let remedy = "fix that on the leader's host".to_owned();
         let wait = Some(planner::delay_from_error(&problem, remedy));
-        let status = AdmissionStatus { cluster_id: cluster.id, is_listed: false, wait, members: Vec::new() };
-        self.handle.council(MembershipRpcCommand::Tell(vec![(joiner.node, status)])).await
+        let status = AdmissionStatus {
+            cluster_id: cluster.id,
+            is_listed: false,
+            wait,
+            members: Vec::new(),
+        };
+        self.handle
+            .council(MembershipRpcCommand::Tell(vec![(joiner.node, status)]))
+            .await
     }
 }
 
@@ -382,8 +474,12 @@ async fn move_leadership(plan: &Plan, poll: Poll<'_>) {
         && let Some(transfer) = poll.driver.request_leadership(poll.response)
     {
         match transfer.await {
-            Ok(()) => tracing::info!("moved the leadership, because the leader has no working agent"),
-            Err(error) => tracing::warn!(%error, "cannot take over from a leader that has no working agent"),
+            Ok(()) => {
+                tracing::info!("moved the leadership, because the leader has no working agent")
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot take over from a leader that has no working agent")
+            }
         }
     }
     if let Some(successor) = plan.hands_over_to.as_ref().and_then(|id| poll.member(id))
@@ -418,17 +514,28 @@ fn member_change(
     Some(match &planned.step.change {
         Change::AdmitLearner(joiner) => admit(joiner, false)?,
         Change::AdmitVoter(joiner) => admit(joiner, true)?,
-        Change::Promote(named) => MemberChange::Promote { member: member(named)? },
+        Change::Promote(named) => MemberChange::Promote {
+            member: member(named)?,
+        },
         Change::Remove(named, _) => MemberChange::Remove {
             member: member(named)?,
-            gone: planned.also_gone.iter().filter_map(|id| poll.member(id)).collect(),
+            gone: planned
+                .also_gone
+                .iter()
+                .filter_map(|id| poll.member(id))
+                .collect(),
         },
-        Change::UpdateAddress { member: named, address } => {
-            MemberChange::Move { member: member(named)?, address: address.clone() }
-        }
-        Change::RemoveAndPromote { voter, learner } => {
-            MemberChange::Swap { leaving: member(voter)?, member: member(learner)? }
-        }
+        Change::UpdateAddress {
+            member: named,
+            address,
+        } => MemberChange::Move {
+            member: member(named)?,
+            address: address.clone(),
+        },
+        Change::RemoveAndPromote { voter, learner } => MemberChange::Swap {
+            leaving: member(voter)?,
+            member: member(learner)?,
+        },
     })
 }
 
@@ -436,22 +543,43 @@ fn status(plan: &Plan, poll: Poll<'_>, replication_pending: Option<String>) -> R
     if poll.driver.ability().is_none() {
         return ReconcileStatus::default();
     }
-    let listed = plan.observation.list.members.iter().filter_map(|(id, listed)| {
-        Some(PolledMemberStatus {
-            member: poll.member(id)?,
-            name: listed.name.clone(),
-            id: listed.node,
-            address: listed.address.clone(),
-            votes: listed.is_voter,
-            up: listed.seen != ObservedHealth::Down && !plan.unknown.contains_key(id),
-        })
-    });
+    let listed = plan
+        .observation
+        .list
+        .members
+        .iter()
+        .filter_map(|(id, listed)| {
+            Some(PolledMemberStatus {
+                member: poll.member(id)?,
+                name: listed.name.clone(),
+                id: listed.node,
+                address: listed.address.clone(),
+                votes: listed.is_voter,
+                up: listed.seen != ObservedHealth::Down && !plan.unknown.contains_key(id),
+            })
+        });
     let waits = plan.waiting.iter().cloned();
-    let lags = plan.update.host.server.is_some_and(|server| server.is_lagging_learner);
+    let lags = plan
+        .update
+        .host
+        .server
+        .is_some_and(|server| server.is_lagging_learner);
     ReconcileStatus {
         listed: listed.collect(),
         waits: waits
-            .map(|WaitingServer { id, name, code, message }| WaitingServerStatus { id, name, code, message })
+            .map(
+                |WaitingServer {
+                     id,
+                     name,
+                     code,
+                     message,
+                 }| WaitingServerStatus {
+                    id,
+                    name,
+                    code,
+                    message,
+                },
+            )
             .collect(),
         unknown: plan
             .unknown
@@ -460,7 +588,11 @@ fn status(plan: &Plan, poll: Poll<'_>, replication_pending: Option<String>) -> R
             .collect(),
         replication_pending: replication_pending
             .or(lags.then(|| "the local learner has not caught up with the voters".to_owned())),
-        is_empty: plan.update.host.server.is_some_and(|server| server.all_groups() == Some(0)),
+        is_empty: plan
+            .update
+            .host
+            .server
+            .is_some_and(|server| server.all_groups() == Some(0)),
         shrink_target: plan.shrink_target,
         response: plan.response.clone(),
         awaits_proof: plan.awaits_proof,

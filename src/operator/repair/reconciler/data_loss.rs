@@ -29,7 +29,11 @@ pub(super) async fn check(handle: &Handle) -> Result<(), Stopped> {
             Some(ReportedServerState::Unknown) | None => previous.confirmed.contains(id),
         });
     }
-    handle.operator.repair.state.update(|it| it.data_loss = LostVoters { confirmed: candidates });
+    handle.operator.repair.state.update(|it| {
+        it.data_loss = LostVoters {
+            confirmed: candidates,
+        }
+    });
     Ok(())
 }
 
@@ -38,7 +42,9 @@ pub(super) async fn check(handle: &Handle) -> Result<(), Stopped> {
 pub(crate) async fn watch(handle: Handle) -> Result<(), Stopped> {
     loop {
         if handle.operator.repair.get().data_loss.confirmed.is_empty() {
-            handle.wait_for(|snapshot| !LostVoters::candidates(snapshot).is_empty()).await?;
+            handle
+                .wait_for(|snapshot| !LostVoters::candidates(snapshot).is_empty())
+                .await?;
         }
         check(&handle).await?;
         tokio::time::sleep(CHECK_INTERVAL).await;

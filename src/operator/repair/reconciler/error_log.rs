@@ -16,7 +16,11 @@ pub(super) struct ServerErrorLog {
 
 impl ServerErrorLog {
     pub(super) fn new(server: String) -> Self {
-        Self { server, last_problem: None, last_logged: None }
+        Self {
+            server,
+            last_problem: None,
+            last_logged: None,
+        }
     }
 
     /// Logs a warning, unless it repeats the last one or another was logged recently. If `should_warn` is false, the
@@ -55,15 +59,27 @@ mod tests {
 
     #[test]
     fn warnings_are_deduplicated_and_limited_to_one_per_minute() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let now = Instant::now();
         let mut log = ServerErrorLog::new("etcd".to_owned());
         assert!(log.is_due("a", now));
-        assert!(!log.is_due("a", now + 2 * LOG_INTERVAL), "a repeated problem is not logged again");
+        assert!(
+            !log.is_due("a", now + 2 * LOG_INTERVAL),
+            "a repeated problem is not logged again"
+        );
         assert!(log.is_due("b", now + 2 * LOG_INTERVAL));
-        assert!(!log.is_due("a", now + 2 * LOG_INTERVAL), "another warning was just logged");
+        assert!(
+            !log.is_due("a", now + 2 * LOG_INTERVAL),
+            "another warning was just logged"
+        );
         log.record_recovery(now + 3 * LOG_INTERVAL);
-        assert!(!log.is_due("b", now + 3 * LOG_INTERVAL), "a recovery also starts the interval");
+        assert!(
+            !log.is_due("b", now + 3 * LOG_INTERVAL),
+            "a recovery also starts the interval"
+        );
         assert!(log.is_due("b", now + 4 * LOG_INTERVAL));
     }
 }

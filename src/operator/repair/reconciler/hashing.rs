@@ -13,10 +13,17 @@ pub(super) struct Hashing(JoinSet<Hashes>);
 impl Hashing {
     /// Starts a pass, and aborts the previous one.
     pub(super) fn start(&mut self, request: HashRequest, poll: Poll<'_>, config: &Config) {
-        let Some(peers) = config.server.as_ref().and_then(|it| it.peer_inspection(&config.server_tls)) else {
+        let Some(peers) = config
+            .server
+            .as_ref()
+            .and_then(|it| it.peer_inspection(&config.server_tls))
+        else {
             return;
         };
-        let (local, bytes) = (poll.response.identity.clone(), poll.driver.data_bytes().unwrap_or(0));
+        let (local, bytes) = (
+            poll.response.identity.clone(),
+            poll.driver.data_bytes().unwrap_or(0),
+        );
         let hashes = peers.hashes(request, local, bytes);
         self.0 = JoinSet::new();
         self.0.spawn(async move {

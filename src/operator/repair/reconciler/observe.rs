@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use chronik_core::{
     bootstrap::ServerId,
     node::Endpoints,
-    planner::{Abilities, Checks, Desired, Evidence, HostReport, ListedMember, ServerView, Takeover},
+    planner::{
+        Abilities, Checks, Desired, Evidence, HostReport, ListedMember, ServerView, Takeover,
+    },
 };
 
 use super::voter_agents;
@@ -35,20 +37,34 @@ pub(crate) fn desired(config: &Config, handle: &Handle) -> Desired {
 pub(super) fn host_report(handle: &Handle, is_server_up: bool) -> HostReport {
     let (host, repair) = (handle.operator.launch.host(), handle.operator.repair.get());
     let (facts, me) = (host.facts(now()), handle.snapshot().about.id);
-    handle.operator.turns.observe(me, &repair.shared.turns, is_server_up, host.is_broken(now()), now());
+    handle.operator.turns.observe(
+        me,
+        &repair.shared.turns,
+        is_server_up,
+        host.is_broken(now()),
+        now(),
+    );
     HostReport {
         server: None,
         turn: Some(handle.operator.turns.turn().report(now())),
         running_version: None,
         installed_version: facts.installed_version,
         free_bytes: facts.free_bytes,
-        stored_bytes: handle.operator.space.launcher().report(now()).and_then(|it| it.stored_bytes),
+        stored_bytes: handle
+            .operator
+            .space
+            .launcher()
+            .report(now())
+            .and_then(|it| it.stored_bytes),
         is_volume_missing: facts.is_volume_missing,
         can_rebuild: facts.can_rebuild,
         has_room: handle.operator.space.defragmenter().has_room(),
-        deadline_in_ms: facts
-            .deadline
-            .and_then(|at| at.saturating_duration_since(now()).as_millis().try_into().ok()),
+        deadline_in_ms: facts.deadline.and_then(|at| {
+            at.saturating_duration_since(now())
+                .as_millis()
+                .try_into()
+                .ok()
+        }),
     }
 }
 
@@ -64,7 +80,12 @@ impl Poll<'_> {
     pub(super) fn view(self, own_endpoints: &Endpoints, snapshot: &Snapshot) -> Option<ServerView> {
         let (Self { driver, response }, kind) = (self, self.driver.kind());
         let listed = |member: &ServerMember| ListedMember {
-            name: if member.name.is_empty() { &member.member } else { &member.name }.clone(),
+            name: if member.name.is_empty() {
+                &member.member
+            } else {
+                &member.name
+            }
+            .clone(),
             node: voter_agents::agent(kind, response, member, snapshot)
                 .map(|agent| agent.id)
                 .or_else(|| voter_agents::agent_by_ordinal(member, snapshot))
@@ -75,15 +96,22 @@ impl Poll<'_> {
             addresses: member.addresses.clone(),
             number: member.number,
         };
-        let me = response.members.iter().find(|member| member.member == response.identity.member);
-        let in_use =
-            own_endpoints.iter().find(|(_, address)| me.is_some_and(|me| me.addresses.contains(address)));
+        let me = response
+            .members
+            .iter()
+            .find(|member| member.member == response.identity.member);
+        let in_use = own_endpoints
+            .iter()
+            .find(|(_, address)| me.is_some_and(|me| me.addresses.contains(address)));
         // A leader that has moved may still be listed at its old address, and without a driver no name is the usual one.
         let port = me
             .and_then(|me| me.addresses.first()?.rsplit(':').next())
             .filter(|_| kind.facts().endpoints.is_empty());
-        let in_use =
-            in_use.or_else(|| own_endpoints.iter().find(|(_, address)| address.rsplit(':').next() == port));
+        let in_use = in_use.or_else(|| {
+            own_endpoints
+                .iter()
+                .find(|(_, address)| address.rsplit(':').next() == port)
+        });
         let usual = kind
             .facts()
             .endpoints
@@ -105,12 +133,17 @@ impl Poll<'_> {
                 is_leader_optional: driver.is_leader_optional(),
                 can_move_voter: driver.can_move_voter(),
                 joins_itself: driver.joins_itself(),
-                can_hand_over: driver.hand_over(response, &response.identity.member).is_some(),
+                can_hand_over: driver
+                    .hand_over(response, &response.identity.member)
+                    .is_some(),
                 has_hashes: kind.has_peer_inspection(),
                 takeover,
             },
             me: response.identity.server_id(kind)?,
-            leader: response.leader.as_ref().and_then(|leader| self.server_id(leader)),
+            leader: response
+                .leader
+                .as_ref()
+                .and_then(|leader| self.server_id(leader)),
             index: driver.applied(response),
             version: response.list_version,
             software_version: response.version.clone(),
@@ -120,7 +153,11 @@ impl Poll<'_> {
                 .iter()
                 .filter_map(|it| Some((self.server_id(&it.member)?, listed(it))))
                 .collect(),
-            peer_endpoints: in_use.map(|(name, _)| name.clone()).into_iter().chain(usual).collect(),
+            peer_endpoints: in_use
+                .map(|(name, _)| name.clone())
+                .into_iter()
+                .chain(usual)
+                .collect(),
         })
     }
 
@@ -129,8 +166,20 @@ impl Poll<'_> {
         let Self { driver, response } = self;
         let (health, cluster_version, writes, acknowledging) = tokio::join!(
             driver.probe(response),
-            async { if checks.writes { driver.cluster_version().await } else { None } },
-            async { if checks.writes { driver.check_writes(response).await } else { WriteCheck::Unknown } },
+            async {
+                if checks.writes {
+                    driver.cluster_version().await
+                } else {
+                    None
+                }
+            },
+            async {
+                if checks.writes {
+                    driver.check_writes(response).await
+                } else {
+                    WriteCheck::Unknown
+                }
+            },
             async {
                 if checks.acknowledgements {
                     driver.acknowledgements(response).await
@@ -140,7 +189,11 @@ impl Poll<'_> {
             },
         );
         Evidence {
-            answering: health.up.iter().filter_map(|member| self.server_id(member)).collect(),
+            answering: health
+                .up
+                .iter()
+                .filter_map(|member| self.server_id(member))
+                .collect(),
             unknown: self.by_server_id(health.unknown),
             acknowledging: self.by_server_id(acknowledging),
             writes,
@@ -153,15 +206,23 @@ impl Poll<'_> {
     /// Returns the server's own identifier for a member of this poll.
     pub(super) fn member(self, id: &ServerId) -> Option<String> {
         let mut members = self.response.members.iter().map(|it| &it.member);
-        members.find(|member| self.server_id(member).as_ref() == Some(id)).cloned()
+        members
+            .find(|member| self.server_id(member).as_ref() == Some(id))
+            .cloned()
     }
 
     pub(super) fn server_id(self, member: &str) -> Option<ServerId> {
-        Identity { group: self.response.identity.group.clone(), member: member.to_owned() }
-            .server_id(self.driver.kind())
+        Identity {
+            group: self.response.identity.group.clone(),
+            member: member.to_owned(),
+        }
+        .server_id(self.driver.kind())
     }
 
     fn by_server_id<T>(self, values: BTreeMap<String, T>) -> BTreeMap<ServerId, T> {
-        values.into_iter().filter_map(|(member, value)| Some((self.server_id(&member)?, value))).collect()
+        values
+            .into_iter()
+            .filter_map(|(member, value)| Some((self.server_id(&member)?, value)))
+            .collect()
     }
 }

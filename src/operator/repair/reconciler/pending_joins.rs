@@ -17,7 +17,13 @@ impl PendingJoins {
         match (change, made) {
             (
                 Change::AdmitVoter(joiner) | Change::AdmitLearner(joiner),
-                MemberChange::Admit { name, address, number, votes, .. },
+                MemberChange::Admit {
+                    name,
+                    address,
+                    number,
+                    votes,
+                    ..
+                },
             ) => {
                 self.0.push(ServerMember {
                     // The server has no member id until it starts, so use its agent's id.
@@ -44,7 +50,10 @@ impl PendingJoins {
     /// joined yet. Servers that the poll result already lists have joined, and are no longer tracked.
     pub(super) fn merge_into(&mut self, response: &ServerPollResult) -> ServerPollResult {
         let has_joined = |joiner: &ServerMember| {
-            response.members.iter().any(|member| member.addresses == joiner.addresses)
+            response
+                .members
+                .iter()
+                .any(|member| member.addresses == joiner.addresses)
         };
         self.0.retain(|joiner| !has_joined(joiner));
         let mut response = response.clone();

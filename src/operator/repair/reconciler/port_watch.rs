@@ -24,13 +24,21 @@ impl PortWatch {
     /// Creates a watch for a driver's address, which is a URL or `HOST:PORT`.
     pub(super) fn new(place: &str, reports: Option<StatusLink>) -> Self {
         let authority = place.split_once("://").map_or(place, |(_, rest)| rest);
-        Self { unresolved: Some(authority.to_owned()), addr: None, reports, is_open: false }
+        Self {
+            unresolved: Some(authority.to_owned()),
+            addr: None,
+            reports,
+            is_open: false,
+        }
     }
 
     /// Records that the server has just answered a poll.
     pub(super) async fn record_answer(&mut self) {
         if let Some(authority) = self.unresolved.take() {
-            let mut addrs = tokio::net::lookup_host(authority).await.into_iter().flatten();
+            let mut addrs = tokio::net::lookup_host(authority)
+                .await
+                .into_iter()
+                .flatten();
             self.addr = addrs.find(|addr| is_listening(*addr).unwrap_or(false));
         }
         self.is_open = !self.is_closed();
@@ -39,7 +47,9 @@ impl PortWatch {
     /// Returns true if the server had its port open and has closed it.
     pub(super) fn is_closed(&self) -> bool {
         self.reports.as_ref().is_some_and(StatusLink::is_closed)
-            || self.addr.is_some_and(|addr| is_listening(addr).is_ok_and(|is_open| !is_open))
+            || self
+                .addr
+                .is_some_and(|addr| is_listening(addr).is_ok_and(|is_open| !is_open))
     }
 
     /// Completes when the port closes or opens again.

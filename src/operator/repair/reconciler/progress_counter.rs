@@ -22,22 +22,34 @@ impl ProgressCounter {
     /// Takes note of the `last` report about this server, and of its reasons to wait. Call this for every response.
     pub(super) fn observe(&mut self, last: Option<&ServerReport>, reasons: &[Reason]) {
         if last.is_none_or(|last| last.once) {
-            *self = Self { published: None, log_end: last.and_then(|last| last.starts) };
+            *self = Self {
+                published: None,
+                log_end: last.and_then(|last| last.starts),
+            };
         } else if matches!(reasons, [Reason::ServerBehind { .. }]) {
             self.published = None;
         }
     }
 
     /// Returns the index to publish.
-    pub(super) fn next(&mut self, applied: u64, version: Option<u64>, members: &[ServerMember]) -> u64 {
+    pub(super) fn next(
+        &mut self,
+        applied: u64,
+        version: Option<u64>,
+        members: &[ServerMember],
+    ) -> u64 {
         self.log_end.take_if(|end| *end <= applied);
         let reached = self.log_end.unwrap_or(applied);
         self.published.take_if(|(index, old_version, old_members)| {
-            let is_near = reached.checked_sub(*index).is_some_and(|entries| entries < MAX_UNPUBLISHED);
+            let is_near = reached
+                .checked_sub(*index)
+                .is_some_and(|entries| entries < MAX_UNPUBLISHED);
             !is_near || version != Some(*old_version) || members != *old_members
         });
         version.map_or(reached, |version| {
-            self.published.get_or_insert_with(|| (reached, version, members.to_vec())).0
+            self.published
+                .get_or_insert_with(|| (reached, version, members.to_vec()))
+                .0
         })
     }
 }
@@ -61,12 +73,22 @@ mod tests {
             ("no data version", None, 31, None, 31),
             ("behind", None, 32, Some(2), 32),
         ] {
-            let last = ServerReport { once: log_end.is_some(), starts: log_end, ..without_index.clone() };
+            let last = ServerReport {
+                once: log_end.is_some(),
+                starts: log_end,
+                ..without_index.clone()
+            };
             counter.observe(Some(&last), &[]);
             counter.observe(Some(&without_index), &[]);
             assert_eq!(counter.next(applied, version, &[]), expected, "{what}");
         }
-        counter.observe(Some(&without_index), &[Reason::ServerBehind { shows: 32, known: 33 }]);
+        counter.observe(
+            Some(&without_index),
+            &[Reason::ServerBehind {
+                shows: 32,
+                known: 33,
+            }],
+        );
         assert_eq!(counter.next(33, Some(2), &[]), 33, "caught up");
     }
 }

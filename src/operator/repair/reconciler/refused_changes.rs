@@ -39,17 +39,27 @@ impl RefusalTracker {
         all_voters_up: bool,
         attempt: Range<Instant>,
     ) {
-        if self.current(attempt.start).is_none_or(|(last, ..)| last != change) {
+        if self
+            .current(attempt.start)
+            .is_none_or(|(last, ..)| last != change)
+        {
             self.clear();
         }
         self.since.get_or_insert(attempt.start);
         self.count = self.count.saturating_add(1);
-        self.count_while_healthy = if all_voters_up { self.count_while_healthy.saturating_add(1) } else { 0 };
+        self.count_while_healthy = if all_voters_up {
+            self.count_while_healthy.saturating_add(1)
+        } else {
+            0
+        };
         self.last = Some((change.clone(), error.clone(), attempt.end));
     }
 
     pub(super) fn clear(&mut self) {
-        *self = Self { transferred: self.transferred, ..Self::default() };
+        *self = Self {
+            transferred: self.transferred,
+            ..Self::default()
+        };
     }
 
     /// Describes the server's refusal of a membership change, if it persists or needs an operator.
@@ -63,17 +73,30 @@ impl RefusalTracker {
 
     /// Returns the last error instead of another attempt, if a stuck change has just got no usable reply. Attempts that
     /// time out back to back would leave no time to answer an operator.
-    pub(super) fn check_backoff(&self, change: &Change, now: Instant) -> Result<(), ServerRequestError> {
-        let Some((last, error, at)) = &self.last else { return Ok(()) };
-        let is_stuck = matches!(error.fault, Fault::NotUnderstood(_)) && self.problem(now).is_some();
-        if is_stuck && last == change && now < *at + STUCK_TIME { Err(error.clone()) } else { Ok(()) }
+    pub(super) fn check_backoff(
+        &self,
+        change: &Change,
+        now: Instant,
+    ) -> Result<(), ServerRequestError> {
+        let Some((last, error, at)) = &self.last else {
+            return Ok(());
+        };
+        let is_stuck =
+            matches!(error.fault, Fault::NotUnderstood(_)) && self.problem(now).is_some();
+        if is_stuck && last == change && now < *at + STUCK_TIME {
+            Err(error.clone())
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns true if leadership should be transferred now, because the leader keeps refusing a membership change
     /// although every voter is up. Returns true at most once per [`TRANSFER_INTERVAL`].
     pub(super) fn take_transfer(&mut self, now: Instant) -> bool {
         let is_due = self.count_while_healthy >= STUCK_AFTER
-            && self.transferred.is_none_or(|at| now >= at + TRANSFER_INTERVAL);
+            && self
+                .transferred
+                .is_none_or(|at| now >= at + TRANSFER_INTERVAL);
         if is_due {
             self.transferred = Some(now);
         }
@@ -81,7 +104,9 @@ impl RefusalTracker {
     }
 
     fn current(&self, now: Instant) -> Option<&(Change, ServerRequestError, Instant)> {
-        self.last.as_ref().filter(|(.., at)| now < *at + FORGET_AFTER)
+        self.last
+            .as_ref()
+            .filter(|(.., at)| now < *at + FORGET_AFTER)
     }
 }
 
@@ -92,12 +117,21 @@ mod tests {
 
     #[test]
     fn leadership_transfer_needs_healthy_cluster_and_is_rate_limited() {
-        #[expect(clippy::disallowed_methods, reason = "tests need an arbitrary start time")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "tests need an arbitrary start time"
+        )]
         let now = Instant::now();
-        let change =
-            Change::Promote(NamedMember { id: "d".to_owned().try_into().unwrap(), name: "d".to_owned() });
+        let change = Change::Promote(NamedMember {
+            id: "d".to_owned().try_into().unwrap(),
+            name: "d".to_owned(),
+        });
         let fault = Fault::Refused("unhealthy cluster".to_owned());
-        let error = ServerRequestError { place: String::new(), path: String::new(), fault };
+        let error = ServerRequestError {
+            place: String::new(),
+            path: String::new(),
+            fault,
+        };
         let mut refusals = RefusalTracker::default();
         let mut refuse = |times, all_up, at| {
             (0..times).for_each(|_| refusals.record(&change, &error, all_up, at..at));
@@ -109,7 +143,12 @@ mod tests {
         assert!(!refuse(STUCK_AFTER, true, now));
         let later = now + TRANSFER_INTERVAL;
         assert!(refuse(STUCK_AFTER, true, later));
-        assert!(refusals.problem(later).unwrap().contains("unhealthy cluster"));
+        assert!(
+            refusals
+                .problem(later)
+                .unwrap()
+                .contains("unhealthy cluster")
+        );
         assert_eq!(refusals.problem(later + FORGET_AFTER), None);
     }
 }

@@ -29,7 +29,11 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         return std::future::pending().await;
     };
     let mut stored = outlived_voters::load(&config.state_dir);
-    handle.operator.repair.state.update(|it| it.copy = LocalCopy::new(kind, stored.clone()));
+    handle
+        .operator
+        .repair
+        .state
+        .update(|it| it.copy = LocalCopy::new(kind, stored.clone()));
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let (snapshot, active, now) = (handle.snapshot(), configuration.now(), now());
@@ -59,7 +63,10 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
             Some(RecordChange::Clear) => removal_record::clear(config),
             None => continue,
         };
-        handle.operator.repair.record_write(removal_record::SUBJECT, &written);
+        handle
+            .operator
+            .repair
+            .record_write(removal_record::SUBJECT, &written);
         if written.is_ok() {
             unsaved = None;
         }
@@ -70,9 +77,16 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
 async fn record_outlived(handle: &Handle, state_dir: &Path, stored: &mut Outlived) {
     let snapshot = handle.snapshot();
     if let (Some(me), Some(cluster)) = (snapshot.myself(), &snapshot.founding.cluster)
-        && snapshot.server.as_ref().is_some_and(|it| it.leader.is_some())
+        && snapshot
+            .server
+            .as_ref()
+            .is_some_and(|it| it.leader.is_some())
     {
-        handle.operator.repair.state.update(|it| it.copy.outlived.observe(me, cluster, &snapshot.membership));
+        handle
+            .operator
+            .repair
+            .state
+            .update(|it| it.copy.outlived.observe(me, cluster, &snapshot.membership));
     }
 
     let outlived = handle.operator.repair.get().copy.outlived.clone();
@@ -84,7 +98,10 @@ async fn record_outlived(handle: &Handle, state_dir: &Path, stored: &mut Outlive
         written = write.await.unwrap_or_else(|error| Err(error.into()));
     }
 
-    handle.operator.repair.record_write("which voters its server has outlived", &written);
+    handle
+        .operator
+        .repair
+        .record_write("which voters its server has outlived", &written);
     if written.is_ok() {
         *stored = outlived;
     }

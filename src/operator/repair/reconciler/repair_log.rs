@@ -8,8 +8,15 @@ use crate::handle::Handle;
 
 /// Logs and counts the automatic removals among `changes`, which this agent has made or found to be complete.
 pub(super) fn record(changes: &[ChangeRecord], waited: Option<Duration>, handle: &Handle) {
-    for change @ ChangeRecord { name: voter, replacement, .. } in changes {
-        let Some(cause) = change.repair_cause() else { continue };
+    for change @ ChangeRecord {
+        name: voter,
+        replacement,
+        ..
+    } in changes
+    {
+        let Some(cause) = change.repair_cause() else {
+            continue;
+        };
         tracing::info!(
             cause = cause.code(),
             seconds = waited.map(|waited| waited.as_secs()),
@@ -17,15 +24,25 @@ pub(super) fn record(changes: &[ChangeRecord], waited: Option<Duration>, handle:
             "automatic repair: removed {voter} because {}",
             evidence(cause)
         );
-        handle.operator.repair.state.update(|it| *it.repairs.entry(cause).or_default() += 1);
+        handle
+            .operator
+            .repair
+            .state
+            .update(|it| *it.repairs.entry(cause).or_default() += 1);
     }
 }
 
 fn evidence(cause: RepairCause) -> &'static str {
     match cause {
-        RepairCause::HostFailed => "its server was unreachable and the other voters saw its agent as failed",
-        RepairCause::HostStopped => "its server was unreachable and its agent had left or had not been seen",
-        RepairCause::ServerDown => "its server stayed down or kept crashing while its agent was alive",
+        RepairCause::HostFailed => {
+            "its server was unreachable and the other voters saw its agent as failed"
+        }
+        RepairCause::HostStopped => {
+            "its server was unreachable and its agent had left or had not been seen"
+        }
+        RepairCause::ServerDown => {
+            "its server stayed down or kept crashing while its agent was alive"
+        }
         RepairCause::InstanceTerminated => {
             "its host was down and the cloud confirmed that its instance is terminated"
         }

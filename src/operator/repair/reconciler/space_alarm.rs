@@ -10,11 +10,16 @@ use crate::{
 pub(super) fn explain(writes: WriteCheck, poll: &ServerPollResult, config: &Config) -> WriteCheck {
     let is_automatic = matches!(writes, WriteCheck::Refused { .. })
         && poll.members.iter().filter(|it| it.votes).count() >= chronik_core::defrag::MIN_VOTERS;
-    is_automatic.then(|| auto_defrag(config)?.describe_alarm(poll)).flatten().unwrap_or(writes)
+    is_automatic
+        .then(|| auto_defrag(config)?.describe_alarm(poll))
+        .flatten()
+        .unwrap_or(writes)
 }
 
 pub(super) async fn clear(config: &Config) {
-    let Some(server) = auto_defrag(config) else { return };
+    let Some(server) = auto_defrag(config) else {
+        return;
+    };
     match server.clear_alarm().await {
         Ok(true) => tracing::info!("cleared the NOSPACE alarm, because every member has room"),
         Ok(false) => {}

@@ -27,19 +27,29 @@ impl Verifier<'_> {
     pub(super) fn rejection(&self) -> Option<(LocalServerState, String)> {
         let wrong_cluster = |problem| (LocalServerState::WrongCluster, problem);
         let replaced = self.replaced().map(wrong_cluster);
-        replaced.or_else(|| self.not_local()).or_else(|| self.separate_cluster().map(wrong_cluster))
+        replaced
+            .or_else(|| self.not_local())
+            .or_else(|| self.separate_cluster().map(wrong_cluster))
     }
 
     /// Describes the problem if this agent's server still runs under a number that another has taken over.
     fn replaced(&self) -> Option<String> {
-        let Self { driver, response, snapshot, .. } = *self;
+        let Self {
+            driver,
+            response,
+            snapshot,
+            ..
+        } = *self;
         let is_removed = |it: &Reason| matches!(it, Reason::RemovedVoter { .. });
         if !driver.kind().properties().has_pinned_data
             || !snapshot.founding.decision.reasons().iter().any(is_removed)
         {
             return None;
         }
-        let me = response.members.iter().find(|member| member.member == response.identity.member)?;
+        let me = response
+            .members
+            .iter()
+            .find(|member| member.member == response.identity.member)?;
         let successor = voter_agents::agent(driver.kind(), response, me, snapshot)?;
         Some(format!(
             "{} still runs under the id {}, which {} has taken over, so writes to it are lost; stop it now, and keep its data",
@@ -68,16 +78,34 @@ impl Verifier<'_> {
     }
 
     fn cluster_match(&self) -> ClusterMatch {
-        let Snapshot { about, founding: bootstrap, .. } = self.snapshot;
-        ClusterMatch::of(self.driver, &about.cluster, &self.response.identity, bootstrap.cluster.as_ref())
+        let Snapshot {
+            about,
+            founding: bootstrap,
+            ..
+        } = self.snapshot;
+        ClusterMatch::of(
+            self.driver,
+            &about.cluster,
+            &self.response.identity,
+            bootstrap.cluster.as_ref(),
+        )
     }
 
     /// Detects split brain for kinds of server that have no cluster id, and returns an error message if it is found.
     /// The sign is a server that has a leader, but whose member list lacks running servers that make up a majority of
     /// the known voters. A single membership change cannot cause that.
     fn separate_cluster(&self) -> Option<String> {
-        let Self { driver, response, snapshot, .. } = *self;
-        let cluster = snapshot.founding.cluster.as_ref().filter(|cluster| cluster.established)?;
+        let Self {
+            driver,
+            response,
+            snapshot,
+            ..
+        } = *self;
+        let cluster = snapshot
+            .founding
+            .cluster
+            .as_ref()
+            .filter(|cluster| cluster.established)?;
         if !response.identity.group.is_empty() || response.leader.is_none() {
             return None;
         }
@@ -88,8 +116,12 @@ impl Verifier<'_> {
             };
             agent.id == snapshot.about.id || response.members.iter().any(is_its)
         };
-        let voters = snapshot.membership.active().filter(|agent| cluster.has_voter(agent.id));
-        let missing = voters.filter(|agent| agent.founding.server_up == Some(true) && !is_listed(agent));
+        let voters = snapshot
+            .membership
+            .active()
+            .filter(|agent| cluster.has_voter(agent.id));
+        let missing =
+            voters.filter(|agent| agent.founding.server_up == Some(true) && !is_listed(agent));
         let missing: Vec<&str> = missing.map(|agent| agent.name.as_str()).collect();
         (missing.len() > cluster.voters.len() / 2).then(|| {
             format!(
@@ -105,10 +137,15 @@ impl Verifier<'_> {
     /// Returns true if `member`, whose address this agent does not announce, is nevertheless its voter. Without a built-in
     /// driver, the id in the data does not name the member.
     fn has_moved(&self, member: &ServerMember) -> bool {
-        let Self { response, snapshot, .. } = *self;
+        let Self {
+            response, snapshot, ..
+        } = *self;
         let (kind, me) = (self.driver.kind(), snapshot.about.id);
-        let is_voter =
-            snapshot.founding.cluster.as_ref().is_some_and(|it| it.established && it.has_voter(me));
+        let is_voter = snapshot
+            .founding
+            .cluster
+            .as_ref()
+            .is_some_and(|it| it.established && it.has_voter(me));
         let recorded = voter_agents::agent_by_ordinal(member, snapshot)
             .or_else(|| voter_agents::agent_by_recorded_address(member, snapshot));
         // The record may already have the new address. A voter of this cluster that no agent claims is then the local one.
@@ -126,19 +163,29 @@ impl Verifier<'_> {
     /// address, or has earlier reported holding its data. If it does not, returns the state to show for the local
     /// server and an error message.
     fn not_local(&self) -> Option<(LocalServerState, String)> {
-        let Self { response, snapshot, .. } = *self;
+        let Self {
+            response, snapshot, ..
+        } = *self;
         let (kind, server) = (self.driver.kind(), self.driver.label());
         let about = &snapshot.about;
-        let holder =
-            response.identity.server_id(kind).and_then(|id| snapshot.founding.holders.get(&id).copied());
-        let me = response.members.iter().find(|member| member.member == response.identity.member);
+        let holder = response
+            .identity
+            .server_id(kind)
+            .and_then(|id| snapshot.founding.holders.get(&id).copied());
+        let me = response
+            .members
+            .iter()
+            .find(|member| member.member == response.identity.member);
         let addresses = me.map(|me| me.addresses.as_slice()).unwrap_or_default();
         let is_announced = |announced: &String| addresses.contains(announced);
         let is_mine = self.own_endpoints.values().any(is_announced);
         if is_mine || holder == Some(about.id) || me.is_some_and(|me| self.has_moved(me)) {
             return None;
         }
-        let others = snapshot.membership.active().filter(|member| member.id != about.id);
+        let others = snapshot
+            .membership
+            .active()
+            .filter(|member| member.id != about.id);
         let other = others
             .into_iter()
             .find(|other| holder == Some(other.id) || other.endpoints.values().any(is_announced));
@@ -152,7 +199,11 @@ impl Verifier<'_> {
                  with `chronik-agent exec`"
             );
             return Some((
-                if is_foreign { LocalServerState::WrongCluster } else { LocalServerState::Unknown },
+                if is_foreign {
+                    LocalServerState::WrongCluster
+                } else {
+                    LocalServerState::Unknown
+                },
                 problem,
             ));
         }

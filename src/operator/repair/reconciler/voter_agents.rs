@@ -25,17 +25,28 @@ pub(super) struct VoterMap {
 impl VoterMap {
     /// Extracts the voter list from a poll of the server. If some voter has neither a known agent nor an address, the
     /// whole list is left empty, because a list without that voter would make the quorum seem smaller than it is.
-    pub(super) fn from_response(kind: Kind, response: &ServerPollResult, snapshot: &Snapshot) -> Self {
+    pub(super) fn from_response(
+        kind: Kind,
+        response: &ServerPollResult,
+        snapshot: &Snapshot,
+    ) -> Self {
         let voters = response.members.iter().filter(|member| member.votes);
         let report = |member: &ServerMember| {
             let voter = voter_ref(kind, response, member, snapshot)?;
-            Some(VoterReport { voter, number: member.number })
+            Some(VoterReport {
+                voter,
+                number: member.number,
+            })
         };
         let voters: Option<_> = voters.map(report).collect();
         Self {
             kind,
             voters: voters.unwrap_or_default(),
-            highest_ordinal: response.members.iter().filter_map(|member| member.number).max(),
+            highest_ordinal: response
+                .members
+                .iter()
+                .filter_map(|member| member.number)
+                .max(),
         }
     }
 
@@ -52,9 +63,14 @@ impl VoterMap {
         snapshot: &Snapshot,
     ) -> Option<EstablishedReport> {
         let leader = response.leader.as_ref()?;
-        let counts = self.agent(leader, response, snapshot).is_some_and(|agent| cluster.has_say(agent.id));
-        let is_committed = *leader == response.identity.member || response.index.is_some() || !counts;
-        is_committed.then(|| self.to_report(cluster, response)).flatten()
+        let counts = self
+            .agent(leader, response, snapshot)
+            .is_some_and(|agent| cluster.has_say(agent.id));
+        let is_committed =
+            *leader == response.identity.member || response.index.is_some() || !counts;
+        is_committed
+            .then(|| self.to_report(cluster, response))
+            .flatten()
     }
 
     /// Converts this voter list to a report, whether or not it is committed. Returns `None` if any voter is
@@ -86,13 +102,25 @@ impl VoterMap {
             is_named && (report.number.is_none() || report.number == voter.ordinal)
         };
         self.voters.len() == cluster.voters.len()
-            && self.voters.iter().all(|reference| cluster.voters.iter().any(|voter| is_it(reference, voter)))
+            && self
+                .voters
+                .iter()
+                .all(|reference| cluster.voters.iter().any(|voter| is_it(reference, voter)))
     }
 
     /// Describes the leader, which the server identifies as `member`.
-    pub(super) fn leader(&self, member: &str, response: &ServerPollResult, snapshot: &Snapshot) -> Leader {
+    pub(super) fn leader(
+        &self,
+        member: &str,
+        response: &ServerPollResult,
+        snapshot: &Snapshot,
+    ) -> Leader {
         let agent = self.agent(member, response, snapshot);
-        Leader { member: member.to_owned(), id: agent.map(|it| it.id), name: agent.map(|it| it.name.clone()) }
+        Leader {
+            member: member.to_owned(),
+            id: agent.map(|it| it.id),
+            name: agent.map(|it| it.name.clone()),
+        }
     }
 
     /// Returns the agent of the member that the server identifies as `member`.
@@ -102,7 +130,10 @@ impl VoterMap {
         response: &ServerPollResult,
         snapshot: &'a Snapshot,
     ) -> Option<&'a Member> {
-        let member = response.members.iter().find(|listed| listed.member == member)?;
+        let member = response
+            .members
+            .iter()
+            .find(|listed| listed.member == member)?;
         agent(self.kind, response, member, snapshot)
     }
 }
@@ -133,11 +164,17 @@ pub(super) fn agent<'a>(
                 known_agent(kind, response, member, snapshot).is_some_and(|agent| agent.id == *id)
             })
         };
-        let left: Vec<_> =
-            listed.iter().filter_map(|voter| voter.id).filter(|id| !has_other_member(id)).collect();
+        let left: Vec<_> = listed
+            .iter()
+            .filter_map(|voter| voter.id)
+            .filter(|id| !has_other_member(id))
+            .collect();
         let is_its_agent = |id: &&NodeId| {
             let mut polled = snapshot.server.iter().flat_map(|server| &server.members);
-            let named_after = member.member.rsplit_once('-').filter(|_| kind.facts().is_named_by_exec);
+            let named_after = member
+                .member
+                .rsplit_once('-')
+                .filter(|_| kind.facts().is_named_by_exec);
             let agent = snapshot.membership.members.get(id);
             polled.any(|it| it.member == member.member && it.id == Some(**id))
                 || named_after
@@ -157,7 +194,9 @@ fn known_agent<'a>(
     snapshot: &'a Snapshot,
 ) -> Option<&'a Member> {
     let members = &snapshot.membership.members;
-    if let Some(holder) = agent_by_data(kind, response, member, snapshot).and_then(|id| members.get(&id)) {
+    if let Some(holder) =
+        agent_by_data(kind, response, member, snapshot).and_then(|id| members.get(&id))
+    {
         return Some(holder);
     }
     if let Some(id) = agent_by_ordinal(member, snapshot) {
@@ -175,11 +214,19 @@ fn known_agent<'a>(
     let cluster = snapshot.founding.cluster.as_ref();
     let is_candidate = |agent: &Member| {
         member.has_run != Some(true)
-            || snapshot.founding.holders.values().any(|holder| *holder == agent.id)
+            || snapshot
+                .founding
+                .holders
+                .values()
+                .any(|holder| *holder == agent.id)
             || cluster.is_none_or(|cluster| cluster.voters.is_empty() || cluster.has_say(agent.id))
     };
     let is_announced = |agent: &&Member| {
-        agent.endpoints.values().any(|announced| member.addresses.contains(announced)) && is_candidate(agent)
+        agent
+            .endpoints
+            .values()
+            .any(|announced| member.addresses.contains(announced))
+            && is_candidate(agent)
     };
     let mut announcing: Vec<&Member> = members.values().filter(is_announced).collect();
     announcing.sort_by_key(|agent| !agent.status.is_active());
@@ -194,7 +241,10 @@ fn agent_by_data(
     member: &ServerMember,
     snapshot: &Snapshot,
 ) -> Option<NodeId> {
-    let holder = response.member_id(kind, member).and_then(|id| snapshot.founding.holders.get(&id)).copied();
+    let holder = response
+        .member_id(kind, member)
+        .and_then(|id| snapshot.founding.holders.get(&id))
+        .copied();
     // After a takeover, the old agent still reports data under the member's id.
     if kind.properties().has_pinned_data
         && let Some(successor) = agent_by_ordinal(member, snapshot)
@@ -204,8 +254,17 @@ fn agent_by_data(
     if kind != Kind::Hooks || member.number.is_some() {
         return holder;
     }
-    let is_alive = |id: &NodeId| snapshot.membership.members.get(id).is_some_and(|it| it.status.is_active());
-    reused_id::owner(holder.map(|id| (id, is_alive(&id))), agent_by_recorded_address(member, snapshot))
+    let is_alive = |id: &NodeId| {
+        snapshot
+            .membership
+            .members
+            .get(id)
+            .is_some_and(|it| it.status.is_active())
+    };
+    reused_id::owner(
+        holder.map(|id| (id, is_alive(&id))),
+        agent_by_recorded_address(member, snapshot),
+    )
 }
 
 /// Returns the agent that holds this member's data, if the member is named after that data and not after its address.
@@ -220,9 +279,21 @@ fn agent_by_name(
 
 /// Looks up this member's address in the agent's own record of the voters, and returns the node id stored with it. That
 /// node may no longer exist.
-pub(super) fn agent_by_recorded_address(member: &ServerMember, snapshot: &Snapshot) -> Option<NodeId> {
-    let voters = snapshot.founding.cluster.iter().flat_map(|cluster| &cluster.voters);
-    let is_it = |voter: &&Voter| voter.endpoints.values().any(|address| member.addresses.contains(address));
+pub(super) fn agent_by_recorded_address(
+    member: &ServerMember,
+    snapshot: &Snapshot,
+) -> Option<NodeId> {
+    let voters = snapshot
+        .founding
+        .cluster
+        .iter()
+        .flat_map(|cluster| &cluster.voters);
+    let is_it = |voter: &&Voter| {
+        voter
+            .endpoints
+            .values()
+            .any(|address| member.addresses.contains(address))
+    };
     voters.filter(is_it).find_map(|voter| voter.id)
 }
 
@@ -233,7 +304,13 @@ pub(super) fn agent_by_ordinal(member: &ServerMember, snapshot: &Snapshot) -> Op
 }
 
 fn voter(number: u16, snapshot: &Snapshot) -> Option<&Voter> {
-    snapshot.founding.cluster.as_ref()?.voters.iter().find(|voter| voter.ordinal == Some(number))
+    snapshot
+        .founding
+        .cluster
+        .as_ref()?
+        .voters
+        .iter()
+        .find(|voter| voter.ordinal == Some(number))
 }
 
 /// Fills in the addresses of members that the server lists without one, from the endpoints that their agents announce
@@ -246,16 +323,34 @@ pub(super) fn with_addresses(
 ) -> ServerPollResult {
     let address = |member: &ServerMember| {
         let recorded = member.number.and_then(|number| voter(number, snapshot));
-        let id = recorded.map_or_else(|| agent_by_name(kind, &response, member, snapshot), |voter| voter.id);
+        let id = recorded.map_or_else(
+            || agent_by_name(kind, &response, member, snapshot),
+            |voter| voter.id,
+        );
         let recorded = recorded.or_else(|| {
             let id = id?;
-            snapshot.founding.cluster.as_ref()?.voters.iter().find(|voter| voter.id == Some(id))
+            snapshot
+                .founding
+                .cluster
+                .as_ref()?
+                .voters
+                .iter()
+                .find(|voter| voter.id == Some(id))
         });
-        let announced = id.and_then(|id| snapshot.membership.members.get(&id)).map(|agent| &agent.endpoints);
+        let announced = id
+            .and_then(|id| snapshot.membership.members.get(&id))
+            .map(|agent| &agent.endpoints);
         let endpoints = announced.or(recorded.map(|voter| &voter.endpoints))?;
-        kind.facts().endpoints.first()?.of(endpoints).map(|(_, address)| address.to_owned())
+        kind.facts()
+            .endpoints
+            .first()?
+            .of(endpoints)
+            .map(|(_, address)| address.to_owned())
     };
-    let missing = response.members.iter().map(|it| it.addresses.is_empty().then(|| address(it)).flatten());
+    let missing = response
+        .members
+        .iter()
+        .map(|it| it.addresses.is_empty().then(|| address(it)).flatten());
     let missing: Vec<_> = missing.collect();
     for (member, address) in response.members.iter_mut().zip(missing) {
         member.addresses.extend(address);
@@ -269,7 +364,8 @@ fn voter_ref(
     member: &ServerMember,
     snapshot: &Snapshot,
 ) -> Option<VoterRef> {
-    let held = agent_by_data(kind, response, member, snapshot).or_else(|| agent_by_ordinal(member, snapshot));
+    let held = agent_by_data(kind, response, member, snapshot)
+        .or_else(|| agent_by_ordinal(member, snapshot));
     if let Some(id) = held.or_else(|| Some(agent(kind, response, member, snapshot)?.id)) {
         return Some(VoterRef::Id(id));
     }
@@ -277,6 +373,13 @@ fn voter_ref(
         return Some(VoterRef::Id(id));
     }
     // No known agent announces this member, so identify it by its address.
-    let name: EndpointName = kind.facts().endpoints.first()?.names.first()?.parse().ok()?;
+    let name: EndpointName = kind
+        .facts()
+        .endpoints
+        .first()?
+        .names
+        .first()?
+        .parse()
+        .ok()?;
     Some(VoterRef::Endpoint(name, member.addresses.first()?.clone()))
 }

@@ -28,15 +28,21 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESTART: &str = "chronik-agent maintenance run -- systemctl restart etcd";
 
-pub(super) async fn run(act: &SecretsSubcommand, output: &mut Output<'_>) -> Result<Outcome, Error> {
+pub(super) async fn run(
+    act: &SecretsSubcommand,
+    output: &mut Output<'_>,
+) -> Result<Outcome, Error> {
     let text = match act {
-        SecretsSubcommand::Create { file, ca_file } => {
-            create(&Secrets::generate(keygen::generate(), ca_file).map_err(Error::Usage)?, file)?
-        }
+        SecretsSubcommand::Create { file, ca_file } => create(
+            &Secrets::generate(keygen::generate(), ca_file).map_err(Error::Usage)?,
+            file,
+        )?,
         SecretsSubcommand::Export { file } => create(&Secrets::installed()?, file)?,
         SecretsSubcommand::Rotate { flags, only } => begin(flags, only, output).await?,
         SecretsSubcommand::Continue { flags, saved, yes } => {
-            let Some(text) = advance(flags, saved, *yes, output).await? else { return Ok(Outcome::Failed) };
+            let Some(text) = advance(flags, saved, *yes, output).await? else {
+                return Ok(Outcome::Failed);
+            };
             text
         }
     };
@@ -46,24 +52,42 @@ pub(super) async fn run(act: &SecretsSubcommand, output: &mut Output<'_>) -> Res
 
 fn create(secrets: &Secrets, file: &Path) -> Result<String, String> {
     secrets.create(file)?;
-    Ok(format!("wrote {}; keep a copy outside the cluster, because every restore needs it", file.display()))
+    Ok(format!(
+        "wrote {}; keep a copy outside the cluster, because every restore needs it",
+        file.display()
+    ))
 }
 
-async fn begin(flags: &RotationFlags, only: &[Secret], output: &mut Output<'_>) -> Result<String, Error> {
+async fn begin(
+    flags: &RotationFlags,
+    only: &[Secret],
+    output: &mut Output<'_>,
+) -> Result<String, Error> {
     let file = read(&flags.file)?;
-    let scope = BTreeSet::from_iter(if only.is_empty() { &ROTATED[..] } else { only }.iter().copied());
+    let scope = BTreeSet::from_iter(
+        if only.is_empty() { &ROTATED[..] } else { only }
+            .iter()
+            .copied(),
+    );
     if rotation::next_step(&file).is_some() {
         let current = rotation::scope(&file);
         let state = format!("a rotation of the {} is already under way", names(&current));
         if current != scope {
             return Err(format!("{state}: finish it first, with `secrets continue`").into());
         }
-        return Ok(format!("Nothing was changed: {state}.\n{}", instructions(&file, &scope, flags)));
+        return Ok(format!(
+            "Nothing was changed: {state}.\n{}",
+            instructions(&file, &scope, flags)
+        ));
     }
     let next = rotation::begin(&file, &scope, keygen::generate(), wall_time())?;
     wait_for_hosts(&file, &scope, flags, output).await?;
     next.replace(&flags.file, &file)?;
-    Ok(format!("Added a new {} to the file.\n{}", names(&scope), instructions(&next, &scope, flags)))
+    Ok(format!(
+        "Added a new {} to the file.\n{}",
+        names(&scope),
+        instructions(&next, &scope, flags)
+    ))
 }
 
 /// Returns `None` if the operator declines.
@@ -77,17 +101,25 @@ async fn advance(
     check_saved(&file, &flags.file, saved)?;
     let scope = rotation::scope(&file);
     let (hosts, is_partial) = wait_for_hosts(&file, &scope, flags, output).await?;
-    let is_used = |secret| hosts.iter().flat_map(|it| &it.ids).any(|it| !it.of(secret).is_empty());
+    let is_used = |secret| {
+        hosts
+            .iter()
+            .flat_map(|it| &it.ids)
+            .any(|it| !it.of(secret).is_empty())
+    };
     let scope = BTreeSet::from_iter(scope.into_iter().filter(|it| is_used(*it)));
     let Some(step) = rotation::next_step(&file) else {
-        let which = if is_partial { "the other hosts" } else { "all hosts" };
+        let which = if is_partial {
+            "the other hosts"
+        } else {
+            "all hosts"
+        };
         let mut text = format!("No step is left: {which} and the saved copy match the file.");
         if file.fingerprints().revision > 0 && scope.contains(&Secret::Backup) {
             text += "\nEarlier backups can still be read with the old backup key.";
         }
         if is_used(Secret::Admin) {
-            text +=
-                "\nChronik's admin API key is unchanged: after a leak, see \"Chronik\" in how-to/secrets.md.";
+            text += "\nChronik's admin API key is unchanged: after a leak, see \"Chronik\" in how-to/secrets.md.";
         }
         return Ok(Some(text));
     };
@@ -107,13 +139,19 @@ async fn advance(
         NextStep::Switch => "Switched the file to the new keys",
         NextStep::Retire => "Retired the old secrets in the file",
     };
-    Ok(Some(format!("{done}.\n{}", instructions(&next, &scope, flags))))
+    Ok(Some(format!(
+        "{done}.\n{}",
+        instructions(&next, &scope, flags)
+    )))
 }
 
 fn read(path: &Path) -> Result<Secrets, Error> {
     private_file::require_file(path).map_err(Error::Usage)?;
     if fs::metadata(path).is_ok_and(|it| !it.is_file()) {
-        return Err(Error::Usage(format!("{} cannot be rewritten: name a regular file", path.display())));
+        return Err(Error::Usage(format!(
+            "{} cannot be rewritten: name a regular file",
+            path.display()
+        )));
     }
     Secrets::read("the secrets file", path).map_err(Error::Usage)
 }
@@ -129,12 +167,17 @@ fn check_saved(file: &Secrets, path: &Path, saved: &Path) -> Result<(), Error> {
     let saved = Secrets::read("--saved", saved).map_err(Error::Usage)?;
     let (ours, theirs) = (file.fingerprints(), saved.fingerprints());
     if theirs.revision > ours.revision {
-        Err(format!("{name} is older than --saved {copy}: continue with a copy of that file").into())
+        Err(
+            format!("{name} is older than --saved {copy}: continue with a copy of that file")
+                .into(),
+        )
     } else if ours == theirs && file.all_ids().eq(saved.all_ids()) {
         Ok(())
     } else {
-        Err(format!("nothing was changed, because --saved {copy} differs from {name}: save that file first")
-            .into())
+        Err(format!(
+            "nothing was changed, because --saved {copy} differs from {name}: save that file first"
+        )
+        .into())
     }
 }
 
@@ -150,9 +193,9 @@ fn instructions(file: &Secrets, scope: &BTreeSet<Secret>, flags: &RotationFlags)
     let path = shlex::try_quote(&name).unwrap_or_default();
     let for_ca = match rotation::next_step(file) {
         Some(NextStep::Switch) => None,
-        Some(NextStep::Retire) => {
-            Some(format!("Give every client new files from: chronik-agent tls issue NAME --ca-file {path}"))
-        }
+        Some(NextStep::Retire) => Some(format!(
+            "Give every client new files from: chronik-agent tls issue NAME --ca-file {path}"
+        )),
         None => Some(format!("Then run on every host: {RESTART}")),
     };
     // The files from the previous step still trust the old CA, and so any server with a leaked certificate.
@@ -162,13 +205,23 @@ fn instructions(file: &Secrets, scope: &BTreeSet<Secret>, flags: &RotationFlags)
     });
     let steps = [
         Some("Save the file outside the cluster.".to_owned()),
-        Some(format!("Copy it to every host, and run there: chronik-agent setup --secrets {path}")),
+        Some(format!(
+            "Copy it to every host, and run there: chronik-agent setup --secrets {path}"
+        )),
         for_ca.filter(|_| scope.contains(&Secret::Ca)),
         for_clients,
-        Some(format!("Run here: chronik-agent secrets continue {path} --saved COPY")),
+        Some(format!(
+            "Run here: chronik-agent secrets continue {path} --saved COPY"
+        )),
     ];
-    Vec::from_iter(steps.into_iter().flatten().zip(1..).map(|(step, number)| format!("{number}. {step}")))
-        .join("\n")
+    Vec::from_iter(
+        steps
+            .into_iter()
+            .flatten()
+            .zip(1..)
+            .map(|(step, number)| format!("{number}. {step}")),
+    )
+    .join("\n")
 }
 
 /// Waits until the hosts match the file. Returns them, and whether any was skipped.
@@ -180,8 +233,14 @@ async fn wait_for_hosts(
 ) -> Result<(Vec<Host>, bool), Error> {
     let (client, start) = (flags.at.client().map_err(|error| error.to_string())?, now());
     loop {
-        let hosts = hosts(&client).await.map_err(|error| format!("cannot check the hosts: {error}"))?;
-        if let Some(name) = flags.without.iter().find(|name| hosts.iter().all(|it| it.name != **name)) {
+        let hosts = hosts(&client)
+            .await
+            .map_err(|error| format!("cannot check the hosts: {error}"))?;
+        if let Some(name) = flags
+            .without
+            .iter()
+            .find(|name| hosts.iter().all(|it| it.name != **name))
+        {
             return Err(Error::Usage(format!(
                 "--without {name}: no member has this name: correct it, or leave it out"
             )));
@@ -190,7 +249,8 @@ async fn wait_for_hosts(
         if survey.blocking.is_empty() {
             if !survey.skipped.is_empty() {
                 let names = list_names(&Vec::from_iter(survey.skipped.iter().map(String::as_str)));
-                let warning = "which may accept the old secrets until you install the current file there";
+                let warning =
+                    "which may accept the old secrets until you install the current file there";
                 writeln!(output.err, "Skipped {}, {warning}.", shown(&names)).ok();
             }
             return Ok((hosts, !survey.skipped.is_empty()));
@@ -234,13 +294,24 @@ fn explain(lag: Lag) -> String {
 async fn hosts(client: &Client) -> Result<Vec<Host>, ClientError> {
     let Members { members, .. } = client.get_json("/v1/members").await?;
     let ClusterStatus { voters, .. } = client.get_json("/v1/status").await?;
-    let mut hosts = Vec::from_iter(members.iter().map(|member| Host {
-        name: member.name.to_string(),
-        is_up: member.status.is_active(),
-        is_voter: voters.iter().any(|it| it.id == Some(member.id)),
-        ids: ReservedTag::Secrets.of(&member.tags).map(Fingerprints::decode),
+    let mut hosts = Vec::from_iter(members.iter().map(|member| {
+        Host {
+            name: member.name.to_string(),
+            is_up: member.status.is_active(),
+            is_voter: voters.iter().any(|it| it.id == Some(member.id)),
+            ids: ReservedTag::Secrets
+                .of(&member.tags)
+                .map(Fingerprints::decode),
+        }
     }));
-    let unheard = voters.into_iter().filter(|voter| members.iter().all(|it| Some(it.id) != voter.id));
-    hosts.extend(unheard.map(|it| Host { name: it.name, is_up: false, is_voter: true, ids: None }));
+    let unheard = voters
+        .into_iter()
+        .filter(|voter| members.iter().all(|it| Some(it.id) != voter.id));
+    hosts.extend(unheard.map(|it| Host {
+        name: it.name,
+        is_up: false,
+        is_voter: true,
+        ids: None,
+    }));
     Ok(hosts)
 }

@@ -36,7 +36,9 @@ impl Scratch {
         let locked = atomic_file::overwrite(Path::new(&path), b"", 0o600)
             .and_then(|()| File::open(&path))
             .and_then(|file| file.lock().map(|()| file));
-        locked.map(|_lock| Self { _lock }).map_err(|error| format!("cannot lock {path}: {error}"))
+        locked
+            .map(|_lock| Self { _lock })
+            .map_err(|error| format!("cannot lock {path}: {error}"))
     }
 
     /// Runs `--check` on copies of the files, with the user and the environment that the unit will have.
@@ -59,11 +61,17 @@ impl Scratch {
             chown(&path, Some(uid), None).map(|()| path)
         };
         for (flag, text) in [
-            ("encrypt-key-file", request.secrets.gossip.to_text().as_str()),
+            (
+                "encrypt-key-file",
+                request.secrets.gossip.to_text().as_str(),
+            ),
             ("tls-ca-file", &request.secrets.authority.to_pem()),
             ("backup-key-file", &request.secrets.backup_keys),
             ("http-token-file", host.text(TOKEN).unwrap_or(request.token)),
-            ("server-secret-file", host.text(ADMIN_KEY).unwrap_or(&request.secrets.admin_key())),
+            (
+                "server-secret-file",
+                host.text(ADMIN_KEY).unwrap_or(&request.secrets.admin_key()),
+            ),
         ] {
             if host.server.fixed().iter().any(|(fixed, _)| *fixed == flag) {
                 settings.insert(flag, vec![stage(flag, text)?]);
@@ -74,13 +82,25 @@ impl Scratch {
         check
             .args(["--check", "--config", &config, "--state-dir", &state])
             .args(skips_store.then_some("--skip-store"));
-        check.env_clear().env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin");
-        check.envs(environment_file::parse(host.text(ENVIRONMENT).unwrap_or_default()));
-        let checked = check.uid(uid).gid(gid).current_dir("/").stdout(Stdio::null()).output()?;
+        check
+            .env_clear()
+            .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin");
+        check.envs(environment_file::parse(
+            host.text(ENVIRONMENT).unwrap_or_default(),
+        ));
+        let checked = check
+            .uid(uid)
+            .gid(gid)
+            .current_dir("/")
+            .stdout(Stdio::null())
+            .output()?;
         // The copies are gone by the time that the user reads their names.
         let mut errors = String::from_utf8_lossy(&checked.stderr).into_owned();
         for flag in ["encrypt-key-file", "tls-ca-file", "backup-key-file"] {
-            errors = errors.replace(&format!("{SCRATCH}/{flag}"), &secrets_file.to_string_lossy());
+            errors = errors.replace(
+                &format!("{SCRATCH}/{flag}"),
+                &secrets_file.to_string_lossy(),
+            );
         }
         io::stderr().write_all(errors.as_bytes()).ok();
         Ok(checked.status.success())
@@ -99,7 +119,14 @@ pub(super) fn step(step: &Step) -> Result<(), String> {
         Step::CreateGroup(group) => run("groupadd", &["--system", group])?,
         Step::CreateUser(user) => run(
             "useradd",
-            &["--system", "--gid", user, "--home-dir=/nonexistent", "--shell=/usr/sbin/nologin", user],
+            &[
+                "--system",
+                "--gid",
+                user,
+                "--home-dir=/nonexistent",
+                "--shell=/usr/sbin/nologin",
+                user,
+            ],
         )?,
         // systemd changes the owner of the state directory.
         Step::SetUserId(uid) => run("usermod", &["--uid", &uid.to_string(), AGENT])?,
@@ -114,7 +141,10 @@ pub(super) fn step(step: &Step) -> Result<(), String> {
         Step::Start(server) => {
             run("systemctl", &["daemon-reload"])?;
             // etcd's start lasts until the other hosts are up, and cloud-init may precede what the units wait for.
-            run("systemctl", &["enable", "--now", "--no-block", AGENT, server.name()])?
+            run(
+                "systemctl",
+                &["enable", "--now", "--no-block", AGENT, server.name()],
+            )?
         }
     };
     Ok(())
@@ -133,5 +163,6 @@ fn retire_debian_etcd() -> Result<(), String> {
         // This also removes the alias etcd2.service, which would start Debian's unit.
         run("systemctl", &["disable", "etcd"])?;
     }
-    fs::rename(DATA, format!("{DATA}.unused-{}", unix_ms() / 1000)).map_err(|error| error.to_string())
+    fs::rename(DATA, format!("{DATA}.unused-{}", unix_ms() / 1000))
+        .map_err(|error| error.to_string())
 }

@@ -59,11 +59,14 @@ impl Ejection {
     pub(crate) fn prepare(ca_file: &Path, may_start: bool) -> Result<Self, String> {
         if !rustix::process::geteuid().is_root() || UnitProperties::read("etcd").is_none() {
             return Err(
-                "eject changes etcd.service: run it as root, on a systemd host that has this unit".into()
+                "eject changes etcd.service: run it as root, on a systemd host that has this unit"
+                    .into(),
             );
         }
         let lock = Scratch::lock()?;
-        let plan = (!Path::new(EJECTED).exists()).then(|| Plan::new(ca_file, may_start)).transpose()?;
+        let plan = (!Path::new(EJECTED).exists())
+            .then(|| Plan::new(ca_file, may_start))
+            .transpose()?;
         Ok(Self { plan, _lock: lock })
     }
 
@@ -138,23 +141,37 @@ impl Plan {
             plan.add_certificates(ca_file, &settings)?;
         }
         let (variables, file) = settings.render(format!("{DIR}/etcd.yml"));
-        let (environment, source) =
-            (unit_files::environment(&variables), run("systemctl", &["cat", "etcd"])?);
-        plan.drop_in =
-            unit_files::etcd_drop_in(&unit, &source, &program, file.as_ref().unwrap_or(&environment));
+        let (environment, source) = (
+            unit_files::environment(&variables),
+            run("systemctl", &["cat", "etcd"])?,
+        );
+        plan.drop_in = unit_files::etcd_drop_in(
+            &unit,
+            &source,
+            &program,
+            file.as_ref().unwrap_or(&environment),
+        );
         plan.files.push(("etcd.env", environment.into(), 0o640));
-        plan.files.extend(file.map(|text| ("etcd.yml", text.into(), 0o640)));
+        plan.files
+            .extend(file.map(|text| ("etcd.yml", text.into(), 0o640)));
         Ok(plan)
     }
 
     fn add_certificates(&mut self, ca_file: &Path, settings: &PlainSettings) -> Result<(), String> {
-        let authority = Authority::read(ca_file)
-            .map_err(|error| format!("{error}; give the CA file or the secrets file with --ca-file"))?;
-        let peers =
-            Vec::from_iter(settings.tls_addresses("initial-advertise-peer-urls").iter().map(|it| it.0));
+        let authority = Authority::read(ca_file).map_err(|error| {
+            format!("{error}; give the CA file or the secrets file with --ca-file")
+        })?;
+        let peers = Vec::from_iter(
+            settings
+                .tls_addresses("initial-advertise-peer-urls")
+                .iter()
+                .map(|it| it.0),
+        );
         let tls = TlsExport::new(&authority, &settings.data_dir()?, &peers, wall_time())?;
         let end = format_time(unix_seconds(tls.server.expires));
-        self.summary.push(format!("The new certificates expire with the CA, at {end}."));
+        self.summary.push(format!(
+            "The new certificates expire with the CA, at {end}."
+        ));
         if tls.has_retired_ca {
             self.summary.push(
                 "Warning: etcd will go on trusting a retired CA, because a voter that was running at its last start still \
@@ -164,7 +181,11 @@ impl Plan {
         } else if authority.certificates().len() > 1 {
             self.summary.push("Warning: etcd will go on trusting every CA in the file; if you are rotating it, finish that first.".into());
         }
-        let (host, port) = settings.tls_addresses("listen-client-urls").first().copied().unwrap_or_default();
+        let (host, port) = settings
+            .tls_addresses("listen-client-urls")
+            .first()
+            .copied()
+            .unwrap_or_default();
         let host = match host.trim_matches(['[', ']']) {
             "0.0.0.0" | "::" => "127.0.0.1".to_owned(),
             ip if ip.contains(':') => format!("[{ip}]"),
@@ -196,7 +217,8 @@ impl Plan {
             write(&format!("{DIR}/{name}"), text, *mode)?;
         }
         write(AGENT_DROP_IN, &unit_files::agent_drop_in(), 0o644)?;
-        let was_active = UnitProperties::read(AGENT).is_some_and(|it| it.get("ActiveState") == "active");
+        let was_active =
+            UnitProperties::read(AGENT).is_some_and(|it| it.get("ActiveState") == "active");
         write(EJECTING, "", 0o644)?;
         let stopped = stop_agent();
         fs::remove_file(EJECTING).ok();
@@ -205,7 +227,11 @@ impl Plan {
             if EtcdProcess::find(&etcd_unit()?)? != self.process {
                 return Err("etcd has just started or stopped".to_owned());
             }
-            write(&self.data_dir.join(EJECTED_FILE).to_string_lossy(), "", 0o644)?;
+            write(
+                &self.data_dir.join(EJECTED_FILE).to_string_lossy(),
+                "",
+                0o644,
+            )?;
             write(EJECTED, &self.drop_in, 0o644)
         });
         if switched.is_err() && was_active {
@@ -231,7 +257,9 @@ fn describe_unaware_hosts(had_agent: bool) -> Option<String> {
 /// Keeps `setup` from reporting changes that would have no effect.
 pub(super) fn check_not_ejected() -> Result<(), String> {
     if Path::new(EJECTED).exists() {
-        return Err("this host was ejected: see \"Return to the agents\" in how-to/eject.md".to_owned());
+        return Err(
+            "this host was ejected: see \"Return to the agents\" in how-to/eject.md".to_owned(),
+        );
     }
     Ok(())
 }

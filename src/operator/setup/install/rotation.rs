@@ -52,14 +52,24 @@ pub(crate) struct Survey {
 
 pub(crate) fn next_step(file: &Secrets) -> Option<NextStep> {
     let (ids, old) = (file.fingerprints(), &file.history.replacing);
-    let is_used = old.iter().any(|(secret, id)| ids.of(*secret).first() == Some(id));
-    (!old.is_empty()).then_some(if is_used { NextStep::Switch } else { NextStep::Retire })
+    let is_used = old
+        .iter()
+        .any(|(secret, id)| ids.of(*secret).first() == Some(id));
+    (!old.is_empty()).then_some(if is_used {
+        NextStep::Switch
+    } else {
+        NextStep::Retire
+    })
 }
 
 /// Returns the kinds in the current rotation, or else in the earlier ones. The hosts may take others from elsewhere.
 pub(crate) fn scope(file: &Secrets) -> BTreeSet<Secret> {
-    let list = [&file.history.replacing, &file.history.retired].into_iter().find(|it| !it.is_empty());
-    list.map_or(ROTATED.into(), |list| list.iter().map(|(secret, _)| *secret).collect())
+    let list = [&file.history.replacing, &file.history.retired]
+        .into_iter()
+        .find(|it| !it.is_empty());
+    list.map_or(ROTATED.into(), |list| {
+        list.iter().map(|(secret, _)| *secret).collect()
+    })
 }
 
 pub(crate) fn begin(
@@ -70,9 +80,14 @@ pub(crate) fn begin(
 ) -> Result<Secrets, String> {
     let mut next = file.clone();
     next.history.revision = file.history.revision.saturating_add(1);
-    next.history.replacing = file.all_ids().filter(|(secret, _)| scope.contains(secret)).collect();
+    next.history.replacing = file
+        .all_ids()
+        .filter(|(secret, _)| scope.contains(secret))
+        .collect();
     if scope.contains(&Secret::Gossip) {
-        next.gossip.install(gossip).map_err(|error| format!("cannot add a gossip key: {error}"))?;
+        next.gossip
+            .install(gossip)
+            .map_err(|error| format!("cannot add a gossip key: {error}"))?;
     }
     if scope.contains(&Secret::Ca) {
         let advice = |why| format!("{why}; to rotate the other secrets, add --only gossip,backup");
@@ -81,7 +96,11 @@ pub(crate) fn begin(
     if scope.contains(&Secret::Backup) {
         // The first key encrypts and the last one determines Chronik's admin key, so a sole key is listed twice.
         let (first, rest) = file.backup_keys.split_once('\n').unwrap_or_default();
-        let rest = if rest.is_empty() { &file.backup_keys } else { rest };
+        let rest = if rest.is_empty() {
+            &file.backup_keys
+        } else {
+            rest
+        };
         next.backup_keys = format!("{first}\n{}\n{rest}", *keys::generate()).into();
         keys::check(&next.backup_keys).map_err(
             |_| "the file has no room for another backup key: see \"Old backup keys\" in how-to/secrets.md",
@@ -96,16 +115,24 @@ pub(crate) fn advance(file: &Secrets, step: NextStep) -> Result<Secrets, String>
     next.history.revision = file.history.revision.saturating_add(1);
     match step {
         NextStep::Switch => {
-            if let Some(new) = file.gossip.ids().find(|id| is_new(Secret::Gossip, id.to_string())) {
-                next.gossip.send_with(new).map_err(|error| error.to_string())?;
+            if let Some(new) = file
+                .gossip
+                .ids()
+                .find(|id| is_new(Secret::Gossip, id.to_string()))
+            {
+                next.gossip
+                    .send_with(new)
+                    .map_err(|error| error.to_string())?;
             }
             let mut lines = Vec::from_iter(file.backup_keys.lines());
             lines.sort_by_key(|line| !is_new(Secret::Backup, keys::ids(line).concat()));
             lines.dedup();
-            next.backup_keys = String::from_iter(lines.into_iter().flat_map(|line| [line, "\n"])).into();
+            next.backup_keys =
+                String::from_iter(lines.into_iter().flat_map(|line| [line, "\n"])).into();
             if next_step(&next) == Some(step) || next.admin_key() != file.admin_key() {
                 return Err(
-                    "the file was edited during the rotation: put back the copy that you saved".to_owned()
+                    "the file was edited during the rotation: put back the copy that you saved"
+                        .to_owned(),
                 );
             }
         }
@@ -123,14 +150,27 @@ pub(crate) fn advance(file: &Secrets, step: NextStep) -> Result<Secrets, String>
 }
 
 /// Compares the hosts with the file. `without` excuses any host but a running voter that is seen to lag.
-pub(crate) fn survey(file: &Secrets, scope: &BTreeSet<Secret>, hosts: &[Host], without: &[String]) -> Survey {
+pub(crate) fn survey(
+    file: &Secrets,
+    scope: &BTreeSet<Secret>,
+    hosts: &[Host],
+    without: &[String],
+) -> Survey {
     let wanted = file.fingerprints();
     let known = BTreeSet::from_iter(file.all_ids().chain(file.history.retired.clone()));
-    let voters = |is_up| hosts.iter().filter(|it| it.is_voter && it.is_up == is_up).count();
+    let voters = |is_up| {
+        hosts
+            .iter()
+            .filter(|it| it.is_voter && it.is_up == is_up)
+            .count()
+    };
     let has_majority = voters(true) > voters(false);
     let mut survey = Survey::default();
     for host in hosts {
-        let lag = host.ids.as_ref().map_or(Some(Lag::Unknown), |ids| lag(ids, &wanted, &known, scope));
+        let lag = host
+            .ids
+            .as_ref()
+            .map_or(Some(Lag::Unknown), |ids| lag(ids, &wanted, &known, scope));
         let is_excused = without.contains(&host.name);
         let (lag, is_skipped) = match lag {
             None => continue,
@@ -165,8 +205,18 @@ fn lag(
     let others = [
         (host.revision > file.revision, Lag::Ahead),
         ((1..file.revision).contains(&host.revision), Lag::Behind),
-        (scope.contains(&Secret::Ca) && host.needs_restart(), Lag::Restart),
-        (scope.contains(&Secret::Ca) && host.loaded == [UNKNOWN], Lag::Unknown),
+        (
+            scope.contains(&Secret::Ca) && host.needs_restart(),
+            Lag::Restart,
+        ),
+        (
+            scope.contains(&Secret::Ca) && host.loaded == [UNKNOWN],
+            Lag::Unknown,
+        ),
     ];
-    scope.iter().filter_map(compare).chain(others.into_iter().filter_map(|(is, lag)| is.then_some(lag))).min()
+    scope
+        .iter()
+        .filter_map(compare)
+        .chain(others.into_iter().filter_map(|(is, lag)| is.then_some(lag)))
+        .min()
 }

@@ -57,13 +57,18 @@ impl Secrets {
         }
         let authority = match ca_files {
             [] => Authority::generate(clock::wall_time())?,
-            [first, ..] => {
-                Authority::parse(&pem).map_err(|why| format!("--ca-file {}: {why}", first.display()))?
-            }
+            [first, ..] => Authority::parse(&pem)
+                .map_err(|why| format!("--ca-file {}: {why}", first.display()))?,
         };
         let backup_keys = format!("{}\n", *keys::generate()).into();
         let (history, comments) = Default::default();
-        let secrets = Self { gossip: Keyring::single(gossip), backup_keys, authority, history, comments };
+        let secrets = Self {
+            gossip: Keyring::single(gossip),
+            backup_keys,
+            authority,
+            history,
+            comments,
+        };
         secrets.root_credential().map(|_| secrets)
     }
 
@@ -74,17 +79,24 @@ impl Secrets {
         }
         let read = |path| {
             read_private(Path::new(path)).map_err(|why| {
-                format!("cannot read {path}: {why}; run this as root, on a host that has run `setup`")
+                format!(
+                    "cannot read {path}: {why}; run this as root, on a host that has run `setup`"
+                )
             })
         };
         let invalid = |path, why: String| format!("{path}: {why}; or export from another host");
         let (gossip, backup) = (read(layout::GOSSIP_KEY)?, read(layout::BACKUP_KEY)?);
         keys::check(&backup).map_err(|why| invalid(layout::BACKUP_KEY, why))?;
-        let backup_keys = backup.lines().map(str::trim).filter(|line| line.starts_with(BACKUP_KEY_PREFIX));
+        let backup_keys = backup
+            .lines()
+            .map(str::trim)
+            .filter(|line| line.starts_with(BACKUP_KEY_PREFIX));
         Ok(Self {
-            gossip: Keyring::parse(&gossip).map_err(|why| invalid(layout::GOSSIP_KEY, why.to_string()))?,
+            gossip: Keyring::parse(&gossip)
+                .map_err(|why| invalid(layout::GOSSIP_KEY, why.to_string()))?,
             backup_keys: String::from_iter(backup_keys.flat_map(|key| [key, "\n"])).into(),
-            authority: Authority::parse(&read(layout::CA)?).map_err(|why| invalid(layout::CA, why))?,
+            authority: Authority::parse(&read(layout::CA)?)
+                .map_err(|why| invalid(layout::CA, why))?,
             history: History::find(&gossip).unwrap_or_default(),
             comments: Zeroizing::default(),
         })
@@ -110,7 +122,11 @@ impl Secrets {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let lines = text.lines().map(str::trim).zip(1..);
         let mut lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-        match lines.next().and_then(|(line, _)| line.strip_prefix(FORMAT)).map(str::trim) {
+        match lines
+            .next()
+            .and_then(|(line, _)| line.strip_prefix(FORMAT))
+            .map(str::trim)
+        {
             Some(VERSION) => {}
             Some(later) if later.parse::<u16>().is_ok() => {
                 return Err(format!(
@@ -133,12 +149,15 @@ impl Secrets {
                 pem.extend([line, "\n"]);
             } else if line.starts_with(BACKUP_KEY_PREFIX) && keys::check(line).is_ok() {
                 backup_keys.extend([line, "\n"]);
-            } else if let Some(key) =
-                line.strip_prefix(GOSSIP_KEY).filter(|key| Key::parse(key.trim()).is_some())
+            } else if let Some(key) = line
+                .strip_prefix(GOSSIP_KEY)
+                .filter(|key| Key::parse(key.trim()).is_some())
             {
                 gossip.extend([key, "\n"]);
             } else {
-                return Err(format!("line {number} is not a valid key: copy the file again"));
+                return Err(format!(
+                    "line {number} is not a valid key: copy the file again"
+                ));
             }
         }
         for (name, is_missing) in [
@@ -153,30 +172,61 @@ impl Secrets {
         let gossip = Keyring::parse(&gossip).map_err(|error| error.to_string())?;
         let history = History::find(text)
             .ok_or_else(|| format!("the line `{HISTORY}` is damaged: copy the file again"))?;
-        let is_own =
-            |line: &&str| line.starts_with('#') && !line.starts_with(HISTORY) && !COMMENTS.contains(line);
-        let comments =
-            String::from_iter(text.lines().map(str::trim).filter(is_own).flat_map(|it| [it, "\n"])).into();
-        Ok(Self { gossip, backup_keys, authority: Authority::parse(&pem)?, history, comments })
+        let is_own = |line: &&str| {
+            line.starts_with('#') && !line.starts_with(HISTORY) && !COMMENTS.contains(line)
+        };
+        let comments = String::from_iter(
+            text.lines()
+                .map(str::trim)
+                .filter(is_own)
+                .flat_map(|it| [it, "\n"]),
+        )
+        .into();
+        Ok(Self {
+            gossip,
+            backup_keys,
+            authority: Authority::parse(&pem)?,
+            history,
+            comments,
+        })
     }
 
     pub(super) fn to_text(&self) -> Zeroizing<String> {
         let [file, gossip, backup, ca] = COMMENTS;
         let mut text = Zeroizing::new(format!("{FORMAT} {VERSION}\n{file}\n{}", self.history));
         text.extend([&self.comments, "\n", gossip, "\n"]);
-        text.extend(self.gossip.to_text().lines().flat_map(|key| [GOSSIP_KEY, " ", key, "\n"]));
-        text.extend(["\n", backup, "\n", &self.backup_keys, "\n", ca, "\n", &self.authority.to_pem()]);
+        text.extend(
+            self.gossip
+                .to_text()
+                .lines()
+                .flat_map(|key| [GOSSIP_KEY, " ", key, "\n"]),
+        );
+        text.extend([
+            "\n",
+            backup,
+            "\n",
+            &self.backup_keys,
+            "\n",
+            ca,
+            "\n",
+            &self.authority.to_pem(),
+        ]);
         text
     }
 
     /// Returns the id of every secret. Of each kind, the one in use comes first.
     pub(crate) fn all_ids(&self) -> impl Iterator<Item = (Secret, String)> {
-        self.ids_by_kind().into_iter().flat_map(|(secret, ids)| ids.into_iter().map(move |id| (secret, id)))
+        self.ids_by_kind()
+            .into_iter()
+            .flat_map(|(secret, ids)| ids.into_iter().map(move |id| (secret, id)))
     }
 
     fn ids_by_kind(&self) -> [(Secret, Vec<String>); 3] {
         [
-            (Secret::Gossip, self.gossip.ids().map(|id| id.to_string()).collect()),
+            (
+                Secret::Gossip,
+                self.gossip.ids().map(|id| id.to_string()).collect(),
+            ),
             (Secret::Ca, self.authority.ids()),
             (Secret::Backup, keys::ids(&self.backup_keys)),
         ]
@@ -184,7 +234,9 @@ impl Secrets {
 
     pub(crate) fn fingerprints(&self) -> Fingerprints {
         let mut all = Fingerprints::default();
-        self.ids_by_kind().into_iter().for_each(|(secret, ids)| all.set(secret, ids));
+        self.ids_by_kind()
+            .into_iter()
+            .for_each(|(secret, ids)| all.set(secret, ids));
         all.revision = self.history.revision;
         all
     }
@@ -193,17 +245,28 @@ impl Secrets {
     pub(crate) fn is_older_than(&self, host: &Fingerprints) -> bool {
         let is_missing = |id| !keys::ids(&self.backup_keys).contains(id);
         host.revision > self.history.revision
-            || host.known(Secret::Backup).into_iter().flatten().any(is_missing)
+            || host
+                .known(Secret::Backup)
+                .into_iter()
+                .flatten()
+                .any(is_missing)
     }
 
     /// Atomically replaces the file, if it still holds `previous`. It keeps its mode, and a symbolic link its target.
     pub(crate) fn replace(&self, path: &Path, previous: &Self) -> Result<(), String> {
         if Self::read("the secrets file", path)? != *previous {
-            return Err(format!("{} has changed meanwhile: run the command again", path.display()));
+            return Err(format!(
+                "{} has changed meanwhile: run the command again",
+                path.display()
+            ));
         }
         fs::canonicalize(path)
             .and_then(|to| {
-                atomic_file::replace(&to, self.to_text().as_bytes(), fs::metadata(&to)?.mode() & 0o777)
+                atomic_file::replace(
+                    &to,
+                    self.to_text().as_bytes(),
+                    fs::metadata(&to)?.mode() & 0o777,
+                )
             })
             .map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
@@ -227,13 +290,17 @@ impl Secrets {
     /// Chronik does not use and no rotation drops.
     pub(super) fn admin_key(&self) -> Zeroizing<String> {
         let oldest = self.backup_keys.lines().last().unwrap_or_default();
-        let digest = Sha256::new_with_prefix("chronik-agent admin API key\n").chain_update(oldest).finalize();
+        let digest = Sha256::new_with_prefix("chronik-agent admin API key\n")
+            .chain_update(oldest)
+            .finalize();
         Zeroizing::new(digest.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
     /// Returns a certificate and its key for root. It lasts as long as the CA, whose key root can read anyway.
     pub(super) fn root_credential(&self) -> Result<Zeroizing<String>, String> {
-        let issued = self.authority.issue_client("root", clock::wall_time(), None)?;
+        let issued = self
+            .authority
+            .issue_client("root", clock::wall_time(), None)?;
         Ok(format!("{}{}", issued.cert, *issued.key).into())
     }
 }
@@ -259,9 +326,15 @@ mod tests {
 
     #[test]
     fn rewrite_keeps_the_history_and_the_users_comments() {
-        let comments = "restored.\n# chronik-agent revision 3 replacing [] retired [g=01]\n# rack 4\n";
+        let comments =
+            "restored.\n# chronik-agent revision 3 replacing [] retired [g=01]\n# rack 4\n";
         let text = GOLDEN.replace("restored.\n", comments);
-        assert_eq!(*Secrets::parse(&text.replace('\n', " \r\n  ")).unwrap().to_text(), text);
+        assert_eq!(
+            *Secrets::parse(&text.replace('\n', " \r\n  "))
+                .unwrap()
+                .to_text(),
+            text
+        );
     }
 
     #[test]
@@ -278,15 +351,37 @@ mod tests {
     #[test]
     fn damaged_file_is_rejected_without_quoting_it() {
         for length in 0..GOLDEN.trim_end().rfind('\n').unwrap() {
-            assert!(Secrets::parse(&GOLDEN[..length]).is_err(), "cut after {length} bytes");
+            assert!(
+                Secrets::parse(&GOLDEN[..length]).is_err(),
+                "cut after {length} bytes"
+            );
         }
         for (old, new, expected) in [
-            ("secrets 1", "secrets 2", "it has format 2, and this agent reads format 1: upgrade the agent"),
-            ("gossip-key ", "gossip-key x", "line 5 is not a valid key: copy the file again"),
-            ("KEY-1", "KEY-1Q", "line 8 is not a valid key: copy the file again"),
-            ("AGE-", "# AGE-", "it has no complete backup key: copy the file again"),
+            (
+                "secrets 1",
+                "secrets 2",
+                "it has format 2, and this agent reads format 1: upgrade the agent",
+            ),
+            (
+                "gossip-key ",
+                "gossip-key x",
+                "line 5 is not a valid key: copy the file again",
+            ),
+            (
+                "KEY-1",
+                "KEY-1Q",
+                "line 8 is not a valid key: copy the file again",
+            ),
+            (
+                "AGE-",
+                "# AGE-",
+                "it has no complete backup key: copy the file again",
+            ),
         ] {
-            assert_eq!(Secrets::parse(&GOLDEN.replace(old, new)).err().unwrap(), expected);
+            assert_eq!(
+                Secrets::parse(&GOLDEN.replace(old, new)).err().unwrap(),
+                expected
+            );
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The servers that `setup` installs, and the settings that each gets.
 
-use super::layout::{ADMIN_KEY, BACKUP_KEY, CA, CHRONIK, CHRONIK_UNIT, ETCD_UNIT, GOSSIP_KEY, TOKEN};
+use super::layout::{
+    ADMIN_KEY, BACKUP_KEY, CA, CHRONIK, CHRONIK_UNIT, ETCD_UNIT, GOSSIP_KEY, TOKEN,
+};
 use crate::config::file_settings::FileSettings;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -13,11 +15,16 @@ pub(super) enum Server {
 impl Server {
     /// Returns the server in `--server`, if that is given.
     pub(super) fn given(settings: &FileSettings) -> Result<Option<Self>, String> {
-        let Some(word) = settings.get("server").and_then(|values| values.last()) else { return Ok(None) };
-        let found =
-            [Self::Etcd, Self::Chronik].into_iter().find(|it| word.trim().eq_ignore_ascii_case(it.name()));
+        let Some(word) = settings.get("server").and_then(|values| values.last()) else {
+            return Ok(None);
+        };
+        let found = [Self::Etcd, Self::Chronik]
+            .into_iter()
+            .find(|it| word.trim().eq_ignore_ascii_case(it.name()));
         // A URL may contain credentials.
-        let kind = word.split_once('=').map_or(word.clone(), |(kind, _)| format!("{kind}=…"));
+        let kind = word
+            .split_once('=')
+            .map_or(word.clone(), |(kind, _)| format!("{kind}=…"));
         found.map(Some).ok_or_else(|| {
             format!("setup cannot install --server {kind}: write `etcd` or `chronik`, or configure the host manually")
         })
@@ -59,7 +66,9 @@ impl Server {
             (Self::Etcd, _) => None,
             (_, "restore-from" | "auto-recover") => Some("Chronik has no backups"),
             _ if flag.starts_with("backup") => Some("Chronik has no backups"),
-            (_, "server-ca-file" | "server-cert-file" | "server-key-file") => Some("Chronik has no TLS"),
+            (_, "server-ca-file" | "server-cert-file" | "server-key-file") => {
+                Some("Chronik has no TLS")
+            }
             _ => flag.starts_with("tls-").then_some("Chronik has no TLS"),
         }
     }

@@ -20,12 +20,22 @@ use crate::{
 
 #[test]
 fn only_a_verdict_makes_the_view_complete() {
-    let facts = |it: ClusterStatus| (it.health, it.failures_tolerated, it.writable, it.view.partial);
+    let facts = |it: ClusterStatus| {
+        (
+            it.health,
+            it.failures_tolerated,
+            it.writable,
+            it.view.partial,
+        )
+    };
     assert_eq!(
         facts(show(&cluster(), verdict(MemberState::Current, None))),
         (Health::Healthy, Some(1), Some(true), false)
     );
-    assert_eq!(facts(status(&fixture::api().0, &cluster())), (Health::Healthy, Some(1), None, true));
+    assert_eq!(
+        facts(status(&fixture::api().0, &cluster())),
+        (Health::Healthy, Some(1), None, true)
+    );
     assert_eq!(
         facts(show(&cluster(), verdict(MemberState::Unverified, None))),
         (Health::Degraded, Some(0), Some(true), true)
@@ -42,18 +52,43 @@ fn stalled_voter_is_unavailable_and_its_problem_has_the_next_step() {
         delay: Some("its data may be intact".to_owned()),
     };
     let stalled = verdict(MemberState::Stalled, Some("voter_stalled"));
-    let status = show(&cluster(), Verdict { next: Some(next.clone()), ..stalled });
-    assert_eq!((status.health, codes(&status)), (Health::Degraded, vec!["voter_stalled"]));
-    assert_eq!(status.summary, "2 of 3 voters are alive. One more failure stops the cluster.");
-    assert_eq!(status.failure_domains.iter().map(|it| it.survives_loss).collect::<Vec<_>>(), [false, true]);
+    let status = show(
+        &cluster(),
+        Verdict {
+            next: Some(next.clone()),
+            ..stalled
+        },
+    );
+    assert_eq!(
+        (status.health, codes(&status)),
+        (Health::Degraded, vec!["voter_stalled"])
+    );
+    assert_eq!(
+        status.summary,
+        "2 of 3 voters are alive. One more failure stops the cluster."
+    );
+    assert_eq!(
+        status
+            .failure_domains
+            .iter()
+            .map(|it| it.survives_loss)
+            .collect::<Vec<_>>(),
+        [false, true]
+    );
     let shown = status.problems[0].next_action.clone().unwrap();
     assert_eq!(shown.due.to_string(), "2026-11-22T18:00:07.000Z");
-    assert_eq!((shown.action, shown.cause, shown.delay), (next.action, Some(next.cause), next.delay));
+    assert_eq!(
+        (shown.action, shown.cause, shown.delay),
+        (next.action, Some(next.cause), next.delay)
+    );
 }
 
 #[test]
 fn failing_writes_make_the_cluster_unavailable_and_come_first() {
-    let full = Verdict { is_writable: false, ..verdict(MemberState::Down, Some("writes_failing")) };
+    let full = Verdict {
+        is_writable: false,
+        ..verdict(MemberState::Down, Some("writes_failing"))
+    };
     let status = show(&cluster(), full);
     assert_eq!(
         (status.health, status.writable, status.failures_tolerated),
@@ -66,13 +101,22 @@ fn failing_writes_make_the_cluster_unavailable_and_come_first() {
 fn each_fault_is_listed_once() {
     let mut snapshot = cluster();
     assert_eq!(
-        codes(&show(&snapshot, verdict(MemberState::Down, Some("volume_missing")))),
+        codes(&show(
+            &snapshot,
+            verdict(MemberState::Down, Some("volume_missing"))
+        )),
         ["volume_missing"]
     );
     let agents = &mut Arc::make_mut(&mut snapshot.membership).members;
     agents.get_mut(&fixture::id(3)).unwrap().status = MemberStatus::Failed;
     for finding in ["voter_unverified", "leader_agent_down"] {
-        assert_eq!(codes(&show(&snapshot, verdict(MemberState::Unverified, Some(finding)))), ["agent_down"]);
+        assert_eq!(
+            codes(&show(
+                &snapshot,
+                verdict(MemberState::Unverified, Some(finding))
+            )),
+            ["agent_down"]
+        );
     }
 }
 
@@ -80,7 +124,13 @@ fn each_fault_is_listed_once() {
 fn index_changes_when_a_verdict_arrives_or_expires_but_not_when_it_repeats() {
     let mut snapshot = cluster();
     let latest = Some((verdict(MemberState::Current, None), snapshot.taken));
-    let (shared, mut shown) = (SharedState { latest, ..SharedState::default() }, ShownVerdict::default());
+    let (shared, mut shown) = (
+        SharedState {
+            latest,
+            ..SharedState::default()
+        },
+        ShownVerdict::default(),
+    );
     let changes = [0, 1, 60, 1].map(|seconds| {
         snapshot.taken += Duration::from_secs(seconds);
         shown = shown.next(&shared, &snapshot);
@@ -91,10 +141,12 @@ fn index_changes_when_a_verdict_arrives_or_expires_but_not_when_it_repeats() {
 
 fn show(snapshot: &Snapshot, verdict: Verdict) -> ClusterStatus {
     let (api, ..) = fixture::api();
-    api.handle
-        .operator
-        .repair
-        .update(|it| it.verdict = ShownVerdict { index: 1, current: Some((verdict, snapshot.taken)) });
+    api.handle.operator.repair.update(|it| {
+        it.verdict = ShownVerdict {
+            index: 1,
+            current: Some((verdict, snapshot.taken)),
+        }
+    });
     status(&api, snapshot)
 }
 
@@ -103,18 +155,29 @@ fn status(api: &Api, snapshot: &Snapshot) -> ClusterStatus {
 }
 
 fn codes(status: &ClusterStatus) -> Vec<&str> {
-    status.problems.iter().map(|problem| problem.code.as_str()).collect()
+    status
+        .problems
+        .iter()
+        .map(|problem| problem.code.as_str())
+        .collect()
 }
 
 /// Returns an established cluster of three voters in which gossip shows no fault.
 fn cluster() -> Snapshot {
-    let mut snapshot = Snapshot { discovery: Arc::default(), ..fixture::snapshot(7) };
+    let mut snapshot = Snapshot {
+        discovery: Arc::default(),
+        ..fixture::snapshot(7)
+    };
     Arc::make_mut(&mut snapshot.membership)
         .members
         .values_mut()
         .for_each(|it| it.status = MemberStatus::Alive);
-    let voter =
-        |number| Voter { id: Some(fixture::id(number)), ordinal: None, name: None, endpoints: [].into() };
+    let voter = |number| Voter {
+        id: Some(fixture::id(number)),
+        ordinal: None,
+        name: None,
+        endpoints: [].into(),
+    };
     Arc::make_mut(&mut snapshot.founding).cluster = Some(Cluster {
         id: "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b".parse().unwrap(),
         founding: None,
@@ -129,7 +192,10 @@ fn cluster() -> Snapshot {
         required: 2,
         ..Quorum::clone(&snapshot.quorum)
     };
-    Snapshot { quorum: quorum.into(), ..snapshot }
+    Snapshot {
+        quorum: quorum.into(),
+        ..snapshot
+    }
 }
 
 /// Returns a verdict with the given state of, and finding about, node 3.
@@ -140,7 +206,11 @@ fn verdict(state: MemberState, finding: Option<&str>) -> Verdict {
         is_voter: true,
         version: None,
         is_leader: number == 1,
-        state: if number == 3 { state } else { MemberState::Current },
+        state: if number == 3 {
+            state
+        } else {
+            MemberState::Current
+        },
         has_agent: true,
     };
     let finding = finding.map(|code| Finding {

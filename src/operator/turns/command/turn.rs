@@ -82,16 +82,27 @@ pub(super) struct ReleaseArgs {
 impl AcquireArgs {
     fn request(&self, owner: String, until: Until) -> TurnRequest {
         let timeout = Some(humantime::format_duration(self.timeout).to_string());
-        TurnRequest { owner, timeout, until, i_will_lose_data: self.i_will_lose_data }
+        TurnRequest {
+            owner,
+            timeout,
+            until,
+            i_will_lose_data: self.i_will_lose_data,
+        }
     }
 }
 
-pub(super) async fn acquire(args: &AcquireArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+pub(super) async fn acquire(
+    args: &AcquireArgs,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
     let request = args.request("maintenance acquire".to_owned(), Until::Released);
     await_grant(&args.at.client()?, &request, args.wait, output).await
 }
 
-pub(super) async fn release(args: &ReleaseArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+pub(super) async fn release(
+    args: &ReleaseArgs,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let path = with_query(PATH, args.node.clone().map(|node| ("node", node)));
     let before = retry(async || client.get_json(PATH).await).await?;
@@ -100,8 +111,13 @@ pub(super) async fn release(args: &ReleaseArgs, output: &mut Output<'_>) -> Resu
         return Ok(Outcome::Done);
     }
     retry(async || client.delete(&path).await).await?;
-    let Some(node) = &args.node else { return await_end(&client, output).await };
-    say(output, &format!("the other hosts no longer wait for {node}, unless it still uses its turn"));
+    let Some(node) = &args.node else {
+        return await_end(&client, output).await;
+    };
+    say(
+        output,
+        &format!("the other hosts no longer wait for {node}, unless it still uses its turn"),
+    );
     Ok(Outcome::Done)
 }
 
@@ -112,7 +128,11 @@ pub(super) async fn run(
 ) -> Result<Completion, CliError> {
     let (client, mut interrupt) = (args.turn.at.client()?, pin!(interrupt.fuse()));
     // A process id alone can recur after a reboot, and in each container.
-    let owner = format!("maintenance run (process {}, {:04x})", std::process::id(), rand::random::<u16>());
+    let owner = format!(
+        "maintenance run (process {}, {:04x})",
+        std::process::id(),
+        rand::random::<u16>()
+    );
     let own_turn = with_query(PATH, [("owner", owner.clone())]);
     let request = args.turn.request(owner, Until::Exit);
     let waited = tokio::select! {
@@ -128,7 +148,13 @@ pub(super) async fn run(
         never = renew(&client, &request) => match never {},
     };
     let code = code.unwrap_or_else(|error| {
-        say(output, &format!("cannot run {}: {error}", Path::new(&args.command[0]).display()));
+        say(
+            output,
+            &format!(
+                "cannot run {}: {error}",
+                Path::new(&args.command[0]).display()
+            ),
+        );
         NOT_RUN
     });
     let finish = async {
@@ -137,13 +163,28 @@ pub(super) async fn run(
             || shutdown::is_pending().await
         {
             // If the agent has already stopped, its next start releases the turn all the same.
-            client.put::<TurnStatus>(PATH, &TurnRequest { until: Until::Reboot, ..request }).await.ok();
-            say(output, "the turn lasts until this host has rebooted and its server is current");
+            client
+                .put::<TurnStatus>(
+                    PATH,
+                    &TurnRequest {
+                        until: Until::Reboot,
+                        ..request
+                    },
+                )
+                .await
+                .ok();
+            say(
+                output,
+                "the turn lasts until this host has rebooted and its server is current",
+            );
             return Ok(Outcome::Done);
         }
         if code != 0 {
             // An agent of an earlier release rejects this, and takes the next request.
-            client.delete::<TurnStatus>(&with_query(PATH, [("failed", request.owner.clone())])).await.ok();
+            client
+                .delete::<TurnStatus>(&with_query(PATH, [("failed", request.owner.clone())]))
+                .await
+                .ok();
         }
         retry(async || client.delete(&own_turn).await).await?;
         if code == 0 {
@@ -159,7 +200,10 @@ pub(super) async fn run(
         outcome = finish => outcome?,
         () = interrupt => Outcome::Stopped,
     };
-    Ok(Completion { exit_code: (code != 0).then_some(code), ..outcome.into() })
+    Ok(Completion {
+        exit_code: (code != 0).then_some(code),
+        ..outcome.into()
+    })
 }
 
 async fn await_grant(
@@ -168,18 +212,23 @@ async fn await_grant(
     limit: Option<Duration>,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
-    let first = client.put(PATH, request).await.map_err(|error| error.explain_missing_route("upgrade it"));
+    let first = client
+        .put(PATH, request)
+        .await
+        .map_err(|error| error.explain_missing_route("upgrade it"));
     let (mut status, start, mut said): (TurnStatus, _, _) = (first?, now(), None);
     while status.state != State::Granted {
         let is_silent = said.is_none() && now() >= start + SILENCE;
-        let hint =
-            "no turn has been granted yet; the leader's agent must be running, and of version 0.4.0 or later";
+        let hint = "no turn has been granted yet; the leader's agent must be running, and of version 0.4.0 or later";
         let reason = status.reason.or(is_silent.then(|| hint.to_owned()));
         if let Some(reason) = reason.filter(|it| Some(it) != said.as_ref()) {
             say(output, said.insert(reason));
         }
         if limit.is_some_and(|limit| now() >= start + limit) {
-            client.delete::<TurnStatus>(&with_query(PATH, [("owner", request.owner.clone())])).await.ok();
+            client
+                .delete::<TurnStatus>(&with_query(PATH, [("owner", request.owner.clone())]))
+                .await
+                .ok();
             say(output, "the turn was not granted within --wait");
             return Ok(Outcome::TimedOut);
         }
@@ -198,7 +247,13 @@ async fn await_end(client: &Client, output: &mut Output<'_>) -> Result<Outcome, 
             State::Recovering => sleep(POLL_INTERVAL).await,
             State::Overdue if now() < earliest_failure => sleep(POLL_INTERVAL).await,
             State::Overdue => {
-                say(output, status.reason.as_deref().unwrap_or("the server has not come back in time"));
+                say(
+                    output,
+                    status
+                        .reason
+                        .as_deref()
+                        .unwrap_or("the server has not come back in time"),
+                );
                 return Ok(Outcome::Failed);
             }
             State::Idle | State::Waiting | State::Granted => {
@@ -222,7 +277,9 @@ async fn execute(
     RunArgs { command, turn, .. }: &RunArgs,
     interrupt: Pin<&mut impl FusedFuture<Output = ()>>,
 ) -> io::Result<u8> {
-    let mut child = tokio::process::Command::new(&command[0]).args(&command[1..]).spawn()?;
+    let mut child = tokio::process::Command::new(&command[0])
+        .args(&command[1..])
+        .spawn()?;
     let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
     let status = tokio::select! {
         status = child.wait() => status?,
@@ -237,13 +294,18 @@ async fn execute(
             status
         }
     };
-    let code = status.code().or(status.signal().map(|signal| i32::from(KILLED) + signal));
+    let code = status
+        .code()
+        .or(status.signal().map(|signal| i32::from(KILLED) + signal));
     Ok(code.and_then(|code| code.try_into().ok()).unwrap_or(1))
 }
 
 /// Recognises the usual reboot commands, also where the init system cannot be asked.
 fn is_reboot(command: &[OsString]) -> bool {
-    let words: Vec<_> = command.iter().filter_map(|word| Path::new(word).file_name()?.to_str()).collect();
+    let words: Vec<_> = command
+        .iter()
+        .filter_map(|word| Path::new(word).file_name()?.to_str())
+        .collect();
     let words = words.strip_prefix(&["sudo"]).unwrap_or(&words);
     matches!(
         words.strip_prefix(&["systemctl"]).unwrap_or(words),

@@ -74,7 +74,9 @@ impl Catalog {
                     layout: lists.merge(&name, Layout::default(), &BTreeSet::new()),
                     is_shared: false,
                 },
-                Some(Topic::Live { layout, is_shared }) => self.update_live(&name, layout, is_shared, lists),
+                Some(Topic::Live { layout, is_shared }) => {
+                    self.update_live(&name, layout, is_shared, lists)
+                }
                 Some(Topic::Deleted { unaware }) => update_deleted(&name, unaware, lists),
             };
             self.topics.insert(name, topic);
@@ -92,8 +94,9 @@ impl Catalog {
         }
 
         let is_listed = |name: &String| lists.answers.values().any(|list| list.contains_key(name));
-        self.topics
-            .retain(|name, topic| matches!(topic, Topic::Live { .. }) || is_listed(name) || has_trace(name));
+        self.topics.retain(|name, topic| {
+            matches!(topic, Topic::Live { .. }) || is_listed(name) || has_trace(name)
+        });
     }
 
     fn update_live(&self, name: &str, layout: Layout, is_shared: bool, lists: &Lists) -> Topic {
@@ -101,7 +104,8 @@ impl Catalog {
 
         // A running server drops a topic for no other reason.
         let own = lists.answers.get(&lists.me);
-        let is_dropped_here = self.served.contains(name) && own.is_some_and(|own| !own.contains_key(name));
+        let is_dropped_here =
+            self.served.contains(name) && own.is_some_and(|own| !own.contains_key(name));
         // One voter may have lost the topic with its disk or in a restart, but not the one that created it.
         let is_dropped_elsewhere = is_shared && lists.have_all_others() && !is_served_elsewhere;
 
@@ -121,7 +125,10 @@ fn update_deleted(name: &str, mut unaware: BTreeSet<u16>, lists: &Lists) -> Topi
 
     let is_created_again = !serving.is_subset(&unaware);
     if is_created_again {
-        return Topic::Live { layout: lists.merge(name, Layout::default(), &unaware), is_shared: false };
+        return Topic::Live {
+            layout: lists.merge(name, Layout::default(), &unaware),
+            is_shared: false,
+        };
     }
 
     // The deletion has failed, or the topic was created again between two lists. Either way it is in use.
@@ -137,18 +144,26 @@ fn update_deleted(name: &str, mut unaware: BTreeSet<u16>, lists: &Lists) -> Topi
 impl Lists {
     fn have_all_others(&self) -> bool {
         let has_others = self.voters.len() > 1;
-        has_others && self.voters.iter().all(|id| *id == self.me || self.answers.contains_key(id))
+        has_others
+            && self
+                .voters
+                .iter()
+                .all(|id| *id == self.me || self.answers.contains_key(id))
     }
 
     /// Returns the voters that list the topic with a leader. Without one, they have only heard its name.
     fn serving<'a>(&'a self, name: &'a str) -> impl Iterator<Item = u16> + 'a {
         let serves = |list: &TopicList| list.get(name).is_some_and(|it| !it.assignments.is_empty());
-        self.answers.iter().filter(move |(_, list)| serves(list)).map(|(id, _)| *id)
+        self.answers
+            .iter()
+            .filter(move |(_, list)| serves(list))
+            .map(|(id, _)| *id)
     }
 
     /// Combines the `stored` partitions with those that the voters list, except the `ignored` ones.
     fn merge(&self, name: &str, stored: Layout, ignored: &BTreeSet<u16>) -> Layout {
-        let mut sources = Vec::from_iter(self.answers.iter().filter(|(id, _)| !ignored.contains(id)));
+        let mut sources =
+            Vec::from_iter(self.answers.iter().filter(|(id, _)| !ignored.contains(id)));
         // The later ones take precedence, and the local server has put its messages where it says.
         sources.sort_by_key(|(id, _)| **id == self.me);
         let layouts = Vec::from_iter(sources.iter().filter_map(|(_, list)| list.get(name)));
@@ -160,11 +175,20 @@ impl Lists {
         }
 
         // A topic shrinks if it was deleted and created again. One short list may only have missed some assignments.
-        let votes =
-            |count: u32| layouts.iter().filter(|it| it.count == count && !it.assignments.is_empty()).count();
-        if let Some(agreed) = layouts.iter().find(|it| votes(it.count) > self.voters.len() / 2) {
+        let votes = |count: u32| {
+            layouts
+                .iter()
+                .filter(|it| it.count == count && !it.assignments.is_empty())
+                .count()
+        };
+        if let Some(agreed) = layouts
+            .iter()
+            .find(|it| votes(it.count) > self.voters.len() / 2)
+        {
             merged.count = agreed.count;
-            merged.assignments.retain(|partition, _| *partition < agreed.count);
+            merged
+                .assignments
+                .retain(|partition, _| *partition < agreed.count);
         }
         merged
     }
@@ -174,7 +198,13 @@ impl Layout {
     pub(super) fn add(&mut self, partition: u32, leader: Option<u16>, replicas: &[u16]) {
         self.count = self.count.max(partition.saturating_add(1));
         if let Some(leader) = leader {
-            self.assignments.insert(partition, Assignment { leader, replicas: replicas.to_vec() });
+            self.assignments.insert(
+                partition,
+                Assignment {
+                    leader,
+                    replicas: replicas.to_vec(),
+                },
+            );
         }
     }
 }
@@ -186,7 +216,8 @@ mod tests {
     const TOPIC: &str = "events";
 
     #[test]
-    fn topic_that_is_created_again_keeps_its_new_size_although_the_local_server_missed_the_deletion() {
+    fn topic_that_is_created_again_keeps_its_new_size_although_the_local_server_missed_the_deletion()
+     {
         let mut catalog = Catalog::default();
         for (counts, expected) in [
             ([Some(6), Some(6), Some(6)], Some(6)),
@@ -215,7 +246,11 @@ mod tests {
         let mut catalog = Catalog::default();
         catalog.update(&lists([None, Some(1), Some(1)]));
         catalog.update(&lists([None, Some(1), Some(1)]));
-        catalog.update(&Lists { me: 1, voters: vec![1], answers: BTreeMap::new() });
+        catalog.update(&Lists {
+            me: 1,
+            voters: vec![1],
+            answers: BTreeMap::new(),
+        });
         assert_eq!(size(&catalog), Some(1));
     }
 
@@ -225,9 +260,12 @@ mod tests {
         catalog.update(&lists([Some(1), Some(1), Some(1)]));
         catalog.update(&lists([Some(0), Some(0), Some(1)]));
 
-        for (third, has_trace, is_kept) in
-            [(Some(1), false, true), (None, false, true), (Some(0), true, true), (Some(0), false, false)]
-        {
+        for (third, has_trace, is_kept) in [
+            (Some(1), false, true),
+            (None, false, true),
+            (Some(0), true, true),
+            (Some(0), false, false),
+        ] {
             catalog.prune(&lists([None, Some(0), third]), |_| has_trace);
             assert_eq!(catalog.is_deleted(TOPIC), is_kept, "{third:?}, {has_trace}");
         }
@@ -240,10 +278,16 @@ mod tests {
             let Some(count) = count else { continue };
             let list: &mut TopicList = answers.entry(id).or_default();
             for partition in 0..count {
-                list.entry(TOPIC.to_owned()).or_default().add(partition, Some(1), &[1]);
+                list.entry(TOPIC.to_owned())
+                    .or_default()
+                    .add(partition, Some(1), &[1]);
             }
         }
-        Lists { me: 1, voters: vec![1, 2, 3], answers }
+        Lists {
+            me: 1,
+            voters: vec![1, 2, 3],
+            answers,
+        }
     }
 
     fn size(catalog: &Catalog) -> Option<u32> {

@@ -47,9 +47,18 @@ struct OwnTopic {
 
 /// A change to the topics.
 enum TopicChange<'a> {
-    Created { name: &'a str, count: u32 },
-    Assigned { name: &'a str, partition: u32, assignment: Assignment },
-    Deleted { name: &'a str },
+    Created {
+        name: &'a str,
+        count: u32,
+    },
+    Assigned {
+        name: &'a str,
+        partition: u32,
+        assignment: Assignment,
+    },
+    Deleted {
+        name: &'a str,
+    },
 }
 
 impl MetadataLog {
@@ -66,7 +75,10 @@ impl MetadataLog {
             if is_agents {
                 log.agent_segments.push(path);
             }
-            if Events::new(&bytes).next().is_some_and(|first| first.agent.is_some()) {
+            if Events::new(&bytes)
+                .next()
+                .is_some_and(|first| first.agent.is_some())
+            {
                 stored = Events::new(&bytes).collect();
                 continue;
             }
@@ -98,7 +110,9 @@ impl MetadataLog {
 
     /// Returns true if a log that was last written at `written_at` belongs to a later topic than the deleted one.
     pub(super) fn is_created_again(&self, name: &str, written_at: SystemTime) -> bool {
-        self.absent_at.get(name).is_some_and(|absent_at| written_at > *absent_at)
+        self.absent_at
+            .get(name)
+            .is_some_and(|absent_at| written_at > *absent_at)
     }
 
     /// Returns the segment that turns the result of the server's own segments into `catalog`, as of the time `listed_at`.
@@ -107,7 +121,10 @@ impl MetadataLog {
         let mut events = Vec::new();
 
         for (name, topic) in &catalog.topics {
-            let mut fields = AgentFields { version: FORMAT_VERSION, ..AgentFields::default() };
+            let mut fields = AgentFields {
+                version: FORMAT_VERSION,
+                ..AgentFields::default()
+            };
             let payloads = match topic {
                 Topic::Live { layout, is_shared } => {
                     fields.is_shared = *is_shared;
@@ -120,8 +137,10 @@ impl MetadataLog {
             };
 
             for payload in payloads {
-                let is_about_topic =
-                    matches!(payload["type"].as_str(), Some("TopicCreated" | "TopicDeleted"));
+                let is_about_topic = matches!(
+                    payload["type"].as_str(),
+                    Some("TopicCreated" | "TopicDeleted")
+                );
                 events.push(Event {
                     agent: is_about_topic.then(|| fields.clone()),
                     created_by_node: 0,
@@ -147,7 +166,12 @@ impl MetadataLog {
         }
 
         // Chronik does not report a topic's settings, so only their creator keeps them.
-        let replicas = layout.assignments.values().map(|it| it.replicas.len()).max().unwrap_or(1);
+        let replicas = layout
+            .assignments
+            .values()
+            .map(|it| it.replicas.len())
+            .max()
+            .unwrap_or(1);
         let defaults = json!({"replication_factor": replicas, "retention_ms": null, "segment_bytes": SEGMENT_BYTES, "config": {}});
         let mut config = own.and_then(|own| own.config.clone()).unwrap_or(defaults);
         config["partition_count"] = layout.count.into();
@@ -183,7 +207,9 @@ impl MetadataLog {
                 own.config = Some(payload["config"].clone());
                 own.count = own.count.max(count);
             }
-            Some(TopicChange::Assigned { name, partition, .. }) => {
+            Some(TopicChange::Assigned {
+                name, partition, ..
+            }) => {
                 let own = self.own.entry(name.to_owned()).or_default();
                 own.count = own.count.max(partition.saturating_add(1));
             }
@@ -191,7 +217,10 @@ impl MetadataLog {
                 self.own.remove(name);
             }
             None => {
-                let subject = payload.get("offset").or(payload.get("metadata")).unwrap_or(payload);
+                let subject = payload
+                    .get("offset")
+                    .or(payload.get("metadata"))
+                    .unwrap_or(payload);
                 let Some(name) = subject["topic"].as_str() else {
                     return;
                 };
@@ -202,17 +231,29 @@ impl MetadataLog {
                     subject["segment_id"]
                 ]);
                 let own = self.own.entry(name.to_owned()).or_default();
-                own.progress.insert(key.to_string(), (position, payload.clone()));
+                own.progress
+                    .insert(key.to_string(), (position, payload.clone()));
             }
         }
     }
 
     /// Applies the `changes` in the other segments to the `stored` catalog, unless it already reflects them.
-    fn build_catalog(&mut self, stored: &[Event], changes: &[Event], me: u16, voters: &[u16]) -> Catalog {
+    fn build_catalog(
+        &mut self,
+        stored: &[Event],
+        changes: &[Event],
+        me: u16,
+        voters: &[u16],
+    ) -> Catalog {
         let mut catalog = Catalog::default();
         for event in stored {
             let fields = event.agent.clone().unwrap_or_default();
-            apply(&mut catalog, &event.payload, fields.is_shared, &fields.unaware);
+            apply(
+                &mut catalog,
+                &event.payload,
+                fields.is_shared,
+                &fields.unaware,
+            );
         }
 
         let time = |event: &Event| humantime::parse_rfc3339(&event.timestamp).ok();
@@ -230,7 +271,9 @@ impl MetadataLog {
             let Some(change) = TopicChange::of(&event.payload) else {
                 continue;
             };
-            let is_older = time(event).zip(listed_at).is_some_and(|(at, listed_at)| at < listed_at);
+            let is_older = time(event)
+                .zip(listed_at)
+                .is_some_and(|(at, listed_at)| at < listed_at);
             if is_older && covered.contains(change.name()) {
                 continue;
             }
@@ -259,16 +302,35 @@ fn apply(catalog: &mut Catalog, payload: &Value, is_shared: bool, unaware: &[u16
             layout.count = layout.count.max(count)
         }
         (TopicChange::Created { count, .. }, _) => {
-            catalog
-                .topics
-                .insert(name, Topic::Live { layout: Layout { count, ..Layout::default() }, is_shared });
+            catalog.topics.insert(
+                name,
+                Topic::Live {
+                    layout: Layout {
+                        count,
+                        ..Layout::default()
+                    },
+                    is_shared,
+                },
+            );
         }
-        (TopicChange::Assigned { partition, assignment, .. }, Some(Topic::Live { layout, .. })) => {
+        (
+            TopicChange::Assigned {
+                partition,
+                assignment,
+                ..
+            },
+            Some(Topic::Live { layout, .. }),
+        ) => {
             layout.add(partition, Some(assignment.leader), &assignment.replicas);
         }
         (TopicChange::Assigned { .. }, _) => {}
         (TopicChange::Deleted { .. }, _) => {
-            catalog.topics.insert(name, Topic::Deleted { unaware: unaware.iter().copied().collect() });
+            catalog.topics.insert(
+                name,
+                Topic::Deleted {
+                    unaware: unaware.iter().copied().collect(),
+                },
+            );
         }
     }
 }
@@ -280,9 +342,14 @@ impl<'a> TopicChange<'a> {
         match payload["type"].as_str()? {
             "TopicCreated" | "TopicUpdated" => {
                 let count = number(&payload["config"]["partition_count"])?;
-                Some(Self::Created { name: payload["name"].as_str()?, count })
+                Some(Self::Created {
+                    name: payload["name"].as_str()?,
+                    count,
+                })
             }
-            "TopicDeleted" => Some(Self::Deleted { name: payload["name"].as_str()? }),
+            "TopicDeleted" => Some(Self::Deleted {
+                name: payload["name"].as_str()?,
+            }),
             "PartitionAssigned" => {
                 let fields = &payload["assignment"];
                 let assignment = Assignment {
@@ -290,14 +357,19 @@ impl<'a> TopicChange<'a> {
                     replicas: serde_json::from_value(fields["replicas"].clone()).ok()?,
                 };
                 let partition = number(&fields["partition"])?;
-                Some(Self::Assigned { name: fields["topic"].as_str()?, partition, assignment })
+                Some(Self::Assigned {
+                    name: fields["topic"].as_str()?,
+                    partition,
+                    assignment,
+                })
             }
             _ => None,
         }
     }
 
     fn name(&self) -> &'a str {
-        let (Self::Created { name, .. } | Self::Assigned { name, .. } | Self::Deleted { name }) = self;
+        let (Self::Created { name, .. } | Self::Assigned { name, .. } | Self::Deleted { name }) =
+            self;
         name
     }
 }
@@ -308,19 +380,25 @@ fn deletion(name: &str) -> Value {
 
 /// Chronik puts its node id into every event about a topic, and every segment of `exec` begins with such an event.
 fn is_agent_segment(bytes: &[u8]) -> bool {
-    let begins_with_topic =
-        Events::new(bytes).next().is_some_and(|first| TopicChange::of(&first.payload).is_some());
+    let begins_with_topic = Events::new(bytes)
+        .next()
+        .is_some_and(|first| TopicChange::of(&first.payload).is_some());
     begins_with_topic && Events::new(bytes).all(|event| event.created_by_node == 0)
 }
 
 pub(super) fn has_agent_segment(dir: &Path) -> bool {
     let segments = segments(dir).unwrap_or_default();
-    segments.iter().rev().any(|(_, path)| fs::read(path).is_ok_and(|bytes| is_agent_segment(&bytes)))
+    segments
+        .iter()
+        .rev()
+        .any(|(_, path)| fs::read(path).is_ok_and(|bytes| is_agent_segment(&bytes)))
 }
 
 /// Returns the path of a new last segment.
 pub(super) fn next_segment(dir: &Path) -> io::Result<PathBuf> {
-    let next = segments(dir)?.last().map_or(0, |(number, _)| number.saturating_add(1));
+    let next = segments(dir)?
+        .last()
+        .map_or(0, |(number, _)| number.saturating_add(1));
     Ok(dir.join(SEGMENTS).join(format!("wal_0_{next}.log")))
 }
 
@@ -341,7 +419,9 @@ fn segments(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let number = name.strip_prefix("wal_0_").and_then(|it| it.strip_suffix(".log")?.parse().ok());
+        let number = name
+            .strip_prefix("wal_0_")
+            .and_then(|it| it.strip_suffix(".log")?.parse().ok());
         if let Some(number) = number {
             segments.push((number, path));
         }
@@ -356,24 +436,41 @@ mod tests {
 
     use super::*;
 
-    const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/state/auxiliary-files");
+    const FIXTURES: &str = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/golden/state/auxiliary-files"
+    );
     const VOTERS: [u16; 3] = [1, 2, 3];
 
     #[test]
     fn segments_of_both_versions_open() {
-        let events = Topic::Live { layout: layout(&[[1, 2, 3], [2, 1, 3], [3, 1, 2]]), is_shared: true };
-        let old = Topic::Deleted { unaware: [3].into() };
+        let events = Topic::Live {
+            layout: layout(&[[1, 2, 3], [2, 1, 3], [3, 1, 2]]),
+            is_shared: true,
+        };
+        let old = Topic::Deleted {
+            unaware: [3].into(),
+        };
 
         for (fixture, topics) in [
             ("chronik-segment-1", vec![("events", events.clone())]),
             ("chronik-segment-2", vec![("events", events), ("old", old)]),
         ] {
             let dir = tempfile::tempdir().unwrap();
-            append(dir.path(), &fs::read(format!("{FIXTURES}/{fixture}/wal_0_0.log")).unwrap());
+            append(
+                dir.path(),
+                &fs::read(format!("{FIXTURES}/{fixture}/wal_0_0.log")).unwrap(),
+            );
 
             let (log, catalog) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
             assert_eq!(log.agent_segments().len(), 1);
-            assert_eq!(catalog.topics, topics.into_iter().map(|(name, it)| (name.to_owned(), it)).collect());
+            assert_eq!(
+                catalog.topics,
+                topics
+                    .into_iter()
+                    .map(|(name, it)| (name.to_owned(), it))
+                    .collect()
+            );
         }
     }
 
@@ -382,12 +479,27 @@ mod tests {
         for (created_at, is_deleted) in [(10, true), (30, false)] {
             let dir = tempfile::tempdir().unwrap();
             let mut stored = Catalog::default();
-            stored.topics.insert("events".to_owned(), Topic::Deleted { unaware: BTreeSet::new() });
-            append(dir.path(), &MetadataLog::default().encode(&stored, time(20)));
-            append(dir.path(), &own_segment(created_at, [created("events", 2), created("brief", 1)]));
+            stored.topics.insert(
+                "events".to_owned(),
+                Topic::Deleted {
+                    unaware: BTreeSet::new(),
+                },
+            );
+            append(
+                dir.path(),
+                &MetadataLog::default().encode(&stored, time(20)),
+            );
+            append(
+                dir.path(),
+                &own_segment(created_at, [created("events", 2), created("brief", 1)]),
+            );
 
             let (log, catalog) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
-            assert_eq!(log.agent_segments().len(), 1, "the server's segment is never removed");
+            assert_eq!(
+                log.agent_segments().len(),
+                1,
+                "the server's segment is never removed"
+            );
             assert_eq!(catalog.is_deleted("events"), is_deleted);
             assert!(catalog.knows("brief") && !catalog.is_deleted("brief"));
         }
@@ -398,11 +510,23 @@ mod tests {
         for (unaware, written_at, is_new) in [(3, 30, true), (3, 10, false), (1, 30, false)] {
             let dir = tempfile::tempdir().unwrap();
             let mut stored = Catalog::default();
-            stored.topics.insert("events".to_owned(), Topic::Deleted { unaware: [unaware].into() });
-            append(dir.path(), &MetadataLog::default().encode(&stored, time(20)));
+            stored.topics.insert(
+                "events".to_owned(),
+                Topic::Deleted {
+                    unaware: [unaware].into(),
+                },
+            );
+            append(
+                dir.path(),
+                &MetadataLog::default().encode(&stored, time(20)),
+            );
 
             let (log, _) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
-            assert_eq!(log.is_created_again("events", time(written_at)), is_new, "{unaware}, {written_at}");
+            assert_eq!(
+                log.is_created_again("events", time(written_at)),
+                is_new,
+                "{unaware}, {written_at}"
+            );
         }
     }
 
@@ -413,13 +537,37 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         append(
             dir.path(),
-            &own_segment(10, [created("events", 2), watermark(4), commit.clone(), watermark(9)]),
+            &own_segment(
+                10,
+                [
+                    created("events", 2),
+                    watermark(4),
+                    commit.clone(),
+                    watermark(9),
+                ],
+            ),
         );
         let (log, _) = MetadataLog::read(dir.path(), 1, &VOTERS).unwrap();
 
-        let restore = |count| log.restore("events", &Layout { count, ..Layout::default() });
+        let restore = |count| {
+            log.restore(
+                "events",
+                &Layout {
+                    count,
+                    ..Layout::default()
+                },
+            )
+        };
         assert_eq!(restore(3), [created("events", 3), watermark(9)]);
-        assert_eq!(restore(1), [deletion("events"), created("events", 1), commit, watermark(9)]);
+        assert_eq!(
+            restore(1),
+            [
+                deletion("events"),
+                created("events", 1),
+                commit,
+                watermark(9)
+            ]
+        );
     }
 
     fn layout(replicas: &[[u16; 3]]) -> Layout {

@@ -67,18 +67,30 @@ impl World {
                 answers.insert(id(at), TopicList::new());
             }
         }
-        let is_sighted = answers.iter().any(|(node, list)| *node != id(me) && !list.is_empty());
+        let is_sighted = answers
+            .iter()
+            .any(|(node, list)| *node != id(me) && !list.is_empty());
 
         let host = &mut self.hosts[me];
         if let Some(Topic::Live { is_shared, .. }) = host.catalog.topics.get_mut(TOPIC) {
-            *is_shared = mutant == Mutant::AlwaysShared || *is_shared && mutant != Mutant::IgnoreOthers;
+            *is_shared =
+                mutant == Mutant::AlwaysShared || *is_shared && mutant != Mutant::IgnoreOthers;
         }
-        host.catalog.update(&Lists { me: id(me), voters: vec![1, 2, 3], answers });
+        host.catalog.update(&Lists {
+            me: id(me),
+            voters: vec![1, 2, 3],
+            answers,
+        });
         host.sightings = (host.sightings + u8::from(is_sighted)).min(2);
     }
 
     /// Returns the world in which server `me` has started, or `None` if it waits.
-    fn start(&self, me: usize, reached: &[usize], mutant: Mutant) -> Result<Option<Self>, &'static str> {
+    fn start(
+        &self,
+        me: usize,
+        reached: &[usize],
+        mutant: Mutant,
+    ) -> Result<Option<Self>, &'static str> {
         let mut next = self.clone();
         next.compare(me, reached, mutant);
 
@@ -92,10 +104,15 @@ impl World {
         if host.has_messages && !host.lists && !self.is_deleted {
             return Err(LOST);
         }
-        let have_others_dropped =
-            reached.iter().all(|at| self.hosts[*at].is_running && !self.hosts[*at].lists);
+        let have_others_dropped = reached
+            .iter()
+            .all(|at| self.hosts[*at].is_running && !self.hosts[*at].lists);
         let has_known_it_for_long = self.hosts[me].sightings == 2 && !self.hosts[me].has_revived();
-        if host.lists && self.is_deleted && reached.len() == 2 && have_others_dropped && has_known_it_for_long
+        if host.lists
+            && self.is_deleted
+            && reached.len() == 2
+            && have_others_dropped
+            && has_known_it_for_long
         {
             return Err(REVIVED);
         }
@@ -105,11 +122,20 @@ impl World {
     fn crash(&self, me: usize) -> Self {
         let mut next = self.clone();
         let host = &mut next.hosts[me];
-        let mut stored = Catalog { topics: host.catalog.topics.clone(), served: BTreeSet::new() };
+        let mut stored = Catalog {
+            topics: host.catalog.topics.clone(),
+            served: BTreeSet::new(),
+        };
 
         // The creator has the topic in its own log.
         if me == CREATOR && !stored.knows(TOPIC) {
-            stored.topics.insert(TOPIC.to_owned(), Topic::Live { layout: layout(), is_shared: false });
+            stored.topics.insert(
+                TOPIC.to_owned(),
+                Topic::Live {
+                    layout: layout(),
+                    is_shared: false,
+                },
+            );
         }
         *host = Host {
             catalog: stored,
@@ -123,8 +149,10 @@ impl World {
     /// Returns true if a comparison by host `me` would be the second to see a server whose own host has not compared yet. All
     /// hosts compare at the same interval, so that cannot happen.
     fn outruns_a_peer(&self, me: usize, reached: &[usize]) -> bool {
-        let has_not_stored = |host: &Host| host.is_running && host.lists && !host.catalog.knows(TOPIC);
-        self.hosts[me].catalog.knows(TOPIC) && reached.iter().any(|at| has_not_stored(&self.hosts[*at]))
+        let has_not_stored =
+            |host: &Host| host.is_running && host.lists && !host.catalog.knows(TOPIC);
+        self.hosts[me].catalog.knows(TOPIC)
+            && reached.iter().any(|at| has_not_stored(&self.hosts[*at]))
     }
 
     fn successors(&self, mutant: Mutant) -> Result<Vec<Self>, &'static str> {
@@ -162,17 +190,34 @@ impl World {
 impl Host {
     /// Returns true if the host took the topic for a new one, after it had seen the deletion.
     fn has_revived(&self) -> bool {
-        matches!(self.catalog.topics.get(TOPIC), Some(Topic::Live { is_shared: false, .. }))
+        matches!(
+            self.catalog.topics.get(TOPIC),
+            Some(Topic::Live {
+                is_shared: false,
+                ..
+            })
+        )
     }
 }
 
 /// Returns the number of worlds that `steps` steps can reach, or the first violation.
 fn explore(mutant: Mutant, steps: usize) -> Result<usize, &'static str> {
     let mut frontier = Vec::new();
-    for informed in [[true, true, true], [true, true, false], [true, false, false]] {
-        let hosts =
-            informed.map(|lists| Host { is_running: true, lists, has_messages: lists, ..Host::default() });
-        frontier.push(World { hosts, is_deleted: false });
+    for informed in [
+        [true, true, true],
+        [true, true, false],
+        [true, false, false],
+    ] {
+        let hosts = informed.map(|lists| Host {
+            is_running: true,
+            lists,
+            has_messages: lists,
+            ..Host::default()
+        });
+        frontier.push(World {
+            hosts,
+            is_deleted: false,
+        });
     }
 
     let mut seen = BTreeSet::from_iter(frontier.clone());

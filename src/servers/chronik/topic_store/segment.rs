@@ -90,8 +90,11 @@ pub(super) fn encode(events: &[Event]) -> Vec<u8> {
 
 /// Frames one event. All integers are little-endian, and the checksum covers everything but itself.
 fn record(event: &[u8], offset: i64) -> Vec<u8> {
-    let length =
-        |bytes: &[u8]| u32::try_from(bytes.len()).expect("an event is shorter than 4 GB").to_le_bytes();
+    let length = |bytes: &[u8]| {
+        u32::try_from(bytes.len())
+            .expect("an event is shorter than 4 GB")
+            .to_le_bytes()
+    };
     let partition = 0_i32;
     let count = 1_i32;
     let body = [

@@ -8,7 +8,8 @@ use std::{
 use tokio_rustls::{
     TlsConnector,
     rustls::{
-        CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+        CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
+        SignatureScheme,
         client::{
             WebPkiServerVerifier,
             danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -35,7 +36,11 @@ pub(super) fn load(
     let roots = roots(ca, &pinned)?;
     let standard = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
     let standard = standard.build().map_err(|error| in_file(ca, &error))?;
-    build(Verifier::Trusting { standard, pinned }, cert.zip(key), protocols)
+    build(
+        Verifier::Trusting { standard, pinned },
+        cert.zip(key),
+        protocols,
+    )
 }
 
 /// The certificates that a server has presented, in DER.
@@ -65,10 +70,15 @@ fn build(
         None => config.with_no_client_auth(),
         Some((cert, path)) => {
             let key = private_key(path)?;
-            config.with_client_auth_cert(certificates(cert)?, key).map_err(|error| in_file(path, &error))?
+            config
+                .with_client_auth_cert(certificates(cert)?, key)
+                .map_err(|error| in_file(path, &error))?
         }
     };
-    config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+    config.alpn_protocols = protocols
+        .iter()
+        .map(|protocol| protocol.as_bytes().to_vec())
+        .collect();
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
@@ -85,16 +95,22 @@ pub(in crate::servers) fn check_cert(path: &Path) -> Result<(), String> {
 /// Checks a key file as [`load`] would, and that it matches the certificate if that is readable.
 pub(in crate::servers) fn check_key(path: &Path, cert: &Path) -> Result<(), String> {
     let key = private_key(path)?;
-    let Ok(chain) = certificates(cert) else { return Ok(()) };
+    let Ok(chain) = certificates(cert) else {
+        return Ok(());
+    };
     let matched = CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider());
     let problem = |error| format!("it is not a valid key for {} ({error})", cert.display());
-    matched.map(drop).map_err(|error| in_file(path, &problem(error)))
+    matched
+        .map(drop)
+        .map_err(|error| in_file(path, &problem(error)))
 }
 
 fn roots(path: &Path, certificates: &[CertificateDer<'static>]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
-        roots.add(certificate.clone()).map_err(|error| in_file(path, &error))?;
+        roots
+            .add(certificate.clone())
+            .map_err(|error| in_file(path, &error))?;
     }
     Ok(roots)
 }
@@ -103,7 +119,10 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let pem = Zeroizing::new(private_file::read_pem(path).map_err(|error| in_file(path, &error))?);
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| {
         if pem.contains("ENCRYPTED") {
-            in_file(path, &"the key is encrypted with a passphrase, which is not supported")
+            in_file(
+                path,
+                &"the key is encrypted with a passphrase, which is not supported",
+            )
         } else {
             in_file(path, &format!("no private key in PEM ({error})"))
         }
@@ -113,8 +132,14 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let pem = private_file::read_pem(path).map_err(|error| in_file(path, &error))?;
     let found = CertificateDer::pem_slice_iter(pem.as_bytes());
-    let found: Vec<_> = found.collect::<Result<_, _>>().map_err(|error| in_file(path, &error))?;
-    if found.is_empty() { Err(in_file(path, &"no certificate in PEM")) } else { Ok(found) }
+    let found: Vec<_> = found
+        .collect::<Result<_, _>>()
+        .map_err(|error| in_file(path, &error))?;
+    if found.is_empty() {
+        Err(in_file(path, &"no certificate in PEM"))
+    } else {
+        Ok(found)
+    }
 }
 
 fn in_file(path: &Path, problem: &dyn std::fmt::Display) -> String {
@@ -152,7 +177,11 @@ impl ServerCertVerifier for Verifier {
             Self::Trusting { standard, pinned } => (standard, pinned),
             Self::Recording(chain) => {
                 chain.get_or_init(|| {
-                    [certificate].into_iter().chain(intermediates).map(|it| it.to_vec()).collect()
+                    [certificate]
+                        .into_iter()
+                        .chain(intermediates)
+                        .map(|it| it.to_vec())
+                        .collect()
                 });
                 return Ok(ServerCertVerified::assertion());
             }

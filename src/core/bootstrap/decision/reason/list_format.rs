@@ -74,7 +74,12 @@ impl fmt::Display for SilentAddr {
         match &self.listed {
             Some((silence, by)) => {
                 let by: Vec<&str> = by.iter().map(AsRef::as_ref).collect();
-                write!(f, "{} (silent {silence}, listed by {})", self.addr, by.join(" and by "))
+                write!(
+                    f,
+                    "{} (silent {silence}, listed by {})",
+                    self.addr,
+                    by.join(" and by ")
+                )
             }
             None => write!(f, "{} (listed at another agent)", self.addr),
         }
@@ -88,9 +93,16 @@ impl fmt::Display for ElectorateSummary {
     /// Writes up to `MAX_SERVERS_SHOWN` of the counted servers and seed addresses. More are shown than in other lists,
     /// because the operator must see them to decide which ones to declare gone.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut items: Vec<String> =
-            self.servers.iter().map(|(name, addr)| format!("{name} at {addr}")).collect();
-        items.extend(self.silent.iter().map(|silent| format!("{silent}, which never answered")));
+        let mut items: Vec<String> = self
+            .servers
+            .iter()
+            .map(|(name, addr)| format!("{name} at {addr}"))
+            .collect();
+        items.extend(
+            self.silent
+                .iter()
+                .map(|silent| format!("{silent}, which never answered")),
+        );
         let more = items.len().saturating_sub(MAX_SERVERS_SHOWN);
         if more > 0 {
             // The unanswered addresses are the likely cause, so they must not be the entries that are cut off.
@@ -98,7 +110,11 @@ impl fmt::Display for ElectorateSummary {
         }
         items.truncate(MAX_SERVERS_SHOWN);
         f.write_str(&items.join("; "))?;
-        if more > 0 { write!(f, "; and {more} more") } else { Ok(()) }
+        if more > 0 {
+            write!(f, "; and {more} more")
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -155,32 +171,59 @@ mod tests {
         let text = |seconds| Silence::from(Duration::from_secs(seconds)).to_string();
         assert_eq!(
             [0, 9, 19, 61, 7_199].map(text),
-            ["for less than 10 s", "for less than 10 s", "for 10 s", "for 1 min", "for 1 h",]
+            [
+                "for less than 10 s",
+                "for less than 10 s",
+                "for 10 s",
+                "for 1 min",
+                "for 1 h",
+            ]
         );
-        assert_eq!([172_799, 172_800, 900_000].map(text), ["for 47 h", "for 2 days", "for 10 days"]);
+        assert_eq!(
+            [172_799, 172_800, 900_000].map(text),
+            ["for 47 h", "for 2 days", "for 10 days"]
+        );
     }
 
     #[test]
     fn electorate_summary_names_servers_seeds_and_providers() {
         let addr = |last: u8| SocketAddr::from(([10, 0, 0, last], 1));
         let by = Arc::new(["dns".into(), "file".into()].into());
-        let silent = SilentAddr { addr: addr(2), listed: Some((Duration::from_secs(61).into(), by)) };
+        let silent = SilentAddr {
+            addr: addr(2),
+            listed: Some((Duration::from_secs(61).into(), by)),
+        };
         let text = "10.0.0.2:1 (silent for 1 min, listed by dns and by file), which never answered";
         let summary = |servers: u8| ElectorateSummary {
-            servers: (1..=servers).map(|server| (format!("n{server}"), addr(server))).collect(),
-            silent: vec![silent.clone(), SilentAddr { addr: addr(3), listed: None }],
+            servers: (1..=servers)
+                .map(|server| (format!("n{server}"), addr(server)))
+                .collect(),
+            silent: vec![
+                silent.clone(),
+                SilentAddr {
+                    addr: addr(3),
+                    listed: None,
+                },
+            ],
         };
-        let all =
-            format!("n1 at 10.0.0.1:1; {text}; 10.0.0.3:1 (listed at another agent), which never answered");
+        let all = format!(
+            "n1 at 10.0.0.1:1; {text}; 10.0.0.3:1 (listed at another agent), which never answered"
+        );
         assert_eq!(summary(1).to_string(), all);
         assert!(summary(14).to_string().ends_with("which never answered"));
         let truncated = summary(15).to_string();
-        assert!(truncated.starts_with(text) && truncated.ends_with("; and 1 more"), "{truncated}");
+        assert!(
+            truncated.starts_with(text) && truncated.ends_with("; and 1 more"),
+            "{truncated}"
+        );
     }
 
     #[test]
     fn long_list_is_truncated_to_eight_items() {
         assert_eq!(DisplayList(vec![1, 2]).to_string(), "1, 2");
-        assert_eq!(DisplayList((1..=10).collect()).to_string(), "1, 2, 3, 4, 5, 6, 7, 8 and 2 more");
+        assert_eq!(
+            DisplayList((1..=10).collect()).to_string(),
+            "1, 2, 3, 4, 5, 6, 7, 8 and 2 more"
+        );
     }
 }

@@ -101,8 +101,11 @@ impl WaitCause {
         sentence: "no empty cluster is bootstrapped, because the backup store records the cluster {}",
     };
     /// The cluster is closed for a recovery.
-    pub const RECOVERING: Self =
-        Self { code: "recovering", degrades: true, sentence: "the cluster is being recovered{}" };
+    pub const RECOVERING: Self = Self {
+        code: "recovering",
+        degrades: true,
+        sentence: "the cluster is being recovered{}",
+    };
     /// A recovery has replaced the cluster of the local data.
     pub const CLUSTER_REPLACED: Self = Self {
         code: "cluster_replaced",
@@ -137,11 +140,17 @@ impl WaitCause {
 
     /// Returns the reason with this cause.
     pub fn reason(self, details: &str, remedy: &str) -> Reason {
-        Reason::NotAdmitted { why: self.sentence.replace("{}", details), remedy: remedy.to_owned() }
+        Reason::NotAdmitted {
+            why: self.sentence.replace("{}", details),
+            remedy: remedy.to_owned(),
+        }
     }
 
     pub(crate) fn typed_reason(self, details: &str, remedy: &str) -> TypedReason {
-        TypedReason { cause: self, reason: self.reason(details, remedy) }
+        TypedReason {
+            cause: self,
+            reason: self.reason(details, remedy),
+        }
     }
 }
 
@@ -167,7 +176,9 @@ mod tests {
     fn no_cause_opens_with_the_words_of_another() {
         for cause in WaitCause::ALL {
             let opening = cause.sentence.split("{}").next().unwrap();
-            let alike = WaitCause::ALL.iter().filter(|it| it.sentence.starts_with(opening));
+            let alike = WaitCause::ALL
+                .iter()
+                .filter(|it| it.sentence.starts_with(opening));
             assert_eq!(Vec::from_iter(alike), [cause]);
         }
     }
@@ -177,8 +188,12 @@ mod tests {
         let cluster_id = "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b".parse().unwrap();
         for cause in WaitCause::ALL {
             let reason = cause.reason("details", "fix");
-            assert_eq!((reason.code(), reason.cause()), ("not_admitted", cause.code));
-            let quoted = AdmissionDelay::Other(reason.sentence(), reason.remedy()).reason(cluster_id);
+            assert_eq!(
+                (reason.code(), reason.cause()),
+                ("not_admitted", cause.code)
+            );
+            let quoted =
+                AdmissionDelay::Other(reason.sentence(), reason.remedy()).reason(cluster_id);
             assert_eq!(quoted.cause(), "not_admitted");
         }
     }

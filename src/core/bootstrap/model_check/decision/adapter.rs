@@ -12,8 +12,8 @@ use super::state::{FounderModelState, Kind, ModelEmptyCheckProgress, ModelRecipi
 use crate::{
     bootstrap::{
         Ballot, Body, Bootstrap, BootstrapRecipient, BootstrapRecord, Decision, DirectiveScope,
-        EmptyDataProbe, EstablishedReport, GroupReport, InitialConfig, Message, ReplicatedState, Report,
-        ServerId, ServerReport, StartHistory,
+        EmptyDataProbe, EstablishedReport, GroupReport, InitialConfig, Message, ReplicatedState,
+        Report, ServerId, ServerReport, StartHistory,
         decision::all_founders_empty_check::EmptyDataCheck,
         fixture::{certify, config, founder, id, key, name, signed},
         paxos::certificate::Certificate,
@@ -51,7 +51,10 @@ pub(super) struct Agent {
 
 /// Returns the initial configuration with the model's three founders.
 pub(super) fn model_config() -> InitialConfig {
-    let ballot = Ballot { round: 1, node: id(0) };
+    let ballot = Ballot {
+        round: 1,
+        node: id(0),
+    };
     InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None)
 }
 
@@ -61,7 +64,9 @@ static CERTIFICATE: LazyLock<Certificate> = LazyLock::new(|| certify(&model_conf
 /// Returns `reporter`'s signed report that the cluster is established. Each report is signed once and cached.
 fn established_by(reporter: usize) -> ReplicatedState {
     static REPORTS: [OnceLock<ReplicatedState>; 3] = [const { OnceLock::new() }; 3];
-    REPORTS[reporter].get_or_init(|| established(reporter)).clone()
+    REPORTS[reporter]
+        .get_or_init(|| established(reporter))
+        .clone()
 }
 
 fn established(reporter: usize) -> ReplicatedState {
@@ -73,7 +78,11 @@ fn established(reporter: usize) -> ReplicatedState {
         generation: Default::default(),
         highest_number: None,
     };
-    let report = Report { number: 1, group: Some(group), ..Report::default() };
+    let report = Report {
+        number: 1,
+        group: Some(group),
+        ..Report::default()
+    };
     ReplicatedState {
         reports: [(id(reporter), signed(reporter, report))].into(),
         ..ReplicatedState::default()
@@ -92,17 +101,28 @@ fn others(me: usize) -> BTreeSet<NodeId> {
 /// Builds the persistent state that corresponds to a founder's model state.
 fn record(me: usize, of: &FounderModelState) -> BootstrapRecord {
     let initial_config = model_config();
-    let mut history =
-        StartHistory { begun: of.started, named: true, ..StartHistory::new(initial_config.id()) };
+    let mut history = StartHistory {
+        begun: of.started,
+        named: true,
+        ..StartHistory::new(initial_config.id())
+    };
     history.told = match of.recipient {
         ModelRecipient::Nobody => BootstrapRecipient::Nobody,
         ModelRecipient::Anonymous => BootstrapRecipient::anonymous(),
         ModelRecipient::This => BootstrapRecipient::Server(this_server()),
-        ModelRecipient::Former => BootstrapRecipient::Server("former".to_owned().try_into().unwrap()),
+        ModelRecipient::Former => {
+            BootstrapRecipient::Server("former".to_owned().try_into().unwrap())
+        }
         ModelRecipient::Anybody => BootstrapRecipient::Anybody,
     };
-    let mut state = if of.established { established_by((me + 1) % 3) } else { ReplicatedState::default() };
-    state.foundings.insert(initial_config.id(), CERTIFICATE.clone());
+    let mut state = if of.established {
+        established_by((me + 1) % 3)
+    } else {
+        ReplicatedState::default()
+    };
+    state
+        .foundings
+        .insert(initial_config.id(), CERTIFICATE.clone());
     BootstrapRecord {
         cluster_name: Some(name()),
         knowledge: state,
@@ -114,7 +134,10 @@ fn record(me: usize, of: &FounderModelState) -> BootstrapRecord {
 impl Agent {
     /// Creates an agent that has just started from its persistent state.
     pub(super) fn restarted(me: usize, of: &FounderModelState) -> Self {
-        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "only differences between instants matter"
+        )]
         let now = Instant::now();
         let machine = Bootstrap::new(config(me), record(me, of), now, StdRng::seed_from_u64(7));
         let mut agent = Self { machine, me, now };
@@ -146,13 +169,22 @@ impl Agent {
             agent.machine.inputs.set_server(report(kind, false));
             agent.machine.inputs.record_waiting(agent.now);
         }
-        if let Some(ModelEmptyCheckProgress { rounds, confirmed: seen }) = of.empty_check {
+        if let Some(ModelEmptyCheckProgress {
+            rounds,
+            confirmed: seen,
+        }) = of.empty_check
+        {
             let others = others(me);
             let seen = others.iter().copied().filter(|other| {
-                rounds >= 2 || (0..3).any(|founder| seen & (1 << founder) != 0 && *other == id(founder))
+                rounds >= 2
+                    || (0..3).any(|founder| seen & (1 << founder) != 0 && *other == id(founder))
             });
-            agent.machine.empty_data_check =
-                EmptyDataCheck::from_progress(model_config().id(), others.clone(), seen.collect(), rounds);
+            agent.machine.empty_data_check = EmptyDataCheck::from_progress(
+                model_config().id(),
+                others.clone(),
+                seen.collect(),
+                rounds,
+            );
         }
         agent.machine.finish_input(agent.now);
         agent.save();
@@ -180,16 +212,31 @@ impl Agent {
             BootstrapRecipient::Server(_) => ModelRecipient::Former,
             BootstrapRecipient::Anybody => ModelRecipient::Anybody,
         };
-        let progress = self.machine.empty_data_check.progress().map(|(rounds, seen)| match rounds {
-            2.. => ModelEmptyCheckProgress::PASSED,
-            rounds => {
-                let seen =
-                    (0..3).filter(|founder| seen.contains(&id(*founder))).map(|founder| 1 << founder).sum();
-                ModelEmptyCheckProgress { rounds, confirmed: seen }
-            }
-        });
+        let progress =
+            self.machine
+                .empty_data_check
+                .progress()
+                .map(|(rounds, seen)| match rounds {
+                    2.. => ModelEmptyCheckProgress::PASSED,
+                    rounds => {
+                        let seen = (0..3)
+                            .filter(|founder| seen.contains(&id(*founder)))
+                            .map(|founder| 1 << founder)
+                            .sum();
+                        ModelEmptyCheckProgress {
+                            rounds,
+                            confirmed: seen,
+                        }
+                    }
+                });
         let established = self.machine.cluster().unwrap().established;
-        FounderModelState { recipient, started: history.begun, established, empty_check: progress, ..*of }
+        FounderModelState {
+            recipient,
+            started: history.begun,
+            established,
+            empty_check: progress,
+            ..*of
+        }
     }
 
     pub(super) fn decision(&self) -> ModelDecisionKind {
@@ -198,7 +245,8 @@ impl Agent {
 
     /// Reports to the agent whether its server has data, as the server or its launcher would.
     pub(super) fn attest(&mut self, kind: Kind, has_state: bool) {
-        self.machine.handle_server_report(report(kind, has_state), self.now);
+        self.machine
+            .handle_server_report(report(kind, has_state), self.now);
         self.save();
     }
 
@@ -212,7 +260,9 @@ impl Agent {
 
     /// Reports that `exec` is about to start the server, and returns the decision.
     pub(super) fn report_starting(&mut self, has_state: bool) -> ModelDecisionKind {
-        let decision = self.machine.server_begins(report(Kind::Exec, has_state), self.now);
+        let decision = self
+            .machine
+            .server_begins(report(Kind::Exec, has_state), self.now);
         self.save();
         ModelDecisionKind::of(&decision)
     }
@@ -232,7 +282,11 @@ impl Agent {
 
     /// Delivers another founder's report that the cluster is established.
     pub(super) fn learn_established(&mut self, reporter: usize) {
-        self.machine.paxos.learn(&established_by(reporter), &name(), DirectiveScope::Everywhere);
+        self.machine.paxos.learn(
+            &established_by(reporter),
+            &name(),
+            DirectiveScope::Everywhere,
+        );
         // The check that all founders are empty is cancelled one input after it becomes unnecessary, so run two.
         for _ in 0..2 {
             self.machine.finish_input(self.now);
@@ -241,13 +295,24 @@ impl Agent {
     }
 
     pub(super) fn receive(&mut self, from: usize, body: Body) -> Vec<(NodeId, Body)> {
-        self.machine.handle_message(id(from), &Message { cluster_name: name(), body }, self.now);
+        self.machine.handle_message(
+            id(from),
+            &Message {
+                cluster_name: name(),
+                body,
+            },
+            self.now,
+        );
         self.save()
     }
 
     /// Returns true if this agent tells another founder that its server is empty and waiting.
     pub(super) fn responds_empty(&mut self) -> bool {
-        let probe = EmptyDataProbe { cluster_id: model_config().id(), number: 1, holds: false };
+        let probe = EmptyDataProbe {
+            cluster_id: model_config().id(),
+            number: 1,
+            holds: false,
+        };
         let sent = self.receive((self.me + 1) % 3, Body::Look(probe));
         sent.iter().any(|(_, body)| matches!(body, Body::Blank(_)))
     }
@@ -264,7 +329,11 @@ impl Agent {
 }
 
 fn report(kind: Kind, has_state: bool) -> ServerReport {
-    ServerReport { has_state, once: kind == Kind::Exec, ..ServerReport::blank(this_server()) }
+    ServerReport {
+        has_state,
+        once: kind == Kind::Exec,
+        ..ServerReport::blank(this_server())
+    }
 }
 
 /// Returns true if other founders would see this founder's server as empty. Just before `exec` starts the server, it
@@ -273,10 +342,16 @@ pub(super) fn appears_empty(me: usize, kind: Kind, of: &FounderModelState, linge
     let waits = match of.process {
         Process::Waiting => true,
         Process::Told => kind == Kind::Exec && lingers,
-        Process::ToldWithData | Process::ToldToResume | Process::Starting | Process::Up | Process::Leader => {
-            false
-        }
+        Process::ToldWithData
+        | Process::ToldToResume
+        | Process::Starting
+        | Process::Up
+        | Process::Leader => false,
     };
-    let mut agent = if waits { Agent::with_waiting_server(me, kind, of) } else { Agent::restarted(me, of) };
+    let mut agent = if waits {
+        Agent::with_waiting_server(me, kind, of)
+    } else {
+        Agent::restarted(me, of)
+    };
     agent.responds_empty()
 }

@@ -37,10 +37,17 @@ fn search(kinds: &str, change: impl FnOnce(&mut Instance)) -> DecisionExplorer {
 
 /// Explores an instance that is expected to be unsafe, and panics if no property is violated.
 fn assert_violation_found(kinds: &str, mutant: Option<Mutant>, at_once: bool) {
-    let instance = Instance { mutant, atomic_check: at_once, ..Instance::of(kinds) };
+    let instance = Instance {
+        mutant,
+        atomic_check: at_once,
+        ..Instance::of(kinds)
+    };
     let mut explorer = DecisionExplorer::new(instance);
     let violation = explorer.search().expect_err("no violation was found");
-    println!("{kinds} with mutant {mutant:?}, after {} states: {violation}", explorer.visited.len());
+    println!(
+        "{kinds} with mutant {mutant:?}, after {} states: {violation}",
+        explorer.visited.len()
+    );
 }
 
 /// The maximum and minimum number of servers that end up running, and the number of states with that outcome.
@@ -71,7 +78,10 @@ fn same_kind_servers_lose_no_write_and_elect_one_leader_per_term() {
     for kinds in ["EEE", "ppp", "HHH", "PPP", "kkk"] {
         for at_once in [true, false] {
             let explorer = search(kinds, |instance| instance.atomic_check = at_once);
-            println!("{kinds}, atomic check {at_once}: {} states", explorer.visited.len());
+            println!(
+                "{kinds}, atomic check {at_once}: {} states",
+                explorer.visited.len()
+            );
         }
     }
     let explorer = search("EEE", |instance| instance.terms = 2);
@@ -87,12 +97,17 @@ fn mixed_kinds_lose_no_write_and_elect_one_leader_per_term() {
 
 #[test]
 fn all_kind_combinations_are_safe_over_two_terms() {
-    for kinds in
-        ["EEE", "EEp", "EEP", "EEk", "Epp", "EpP", "Epk", "EPP", "EPk", "Ekk", "ppp", "ppP", "ppk", "pPP"]
-            .into_iter()
-            .chain(["pPk", "pkk", "PPP", "PPk", "Pkk", "kkk"])
+    for kinds in [
+        "EEE", "EEp", "EEP", "EEk", "Epp", "EpP", "Epk", "EPP", "EPk", "Ekk", "ppp", "ppP", "ppk",
+        "pPP",
+    ]
+    .into_iter()
+    .chain(["pPk", "pkk", "PPP", "PPk", "Pkk", "kkk"])
     {
-        println!("{kinds}: {} states", search(kinds, |instance| instance.terms = 2).visited.len());
+        println!(
+            "{kinds}: {} states",
+            search(kinds, |instance| instance.terms = 2).visited.len()
+        );
     }
 }
 
@@ -103,36 +118,96 @@ fn outcomes_before_first_write_match_reference_model() {
             "EEE",
             true,
             [
-                [((1, 1), 18), ((2, 2), 90), ((3, 1), 0), ((3, 2), 0), ((3, 3), 232)],
-                [((1, 1), 68), ((2, 2), 303), ((3, 1), 4), ((3, 2), 3), ((3, 3), 231)],
-                [((1, 1), 123), ((2, 2), 365), ((3, 1), 12), ((3, 2), 3), ((3, 3), 350)],
+                [
+                    ((1, 1), 18),
+                    ((2, 2), 90),
+                    ((3, 1), 0),
+                    ((3, 2), 0),
+                    ((3, 3), 232),
+                ],
+                [
+                    ((1, 1), 68),
+                    ((2, 2), 303),
+                    ((3, 1), 4),
+                    ((3, 2), 3),
+                    ((3, 3), 231),
+                ],
+                [
+                    ((1, 1), 123),
+                    ((2, 2), 365),
+                    ((3, 1), 12),
+                    ((3, 2), 3),
+                    ((3, 3), 350),
+                ],
             ],
         ),
         (
             "ppp",
             true,
             [
-                [((1, 1), 21), ((2, 2), 158), ((3, 1), 0), ((3, 2), 0), ((3, 3), 545)],
-                [((1, 1), 95), ((2, 2), 567), ((3, 1), 6), ((3, 2), 6), ((3, 3), 493)],
-                [((1, 1), 165), ((2, 2), 641), ((3, 1), 18), ((3, 2), 6), ((3, 3), 629)],
+                [
+                    ((1, 1), 21),
+                    ((2, 2), 158),
+                    ((3, 1), 0),
+                    ((3, 2), 0),
+                    ((3, 3), 545),
+                ],
+                [
+                    ((1, 1), 95),
+                    ((2, 2), 567),
+                    ((3, 1), 6),
+                    ((3, 2), 6),
+                    ((3, 3), 493),
+                ],
+                [
+                    ((1, 1), 165),
+                    ((2, 2), 641),
+                    ((3, 1), 18),
+                    ((3, 2), 6),
+                    ((3, 3), 629),
+                ],
             ],
         ),
         (
             "ppp",
             false,
             [
-                [((1, 1), 147), ((2, 2), 560), ((3, 1), 0), ((3, 2), 28), ((3, 3), 710)],
-                [((1, 1), 435), ((2, 2), 1130), ((3, 1), 24), ((3, 2), 38), ((3, 3), 676)],
-                [((1, 1), 643), ((2, 2), 1408), ((3, 1), 44), ((3, 2), 60), ((3, 3), 982)],
+                [
+                    ((1, 1), 147),
+                    ((2, 2), 560),
+                    ((3, 1), 0),
+                    ((3, 2), 28),
+                    ((3, 3), 710),
+                ],
+                [
+                    ((1, 1), 435),
+                    ((2, 2), 1130),
+                    ((3, 1), 24),
+                    ((3, 2), 38),
+                    ((3, 3), 676),
+                ],
+                [
+                    ((1, 1), 643),
+                    ((2, 2), 1408),
+                    ((3, 1), 44),
+                    ((3, 2), 60),
+                    ((3, 3), 982),
+                ],
             ],
         ),
     ];
     for (kinds, at_once, expected) in figures {
         let mut explorer = search(kinds, |instance| instance.atomic_check = at_once);
         for (lost, expected) in (0..).zip(expected) {
-            let expected: BTreeMap<_, _> = expected.into_iter().filter(|(_, count)| *count > 0).collect();
+            let expected: BTreeMap<_, _> = expected
+                .into_iter()
+                .filter(|(_, count)| *count > 0)
+                .collect();
             let found = count_outcomes(&mut explorer, before_the_write(lost));
-            assert_eq!(found, expected, "{kinds}, {lost} disks lost, atomic check {at_once}");
+            assert_eq!(
+                found, expected,
+                "{kinds}, {lost} disks lost, atomic check {at_once}"
+            );
         }
     }
 }
@@ -144,10 +219,14 @@ fn no_race_strands_server_unless_disk_is_lost() {
     for kinds in ["EEE", "ppp", "kkk"] {
         let mut explorer = search(kinds, |instance| instance.atomic_check = true);
         let found = count_outcomes(&mut explorer, |end| end.lost == 0);
-        assert!(found.keys().all(|(best, worst)| best == worst), "{kinds}: {found:?}");
+        assert!(
+            found.keys().all(|(best, worst)| best == worst),
+            "{kinds}: {found:?}"
+        );
         let best = found[&(3, 3)];
-        let mut unseen =
-            search("ppp", |instance| (instance.atomic_check, instance.pollers_seen) = (true, false));
+        let mut unseen = search("ppp", |instance| {
+            (instance.atomic_check, instance.pollers_seen) = (true, false)
+        });
         if kinds == "ppp" {
             let found = count_outcomes(&mut unseen, |end| end.lost == 0);
             assert!(
@@ -156,10 +235,14 @@ fn no_race_strands_server_unless_disk_is_lost() {
             );
         }
     }
-    let mut explorer =
-        search("EEE", |instance| (instance.atomic_check, instance.holds_starts) = (false, false));
+    let mut explorer = search("EEE", |instance| {
+        (instance.atomic_check, instance.holds_starts) = (false, false)
+    });
     let unheld = count_outcomes(&mut explorer, |end| end.lost == 0);
-    assert!(unheld.contains_key(&(3, 1)), "without rule f, one server can end up alone: {unheld:?}");
+    assert!(
+        unheld.contains_key(&(3, 1)),
+        "without rule f, one server can end up alone: {unheld:?}"
+    );
 }
 
 #[test]
@@ -175,8 +258,13 @@ fn anonymous_reads_lose_no_write_and_strand_no_founder() {
 fn stranded(explorer: &DecisionExplorer) -> Option<FounderModelState> {
     let instance = &explorer.instance;
     let may_initialise = |founder: &FounderModelState| {
-        let founder = FounderModelState { empty_check: None, disk: None, ..*founder };
-        Agent::with_waiting_server(0, instance.kinds[0], &founder).decision() == ModelDecisionKind::Bootstrap
+        let founder = FounderModelState {
+            empty_check: None,
+            disk: None,
+            ..*founder
+        };
+        Agent::with_waiting_server(0, instance.kinds[0], &founder).decision()
+            == ModelDecisionKind::Bootstrap
     };
     let founders = (0..explorer.founders()).map(|number| *explorer.founder(number));
     founders.filter(may_initialise).find(|founder| {
@@ -199,8 +287,14 @@ fn catches_anonymous_read_counted_as_start() {
 #[test]
 fn catches_anonymous_read_that_hides_start() {
     for mutant in [Mutant::ReadReleases, Mutant::StaysAnonymous] {
-        let instance = Instance { mutant: Some(mutant), readers: true, ..Instance::of("ppp") };
-        let violation = DecisionExplorer::new(instance).search().expect_err("the mutant was not caught");
+        let instance = Instance {
+            mutant: Some(mutant),
+            readers: true,
+            ..Instance::of("ppp")
+        };
+        let violation = DecisionExplorer::new(instance)
+            .search()
+            .expect_err("the mutant was not caught");
         println!("{mutant:?}: {violation}");
     }
 }
@@ -283,15 +377,30 @@ fn equivalent_start_histories_have_same_transitions() {
     for kinds in ["EEE", "ppp", "PPP", "kkk", "KKK"] {
         let explorer = search_ignoring_violations(kinds);
         let instance = explorer.instance;
-        let dirty: Vec<FounderModelState> =
-            (0..explorer.founders()).map(|number| *explorer.founder(number)).collect();
+        let dirty: Vec<FounderModelState> = (0..explorer.founders())
+            .map(|number| *explorer.founder(number))
+            .collect();
         for founder in dirty.into_iter().filter(|founder| founder.started) {
             let same = [
-                FounderModelState { started: false, recipient: ModelRecipient::Former, ..founder },
-                FounderModelState { started: false, recipient: ModelRecipient::Anybody, ..founder },
-                FounderModelState { recipient: ModelRecipient::This, ..founder },
+                FounderModelState {
+                    started: false,
+                    recipient: ModelRecipient::Former,
+                    ..founder
+                },
+                FounderModelState {
+                    started: false,
+                    recipient: ModelRecipient::Anybody,
+                    ..founder
+                },
+                FounderModelState {
+                    recipient: ModelRecipient::This,
+                    ..founder
+                },
             ];
-            for other in same.into_iter().filter(|other| instance.kinds[0] != Kind::Exec || other.started) {
+            for other in same
+                .into_iter()
+                .filter(|other| instance.kinds[0] != Kind::Exec || other.started)
+            {
                 let plain = |founder: &FounderModelState| {
                     let steps = transitions::steps(0, founder, &instance).into_iter();
                     let mut next: Vec<_> = steps
@@ -302,7 +411,9 @@ fn equivalent_start_histories_have_same_transitions() {
                     next
                 };
                 assert_eq!(plain(&founder), plain(&other), "{founder:?} and {other:?}");
-                let seen = |founder: &FounderModelState| appears_empty(0, instance.kinds[0], founder, true);
+                let seen = |founder: &FounderModelState| {
+                    appears_empty(0, instance.kinds[0], founder, true)
+                };
                 assert_eq!(seen(&founder), seen(&other));
             }
         }
@@ -331,9 +442,11 @@ fn model_state_round_trips_through_state_machine() {
             };
             let read = agent.to_model_state(&founder);
             let own = |founder: FounderModelState| FounderModelState {
-                empty_check: founder.empty_check.map(|progress| super::state::ModelEmptyCheckProgress {
-                    confirmed: progress.confirmed & !2,
-                    ..progress
+                empty_check: founder.empty_check.map(|progress| {
+                    super::state::ModelEmptyCheckProgress {
+                        confirmed: progress.confirmed & !2,
+                        ..progress
+                    }
                 }),
                 ..founder
             };

@@ -1,6 +1,9 @@
 //! Explores every interleaving of three founders, whose servers form a simplified Raft group with one write and a few
 //! terms.
-#![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "hash order is irrelevant: states are visited in queue order"
+)]
 
 use std::{collections::HashMap, fmt::Write as _, rc::Rc};
 
@@ -74,11 +77,20 @@ enum FounderInteraction {
     ConfirmEmpty(u8),
 }
 
-const PERMUTATIONS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+const PERMUTATIONS: [[usize; 3]; 6] = [
+    [0, 1, 2],
+    [0, 2, 1],
+    [1, 0, 2],
+    [1, 2, 0],
+    [2, 0, 1],
+    [2, 1, 0],
+];
 
 impl DecisionExplorer {
     pub(super) fn new(instance: Instance) -> Self {
-        let same = |names: &[usize; 3]| (0..3).all(|new| instance.kinds[names[new]] == instance.kinds[new]);
+        let same = |names: &[usize; 3]| {
+            (0..3).all(|new| instance.kinds[names[new]] == instance.kinds[new])
+        };
         Self {
             instance,
             permutations: PERMUTATIONS.into_iter().filter(same).collect(),
@@ -124,10 +136,18 @@ impl DecisionExplorer {
         while let Some(world) = search.pop() {
             for next in self.next(&world) {
                 let (canonical, permutation) = self.canonical(&next.world);
-                let edge = DecisionTraceEdge { label: next.label, by: next.by, with: next.with, permutation };
+                let edge = DecisionTraceEdge {
+                    label: next.label,
+                    by: next.by,
+                    with: next.with,
+                    permutation,
+                };
                 if let Some(violation) = next.violation {
                     self.visited = search.states().copied().collect();
-                    return Err(format!("{violation}: {}", Self::trace(search.trace(), edge)));
+                    return Err(format!(
+                        "{violation}: {}",
+                        Self::trace(search.trace(), edge)
+                    ));
                 }
                 search.push(canonical, edge);
             }
@@ -138,7 +158,10 @@ impl DecisionExplorer {
 
     /// Returns the smallest state among those that differ only by a permutation of founders of the same kind, and that
     /// permutation.
-    pub(super) fn canonical(&mut self, world: &DecisionModelState) -> (DecisionModelState, [usize; 3]) {
+    pub(super) fn canonical(
+        &mut self,
+        world: &DecisionModelState,
+    ) -> (DecisionModelState, [usize; 3]) {
         let mut best = (*world, PERMUTATIONS[0]);
         for number in 1..self.permutations.len() {
             let names = self.permutations[number];
@@ -163,13 +186,20 @@ impl DecisionExplorer {
     /// Returns every transition from `world`.
     pub(super) fn next(&mut self, world: &DecisionModelState) -> Vec<DecisionModelTransition> {
         let mut next = Vec::new();
-        let founders = world.founders.map(|number| self.founders[usize::from(number)]);
-        let has_leader = founders.iter().any(|founder| founder.process == Process::Leader);
+        let founders = world
+            .founders
+            .map(|number| self.founders[usize::from(number)]);
+        let has_leader = founders
+            .iter()
+            .any(|founder| founder.process == Process::Leader);
         for by in 0..3 {
             for step in self.steps(by, world.founders[by]).iter() {
                 let lost = world.lost_disks + u8::from(step.loses_data);
                 if lost <= 2 {
-                    let world = DecisionModelState { lost_disks: lost, ..self.with(world, by, step.next) };
+                    let world = DecisionModelState {
+                        lost_disks: lost,
+                        ..self.with(world, by, step.next)
+                    };
                     next.push(DecisionModelTransition {
                         world,
                         label: step.label,
@@ -196,7 +226,8 @@ impl DecisionExplorer {
             for other in (0..3).filter(|other| *other != by) {
                 if founders[other].established && !founders[by].established {
                     let world = self.interact(world, by, FounderInteraction::LearnEstablished);
-                    let (label, with) = ("learns that the cluster is established from", Some(other));
+                    let (label, with) =
+                        ("learns that the cluster is established from", Some(other));
                     next.push(DecisionModelTransition {
                         world,
                         label,
@@ -244,14 +275,22 @@ impl DecisionExplorer {
             None => {
                 let founder = self.founders[usize::from(world.founders[by])];
                 let founder = match step {
-                    FounderInteraction::Establish => transitions::establish(by, &founder, &self.instance),
+                    FounderInteraction::Establish => {
+                        transitions::establish(by, &founder, &self.instance)
+                    }
                     FounderInteraction::LearnEstablished => {
                         transitions::learn_established(by, &founder, &self.instance)
                     }
                     FounderInteraction::ConfirmEmpty(others) => {
-                        let others: Vec<usize> = (0..3).filter(|other| others & (1 << other) != 0).collect();
+                        let others: Vec<usize> =
+                            (0..3).filter(|other| others & (1 << other) != 0).collect();
                         let rounds = if self.instance.atomic_check { 2 } else { 1 };
-                        transitions::confirm_empty(by, &founder, &others.repeat(rounds), &self.instance)
+                        transitions::confirm_empty(
+                            by,
+                            &founder,
+                            &others.repeat(rounds),
+                            &self.instance,
+                        )
                     }
                 };
                 let number = self.intern(founder);
@@ -266,16 +305,26 @@ impl DecisionExplorer {
 
     /// Returns true if other founders would see this founder's server as empty.
     pub(super) fn appears_empty(&mut self, by: usize, number: u16) -> bool {
-        let Instance { kinds, mutant, pollers_seen, atomic_check: at_once, .. } = self.instance;
+        let Instance {
+            kinds,
+            mutant,
+            pollers_seen,
+            atomic_check: at_once,
+            ..
+        } = self.instance;
         let mut founder = self.founders[usize::from(number)];
-        if matches!(mutant, Some(Mutant::ReportsEmptyAfterEstablished | Mutant::BootstrapsAfterEstablished)) {
+        if matches!(
+            mutant,
+            Some(Mutant::ReportsEmptyAfterEstablished | Mutant::BootstrapsAfterEstablished)
+        ) {
             founder.established = false;
         }
         let can_be_seen = kinds[by] == super::state::Kind::Exec || pollers_seen;
         let seen = self.appears_empty_cache.entry((by, number));
         mutant == Some(Mutant::AssumesUncheckedIsEmpty)
             || can_be_seen
-                && *seen.or_insert_with(|| adapter::appears_empty(by, kinds[by], &founder, !at_once))
+                && *seen
+                    .or_insert_with(|| adapter::appears_empty(by, kinds[by], &founder, !at_once))
     }
 
     /// Adds the transitions in which founder `by` checks whether the other founders are empty.
@@ -311,15 +360,23 @@ impl DecisionExplorer {
             }
             return;
         }
-        let enough = if mutant == Some(Mutant::ChecksOnePeer) { 1 } else { 2 };
+        let enough = if mutant == Some(Mutant::ChecksOnePeer) {
+            1
+        } else {
+            2
+        };
         if seen.len() < enough
-            || me.empty_check.is_some_and(|check| check != ModelEmptyCheckProgress::STARTED)
+            || me
+                .empty_check
+                .is_some_and(|check| check != ModelEmptyCheckProgress::STARTED)
         {
             return;
         }
         let mut after = *world;
-        let is_established =
-            world.founders.iter().any(|number| self.founders[usize::from(*number)].established);
+        let is_established = world
+            .founders
+            .iter()
+            .any(|number| self.founders[usize::from(*number)].established);
         for y in 0..3 {
             let founder = self.founders[usize::from(after.founders[y])];
             let waits = founder.process == Process::Waiting
@@ -329,13 +386,23 @@ impl DecisionExplorer {
                 after = self.with(
                     &after,
                     y,
-                    FounderModelState { empty_check: Some(ModelEmptyCheckProgress::PASSED), ..founder },
+                    FounderModelState {
+                        empty_check: Some(ModelEmptyCheckProgress::PASSED),
+                        ..founder
+                    },
                 );
             } else if y == by || waits && founder.disk.is_none() && hears_nothing {
                 after = self.interact(&after, y, FounderInteraction::ConfirmEmpty(7 & !(1 << y)));
                 if mutant == Some(Mutant::BootstrapsAfterEstablished) {
                     let passed = self.founders[usize::from(after.founders[y])];
-                    after = self.with(&after, y, FounderModelState { established: is_established, ..passed });
+                    after = self.with(
+                        &after,
+                        y,
+                        FounderModelState {
+                            established: is_established,
+                            ..passed
+                        },
+                    );
                 }
             }
         }
@@ -359,8 +426,11 @@ impl DecisionExplorer {
         other: usize,
         next: &mut Vec<DecisionModelTransition>,
     ) {
-        let [me, voter] = [by, other].map(|founder| self.founders[usize::from(world.founders[founder])]);
-        let (Some(mine), Some(theirs)) = (me.disk, voter.disk) else { return };
+        let [me, voter] =
+            [by, other].map(|founder| self.founders[usize::from(world.founders[founder])]);
+        let (Some(mine), Some(theirs)) = (me.disk, voter.disk) else {
+            return;
+        };
         if !me.process.is_up() || !voter.process.is_up() {
             return;
         }
@@ -370,15 +440,33 @@ impl DecisionExplorer {
         let vote = Some(u8::try_from(by).unwrap());
         let with = Some(other);
         if term <= self.instance.terms && mine.has_write >= theirs.has_write && votes {
-            let elected = Disk { term, vote, has_write: mine.has_write };
-            let voted = Disk { term, vote, has_write: theirs.has_write };
-            let leader = FounderModelState { process: Process::Leader, disk: Some(elected), ..me };
-            let follower = FounderModelState { process: Process::Up, disk: Some(voted), ..voter };
+            let elected = Disk {
+                term,
+                vote,
+                has_write: mine.has_write,
+            };
+            let voted = Disk {
+                term,
+                vote,
+                has_write: theirs.has_write,
+            };
+            let leader = FounderModelState {
+                process: Process::Leader,
+                disk: Some(elected),
+                ..me
+            };
+            let follower = FounderModelState {
+                process: Process::Up,
+                disk: Some(voted),
+                ..voter
+            };
             let after = self.with(world, by, leader);
             let mut after = self.with(&after, other, follower);
             let is_lost = world.write == Write::Acknowledged && !mine.has_write;
-            let is_established =
-                world.founders.iter().any(|number| self.founders[usize::from(*number)].established);
+            let is_established = world
+                .founders
+                .iter()
+                .any(|number| self.founders[usize::from(*number)].established);
             let violation = if is_lost && world.lost_disks < 2 {
                 Some("ACKNOWLEDGED WRITE LOST")
             } else if is_lost && is_established {
@@ -403,16 +491,41 @@ impl DecisionExplorer {
         }
         let leads = me.process == Process::Leader && theirs.term <= mine.term;
         if leads && !theirs.has_write && world.write != Write::Gone {
-            let process = if theirs.term < mine.term { Process::Up } else { voter.process };
-            let vote = if theirs.term == mine.term { theirs.vote } else { None };
-            let disk = Disk { term: mine.term, vote, has_write: true };
+            let process = if theirs.term < mine.term {
+                Process::Up
+            } else {
+                voter.process
+            };
+            let vote = if theirs.term == mine.term {
+                theirs.vote
+            } else {
+                None
+            };
+            let disk = Disk {
+                term: mine.term,
+                vote,
+                has_write: true,
+            };
             let after = self.with(
                 world,
                 by,
-                FounderModelState { disk: Some(Disk { has_write: true, ..mine }), ..me },
+                FounderModelState {
+                    disk: Some(Disk {
+                        has_write: true,
+                        ..mine
+                    }),
+                    ..me
+                },
             );
-            let mut after =
-                self.with(&after, other, FounderModelState { process, disk: Some(disk), ..voter });
+            let mut after = self.with(
+                &after,
+                other,
+                FounderModelState {
+                    process,
+                    disk: Some(disk),
+                    ..voter
+                },
+            );
             after.write = Write::Acknowledged;
             let label = "acknowledges the write with";
             next.push(DecisionModelTransition {
@@ -430,8 +543,16 @@ impl DecisionExplorer {
     fn trace(path: Vec<DecisionTraceEdge>, last: DecisionTraceEdge) -> String {
         let mut names = ['A', 'B', 'C'];
         let mut text = String::new();
-        for DecisionTraceEdge { label, by, with, permutation: new } in path.into_iter().chain([last]) {
-            let with = with.map(|with| format!(" {}", names[with])).unwrap_or_default();
+        for DecisionTraceEdge {
+            label,
+            by,
+            with,
+            permutation: new,
+        } in path.into_iter().chain([last])
+        {
+            let with = with
+                .map(|with| format!(" {}", names[with]))
+                .unwrap_or_default();
             write!(text, "{} {label}{with}; ", names[by]).unwrap();
             names = new.map(|old| names[old]);
         }

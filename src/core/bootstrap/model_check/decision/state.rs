@@ -155,8 +155,14 @@ pub(super) struct ModelEmptyCheckProgress {
 }
 
 impl ModelEmptyCheckProgress {
-    pub(super) const STARTED: Self = Self { rounds: 0, confirmed: 0 };
-    pub(super) const PASSED: Self = Self { rounds: 2, confirmed: 0 };
+    pub(super) const STARTED: Self = Self {
+        rounds: 0,
+        confirmed: 0,
+    };
+    pub(super) const PASSED: Self = Self {
+        rounds: 2,
+        confirmed: 0,
+    };
 }
 
 /// A server's persistent Raft state: its term, its vote, and whether it has the model's single write.
@@ -191,7 +197,11 @@ impl FounderModelState {
 
     /// Returns true if the agent has recorded a start, or has told an identified server to bootstrap.
     pub(super) fn has_start_history(&self) -> bool {
-        self.started || !matches!(self.recipient, ModelRecipient::Nobody | ModelRecipient::Anonymous)
+        self.started
+            || !matches!(
+                self.recipient,
+                ModelRecipient::Nobody | ModelRecipient::Anonymous
+            )
     }
 
     /// Returns this founder after its data directory is emptied, which also stops a running server.
@@ -201,17 +211,36 @@ impl FounderModelState {
         } else {
             self.recipient
         };
-        let process = if self.process.is_up() { Process::Waiting } else { self.process };
-        Self { recipient, process, disk: None, ..self }
+        let process = if self.process.is_up() {
+            Process::Waiting
+        } else {
+            self.process
+        };
+        Self {
+            recipient,
+            process,
+            disk: None,
+            ..self
+        }
     }
 
     /// Returns this founder's state after a permutation that renumbers founder `names[n]` as `n`.
     pub(super) fn permuted(mut self, names: [usize; 3]) -> Self {
-        let new = |old: usize| u8::try_from(names.iter().position(|name| *name == old).unwrap()).unwrap();
-        if let Some(ModelEmptyCheckProgress { confirmed: seen, .. }) = &mut self.empty_check {
-            *seen = (0..3).filter(|old| *seen & (1 << old) != 0).map(|old| 1 << new(old)).sum();
+        let new =
+            |old: usize| u8::try_from(names.iter().position(|name| *name == old).unwrap()).unwrap();
+        if let Some(ModelEmptyCheckProgress {
+            confirmed: seen, ..
+        }) = &mut self.empty_check
+        {
+            *seen = (0..3)
+                .filter(|old| *seen & (1 << old) != 0)
+                .map(|old| 1 << new(old))
+                .sum();
         }
-        if let Some(Disk { vote: Some(vote), .. }) = &mut self.disk {
+        if let Some(Disk {
+            vote: Some(vote), ..
+        }) = &mut self.disk
+        {
             *vote = new(usize::from(*vote));
         }
         self
@@ -221,10 +250,21 @@ impl FounderModelState {
     /// id and a decision given to several ids always lead to the same behaviour, as
     /// `cases::equivalent_start_histories_have_same_transitions` checks.
     pub(super) fn normalized(self) -> Self {
-        let is_dirty =
-            self.started || matches!(self.recipient, ModelRecipient::Former | ModelRecipient::Anybody);
-        let recipient = if is_dirty { ModelRecipient::Nobody } else { self.recipient };
-        Self { recipient, started: is_dirty, ..self }
+        let is_dirty = self.started
+            || matches!(
+                self.recipient,
+                ModelRecipient::Former | ModelRecipient::Anybody
+            );
+        let recipient = if is_dirty {
+            ModelRecipient::Nobody
+        } else {
+            self.recipient
+        };
+        Self {
+            recipient,
+            started: is_dirty,
+            ..self
+        }
     }
 }
 

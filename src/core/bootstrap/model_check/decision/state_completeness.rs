@@ -40,7 +40,11 @@ impl Input {
         match self {
             Self::RequestEmpty | Self::RequestWithData => {
                 agent.attest(kind, has_data);
-                Some(if kind == Kind::Exec { agent.decision() } else { agent.request_decision(true) })
+                Some(if kind == Kind::Exec {
+                    agent.decision()
+                } else {
+                    agent.request_decision(true)
+                })
             }
             Self::StartEmpty | Self::StartWithData => Some(agent.report_starting(has_data)),
             Self::PeerIsEmpty(other) => {
@@ -62,21 +66,37 @@ impl Input {
 /// Builds an agent from a model state. If a check that all founders are empty is in progress, its server is waiting to
 /// start.
 fn build_agent(kind: Kind, of: &FounderModelState) -> Agent {
-    if of.empty_check.is_some() { Agent::with_waiting_server(0, kind, of) } else { Agent::restarted(0, of) }
+    if of.empty_check.is_some() {
+        Agent::with_waiting_server(0, kind, of)
+    } else {
+        Agent::restarted(0, of)
+    }
 }
 
 #[test]
 fn long_lived_machine_matches_one_rebuilt_from_model_state() {
     for kind in [Kind::Exec, Kind::Polls] {
-        for start in [FounderModelState::NEW, FounderModelState { started: true, ..FounderModelState::NEW }] {
+        for start in [
+            FounderModelState::NEW,
+            FounderModelState {
+                started: true,
+                ..FounderModelState::NEW
+            },
+        ] {
             for number in 0..INPUTS.len().pow(SEQUENCE_LENGTH) {
                 let digit = |place| INPUTS[number / INPUTS.len().pow(place) % INPUTS.len()];
                 let inputs: Vec<Input> = (0..SEQUENCE_LENGTH).map(digit).collect();
                 let (mut long_lived, mut model_state) = (build_agent(kind, &start), start);
                 for (at, input) in inputs.iter().enumerate() {
                     let mut rebuilt = build_agent(kind, &model_state);
-                    let answers = [&mut long_lived, &mut rebuilt].map(|agent| input.apply(agent, kind));
-                    assert_eq!(answers[0], answers[1], "{kind:?}, {start:?}: {:?}", &inputs[..=at]);
+                    let answers =
+                        [&mut long_lived, &mut rebuilt].map(|agent| input.apply(agent, kind));
+                    assert_eq!(
+                        answers[0],
+                        answers[1],
+                        "{kind:?}, {start:?}: {:?}",
+                        &inputs[..=at]
+                    );
                     model_state = rebuilt.to_model_state(&model_state);
                     assert_eq!(
                         long_lived.to_model_state(&start),

@@ -3,8 +3,8 @@
 use super::{
     adapter::{Agent, ModelDecisionKind},
     state::{
-        Disk, FounderModelState, Instance, Kind, ModelEmptyCheckProgress, ModelRecipient, Mutant, Process,
-        Step,
+        Disk, FounderModelState, Instance, Kind, ModelEmptyCheckProgress, ModelRecipient, Mutant,
+        Process, Step,
     },
 };
 
@@ -13,8 +13,13 @@ pub(super) const READ: &str = "is read anonymously";
 
 /// Returns every transition that founder `me` can make without the other founders.
 pub(super) fn steps(me: usize, of: &FounderModelState, instance: &Instance) -> Vec<Step> {
-    let mut steps =
-        Steps { me, of: *of, kind: instance.kinds[me], mutant: instance.mutant, steps: Vec::new() };
+    let mut steps = Steps {
+        me,
+        of: *of,
+        kind: instance.kinds[me],
+        mutant: instance.mutant,
+        steps: Vec::new(),
+    };
     steps.fail();
     if instance.readers {
         steps.read();
@@ -40,24 +45,42 @@ struct Steps {
 
 impl Steps {
     fn add(&mut self, next: FounderModelState, label: &'static str) {
-        self.steps.push(Step { next, label, loses_data: false, is_progress: true });
+        self.steps.push(Step {
+            next,
+            label,
+            loses_data: false,
+            is_progress: true,
+        });
     }
 
     fn add_failure(&mut self, next: FounderModelState, label: &'static str, loses: bool) {
-        self.steps.push(Step { next, label, loses_data: loses, is_progress: false });
+        self.steps.push(Step {
+            next,
+            label,
+            loses_data: loses,
+            is_progress: false,
+        });
     }
 
     /// Returns the progress of the check for empty founders after the server stops waiting. It is discarded, except by
     /// the `ReusesEmptyCheck` mutant.
     fn empty_check_after_wait(&self) -> Option<ModelEmptyCheckProgress> {
-        self.of.empty_check.filter(|_| self.mutant == Some(Mutant::ReusesEmptyCheck))
+        self.of
+            .empty_check
+            .filter(|_| self.mutant == Some(Mutant::ReusesEmptyCheck))
     }
 
     /// Adds the failure transitions: the process is killed, or the disk is lost.
     fn fail(&mut self) {
         let of = self.of;
         let (killed, label) = if of.process.is_up() {
-            (FounderModelState { process: Process::Waiting, ..of }, "server killed")
+            (
+                FounderModelState {
+                    process: Process::Waiting,
+                    ..of
+                },
+                "server killed",
+            )
         } else {
             (
                 FounderModelState {
@@ -69,7 +92,11 @@ impl Steps {
             )
         };
         self.add_failure(killed, label, false);
-        let label = if of.disk.is_some() { "DISK LOST" } else { "its unused directory is wiped" };
+        let label = if of.disk.is_some() {
+            "DISK LOST"
+        } else {
+            "its unused directory is wiped"
+        };
         self.add_failure(of.wiped(self.kind), label, of.disk.is_some());
     }
 
@@ -97,7 +124,8 @@ impl Steps {
 
     /// Adds the transitions in which the server or its launcher requests the decision, in the way that its kind does.
     fn request_decision(&mut self) {
-        if matches!(self.kind, Kind::AsksFirst | Kind::ReportsLate) && !self.of.has_start_history() {
+        if matches!(self.kind, Kind::AsksFirst | Kind::ReportsLate) && !self.of.has_start_history()
+        {
             self.request_decision_with(false, false);
         }
         let attests = self.kind != Kind::Unknown;
@@ -123,7 +151,11 @@ impl Steps {
             agent.attest(self.kind, has_data);
         }
         let asks = !matches!(self.kind, Kind::Exec | Kind::Heartbeats);
-        let answer = if asks { agent.request_decision(names) } else { agent.decision() };
+        let answer = if asks {
+            agent.request_decision(names)
+        } else {
+            agent.decision()
+        };
         let process = match (answer, has_data) {
             (ModelDecisionKind::Wait, _) => Process::Waiting,
             (ModelDecisionKind::Bootstrap, false) => Process::Told,
@@ -132,18 +164,26 @@ impl Steps {
             (ModelDecisionKind::Resume, false) if !attests => Process::Waiting,
             (ModelDecisionKind::Resume, _) => Process::ToldToResume,
         };
-        let mut next =
-            self.apply_ignores_data_mutant(agent.to_model_state(&FounderModelState { process, ..self.of }));
+        let mut next = self.apply_ignores_data_mutant(
+            agent.to_model_state(&FounderModelState { process, ..self.of }),
+        );
         next.established |= self.of.established;
         if self.mutant == Some(Mutant::ReusesEmptyCheck) {
             next.empty_check = next.empty_check.max(self.of.empty_check);
         }
-        let unrecorded = FounderModelState { recipient: self.of.recipient, ..next };
+        let unrecorded = FounderModelState {
+            recipient: self.of.recipient,
+            ..next
+        };
         if self.mutant == Some(Mutant::PersistsDecisionLate)
             && answer == ModelDecisionKind::Bootstrap
             && self.kind != Kind::Exec
         {
-            self.add_failure(unrecorded, "is told to bootstrap, agent killed before saving", false);
+            self.add_failure(
+                unrecorded,
+                "is told to bootstrap, agent killed before saving",
+                false,
+            );
         }
         match self.mutant {
             Some(Mutant::StaysAnonymous) if self.of.recipient == ModelRecipient::Anonymous => {
@@ -181,8 +221,11 @@ impl Steps {
         }
         let mut agent = Agent::with_waiting_server(self.me, self.kind, &begins);
         let answer = agent.report_starting(false);
-        let process =
-            if answer == ModelDecisionKind::Bootstrap { Process::Starting } else { Process::Waiting };
+        let process = if answer == ModelDecisionKind::Bootstrap {
+            Process::Starting
+        } else {
+            Process::Waiting
+        };
         let mut next = agent.to_model_state(&FounderModelState { process, ..self.of });
         next.established |= self.of.established;
         if self.mutant == Some(Mutant::PersistsStartLate) {
@@ -201,15 +244,20 @@ impl Steps {
             ..of
         };
         let started = match (self.kind, self.mutant) {
-            (Kind::KeepsIdAttests | Kind::AsksFirst, mutant) if mutant != Some(Mutant::IgnoresData) => {
+            (Kind::KeepsIdAttests | Kind::AsksFirst, mutant)
+                if mutant != Some(Mutant::IgnoresData) =>
+            {
                 self.attested(&up)
             }
             (Kind::Exec, Some(Mutant::PersistsStartLate)) => up,
             _ => up,
         };
         self.add(started, "starts empty");
-        let failed =
-            FounderModelState { process: Process::Waiting, empty_check: self.empty_check_after_wait(), ..of };
+        let failed = FounderModelState {
+            process: Process::Waiting,
+            empty_check: self.empty_check_after_wait(),
+            ..of
+        };
         self.add_failure(failed, "its start FAILS, nothing written", false);
     }
 
@@ -217,8 +265,15 @@ impl Steps {
     /// still there.
     fn start_with_data(&mut self) {
         let of = self.of;
-        let up = FounderModelState { process: Process::Up, empty_check: self.empty_check_after_wait(), ..of };
-        let again = FounderModelState { process: Process::Waiting, ..of };
+        let up = FounderModelState {
+            process: Process::Up,
+            empty_check: self.empty_check_after_wait(),
+            ..of
+        };
+        let again = FounderModelState {
+            process: Process::Waiting,
+            ..of
+        };
         let told = if of.process == Process::ToldToResume {
             ModelDecisionKind::Resume
         } else {
@@ -229,7 +284,10 @@ impl Steps {
             && told == ModelDecisionKind::Bootstrap
         {
             self.add(
-                FounderModelState { disk: Some(Disk::default()), ..up },
+                FounderModelState {
+                    disk: Some(Disk::default()),
+                    ..up
+                },
                 "starts empty on a decision made while it had data",
             );
             return;
@@ -246,9 +304,15 @@ impl Steps {
         let mut agent = Agent::restarted(self.me, &of);
         if agent.report_starting(of.disk.is_some()) == told {
             let disk = Some(of.disk.unwrap_or_default());
-            self.add(agent.to_model_state(&FounderModelState { disk, ..up }), "is started with its data");
+            self.add(
+                agent.to_model_state(&FounderModelState { disk, ..up }),
+                "is started with its data",
+            );
         } else {
-            self.add(agent.to_model_state(&again), "gets a new decision, asks again");
+            self.add(
+                agent.to_model_state(&again),
+                "gets a new decision, asks again",
+            );
         }
     }
 
@@ -268,7 +332,11 @@ impl Steps {
 }
 
 /// Returns the founder's state after its server reports that the cluster is established.
-pub(super) fn establish(me: usize, of: &FounderModelState, instance: &Instance) -> FounderModelState {
+pub(super) fn establish(
+    me: usize,
+    of: &FounderModelState,
+    instance: &Instance,
+) -> FounderModelState {
     let mut agent = Agent::restarted(me, of);
     agent.establish();
     let mut next = agent.to_model_state(of);
@@ -279,14 +347,19 @@ pub(super) fn establish(me: usize, of: &FounderModelState, instance: &Instance) 
 }
 
 /// Returns the founder's state after it learns from a peer that the cluster is established.
-pub(super) fn learn_established(me: usize, of: &FounderModelState, instance: &Instance) -> FounderModelState {
+pub(super) fn learn_established(
+    me: usize,
+    of: &FounderModelState,
+    instance: &Instance,
+) -> FounderModelState {
     let mut agent = Agent::with_waiting_server(me, instance.kinds[me], of);
     agent.learn_established((me + 1) % 3);
     let next = agent.to_model_state(of);
     match instance.mutant {
-        Some(Mutant::ReusesEmptyCheck | Mutant::BootstrapsAfterEstablished) => {
-            FounderModelState { empty_check: of.empty_check, ..next }
-        }
+        Some(Mutant::ReusesEmptyCheck | Mutant::BootstrapsAfterEstablished) => FounderModelState {
+            empty_check: of.empty_check,
+            ..next
+        },
         _ => next,
     }
 }
@@ -299,11 +372,16 @@ pub(super) fn confirm_empty(
     instance: &Instance,
 ) -> FounderModelState {
     let mut agent = Agent::with_waiting_server(me, instance.kinds[me], of);
-    others.iter().for_each(|other| agent.receive_empty_response(*other));
+    others
+        .iter()
+        .for_each(|other| agent.receive_empty_response(*other));
     let next = agent.to_model_state(of);
     match (instance.mutant, next.empty_check) {
         (Some(Mutant::OneRound), Some(ModelEmptyCheckProgress { rounds: 1.., .. })) => {
-            FounderModelState { empty_check: Some(ModelEmptyCheckProgress::PASSED), ..next }
+            FounderModelState {
+                empty_check: Some(ModelEmptyCheckProgress::PASSED),
+                ..next
+            }
         }
         _ => next,
     }

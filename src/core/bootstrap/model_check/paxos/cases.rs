@@ -38,10 +38,16 @@ fn assert_safe(
     rules: PaxosVariant,
 ) {
     let mut states = 0;
-    #[expect(clippy::disallowed_methods, reason = "the elapsed time is only printed")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the elapsed time is only printed"
+    )]
     let start = Instant::now();
     for owners in ballots {
-        let (relaxed, learning) = (rules != PaxosVariant::Strict, rules == PaxosVariant::Learning);
+        let (relaxed, learning) = (
+            rules != PaxosVariant::Strict,
+            rules == PaxosVariant::Learning,
+        );
         let (forgets, expectation) = (rules == PaxosVariant::Forgetting, expectation.clone());
         let instance = Instance {
             servers,
@@ -80,7 +86,9 @@ fn assert_violation_found(
             loses_votes: false,
             mutant,
         });
-        explored.violation.map(|trace| (owners, explored.states, trace))
+        explored
+            .violation
+            .map(|trace| (owners, explored.states, trace))
     });
     let (owners, states, trace) = found.unwrap_or_else(|| panic!("{mutant:?} was not caught"));
     println!("{mutant:?} caught in {owners:?} after {states} states:\n{trace}\n");
@@ -149,7 +157,13 @@ fn strict_configs_of_six_servers_never_overlap_in_two_ballots() {
 
 #[test]
 fn catches_reply_before_fsync() {
-    assert_violation_found(3, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, Some(Mutant::ReplyBeforeFsync));
+    assert_violation_found(
+        3,
+        &count(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Relaxed,
+        Some(Mutant::ReplyBeforeFsync),
+    );
 }
 
 #[test]
@@ -165,17 +179,35 @@ fn catches_prepare_sent_before_fsync() {
 
 #[test]
 fn catches_undersized_quorum() {
-    assert_violation_found(3, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, Some(Mutant::SmallQuorum));
+    assert_violation_found(
+        3,
+        &count(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Relaxed,
+        Some(Mutant::SmallQuorum),
+    );
 }
 
 #[test]
 fn catches_promise_that_omits_accepted_value() {
-    assert_violation_found(3, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, Some(Mutant::OmitAccepted));
+    assert_violation_found(
+        3,
+        &count(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Relaxed,
+        Some(Mutant::OmitAccepted),
+    );
 }
 
 #[test]
 fn catches_proposer_that_ignores_accepted_value() {
-    assert_violation_found(3, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, Some(Mutant::OwnValue));
+    assert_violation_found(
+        3,
+        &count(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Relaxed,
+        Some(Mutant::OwnValue),
+    );
 }
 
 #[test]
@@ -191,7 +223,13 @@ fn catches_accept_below_promised_ballot() {
 
 #[test]
 fn catches_wiped_disk_that_keeps_node_id() {
-    assert_violation_found(3, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, Some(Mutant::WipedDisk));
+    assert_violation_found(
+        3,
+        &count(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Relaxed,
+        Some(Mutant::WipedDisk),
+    );
 }
 
 #[test]

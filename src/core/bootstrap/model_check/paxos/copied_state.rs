@@ -64,24 +64,40 @@ fn server_id(server: &str) -> ServerId {
 }
 
 fn claim(server: &str, cluster_id: ClusterId, starts: u64) -> ServerDataClaim {
-    ServerDataClaim { server_id: server_id(server), cluster_id, starts: Some(starts) }
+    ServerDataClaim {
+        server_id: server_id(server),
+        cluster_id,
+        starts: Some(starts),
+    }
 }
 
 fn publish(state: &mut ReplicatedState, agent: usize, claim: ServerDataClaim) {
     let number = state.last_report_number(id(agent)) + 1;
-    let report = Report { number, holds: Some(claim), ..Report::default() };
+    let report = Report {
+        number,
+        holds: Some(claim),
+        ..Report::default()
+    };
     state.reports.insert(id(agent), signed(agent, report));
 }
 
 fn attest(node: &mut Node) {
-    node.machine.server_attests(ServerReport::running(server_id(LOCAL), None, Some(10)), node.now);
+    node.machine.server_attests(
+        ServerReport::running(server_id(LOCAL), None, Some(10)),
+        node.now,
+    );
 }
 
 impl Model {
     fn new(scenario: Scenario, mutant: Option<Mutant>) -> Self {
         let knowledge = bootstrapped_state(0..3);
-        let mut node =
-            Node::start(config(0), BootstrapRecord { knowledge, ..BootstrapRecord::blank(key(0)) });
+        let mut node = Node::start(
+            config(0),
+            BootstrapRecord {
+                knowledge,
+                ..BootstrapRecord::blank(key(0))
+            },
+        );
         let cluster_id = node.machine.cluster().unwrap().id;
         node.machine.rollback_guard.waive(cluster_id);
         attest(&mut node);
@@ -97,12 +113,25 @@ impl Model {
         let mut peers = node.disk.knowledge.clone();
         publish(&mut peers, other_agent, claim(its_server, cluster_id, 5));
         publish(&mut peers, 0, remembered.clone());
-        Self { scenario, saved: node.disk, peers, remembered, mutant }
+        Self {
+            scenario,
+            saved: node.disk,
+            peers,
+            remembered,
+            mutant,
+        }
     }
 
     fn violation(&self) -> Option<Vec<Step>> {
         use Step::*;
-        let steps = [Attest, Answer(1), Answer(2), PeerSyncs(1), PeerSyncs(2), Restart];
+        let steps = [
+            Attest,
+            Answer(1),
+            Answer(2),
+            PeerSyncs(1),
+            PeerSyncs(2),
+            Restart,
+        ];
         find_violation(&steps, |trace| self.run(trace))
     }
 
@@ -146,7 +175,10 @@ impl Model {
 
     fn receive(&self, node: &mut Node, peer: usize, mut state: ReplicatedState) {
         let is_claimed_by = |agent| {
-            let held = state.reports.get(&id(agent)).and_then(|report| report.holds.as_ref());
+            let held = state
+                .reports
+                .get(&id(agent))
+                .and_then(|report| report.holds.as_ref());
             held.is_some_and(|held| held.is_same_server(&self.remembered))
         };
         let is_ignored = match self.mutant {
@@ -160,9 +192,11 @@ impl Model {
         }
         node.receive(peer, &state, true);
         if self.mutant == Some(Mutant::AdoptsEveryCounter) {
-            node.machine.paxos.update_start_history(self.remembered.cluster_id, |history| {
-                history.record_progress(&server_id(LOCAL), 30, false);
-            });
+            node.machine
+                .paxos
+                .update_start_history(self.remembered.cluster_id, |history| {
+                    history.record_progress(&server_id(LOCAL), 30, false);
+                });
             node.machine.finish_input(node.now);
         }
     }
@@ -171,7 +205,12 @@ impl Model {
 #[test]
 fn rolled_back_server_never_starts() {
     use Scenario::*;
-    for scenario in [Rollback, RollbackWithDriver, RollbackWithFormerAgent, RollbackWithClonedData] {
+    for scenario in [
+        Rollback,
+        RollbackWithDriver,
+        RollbackWithFormerAgent,
+        RollbackWithClonedData,
+    ] {
         let trace = Model::new(scenario, None).violation();
         assert!(trace.is_none(), "{scenario:?}: {trace:?}");
     }
@@ -193,6 +232,9 @@ fn each_mutant_is_caught() {
         (IgnoresOwnServerIfVoterClaimsIt, RollbackWithClonedData),
     ] {
         let trace = Model::new(scenario, Some(mutant)).violation();
-        println!("{mutant:?}: {:?}", trace.unwrap_or_else(|| panic!("{mutant:?} was not caught")));
+        println!(
+            "{mutant:?}: {:?}",
+            trace.unwrap_or_else(|| panic!("{mutant:?} was not caught"))
+        );
     }
 }

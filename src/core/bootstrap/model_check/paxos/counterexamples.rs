@@ -29,7 +29,11 @@ impl Servers {
         Self(records.into_iter().map(PaxosInstance::new).collect())
     }
 
-    fn act<R>(&mut self, server: usize, act: impl FnOnce(&mut PaxosInstance, &Participation<'_>) -> R) -> R {
+    fn act<R>(
+        &mut self,
+        server: usize,
+        act: impl FnOnce(&mut PaxosInstance, &Participation<'_>) -> R,
+    ) -> R {
         let (me, name, counted) = (founder(server), name(), electorate_of(self.0.len()));
         let expectation = terms();
         let part = Participation {
@@ -46,7 +50,10 @@ impl Servers {
     /// Delivers proposer `by`'s current request to `other`, and the response back. Returns true if `other` promised or
     /// accepted.
     fn ask(&mut self, by: usize, other: usize) -> bool {
-        let Some(request) = self.0[by].round().map(|round| round.current_request(&terms())) else {
+        let Some(request) = self.0[by]
+            .round()
+            .map(|round| round.current_request(&terms()))
+        else {
             return false;
         };
         let answer = self.act(other, |paxos, part| paxos.receive(id(by), &request, part));
@@ -67,7 +74,10 @@ impl Servers {
             paxos.relax(part);
             paxos.propose(part, |_| Some(founders))
         });
-        match self.0[by].round().map(|paxos_round| paxos_round.current_request(&terms())) {
+        match self.0[by]
+            .round()
+            .map(|paxos_round| paxos_round.current_request(&terms()))
+        {
             Some(Body::Accept(accept)) => Some(accept.founding),
             _ => None,
         }
@@ -89,9 +99,16 @@ fn new_servers(servers: usize) -> Servers {
 /// Returns true if the production proposer would consider `initial_config` chosen, had all these servers accepted it in
 /// one ballot.
 fn is_chosen(initial_config: &InitialConfig, ballot: Ballot, by: BTreeSet<usize>) -> bool {
-    let sign = |server| (id(server), acceptance(server, ballot, &terms(), initial_config));
+    let sign = |server| {
+        (
+            id(server),
+            acceptance(server, ballot, &terms(), initial_config),
+        )
+    };
     let by = by.into_iter().map(sign).collect();
-    PaxosRound::accepting(ballot, true, initial_config.clone(), by).chosen(&terms()).is_some()
+    PaxosRound::accepting(ballot, true, initial_config.clone(), by)
+        .chosen(&terms())
+        .is_some()
 }
 
 /// A quorum of acceptances spread over two ballots does not choose a configuration: a later ballot can still choose a
@@ -106,7 +123,9 @@ fn catches_quorum_spread_over_different_ballots() {
             assert!(servers.ask(by, other), "the last ballot is completed");
         }
         for server in 0..3 {
-            if let Some(accepted) = servers.accepted(server).filter(|accepted| accepted.ballot.round == round)
+            if let Some(accepted) = servers
+                .accepted(server)
+                .filter(|accepted| accepted.ballot.round == round)
             {
                 given.push((accepted.ballot, accepted.founding.clone(), server));
             }
@@ -116,16 +135,25 @@ fn catches_quorum_spread_over_different_ballots() {
     let [first, second] = [&initial_configs[0], &initial_configs[1]];
     assert!(first != second && initial_configs[2] == *first && initial_configs[3] == *second);
     let of = |initial_config: &InitialConfig, ballot: Option<Ballot>| {
-        let matching = given
-            .iter()
-            .filter(|(at, what, _)| what == initial_config && ballot.is_none_or(|ballot| ballot == *at));
+        let matching = given.iter().filter(|(at, what, _)| {
+            what == initial_config && ballot.is_none_or(|ballot| ballot == *at)
+        });
         let by: BTreeSet<usize> = matching.map(|(_, _, by)| *by).collect();
         is_chosen(initial_config, initial_config.ballot(), by)
     };
-    let in_one =
-        |initial_config: &InitialConfig| given.iter().any(|(ballot, ..)| of(initial_config, Some(*ballot)));
-    assert!(of(first, None) && of(second, None), "over mixed ballots both are chosen");
-    assert!(!in_one(first) && in_one(second), "within one ballot only the second is chosen");
+    let in_one = |initial_config: &InitialConfig| {
+        given
+            .iter()
+            .any(|(ballot, ..)| of(initial_config, Some(*ballot)))
+    };
+    assert!(
+        of(first, None) && of(second, None),
+        "over mixed ballots both are chosen"
+    );
+    assert!(
+        !in_one(first) && in_one(second),
+        "within one ballot only the second is chosen"
+    );
     // Acceptances signed for different ballots do not form a valid certificate.
     for initial_config in [first, second] {
         let matching = given.iter().filter(|(_, what, _)| what == initial_config);
@@ -136,7 +164,13 @@ fn catches_quorum_spread_over_different_ballots() {
         );
     }
     let concluded = servers.act(0, |paxos, part| paxos.conclude(part).is_some());
-    assert!(concluded && servers.0[0].replicated_state().foundings.contains_key(&second.id()));
+    assert!(
+        concluded
+            && servers.0[0]
+                .replicated_state()
+                .foundings
+                .contains_key(&second.id())
+    );
 }
 
 /// Paxos votes are stored per cluster name. With shared storage, a vote under a second name would overwrite the first
@@ -146,7 +180,8 @@ fn catches_vote_record_shared_by_two_cluster_names() {
     let other: ClusterName = "other".parse().unwrap();
     for has_one_record in [false, true] {
         let records = (0..3).map(|server| {
-            BootstrapRecord::blank(key(server)).with_cluster_name(&name(), DirectiveScope::Everywhere)
+            BootstrapRecord::blank(key(server))
+                .with_cluster_name(&name(), DirectiveScope::Everywhere)
         });
         let mut servers = Servers::new(records);
         let first = servers.propose(0, 1, 1).unwrap();
@@ -155,20 +190,35 @@ fn catches_vote_record_shared_by_two_cluster_names() {
         let mut away = if has_one_record {
             before.clone()
         } else {
-            before.clone().with_cluster_name(&other, DirectiveScope::Everywhere)
+            before
+                .clone()
+                .with_cluster_name(&other, DirectiveScope::Everywhere)
         };
         assert_eq!(away.has_voted(), has_one_record);
-        let ballot = Ballot { round: 7, node: id(1) };
+        let ballot = Ballot {
+            round: 7,
+            node: id(1),
+        };
         let initial_config = InitialConfig::new(&other, ballot, vec![founder(1)], None);
         away.promised = Some(ballot);
-        away.accepted = Some(AcceptedProposal { ballot, terms: terms(), founding: initial_config });
-        let mut back =
-            if has_one_record { away } else { away.with_cluster_name(&name(), DirectiveScope::Everywhere) };
+        away.accepted = Some(AcceptedProposal {
+            ballot,
+            terms: terms(),
+            founding: initial_config,
+        });
+        let mut back = if has_one_record {
+            away
+        } else {
+            away.with_cluster_name(&name(), DirectiveScope::Everywhere)
+        };
         if has_one_record {
             // A configuration accepted under another cluster name is invalid under this one.
             back.accepted = None;
         } else {
-            assert_eq!((&back.promised, &back.accepted), (&before.promised, &before.accepted));
+            assert_eq!(
+                (&back.promised, &back.accepted),
+                (&before.promised, &before.accepted)
+            );
         }
         servers.0[1] = PaxosInstance::new(back);
         let second = servers.propose(2, 1, 8).unwrap();
@@ -185,12 +235,22 @@ fn catches_vote_record_shared_by_two_cluster_names() {
 /// and bootstrap a second cluster while the founders are down.
 #[test]
 fn catches_joining_server_that_forgets_certified_config() {
-    let initial_config =
-        InitialConfig::new(&name(), Ballot { round: 1, node: id(0) }, [0, 1].map(founder).to_vec(), None);
+    let initial_config = InitialConfig::new(
+        &name(),
+        Ballot {
+            round: 1,
+            node: id(0),
+        },
+        [0, 1].map(founder).to_vec(),
+        None,
+    );
     for forgets in [false, true] {
         let records = (0..4).map(|server| {
             let mut record = BootstrapRecord::blank(key(server));
-            record.knowledge.foundings.insert(initial_config.id(), certify(&initial_config));
+            record
+                .knowledge
+                .foundings
+                .insert(initial_config.id(), certify(&initial_config));
             // Simulate a restart, which keeps only what is on disk.
             let json = serde_json::to_string(&record).unwrap();
             let mut record: BootstrapRecord = serde_json::from_str(&json).unwrap();
@@ -204,7 +264,10 @@ fn catches_joining_server_that_forgets_certified_config() {
         assert_eq!(second.is_some(), forgets);
         if let Some(second) = second {
             assert!(servers.ask(2, 3) && second != initial_config);
-            assert!(is_chosen(&second, second.ballot(), [2, 3].into()), "a second cluster");
+            assert!(
+                is_chosen(&second, second.ballot(), [2, 3].into()),
+                "a second cluster"
+            );
         }
     }
 }

@@ -33,8 +33,16 @@ enum SurvivingCluster {
 
 fn rival_configs() -> [InitialConfig; 2] {
     [0, 3].map(|first| {
-        let ballot = Ballot { round: 1, node: id(first) };
-        InitialConfig::new(&name(), ballot, (first..first + 3).map(founder).collect(), None)
+        let ballot = Ballot {
+            round: 1,
+            node: id(first),
+        };
+        InitialConfig::new(
+            &name(),
+            ballot,
+            (first..first + 3).map(founder).collect(),
+            None,
+        )
     })
 }
 
@@ -44,14 +52,21 @@ fn state_without_directives() -> ReplicatedState {
         .into_iter()
         .map(|initial_config| (initial_config.id(), certify(&initial_config)))
         .collect();
-    ReplicatedState { foundings: certificates, ..ReplicatedState::default() }
+    ReplicatedState {
+        foundings: certificates,
+        ..ReplicatedState::default()
+    }
 }
 
 fn surviving_cluster(state: &ReplicatedState) -> SurvivingCluster {
     let [first, second] = rival_configs().map(|initial_config| initial_config.id());
     let active = active_clusters_of(state);
     let is_active = |id: &ClusterId| active.clusters.contains_key(id);
-    match (is_active(&first), is_active(&second), active.directives.disputed_clusters.is_empty()) {
+    match (
+        is_active(&first),
+        is_active(&second),
+        active.directives.disputed_clusters.is_empty(),
+    ) {
         (true, true, true) => SurvivingCluster::Both,
         (true, true, false) => SurvivingCluster::Disputed,
         (true, false, true) => SurvivingCluster::First,
@@ -61,18 +76,39 @@ fn surviving_cluster(state: &ReplicatedState) -> SurvivingCluster {
 }
 
 /// Returns the directive to keep cluster `kept`, as issued by `node` after it has received the directives in `known`.
-fn issue_keep_directive(node: usize, kept: usize, known: &[&Signed<Directive>]) -> Signed<Directive> {
+fn issue_keep_directive(
+    node: usize,
+    kept: usize,
+    known: &[&Signed<Directive>],
+) -> Signed<Directive> {
     let mut state = state_without_directives();
-    state.words = known.iter().map(|directive| (directive.id(), (*directive).clone())).collect();
-    let record = BootstrapRecord::blank(key(node)).with_cluster_name(&name(), DirectiveScope::Everywhere);
-    let mut paxos = PaxosInstance::new(BootstrapRecord { knowledge: state, ..record });
+    state.words = known
+        .iter()
+        .map(|directive| (directive.id(), (*directive).clone()))
+        .collect();
+    let record =
+        BootstrapRecord::blank(key(node)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+    let mut paxos = PaxosInstance::new(BootstrapRecord {
+        knowledge: state,
+        ..record
+    });
     let ids = rival_configs().map(|initial_config| initial_config.id());
     paxos.issue_directive(
-        DirectiveAction::Keep { kept: ids[kept], given_up: [ids[1 - kept]].into() },
+        DirectiveAction::Keep {
+            kept: ids[kept],
+            given_up: [ids[1 - kept]].into(),
+        },
         Author::default(),
     );
-    let new = |directive: &&Signed<Directive>| !known.iter().any(|known| known.id() == directive.id());
-    paxos.replicated_state().words.values().find(new).unwrap().clone()
+    let new =
+        |directive: &&Signed<Directive>| !known.iter().any(|known| known.id() == directive.id());
+    paxos
+        .replicated_state()
+        .words
+        .values()
+        .find(new)
+        .unwrap()
+        .clone()
 }
 
 fn permutations(directives: &[Signed<Directive>]) -> Vec<Vec<Signed<Directive>>> {
@@ -82,7 +118,9 @@ fn permutations(directives: &[Signed<Directive>]) -> Vec<Vec<Signed<Directive>>>
     let from = |at: usize| {
         let mut rest = directives.to_vec();
         let first = rest.remove(at);
-        permutations(&rest).into_iter().map(move |rest| [vec![first.clone()], rest].concat())
+        permutations(&rest)
+            .into_iter()
+            .map(move |rest| [vec![first.clone()], rest].concat())
     };
     (0..directives.len()).flat_map(from).collect()
 }
@@ -95,7 +133,10 @@ fn states(
     let mut state = state_without_directives();
     let arrive = |(at, directive): (usize, &Signed<Directive>)| {
         let directives = [(directive.id(), directive.clone())].into();
-        let theirs = ReplicatedState { words: directives, ..ReplicatedState::default() };
+        let theirs = ReplicatedState {
+            words: directives,
+            ..ReplicatedState::default()
+        };
         assert!(state.merge(&theirs, &name(), id(5), DirectiveScope::Everywhere));
         weigh(&state, &order[..=at])
     };
@@ -121,7 +162,8 @@ fn run(
                 issue_keep_directive(1, 1, &[])
             };
             let third = has_third.then(|| issue_keep_directive(2, 0, &[&first, &second]));
-            let directives: Vec<Signed<Directive>> = [first, second].into_iter().chain(third).collect();
+            let directives: Vec<Signed<Directive>> =
+                [first, second].into_iter().chain(third).collect();
             for one in permutations(&directives) {
                 for other in permutations(&directives) {
                     let [one, other] = [&one, &other].map(|order| states(order, weigh));
@@ -133,7 +175,12 @@ fn run(
                         )
                     };
                     turns += usize::from(one.windows(2).any(is_turn));
-                    let end = (has_third, has_seen, *one.last().unwrap(), *other.last().unwrap());
+                    let end = (
+                        has_third,
+                        has_seen,
+                        *one.last().unwrap(),
+                        *other.last().unwrap(),
+                    );
                     *ends.entry(end).or_default() += 1;
                 }
             }
@@ -146,10 +193,37 @@ fn run(
 fn every_delivery_order_converges_on_every_node() {
     let (ends, turns) = run(|state, _| surviving_cluster(state));
     let expected = [
-        ((false, false, SurvivingCluster::Disputed, SurvivingCluster::Disputed), 4),
-        ((false, true, SurvivingCluster::Second, SurvivingCluster::Second), 4),
-        ((true, false, SurvivingCluster::First, SurvivingCluster::First), 36),
-        ((true, true, SurvivingCluster::First, SurvivingCluster::First), 36),
+        (
+            (
+                false,
+                false,
+                SurvivingCluster::Disputed,
+                SurvivingCluster::Disputed,
+            ),
+            4,
+        ),
+        (
+            (
+                false,
+                true,
+                SurvivingCluster::Second,
+                SurvivingCluster::Second,
+            ),
+            4,
+        ),
+        (
+            (
+                true,
+                false,
+                SurvivingCluster::First,
+                SurvivingCluster::First,
+            ),
+            36,
+        ),
+        (
+            (true, true, SurvivingCluster::First, SurvivingCluster::First),
+            36,
+        ),
     ];
     assert_eq!((ends, turns), (expected.into(), 26));
 }
@@ -158,12 +232,18 @@ fn every_delivery_order_converges_on_every_node() {
 fn catches_directives_applied_in_arrival_order() {
     let [first, _] = rival_configs().map(|initial_config| initial_config.id());
     let by_arrival = |_: &ReplicatedState, arrived: &[Signed<Directive>]| {
-        let keeps_first =
-            matches!(&arrived.last().unwrap().said, DirectiveAction::Keep { kept, .. } if *kept == first);
-        if keeps_first { SurvivingCluster::First } else { SurvivingCluster::Second }
+        let keeps_first = matches!(&arrived.last().unwrap().said, DirectiveAction::Keep { kept, .. } if *kept == first);
+        if keeps_first {
+            SurvivingCluster::First
+        } else {
+            SurvivingCluster::Second
+        }
     };
     let (ends, _) = run(by_arrival);
-    assert!(ends.keys().any(|(_, _, one, other)| one != other), "the nodes never diverge: {ends:?}");
+    assert!(
+        ends.keys().any(|(_, _, one, other)| one != other),
+        "the nodes never diverge: {ends:?}"
+    );
 }
 
 #[test]
@@ -175,7 +255,13 @@ fn catches_directives_without_causal_history() {
             .into_values()
             .map(|directive| {
                 let node = (0..3).find(|node| id(*node) == directive.node).unwrap();
-                signed(node, Directive { seen: [].into(), ..(*directive).clone() })
+                signed(
+                    node,
+                    Directive {
+                        seen: [].into(),
+                        ..(*directive).clone()
+                    },
+                )
             })
             .map(|directive| (directive.id(), directive))
             .collect();

@@ -10,8 +10,8 @@ use rand::{SeedableRng as _, rngs::StdRng};
 
 use crate::{
     bootstrap::{
-        Attestation, Ballot, Body, Bootstrap, BootstrapRecord, Config, Contact, InitialConfig, Message,
-        PeerViewEntry, ReplicatedState, ReplicatedStateResponse,
+        Attestation, Ballot, Body, Bootstrap, BootstrapRecord, Config, Contact, InitialConfig,
+        Message, PeerViewEntry, ReplicatedState, ReplicatedStateResponse,
         fixture::{certify, founder, id, name},
     },
     node::Role,
@@ -26,9 +26,16 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn start(config: Config, disk: BootstrapRecord) -> Self {
-        #[expect(clippy::disallowed_methods, reason = "only differences between instants matter")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "only differences between instants matter"
+        )]
         let now = Instant::now();
-        Self { machine: Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7)), disk, now }
+        Self {
+            machine: Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7)),
+            disk,
+            now,
+        }
     }
 
     pub(super) fn save(&mut self) {
@@ -42,8 +49,15 @@ impl Node {
     /// restart.
     pub(super) fn receive(&mut self, peer: usize, state: &ReplicatedState, is_fresh: bool) {
         let number = self.machine.timers.state_request_nonce(id(peer)) ^ u64::from(!is_fresh);
-        let body = Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge: state.clone() }));
-        let bytes = minicbor::to_vec(Message { cluster_name: name(), body }).unwrap();
+        let body = Body::Answer(Box::new(ReplicatedStateResponse {
+            number,
+            knowledge: state.clone(),
+        }));
+        let bytes = minicbor::to_vec(Message {
+            cluster_name: name(),
+            body,
+        })
+        .unwrap();
         let message = self.machine.open(id(peer), &bytes).unwrap();
         self.machine.handle_message(id(peer), &message, self.now);
     }
@@ -51,8 +65,15 @@ impl Node {
 
 /// Returns the replicated state of a cluster that these servers have just agreed to create.
 pub(super) fn bootstrapped_state(founders: impl Iterator<Item = usize>) -> ReplicatedState {
-    let initial_config =
-        InitialConfig::new(&name(), Ballot { round: 1, node: id(1) }, founders.map(founder).collect(), None);
+    let initial_config = InitialConfig::new(
+        &name(),
+        Ballot {
+            round: 1,
+            node: id(1),
+        },
+        founders.map(founder).collect(),
+        None,
+    );
     ReplicatedState {
         foundings: [(initial_config.id(), certify(&initial_config))].into(),
         ..ReplicatedState::default()
@@ -82,7 +103,9 @@ pub(super) fn find_violation<Step: Copy, State: Ord>(
 ) -> Option<Vec<Step>> {
     let (mut seen, mut queue) = (BTreeSet::new(), VecDeque::from([Vec::new()]));
     while let Some(trace) = queue.pop_front() {
-        let Some(state) = run(&trace) else { return Some(trace) };
+        let Some(state) = run(&trace) else {
+            return Some(trace);
+        };
         if seen.insert(state) {
             queue.extend(steps.iter().map(|step| [&trace[..], &[*step]].concat()));
         }

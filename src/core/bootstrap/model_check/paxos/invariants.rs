@@ -1,5 +1,8 @@
 //! Checks the Paxos safety invariants, and formats the trace to a state that violates one.
-#![expect(clippy::disallowed_types, reason = "iteration order does not affect the result")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "iteration order does not affect the result"
+)]
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -55,25 +58,37 @@ impl PhaseTwoIndex {
             | Body::Ask(_)
             | Body::Answer(_) => return,
         };
-        let ballot = self.ballots.iter().position(|known| *known == ballot).unwrap_or_else(|| {
-            self.ballots.push(ballot);
-            self.ballots.len() - 1
-        });
+        let ballot = self
+            .ballots
+            .iter()
+            .position(|known| *known == ballot)
+            .unwrap_or_else(|| {
+                self.ballots.push(ballot);
+                self.ballots.len() - 1
+            });
         let vote = initial_config.map_or(Vote::Accepted(ballot, envelope.from), |initial_config| {
             let number = *self.ids.entry(initial_config.id()).or_insert_with(|| {
                 self.configs.push(initial_config.clone());
                 self.configs.len() - 1
             });
-            assert_eq!(self.configs[number], *initial_config, "equal ids, different bytes");
+            assert_eq!(
+                self.configs[number], *initial_config,
+                "equal ids, different bytes"
+            );
             Vote::Proposed(ballot, number)
         });
-        self.by_message.insert(u16::try_from(message).unwrap(), vote);
+        self.by_message
+            .insert(u16::try_from(message).unwrap(), vote);
         self.bits[message / 64] |= 1 << (message % 64);
     }
 
     /// Checks that at most one configuration is chosen or, in strict mode, that no two chosen ones share a founder. A
     /// configuration is chosen once enough servers have accepted it, even if no server has learnt this.
-    pub(super) fn check(&mut self, world: &PaxosModelState, instance: &Instance) -> Result<(), String> {
+    pub(super) fn check(
+        &mut self,
+        world: &PaxosModelState,
+        instance: &Instance,
+    ) -> Result<(), String> {
         let mut accepted = vec![0_u8; self.ballots.len()];
         let mut fixed = Vec::new();
         for message in world.sent_of(&self.bits) {
@@ -84,7 +99,9 @@ impl PhaseTwoIndex {
         }
         let mut chosen: Vec<usize> = Vec::new();
         for (ballot, config) in fixed {
-            if !chosen.contains(&config) && self.is_chosen(instance, ballot, config, accepted[ballot]) {
+            if !chosen.contains(&config)
+                && self.is_chosen(instance, ballot, config, accepted[ballot])
+            {
                 chosen.push(config);
             }
         }
@@ -104,7 +121,13 @@ impl PhaseTwoIndex {
     }
 
     /// Returns true if the production proposer would consider these acceptances sufficient to choose the configuration.
-    fn is_chosen(&mut self, instance: &Instance, ballot: usize, config: usize, accepted: u8) -> bool {
+    fn is_chosen(
+        &mut self,
+        instance: &Instance,
+        ballot: usize,
+        config: usize,
+        accepted: u8,
+    ) -> bool {
         if let Some(enough) = self.chosen_cache.get(&(ballot, config, accepted)) {
             return *enough;
         }
@@ -114,9 +137,16 @@ impl PhaseTwoIndex {
             _ => vec![None],
         };
         let enough = forged.into_iter().any(|forged| {
-            let real = servers.clone().filter(|server| accepted & (1 << server) != 0);
+            let real = servers
+                .clone()
+                .filter(|server| accepted & (1 << server) != 0);
             let (ballot, initial_config) = (self.ballots[ballot], self.configs[config].clone());
-            let sign = |server| (id(server), acceptance(server, ballot, &instance.terms, &initial_config));
+            let sign = |server| {
+                (
+                    id(server),
+                    acceptance(server, ballot, &instance.terms, &initial_config),
+                )
+            };
             let accepted = real.chain(forged).map(sign).collect();
             let round = PaxosRound::accepting(ballot, instance.relaxed, initial_config, accepted);
             round.chosen(&instance.terms).is_some()
@@ -127,13 +157,20 @@ impl PhaseTwoIndex {
 }
 
 /// Formats the trace from the initial state to the current state.
-pub(super) fn trace(messages: &[Envelope], search: &StateSearch<PaxosModelState, (u8, Action)>) -> String {
+pub(super) fn trace(
+    messages: &[Envelope],
+    search: &StateSearch<PaxosModelState, (u8, Action)>,
+) -> String {
     let (mut trace, mut before) = (String::new(), search.state(0));
     for ((server, action), state) in search.path(search.current()) {
         let after = search.state(state);
         let action = if let Action::Deliver(message) = action {
             let envelope = &messages[usize::from(message)];
-            format!("receives from {}: {}", envelope.from + 1, describe(&envelope.body))
+            format!(
+                "receives from {}: {}",
+                envelope.from + 1,
+                describe(&envelope.body)
+            )
         } else {
             format!("{action:?}")
         };
@@ -141,7 +178,13 @@ pub(super) fn trace(messages: &[Envelope], search: &StateSearch<PaxosModelState,
         for (number, envelope) in (0_u16..).zip(messages) {
             if after.has_sent(number) && !before.has_sent(number) {
                 let body = describe(&envelope.body);
-                writeln!(trace, "    sends {} -> {}: {body}", envelope.from + 1, envelope.to + 1).unwrap();
+                writeln!(
+                    trace,
+                    "    sends {} -> {}: {body}",
+                    envelope.from + 1,
+                    envelope.to + 1
+                )
+                .unwrap();
             }
         }
         before = after;
@@ -150,8 +193,16 @@ pub(super) fn trace(messages: &[Envelope], search: &StateSearch<PaxosModelState,
 }
 
 fn describe_config(initial_config: &InitialConfig) -> String {
-    let names: Vec<&str> = initial_config.founders().iter().map(|founder| founder.name.as_str()).collect();
-    format!("{{{}}} of round {}", names.join(","), initial_config.ballot().round)
+    let names: Vec<&str> = initial_config
+        .founders()
+        .iter()
+        .map(|founder| founder.name.as_str())
+        .collect();
+    format!(
+        "{{{}}} of round {}",
+        names.join(","),
+        initial_config.ballot().round
+    )
 }
 
 fn describe(body: &Body) -> String {
@@ -161,18 +212,33 @@ fn describe(body: &Body) -> String {
             let accepted = promise.accepted.as_ref();
             let accepted = accepted.map_or_else(
                 || "nothing".to_owned(),
-                |accepted| format!("{} in {}", describe_config(&accepted.founding), accepted.ballot.round),
+                |accepted| {
+                    format!(
+                        "{} in {}",
+                        describe_config(&accepted.founding),
+                        accepted.ballot.round
+                    )
+                },
             );
             format!("Promise({}, accepted {accepted})", promise.ballot.round)
         }
         Body::Accept(accept) => {
-            format!("Accept({}, {})", accept.ballot.round, describe_config(&accept.founding))
+            format!(
+                "Accept({}, {})",
+                accept.ballot.round,
+                describe_config(&accept.founding)
+            )
         }
         Body::Accepted(acceptance) => format!("Accepted({})", acceptance.ballot.round),
         Body::Known(state) => {
             format!(
                 "Known({})",
-                state.foundings.values().map(|known| describe_config(known)).collect::<Vec<_>>().join(",")
+                state
+                    .foundings
+                    .values()
+                    .map(|known| describe_config(known))
+                    .collect::<Vec<_>>()
+                    .join(",")
             )
         }
         Body::Nack(_)

@@ -38,27 +38,51 @@ enum Mutant {
 }
 
 fn legacy_founder(server: usize) -> Founder {
-    Founder { id: format!("0191b3a0-0000-7000-8000-00000000000{server}").parse().unwrap(), ..founder(server) }
+    Founder {
+        id: format!("0191b3a0-0000-7000-8000-00000000000{server}")
+            .parse()
+            .unwrap(),
+        ..founder(server)
+    }
 }
 
 fn legacy_config(founders: usize) -> InitialConfig {
     InitialConfig::new(
         &name(),
-        Ballot { round: 1, node: legacy_founder(0).id },
+        Ballot {
+            round: 1,
+            node: legacy_founder(0).id,
+        },
         (0..founders).map(legacy_founder).collect(),
         None,
     )
 }
 
-fn stored(Cluster { id, founding: initial_config, voters, config_index, established }: Cluster) -> Value {
+fn stored(
+    Cluster {
+        id,
+        founding: initial_config,
+        voters,
+        config_index,
+        established,
+    }: Cluster,
+) -> Value {
     json!({"id": id, "founding": initial_config, "voters": voters, "config_index": config_index, "established": established})
 }
 
 /// Returns the persistent state of `server` after migrating a `record 1` with this id and these fields.
 fn migrated(server: usize, former_id: NodeId, mut fields: Value) -> BootstrapRecord {
     fields["node_id"] = json!(former_id);
-    let record: LegacyRecord = serde_json::from_value(json!({"epoch": 1, "founding": fields})).unwrap();
-    record.migrate(key(server), &name(), Role::Server, &founder(server).endpoints).founding
+    let record: LegacyRecord =
+        serde_json::from_value(json!({"epoch": 1, "founding": fields})).unwrap();
+    record
+        .migrate(
+            key(server),
+            &name(),
+            Role::Server,
+            &founder(server).endpoints,
+        )
+        .founding
 }
 
 /// Model of migrated Paxos votes. Servers 0 and 1 accepted an initial configuration before the upgrade, and server 0
@@ -78,8 +102,7 @@ impl MigratedVotesModel {
         let (initial_config, mut fields) = (legacy_config(self.terms.expect()), json!({}));
         if server < 2 && self.mutant != Some(Mutant::DropsAccept) {
             fields["promised"] = json!(initial_config.ballot());
-            fields["accepted"] =
-                json!({"ballot": initial_config.ballot(), "terms": self.terms, "founding": initial_config});
+            fields["accepted"] = json!({"ballot": initial_config.ballot(), "terms": self.terms, "founding": initial_config});
         }
         if server == 0 && self.is_decided && self.mutant != Some(Mutant::OmitsDecision) {
             fields["cluster"] = stored(Cluster::founded(initial_config));
@@ -88,9 +111,17 @@ impl MigratedVotesModel {
     }
 
     fn situation(&self, server: usize, paxos: &PaxosInstance) -> DecisionInputs {
-        let mut inputs =
-            DecisionInputs::new(Config { terms: Some(self.terms.clone()), ..config(server) }, id(server));
-        inputs.set_peer_view(PeerView { counted: electorate_of(3), ..PeerView::default() });
+        let mut inputs = DecisionInputs::new(
+            Config {
+                terms: Some(self.terms.clone()),
+                ..config(server)
+            },
+            id(server),
+        );
+        inputs.set_peer_view(PeerView {
+            counted: electorate_of(3),
+            ..PeerView::default()
+        });
         id_replacement::rename_founders(&mut inputs, paxos.record());
         inputs
     }
@@ -124,16 +155,26 @@ impl MigratedVotesModel {
         let has_begun_now = *has_begun || driven.start_round(1, &part).is_some();
         let mut learner = paxos.clone();
         for (other, _) in servers.iter().flatten() {
-            learner.learn(other.replicated_state(), &name(), DirectiveScope::Everywhere);
+            learner.learn(
+                other.replicated_state(),
+                &name(),
+                DirectiveScope::Everywhere,
+            );
         }
         let mut next = vec![with(driven, has_begun_now), with(learner, *has_begun)];
         for (peer, (other, has_other_begun)) in
             (0..3).filter_map(|peer| Some((peer, servers[peer].as_ref()?)))
         {
-            let Some(round) = paxos.round().filter(|_| peer != server) else { continue };
+            let Some(round) = paxos.round().filter(|_| peer != server) else {
+                continue;
+            };
             let (mut proposer, mut acceptor) = (paxos.clone(), other.clone());
             let request: Body = round.current_request(part.terms.unwrap());
-            let answer = acceptor.receive(id(server), &request, &self.situation(peer, other).participation());
+            let answer = acceptor.receive(
+                id(server),
+                &request,
+                &self.situation(peer, other).participation(),
+            );
             proposer.receive(id(peer), &answer.unwrap(), &part);
             next.push(with(proposer, *has_begun));
             next.last_mut().unwrap()[peer] = Some((acceptor, *has_other_begun));
@@ -148,7 +189,10 @@ impl MigratedVotesModel {
         let (mut seen, mut pending) = (BTreeSet::new(), vec![Servers::default()]);
         let mut certified = BTreeSet::new();
         while let Some(servers) = pending.pop() {
-            let before = servers.iter().flatten().flat_map(|(it, _)| it.replicated_state().foundings.keys());
+            let before = servers
+                .iter()
+                .flatten()
+                .flat_map(|(it, _)| it.replicated_state().foundings.keys());
             let ids: Vec<_> = before.copied().collect();
             certified.extend(ids.iter().map(|id| *id == earlier));
             if certified.contains(&false) {
@@ -168,7 +212,11 @@ fn counted_terms() -> FounderExpectation {
 
 fn named_terms() -> FounderExpectation {
     FounderExpectation::Named(
-        (0..3).map(|server| legacy_founder(server).id).collect::<BTreeSet<_>>().try_into().unwrap(),
+        (0..3)
+            .map(|server| legacy_founder(server).id)
+            .collect::<BTreeSet<_>>()
+            .try_into()
+            .unwrap(),
     )
 }
 
@@ -197,7 +245,10 @@ fn legacy_cluster(stage: Stage, me: usize, mutant: Option<Mutant>) -> Cluster {
     if stage == Stage::Joined {
         (cluster.established, cluster.config_index) = (true, 7);
         if mutant != Some(Mutant::DropsVoters) {
-            cluster.voters[2] = Voter { ordinal: None, ..Voter::founder(0, &legacy_founder(me)) };
+            cluster.voters[2] = Voter {
+                ordinal: None,
+                ..Voter::founder(0, &legacy_founder(me))
+            };
         }
         if mutant == Some(Mutant::AwaitsUnmigrated) {
             (cluster.voters[0].id, cluster.voters[1].id) = (Some(id(7)), Some(id(8)));
@@ -209,7 +260,11 @@ fn legacy_cluster(stage: Stage, me: usize, mutant: Option<Mutant>) -> Cluster {
 /// Invariants: a server with data is started, unless it waits for a migrated peer or (with a gossip key) for a copy of
 /// its agent. A server that has lost its data is not started. Of two copies of a founder, neither initialises while it
 /// knows of the other.
-fn server_violation(stage: Stage, scope: DirectiveScope, mutant: Option<Mutant>) -> Option<Vec<Step>> {
+fn server_violation(
+    stage: Stage,
+    scope: DirectiveScope,
+    mutant: Option<Mutant>,
+) -> Option<Vec<Step>> {
     const COPY: usize = 5;
     let me = if stage == Stage::Joined { 3 } else { 0 };
     let cluster = legacy_cluster(stage, me, mutant);
@@ -222,37 +277,70 @@ fn server_violation(stage: Stage, scope: DirectiveScope, mutant: Option<Mutant>)
     let peer = migrated(1, legacy_founder(1).id, shared.clone());
     let copy = migrated(
         COPY,
-        legacy_founder(if mutant == Some(Mutant::IgnoresCopy) { COPY } else { me }).id,
+        legacy_founder(if mutant == Some(Mutant::IgnoresCopy) {
+            COPY
+        } else {
+            me
+        })
+        .id,
         shared,
     );
-    let config = Config { words: scope, ..config(me) };
+    let config = Config {
+        words: scope,
+        ..config(me)
+    };
     find_violation(
-        &[Step::Attest, Step::Wipe, Step::Restart, Step::PeerMigrates, Step::CopyMigrates],
+        &[
+            Step::Attest,
+            Step::Wipe,
+            Step::Restart,
+            Step::PeerMigrates,
+            Step::CopyMigrates,
+        ],
         |trace| {
             let mut node = Node::start(config.clone(), record.clone());
-            let (mut has_data, mut attested, mut heard) = (stage != Stage::Decided, None, BTreeSet::new());
+            let (mut has_data, mut attested, mut heard) =
+                (stage != Stage::Decided, None, BTreeSet::new());
             for step in trace {
                 match step {
                     Step::Attest => {
                         let blank = ServerReport::blank(SERVER_ID.to_owned().try_into().unwrap());
                         node.machine.server_attests(
-                            ServerReport { has_state: has_data, once: true, ..blank },
+                            ServerReport {
+                                has_state: has_data,
+                                once: true,
+                                ..blank
+                            },
                             node.now,
                         );
                         attested = Some(has_data);
                     }
                     Step::Wipe => has_data = false,
                     Step::Restart => {
-                        (node, attested, heard) =
-                            (Node::start(config.clone(), node.disk), None, BTreeSet::new());
+                        (node, attested, heard) = (
+                            Node::start(config.clone(), node.disk),
+                            None,
+                            BTreeSet::new(),
+                        );
                     }
                     Step::PeerMigrates | Step::CopyMigrates => {
-                        let (server, record) =
-                            if matches!(step, Step::PeerMigrates) { (1, &peer) } else { (COPY, &copy) };
+                        let (server, record) = if matches!(step, Step::PeerMigrates) {
+                            (1, &peer)
+                        } else {
+                            (COPY, &copy)
+                        };
                         heard.insert(server);
-                        let nodes =
-                            heard.iter().map(|server| (id(*server), live_peer(*server, None))).collect();
-                        node.machine.handle_sightings(PeerView { nodes, ..PeerView::default() }, node.now);
+                        let nodes = heard
+                            .iter()
+                            .map(|server| (id(*server), live_peer(*server, None)))
+                            .collect();
+                        node.machine.handle_sightings(
+                            PeerView {
+                                nodes,
+                                ..PeerView::default()
+                            },
+                            node.now,
+                        );
                         node.receive(server, &record.knowledge, true);
                     }
                 }
@@ -267,14 +355,18 @@ fn server_violation(stage: Stage, scope: DirectiveScope, mutant: Option<Mutant>)
                 None => true,
                 Some(false) if stage != Stage::Decided => decision.group().is_none(),
                 Some(has_data)
-                    if heard.contains(&COPY) && (!has_data || scope == DirectiveScope::Everywhere) =>
+                    if heard.contains(&COPY)
+                        && (!has_data || scope == DirectiveScope::Everywhere) =>
                 {
                     !is_started
                 }
                 Some(_) => is_started || awaits_peer,
             };
             let reporters: Vec<NodeId> = node.disk.knowledge.reports.keys().copied().collect();
-            let own = node.disk.own_report().map(|own| (own.holds.clone(), own.group.clone()));
+            let own = node
+                .disk
+                .own_report()
+                .map(|own| (own.holds.clone(), own.group.clone()));
             holds.then_some((reporters, own, node.disk.notes, has_data, attested, heard))
         },
     )
@@ -284,7 +376,12 @@ fn server_violation(stage: Stage, scope: DirectiveScope, mutant: Option<Mutant>)
 fn config_accepted_before_migration_is_completed_and_never_replaced() {
     for is_decided in [false, true] {
         assert_eq!(
-            MigratedVotesModel { terms: counted_terms(), is_decided, mutant: None }.outcomes(),
+            MigratedVotesModel {
+                terms: counted_terms(),
+                is_decided,
+                mutant: None
+            }
+            .outcomes(),
             (true, false)
         );
     }
@@ -293,11 +390,21 @@ fn config_accepted_before_migration_is_completed_and_never_replaced() {
 #[test]
 fn named_founders_agree_again_only_if_none_of_them_has_decided() {
     assert_eq!(
-        MigratedVotesModel { terms: named_terms(), is_decided: true, mutant: None }.outcomes(),
+        MigratedVotesModel {
+            terms: named_terms(),
+            is_decided: true,
+            mutant: None
+        }
+        .outcomes(),
         (false, false)
     );
     assert_eq!(
-        MigratedVotesModel { terms: named_terms(), is_decided: false, mutant: None }.outcomes(),
+        MigratedVotesModel {
+            terms: named_terms(),
+            is_decided: false,
+            mutant: None
+        }
+        .outcomes(),
         (false, true)
     );
 }
@@ -314,11 +421,18 @@ fn migrated_server_resumes_with_data_and_never_initialises_twice() {
 
 #[test]
 fn each_mutant_is_caught() {
-    for (expectation, mutant) in
-        [(counted_terms(), Mutant::DropsAccept), (named_terms(), Mutant::OmitsDecision)]
-    {
+    for (expectation, mutant) in [
+        (counted_terms(), Mutant::DropsAccept),
+        (named_terms(), Mutant::OmitsDecision),
+    ] {
         assert!(
-            MigratedVotesModel { terms: expectation, is_decided: true, mutant: Some(mutant) }.outcomes().1,
+            MigratedVotesModel {
+                terms: expectation,
+                is_decided: true,
+                mutant: Some(mutant)
+            }
+            .outcomes()
+            .1,
             "{mutant:?}"
         );
     }
@@ -328,6 +442,9 @@ fn each_mutant_is_caught() {
         (Stage::Joined, Mutant::AwaitsUnmigrated),
         (Stage::Decided, Mutant::IgnoresCopy),
     ] {
-        assert!(server_violation(stage, DirectiveScope::Here, Some(mutant)).is_some(), "{mutant:?}");
+        assert!(
+            server_violation(stage, DirectiveScope::Here, Some(mutant)).is_some(),
+            "{mutant:?}"
+        );
     }
 }

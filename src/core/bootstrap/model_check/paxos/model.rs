@@ -64,7 +64,10 @@ impl Hash for PaxosModelState {
         let [a, b, c, d, e, f] = self.servers.map(u64::from);
         hasher.write_u64(a << 32 | b << 16 | c);
         hasher.write_u64(d << 32 | e << 16 | f);
-        self.sent.iter().filter(|word| **word != 0).for_each(|word| hasher.write_u64(*word));
+        self.sent
+            .iter()
+            .filter(|word| **word != 0)
+            .for_each(|word| hasher.write_u64(*word));
     }
 }
 
@@ -79,8 +82,10 @@ impl PaxosModelState {
         for (word, (sent, messages)) in self.sent.iter().zip(messages).enumerate() {
             let mut rest = sent & messages;
             while rest != 0 {
-                numbers
-                    .push(u16::try_from(word * 64).unwrap() + u16::try_from(rest.trailing_zeros()).unwrap());
+                numbers.push(
+                    u16::try_from(word * 64).unwrap()
+                        + u16::try_from(rest.trailing_zeros()).unwrap(),
+                );
                 rest &= rest - 1;
             }
         }

@@ -59,12 +59,24 @@ fn data_violation(mutant: Option<Mutant>) -> Option<Vec<DataStep>> {
                 if mutant == Some(Mutant::ForgetsJoin) {
                     node = Node::start(config(OUTSIDER), node.disk);
                 }
-                (0..OUTSIDER).for_each(|voter| node.machine.rollback_guard.record_response(id(voter)));
-                let assumed = node.machine.cluster().filter(|_| mutant == Some(Mutant::AssumesCluster));
-                let report =
-                    ServerReport::running("s".to_owned().try_into().unwrap(), assumed.map(|it| it.id), None);
-                node.machine
-                    .server_attests(ServerReport { has_state: data != Data::Empty, ..report }, node.now);
+                (0..OUTSIDER)
+                    .for_each(|voter| node.machine.rollback_guard.record_response(id(voter)));
+                let assumed = node
+                    .machine
+                    .cluster()
+                    .filter(|_| mutant == Some(Mutant::AssumesCluster));
+                let report = ServerReport::running(
+                    "s".to_owned().try_into().unwrap(),
+                    assumed.map(|it| it.id),
+                    None,
+                );
+                node.machine.server_attests(
+                    ServerReport {
+                        has_state: data != Data::Empty,
+                        ..report
+                    },
+                    node.now,
+                );
                 attested = Some(data);
             }
             node.save();
@@ -90,29 +102,61 @@ fn override_violation(
     mutant: Option<Mutant>,
 ) -> Option<Vec<OverrideStep>> {
     use OverrideStep::*;
-    let record =
-        BootstrapRecord { knowledge: bootstrapped_state(0..OUTSIDER), ..BootstrapRecord::blank(key(0)) };
+    let record = BootstrapRecord {
+        knowledge: bootstrapped_state(0..OUTSIDER),
+        ..BootstrapRecord::blank(key(0))
+    };
     let peer_view = PeerView {
-        nodes: (0..=OUTSIDER).map(|peer| (id(peer), live_peer(peer, None))).collect(),
+        nodes: (0..=OUTSIDER)
+            .map(|peer| (id(peer), live_peer(peer, None)))
+            .collect(),
         counted: electorate_of(OUTSIDER + usize::from(mutant == Some(Mutant::CountsOutsider))),
         ..PeerView::default()
     };
     let is_unchecked = is_old || mutant == Some(Mutant::AcceptsOverride);
-    let admission = if is_unchecked { BootstrapPolicy::Found } else { BootstrapPolicy::JoinOnly };
-    let joiner = Config { words: scope, admission, terms: None, ..config(OUTSIDER) };
-    let steps = [Post(DataLoss::Refused), Post(DataLoss::Allowed), OutsiderSyncs, FounderSyncs, FounderAsks];
+    let admission = if is_unchecked {
+        BootstrapPolicy::Found
+    } else {
+        BootstrapPolicy::JoinOnly
+    };
+    let joiner = Config {
+        words: scope,
+        admission,
+        terms: None,
+        ..config(OUTSIDER)
+    };
+    let steps = [
+        Post(DataLoss::Refused),
+        Post(DataLoss::Allowed),
+        OutsiderSyncs,
+        FounderSyncs,
+        FounderAsks,
+    ];
     find_violation(&steps, |trace| {
-        let mut founder = Node::start(Config { words: scope, ..config(0) }, record.clone());
+        let mut founder = Node::start(
+            Config {
+                words: scope,
+                ..config(0)
+            },
+            record.clone(),
+        );
         let mut outsider = Node::start(joiner.clone(), BootstrapRecord::blank(key(OUTSIDER)));
-        founder.machine.handle_sightings(peer_view.clone(), founder.now);
-        outsider.machine.handle_sightings(peer_view.clone(), outsider.now);
+        founder
+            .machine
+            .handle_sightings(peer_view.clone(), founder.now);
+        outsider
+            .machine
+            .handle_sightings(peer_view.clone(), outsider.now);
         let before = founder.machine.decision().clone();
         assert!(matches!(before, Decision::Bootstrap(_)));
         for step in trace {
             match step {
                 Post(loss) if outsider.machine.offers().is_empty() => {
                     let alone = [id(OUTSIDER)].into();
-                    outsider.machine.override_founders(&alone, *loss, Author::default(), outsider.now).ok();
+                    outsider
+                        .machine
+                        .override_founders(&alone, *loss, Author::default(), outsider.now)
+                        .ok();
                 }
                 Post(_) => {}
                 OutsiderSyncs => outsider.receive(0, &founder.disk.knowledge, true),
@@ -134,9 +178,11 @@ fn unidentified_data_never_joins() {
 
 #[test]
 fn join_only_member_cannot_displace_founders() {
-    for (scope, is_old) in
-        [(DirectiveScope::Here, false), (DirectiveScope::Everywhere, false), (DirectiveScope::Here, true)]
-    {
+    for (scope, is_old) in [
+        (DirectiveScope::Here, false),
+        (DirectiveScope::Everywhere, false),
+        (DirectiveScope::Here, true),
+    ] {
         let trace = override_violation(scope, is_old, None);
         assert!(trace.is_none(), "{scope:?}, old agent: {is_old}: {trace:?}");
     }
@@ -146,6 +192,13 @@ fn join_only_member_cannot_displace_founders() {
 fn each_mutant_is_caught() {
     assert!(data_violation(Some(Mutant::AssumesCluster)).is_some());
     assert!(data_violation(Some(Mutant::ForgetsJoin)).is_some());
-    assert!(override_violation(DirectiveScope::Everywhere, false, Some(Mutant::AcceptsOverride)).is_some());
+    assert!(
+        override_violation(
+            DirectiveScope::Everywhere,
+            false,
+            Some(Mutant::AcceptsOverride)
+        )
+        .is_some()
+    );
     assert!(override_violation(DirectiveScope::Here, true, Some(Mutant::CountsOutsider)).is_some());
 }

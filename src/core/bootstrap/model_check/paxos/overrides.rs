@@ -4,7 +4,10 @@
 //! An agent may receive another's replicated state at any time, or never. Its server may request the decision at any
 //! time. A server that was told to bootstrap may start at any later time, even if its agent's decision has changed
 //! since.
-#![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "hash order is irrelevant: states are visited in queue order"
+)]
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -15,7 +18,9 @@ use crate::{
         config::Config,
         decision::{DecisionOutcome, inputs::DecisionInputs, instruction::Decision},
         fixture::{certify, config, founder, id, key, name, signed},
-        operator::{self, DataLoss, LocalServerDataState, author::Author, override_reply::OverrideReply},
+        operator::{
+            self, DataLoss, LocalServerDataState, author::Author, override_reply::OverrideReply,
+        },
         paxos::{certificate::Certificate, instance::PaxosInstance},
         replicated::state::DirectiveScope,
         server_report::ServerReport,
@@ -60,11 +65,20 @@ struct Search {
 impl Host {
     fn server_data_state(&self) -> LocalServerDataState {
         let waits = self.pending_start.is_none() && self.started.is_none();
-        LocalServerDataState { holds_data: self.started.is_some(), is_empty_and_waiting: waits }
+        LocalServerDataState {
+            holds_data: self.started.is_some(),
+            is_empty_and_waiting: waits,
+        }
     }
 
     fn decide(&self, agent: usize) -> Decision {
-        let mut inputs = DecisionInputs::new(Config { terms: None, ..config(agent) }, id(agent));
+        let mut inputs = DecisionInputs::new(
+            Config {
+                terms: None,
+                ..config(agent)
+            },
+            id(agent),
+        );
         inputs.set_server(ServerReport {
             has_state: self.started.is_some(),
             cluster_id: self.started,
@@ -82,23 +96,39 @@ impl Host {
                 let mine = |initial_config: &&InitialConfig| {
                     initial_config.operator().is_some() && initial_config.founder(me).is_some()
                 };
-                let known = paxos.replicated_state().foundings.values().map(Certificate::founding);
+                let known = paxos
+                    .replicated_state()
+                    .foundings
+                    .values()
+                    .map(Certificate::founding);
                 let ids: Vec<_> = known.filter(mine).map(InitialConfig::id).collect();
                 paxos.update_report(|own| {
-                    own.consents.extend(ids.into_iter().map(|id| (id, OverrideReply::Accepted)))
+                    own.consents
+                        .extend(ids.into_iter().map(|id| (id, OverrideReply::Accepted)))
                 });
             }
-            Some(Mutant::SomeFounders) | None => _ = paxos.evaluate_overrides(self.server_data_state()),
+            Some(Mutant::SomeFounders) | None => {
+                _ = paxos.evaluate_overrides(self.server_data_state())
+            }
         }
         self.record = paxos.record().clone();
         if mutant == Some(Mutant::SomeFounders) {
-            let own = self.record.own_report().map(|own| own.consents.clone()).unwrap_or_default();
-            for (offer, _) in own.iter().filter(|(_, reply)| **reply == OverrideReply::Accepted) {
+            let own = self
+                .record
+                .own_report()
+                .map(|own| own.consents.clone())
+                .unwrap_or_default();
+            for (offer, _) in own
+                .iter()
+                .filter(|(_, reply)| **reply == OverrideReply::Accepted)
+            {
                 let founders: Vec<NodeId> = self.record.knowledge.foundings[offer].ids().collect();
                 for founder in founders {
                     let reports = &mut self.record.knowledge.reports;
-                    let mut report =
-                        reports.get(&founder).map(|report| (**report).clone()).unwrap_or_default();
+                    let mut report = reports
+                        .get(&founder)
+                        .map(|report| (**report).clone())
+                        .unwrap_or_default();
                     report.consents.insert(*offer, OverrideReply::Accepted);
                     let server = (0..AGENTS).find(|server| id(*server) == founder).unwrap();
                     reports.insert(founder, signed(server, report));
@@ -179,16 +209,29 @@ impl Search {
             if let Decision::Bootstrap(group) = &decision {
                 asked.pending_start = Some(group.cluster_id);
                 let server = "s".to_owned().try_into().unwrap();
-                asked.record.start_history_mut(group.cluster_id).record_recipient(Some(&server));
+                asked
+                    .record
+                    .start_history_mut(group.cluster_id)
+                    .record_recipient(Some(&server));
             }
             let paxos = PaxosInstance::new(asked.record.clone());
-            steps.push(("asks".to_owned(), asked.evaluate_overrides(paxos, self.mutant)));
+            steps.push((
+                "asks".to_owned(),
+                asked.evaluate_overrides(paxos, self.mutant),
+            ));
         }
         if let Some(cluster_id) = host.pending_start.filter(|_| host.started.is_none()) {
-            let mut started = Host { pending_start: None, started: Some(cluster_id), ..host };
+            let mut started = Host {
+                pending_start: None,
+                started: Some(cluster_id),
+                ..host
+            };
             started.record.start_history_mut(cluster_id).begun = true;
             let paxos = PaxosInstance::new(started.record.clone());
-            steps.push(("starts".to_owned(), started.evaluate_overrides(paxos, self.mutant)));
+            steps.push((
+                "starts".to_owned(),
+                started.evaluate_overrides(paxos, self.mutant),
+            ));
         }
         steps
     }
@@ -197,9 +240,13 @@ impl Search {
         let hosts: Vec<Host> = world.iter().map(|number| self.host(*number)).collect();
         for (agent, host) in hosts.iter().enumerate() {
             let decision = self.decision(agent, world[agent]);
-            let (Decision::Bootstrap(group) | Decision::Resume(group)) = &decision else { continue };
-            if let Some(other) =
-                host.pending_start.or(host.started).filter(|other| *other != group.cluster_id)
+            let (Decision::Bootstrap(group) | Decision::Resume(group)) = &decision else {
+                continue;
+            };
+            if let Some(other) = host
+                .pending_start
+                .or(host.started)
+                .filter(|other| *other != group.cluster_id)
             {
                 return Err(format!(
                     "server {} of cluster {other} is sent to {}",
@@ -208,18 +255,27 @@ impl Search {
                 ));
             }
         }
-        let known = hosts.iter().flat_map(|host| host.record.knowledge.foundings.values());
-        let initial_configs: HashMap<ClusterId, InitialConfig> =
-            known.map(|known| (known.id(), known.founding().clone())).collect();
+        let known = hosts
+            .iter()
+            .flat_map(|host| host.record.knowledge.foundings.values());
+        let initial_configs: HashMap<ClusterId, InitialConfig> = known
+            .map(|known| (known.id(), known.founding().clone()))
+            .collect();
         let has_begun = |initial_config: &InitialConfig| {
-            hosts.iter().any(|host| host.started == Some(initial_config.id()))
+            hosts
+                .iter()
+                .any(|host| host.started == Some(initial_config.id()))
         };
         let names = |one: &InitialConfig, other: &InitialConfig| {
-            one.operator().is_some_and(|operator| operator.overrides.contains(&other.id()))
+            one.operator()
+                .is_some_and(|operator| operator.overrides.contains(&other.id()))
         };
-        let overrides = initial_configs.values().filter(|initial_config| initial_config.operator().is_some());
-        let begun: Vec<&InitialConfig> =
-            overrides.filter(|initial_config| has_begun(initial_config)).collect();
+        let overrides = initial_configs
+            .values()
+            .filter(|initial_config| initial_config.operator().is_some());
+        let begun: Vec<&InitialConfig> = overrides
+            .filter(|initial_config| has_begun(initial_config))
+            .collect();
         for (at, one) in begun.iter().enumerate() {
             for other in &begun[at + 1..] {
                 let are_rivals = !names(one, other) && !names(other, one);
@@ -239,22 +295,39 @@ impl Search {
 /// Explores every order of events. Initially, the agents in `knows` know of an agreed configuration that no server has
 /// been told about. Returns the number of states, and a trace if an invariant is violated.
 fn explore(knows: &[usize], mutant: Option<Mutant>) -> (usize, Option<String>) {
-    let mut search = Search { hosts: Interner::new(), decisions: HashMap::new(), mutant };
-    let ballot = crate::bootstrap::Ballot { round: 1, node: id(0) };
+    let mut search = Search {
+        hosts: Interner::new(),
+        decisions: HashMap::new(),
+        mutant,
+    };
+    let ballot = crate::bootstrap::Ballot {
+        round: 1,
+        node: id(0),
+    };
     let agreed = InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None);
     let mut start = [0; AGENTS];
     for (agent, number) in start.iter_mut().enumerate() {
-        let mut record =
-            BootstrapRecord::blank(key(agent)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+        let mut record = BootstrapRecord::blank(key(agent))
+            .with_cluster_name(&name(), DirectiveScope::Everywhere);
         if knows.contains(&agent) {
-            record.knowledge.foundings.insert(agreed.id(), certify(&agreed));
+            record
+                .knowledge
+                .foundings
+                .insert(agreed.id(), certify(&agreed));
         }
-        *number = search.hosts.intern(Host { record, pending_start: None, started: None });
+        *number = search.hosts.intern(Host {
+            record,
+            pending_start: None,
+            started: None,
+        });
     }
     let mut worlds = StateSearch::<World, String>::new(start);
     while let Some(world) = worlds.pop() {
         if let Err(violation) = search.check(&world) {
-            return (worlds.states().len(), Some(format!("{}\n{violation}", worlds.trace().join("\n"))));
+            return (
+                worlds.states().len(),
+                Some(format!("{}\n{violation}", worlds.trace().join("\n"))),
+            );
         }
         for (step, next) in search.steps(&world) {
             worlds.push(next, step);

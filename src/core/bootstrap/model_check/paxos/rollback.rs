@@ -70,17 +70,41 @@ impl Model {
     /// Builds the model. `remembered` gives, for each peer, the number of reports that it received after the snapshot.
     fn new(taken: Snapshot, remembered: &[usize], are_live: bool, mutant: Option<Mutant>) -> Self {
         let state = bootstrapped_state(0..=remembered.len());
-        let mut node =
-            Node::start(config(0), BootstrapRecord { knowledge: state, ..BootstrapRecord::blank(key(0)) });
-        node.machine.rollback_guard.waive(node.machine.cluster().unwrap().id);
-        let history = [(taken == Snapshot::WhileRunning).then_some(10), Some(20), Some(30)].map(|progress| {
-            progress.into_iter().for_each(|at| node.machine.server_attests(server(at), node.now));
+        let mut node = Node::start(
+            config(0),
+            BootstrapRecord {
+                knowledge: state,
+                ..BootstrapRecord::blank(key(0))
+            },
+        );
+        node.machine
+            .rollback_guard
+            .waive(node.machine.cluster().unwrap().id);
+        let history = [
+            (taken == Snapshot::WhileRunning).then_some(10),
+            Some(20),
+            Some(30),
+        ]
+        .map(|progress| {
+            progress
+                .into_iter()
+                .for_each(|at| node.machine.server_attests(server(at), node.now));
             node.save();
             node.disk.clone()
         });
-        let peers = remembered.iter().map(|count| history[*count].knowledge.clone()).collect();
+        let peers = remembered
+            .iter()
+            .map(|count| history[*count].knowledge.clone())
+            .collect();
         let has_witness = remembered.iter().any(|count| *count > 0);
-        Self { taken, snapshot: history[0].clone(), peers, has_witness, are_live, mutant }
+        Self {
+            taken,
+            snapshot: history[0].clone(),
+            peers,
+            has_witness,
+            are_live,
+            mutant,
+        }
     }
 
     fn violation(&self) -> Option<Vec<Step>> {
@@ -103,16 +127,28 @@ impl Model {
         let mut node = Node::start(config(0), disk.clone());
         if self.are_live && self.mutant != Some(Mutant::IgnoresLiveVoters) {
             let peers = (1..).zip(&state.peers);
-            let nodes = peers
-                .map(|(peer, knows)| (id(peer), live_peer(peer, knows.digest(DirectiveScope::Everywhere))));
-            node.machine
-                .handle_sightings(PeerView { nodes: nodes.collect(), ..PeerView::default() }, node.now);
+            let nodes = peers.map(|(peer, knows)| {
+                (
+                    id(peer),
+                    live_peer(peer, knows.digest(DirectiveScope::Everywhere)),
+                )
+            });
+            node.machine.handle_sightings(
+                PeerView {
+                    nodes: nodes.collect(),
+                    ..PeerView::default()
+                },
+                node.now,
+            );
         }
         node
     }
 
     fn run(&self, trace: &[Step]) -> Option<(State, BootstrapRecord, bool)> {
-        let mut state = State { peers: self.peers.clone(), ..State::default() };
+        let mut state = State {
+            peers: self.peers.clone(),
+            ..State::default()
+        };
         let mut node = self.start(&self.snapshot, &mut state);
         let starts = |node: &Node| node.machine.decision().group().is_some();
         for step in trace {
@@ -140,7 +176,11 @@ impl Model {
                 // The data is ahead of the record in the same snapshot, because progress is saved only periodically.
                 for report in [server(11), server(12)] {
                     let is_empty = self.taken == Snapshot::BeforeFirstStart;
-                    let report = if is_empty { ServerReport::blank(report.server_id) } else { report };
+                    let report = if is_empty {
+                        ServerReport::blank(report.server_id)
+                    } else {
+                        report
+                    };
                     node.machine.server_attests(report, node.now);
                     self.mutate(step, node);
                 }
@@ -152,19 +192,28 @@ impl Model {
             Step::Answer(peer) => {
                 let mut knows = state.peers[peer - 1].clone();
                 if self.mutant == Some(Mutant::IgnoresReusedNumber) {
-                    knows
-                        .reports
-                        .retain(|_, report| report.number > node.disk.knowledge.last_report_number(id(0)));
+                    knows.reports.retain(|_, report| {
+                        report.number > node.disk.knowledge.last_report_number(id(0))
+                    });
                 }
                 state.answered.insert(peer);
                 node.receive(peer, &knows, true);
             }
             Step::ReplayedAnswer => {
-                node.receive(1, &self.snapshot.knowledge, self.mutant == Some(Mutant::CountsReplayedAnswer));
+                node.receive(
+                    1,
+                    &self.snapshot.knowledge,
+                    self.mutant == Some(Mutant::CountsReplayedAnswer),
+                );
             }
             Step::PeersSync => {
                 for (peer, knows) in (1..).zip(&mut state.peers) {
-                    knows.merge(&node.disk.knowledge, &name(), id(peer), DirectiveScope::Everywhere);
+                    knows.merge(
+                        &node.disk.knowledge,
+                        &name(),
+                        id(peer),
+                        DirectiveScope::Everywhere,
+                    );
                 }
             }
             Step::RevertAgain if !state.has_reverted => {
@@ -180,7 +229,8 @@ impl Model {
         let machine = &mut node.machine;
         let cluster = machine.cluster().unwrap().clone();
         match (mutant, step) {
-            (Mutant::OpensOnTimeout, Step::HourPasses) | (Mutant::OneAnswerSuffices, Step::Answer(_)) => {
+            (Mutant::OpensOnTimeout, Step::HourPasses)
+            | (Mutant::OneAnswerSuffices, Step::Answer(_)) => {
                 machine.rollback_guard.waive(cluster.id);
             }
             (Mutant::OpensBeforeSaving, _) => machine.rollback_guard.mark_durable(),
@@ -193,9 +243,10 @@ impl Model {
                 );
             }
             (Mutant::RepublishesOldProgress, Step::Answer(_)) => {
-                machine
-                    .paxos
-                    .update_report(|own| own.holds.clone_from(&self.snapshot.own_report().unwrap().holds));
+                machine.paxos.update_report(|own| {
+                    own.holds
+                        .clone_from(&self.snapshot.own_report().unwrap().holds)
+                });
             }
             _ => return,
         }
@@ -204,7 +255,11 @@ impl Model {
 }
 
 fn assert_safe(remembered: &[usize], are_live: bool) {
-    for taken in [Snapshot::BeforeFirstStart, Snapshot::BeforeFirstReport, Snapshot::WhileRunning] {
+    for taken in [
+        Snapshot::BeforeFirstStart,
+        Snapshot::BeforeFirstReport,
+        Snapshot::WhileRunning,
+    ] {
         let trace = Model::new(taken, remembered, are_live, None).violation();
         assert!(trace.is_none(), "{taken:?}, {remembered:?}: {trace:?}");
     }
@@ -244,7 +299,11 @@ fn each_mutant_is_caught() {
         (RepublishesOldProgress, WhileRunning, &[1, 2]),
         (IgnoresReusedNumber, BeforeFirstReport, &[1, 2]),
     ] {
-        let trace = Model::new(taken, remembered, mutant == IgnoresLiveVoters, Some(mutant)).violation();
-        println!("{mutant:?}: {:?}", trace.unwrap_or_else(|| panic!("{mutant:?} was not caught")));
+        let trace =
+            Model::new(taken, remembered, mutant == IgnoresLiveVoters, Some(mutant)).violation();
+        println!(
+            "{mutant:?}: {:?}",
+            trace.unwrap_or_else(|| panic!("{mutant:?} was not caught"))
+        );
     }
 }

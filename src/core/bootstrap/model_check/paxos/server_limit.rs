@@ -10,7 +10,10 @@
 //! fourth server. This is the documented assumption. The invariant is violated if there are two, although one
 //! configuration's acceptors (when they accepted) and its proposer (when it concluded) jointly counted more than three
 //! servers.
-#![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "hash order is irrelevant: states are visited in queue order"
+)]
 
 mod cases;
 
@@ -132,7 +135,9 @@ fn servers(of: ServerBitSet) -> impl Iterator<Item = usize> {
 
 fn electorate_from_bits(of: ServerBitSet) -> Electorate {
     Electorate {
-        ids: servers(of).map(|server| (id(server), founder(server).addr)).collect(),
+        ids: servers(of)
+            .map(|server| (id(server), founder(server).addr))
+            .collect(),
         ..Electorate::default()
     }
 }
@@ -142,7 +147,10 @@ fn terms() -> FounderExpectation {
 }
 
 fn ballot_of(proposer: usize) -> usize {
-    PROPOSERS.iter().position(|other| *other == proposer).unwrap()
+    PROPOSERS
+        .iter()
+        .position(|other| *other == proposer)
+        .unwrap()
 }
 
 /// Result of one model check.
@@ -158,17 +166,29 @@ struct ElectorateCheckResult {
 
 impl ElectorateModel {
     fn search(bounds: Bounds) -> ElectorateCheckResult {
-        let mut model =
-            Self { bounds, states: Interner::new(), steps: HashMap::new(), exchanges: HashMap::new() };
+        let mut model = Self {
+            bounds,
+            states: Interner::new(),
+            steps: HashMap::new(),
+            exchanges: HashMap::new(),
+        };
         let servers: [u16; SERVERS] = std::array::from_fn(|server| {
-            model.states.intern(PaxosInstance::new(BootstrapRecord::blank(key(server))))
+            model
+                .states
+                .intern(PaxosInstance::new(BootstrapRecord::blank(key(server))))
         });
-        let start = World { servers, has_joined: bounds.is_partitioned, known: [0; 2], founded: [0; 2] };
+        let start = World {
+            servers,
+            has_joined: bounds.is_partitioned,
+            known: [0; 2],
+            founded: [0; 2],
+        };
         let mut search = StateSearch::new(start);
         let (mut split_brains, mut large_ballots) = (0, 0);
         while let Some(world) = search.pop() {
             let is_large = |ballot: usize| world.known[ballot].count_ones() as usize > SERVER_LIMIT;
-            large_ballots += usize::from((0..2).any(|ballot| world.founded[ballot] != 0 && is_large(ballot)));
+            large_ballots +=
+                usize::from((0..2).any(|ballot| world.founded[ballot] != 0 && is_large(ballot)));
             if world.founded.iter().all(|founders| *founders != 0) {
                 let is_double = world.founded[0] != world.founded[1];
                 split_brains += usize::from(is_double);
@@ -186,21 +206,35 @@ impl ElectorateModel {
                 search.push(next, ());
             }
         }
-        ElectorateCheckResult { states: search.states().len(), split_brains, large_ballots, violation: None }
+        ElectorateCheckResult {
+            states: search.states().len(),
+            split_brains,
+            large_ballots,
+            violation: None,
+        }
     }
 
     fn next(&mut self, world: &World) -> Vec<World> {
         let mut next = Vec::new();
         if !world.has_joined {
-            next.push(World { has_joined: true, ..*world });
+            next.push(World {
+                has_joined: true,
+                ..*world
+            });
         }
         let is_there = |server: usize| !(self.bounds.is_reset && server == 0 && world.has_joined);
         let there: Vec<usize> = (0..SERVERS).filter(|server| is_there(*server)).collect();
         for by in PROPOSERS.into_iter().filter(|by| there.contains(by)) {
             for counts in possible_electorates(self.bounds, world.has_joined, by) {
-                let begins = self.bounds.rounds[ballot_of(by)].iter().copied().map(ProposerAction::Begin);
+                let begins = self.bounds.rounds[ballot_of(by)]
+                    .iter()
+                    .copied()
+                    .map(ProposerAction::Begin);
                 let relax = self.bounds.may_relax.then_some(ProposerAction::Relax);
-                for action in begins.chain(relax).chain([ProposerAction::Propose, ProposerAction::Conclude]) {
+                for action in begins
+                    .chain(relax)
+                    .chain([ProposerAction::Propose, ProposerAction::Conclude])
+                {
                     for outcome in self.step(world.servers[by], by, counts, action) {
                         let mut after = *world;
                         after.servers[by] = outcome.state;
@@ -226,11 +260,18 @@ impl ElectorateModel {
 
     /// Adds the transitions in which the proposer sends a request to another server, and the response arrives or is
     /// lost.
-    fn ask(&mut self, world: &World, pair: [usize; 2], counts: ServerBitSet, next: &mut Vec<World>) {
+    fn ask(
+        &mut self,
+        world: &World,
+        pair: [usize; 2],
+        counts: ServerBitSet,
+        next: &mut Vec<World>,
+    ) {
         let [by, other] = pair;
         for theirs in possible_electorates(self.bounds, world.has_joined, other) {
             let states = pair.map(|server| world.servers[server]);
-            let Some(exchanged) = self.exchange(states, pair, [counts, theirs], world.has_joined) else {
+            let Some(exchanged) = self.exchange(states, pair, [counts, theirs], world.has_joined)
+            else {
                 return;
             };
             for proposer in exchanged.proposer {
@@ -258,7 +299,9 @@ impl ElectorateModel {
     ) -> (PaxosInstance, R) {
         let mut paxos = self.states.values[usize::from(state)].clone();
         let (me, name, expectation) = (founder(server), name(), terms());
-        if self.bounds.mutant == Some(Mutant::ResetDropsOldId) && counts.ids.contains_key(&id(JOINER)) {
+        if self.bounds.mutant == Some(Mutant::ResetDropsOldId)
+            && counts.ids.contains_key(&id(JOINER))
+        {
             counts.ids.remove(&id(0)).filter(|_| server != 0);
             counts.ids.insert(me.id, me.addr);
         }
@@ -279,7 +322,11 @@ impl ElectorateModel {
             founder: &me,
             zone: None,
             electorate: &counts,
-            server_limit: if is_older { Some(SERVER_LIMIT) } else { expectation.server_limit() },
+            server_limit: if is_older {
+                Some(SERVER_LIMIT)
+            } else {
+                expectation.server_limit()
+            },
         };
         let result = act(&mut paxos, &part);
         (paxos, result)
@@ -318,10 +365,13 @@ impl ElectorateModel {
         if self.bounds.mutant == Some(Mutant::VotesDespiteUnknownServers)
             && (carried.union(&theirs).len() <= SERVER_LIMIT || self.bounds.older == 0)
         {
-            theirs.ids.retain(|server, _| carried.ids.contains_key(server) || *server == id(other));
+            theirs
+                .ids
+                .retain(|server, _| carried.ids.contains_key(server) || *server == id(other));
         }
-        let (answered, answer) = self
-            .run(states[1], other, theirs, has_joined, |paxos, part| paxos.receive(id(by), &request, part));
+        let (answered, answer) = self.run(states[1], other, theirs, has_joined, |paxos, part| {
+            paxos.receive(id(by), &request, part)
+        });
         let accepts = matches!(answer, Some(Body::Accepted(_)));
         // A response that announces a chosen configuration only ends the ballot, so treat it as lost.
         let answer = answer.filter(|answer| !matches!(answer, Body::Known(_)));
@@ -332,7 +382,11 @@ impl ElectorateModel {
             }
         });
         let proposer = [self.states.intern(updated), states[0]];
-        let exchanged = PaxosExchangeResult { proposer, other: self.states.intern(answered), accepts };
+        let exchanged = PaxosExchangeResult {
+            proposer,
+            other: self.states.intern(answered),
+            accepts,
+        };
         self.exchanges.insert(key, Some(exchanged));
         Some(exchanged)
     }
@@ -358,19 +412,25 @@ impl ElectorateModel {
             return outcomes.clone();
         }
         let before = self.states.values[usize::from(state)].clone();
-        let mine = before
-            .round()
-            .map_or_else(|| electorate_from_bits(counts), |round| self.proposer_electorate(round, counts));
+        let mine = before.round().map_or_else(
+            || electorate_from_bits(counts),
+            |round| self.proposer_electorate(round, counts),
+        );
         let mut outcomes = Vec::new();
         match action {
             ProposerAction::Begin(round) => {
                 let promised = before.record().promised;
                 let is_first = promised.is_none_or(|promised| promised.round < round);
-                let (after, ballot) =
-                    self.run(state, by, mine, true, |paxos, part| paxos.start_round(round - 1, part));
+                let (after, ballot) = self.run(state, by, mine, true, |paxos, part| {
+                    paxos.start_round(round - 1, part)
+                });
                 if is_first && ballot.is_some_and(|ballot| ballot.round == round) {
                     let state = self.states.intern(after);
-                    outcomes.push(ProposerStepResult { state, accepts: false, concludes: None });
+                    outcomes.push(ProposerStepResult {
+                        state,
+                        accepts: false,
+                        concludes: None,
+                    });
                 }
             }
             ProposerAction::Propose => outcomes = self.propose(state, by, &mine),
@@ -388,11 +448,17 @@ impl ElectorateModel {
             ProposerAction::Conclude => {
                 let is_lax = self.bounds.mutant == Some(Mutant::SmallAcceptQuorum);
                 let (after, done) = self.run(state, by, mine, true, |paxos, part| {
-                    paxos.conclude(&without_large_quorum(part, is_lax)).is_some()
+                    paxos
+                        .conclude(&without_large_quorum(part, is_lax))
+                        .is_some()
                 });
                 if done {
-                    let concludes =
-                        after.replicated_state().foundings.values().next().map(|chosen| config_code(chosen));
+                    let concludes = after
+                        .replicated_state()
+                        .foundings
+                        .values()
+                        .next()
+                        .map(|chosen| config_code(chosen));
                     outcomes.push(ProposerStepResult {
                         state: self.states.intern(after),
                         accepts: false,
@@ -409,17 +475,23 @@ impl ElectorateModel {
     fn propose(&mut self, state: u16, by: usize, mine: &Electorate) -> Vec<ProposerStepResult> {
         let before = self.states.values[usize::from(state)].clone();
         let mut outcomes = Vec::new();
-        let promises =
-            before.clone().round_mut().and_then(|round| round.promises_mut().cloned()).unwrap_or_default();
+        let promises = before
+            .clone()
+            .round_mut()
+            .and_then(|round| round.promises_mut().cloned())
+            .unwrap_or_default();
         let promised: Vec<NodeId> = promises.keys().copied().collect();
         let is_lax = if promises.values().any(|promise| promise.accepted.is_some()) {
-            self.bounds.mutant == Some(Mutant::AdoptsWithoutAllPromises) && promises.len() == SERVERS - 1
+            self.bounds.mutant == Some(Mutant::AdoptsWithoutAllPromises)
+                && promises.len() == SERVERS - 1
         } else {
             self.bounds.mutant == Some(Mutant::SmallPromiseQuorum)
         };
         for choice in subsets_of_size(&promised, 2) {
-            let entries: Vec<_> =
-                (0..SERVERS).map(founder).filter(|founder| choice.contains(&founder.id)).collect();
+            let entries: Vec<_> = (0..SERVERS)
+                .map(founder)
+                .filter(|founder| choice.contains(&founder.id))
+                .collect();
             let (after, done) = self.run(state, by, mine.clone(), true, |paxos, part| {
                 let done = paxos.propose(&without_large_quorum(part, is_lax), |_| Some(entries));
                 if is_lax {
@@ -456,7 +528,10 @@ fn possible_electorates(
 
 /// Returns `part`, changed so that N servers are a quorum in any ballot if `is_lax` is true.
 fn without_large_quorum<'a>(part: &Participation<'a>, is_lax: bool) -> Participation<'a> {
-    Participation { server_limit: part.server_limit.filter(|_| !is_lax), ..part.clone() }
+    Participation {
+        server_limit: part.server_limit.filter(|_| !is_lax),
+        ..part.clone()
+    }
 }
 
 /// Adds `counts` to the running ballot and sets its quorum accordingly, without ending it in phase 2.

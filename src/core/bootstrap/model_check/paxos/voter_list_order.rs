@@ -5,7 +5,10 @@
 //! win on every node that has that report. The mutant assigns a new index to every report, so merely repeating the old
 //! list makes it win again.
 
-#![expect(clippy::disallowed_types, reason = "hash order is irrelevant: states are visited in queue order")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "hash order is irrelevant: states are visited in queue order"
+)]
 
 use std::{collections::HashMap, time::Instant};
 
@@ -38,14 +41,30 @@ struct World {
 }
 
 fn sample_config() -> InitialConfig {
-    InitialConfig::new(&name(), Ballot { round: 1, node: id(0) }, (0..3).map(founder).collect(), None)
+    InitialConfig::new(
+        &name(),
+        Ballot {
+            round: 1,
+            node: id(0),
+        },
+        (0..3).map(founder).collect(),
+        None,
+    )
 }
 
-fn report(known: &ReplicatedState, server: usize, is_new: bool, numbers_anew: bool) -> ReplicatedState {
+fn report(
+    known: &ReplicatedState,
+    server: usize,
+    is_new: bool,
+    numbers_anew: bool,
+) -> ReplicatedState {
     let mut state = known.clone();
     if let Some(own) = state.reports.get_mut(&id(server)).filter(|_| numbers_anew) {
         let mut cleared = (**own).clone();
-        cleared.group.iter_mut().for_each(|group| group.voters.clear());
+        cleared
+            .group
+            .iter_mut()
+            .for_each(|group| group.voters.clear());
         *own = signed(server, cleared);
     }
     let record = BootstrapRecord {
@@ -53,14 +72,20 @@ fn report(known: &ReplicatedState, server: usize, is_new: bool, numbers_anew: bo
         knowledge: state,
         ..BootstrapRecord::blank(key(server))
     };
-    #[expect(clippy::disallowed_methods, reason = "the result does not depend on the time")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the result does not depend on the time"
+    )]
     let now = Instant::now();
     let mut machine = Bootstrap::new(config(server), record, now, StdRng::seed_from_u64(7));
     let voters: &[u16] = if is_new { &[1, 2] } else { &[1, 2, 3] };
     let report = EstablishedReport {
         cluster_id: sample_config().id(),
         config_index: None,
-        voters: voters.iter().map(|ordinal| VoterRef::Ordinal(*ordinal).into()).collect(),
+        voters: voters
+            .iter()
+            .map(|ordinal| VoterRef::Ordinal(*ordinal).into())
+            .collect(),
         highest_number: None,
         adopt: false,
     };
@@ -70,13 +95,22 @@ fn report(known: &ReplicatedState, server: usize, is_new: bool, numbers_anew: bo
 
 /// Returns the number of voters in the list that is in effect.
 fn voters(known: &ReplicatedState) -> usize {
-    active_clusters_of(known).cluster(sample_config().id(), &|_| true).unwrap().voters.len()
+    active_clusters_of(known)
+        .cluster(sample_config().id(), &|_| true)
+        .unwrap()
+        .voters
+        .len()
 }
 
 /// Returns true if all other servers have reported, and every report of the old list has a lower index than this
 /// server's report.
 fn outranks_old_list(known: &ReplicatedState, server: usize) -> bool {
-    let group = |of: usize| known.reports.get(&id(of)).and_then(|own| own.group.as_ref());
+    let group = |of: usize| {
+        known
+            .reports
+            .get(&id(of))
+            .and_then(|own| own.group.as_ref())
+    };
     (0..3).filter(|other| *other != server).all(|other| {
         group(other).is_some_and(|other| {
             other.voters.len() == 2 || Some(other.index) < group(server).map(|own| own.index)
@@ -90,22 +124,36 @@ fn last_report_number(known: &ReplicatedState, of: usize) -> u64 {
 
 /// Returns true if the old list is in effect on a node that already has the report which superseded it.
 fn violates_invariant(world: &World, known: &[ReplicatedState]) -> bool {
-    let Some((reporter, number)) = world.settled else { return false };
+    let Some((reporter, number)) = world.settled else {
+        return false;
+    };
     let known = world.known.map(|number| &known[usize::from(number)]);
-    known.into_iter().any(|known| last_report_number(known, reporter) >= number && voters(known) == 3)
+    known
+        .into_iter()
+        .any(|known| last_report_number(known, reporter) >= number && voters(known) == 3)
 }
 
 /// Returns the number of states explored, and a state in which the old list is back in effect if there is one.
 fn search(numbers_anew: bool) -> (usize, Option<World>) {
     let certificates = [(sample_config().id(), certify(&sample_config()))].into();
     let mut numbers = Interner::new();
-    let nothing = numbers.intern(ReplicatedState { foundings: certificates, ..ReplicatedState::default() });
-    let start = World { known: [nothing; 3], is_new: [false; 3], settled: None };
+    let nothing = numbers.intern(ReplicatedState {
+        foundings: certificates,
+        ..ReplicatedState::default()
+    });
+    let start = World {
+        known: [nothing; 3],
+        is_new: [false; 3],
+        settled: None,
+    };
     let mut search = StateSearch::new(start);
     let (mut reported, mut merged, mut broken) = (HashMap::new(), HashMap::new(), HashMap::new());
     while let Some(world) = search.pop() {
         let key = (world.known, world.settled);
-        if *broken.entry(key).or_insert_with(|| violates_invariant(&world, &numbers.values)) {
+        if *broken
+            .entry(key)
+            .or_insert_with(|| violates_invariant(&world, &numbers.values))
+        {
             return (search.states().len(), Some(world));
         }
         for server in 0..3 {
@@ -115,18 +163,32 @@ fn search(numbers_anew: bool) -> (usize, Option<World>) {
                 search.push(after, ());
             }
             let (mine, is_new) = (world.known[server], world.is_new[server]);
-            if last_report_number(&numbers.values[usize::from(mine)], server) < MAX_REPORTS_PER_SERVER {
+            if last_report_number(&numbers.values[usize::from(mine)], server)
+                < MAX_REPORTS_PER_SERVER
+            {
                 let mut after = world;
-                after.known[server] = *reported.entry((mine, server, is_new)).or_insert_with(|| {
-                    let known = report(&numbers.values[usize::from(mine)], server, is_new, numbers_anew);
-                    numbers.intern(known)
-                });
-                let all = world.known.map(|number| &numbers.values[usize::from(number)]);
+                after.known[server] =
+                    *reported.entry((mine, server, is_new)).or_insert_with(|| {
+                        let known = report(
+                            &numbers.values[usize::from(mine)],
+                            server,
+                            is_new,
+                            numbers_anew,
+                        );
+                        numbers.intern(known)
+                    });
+                let all = world
+                    .known
+                    .map(|number| &numbers.values[usize::from(number)]);
                 let knows_all = (0..3).all(|other| {
                     last_report_number(all[server], other) == last_report_number(all[other], other)
                 });
                 let known = &numbers.values[usize::from(after.known[server])];
-                if world.settled.is_none() && is_new && knows_all && outranks_old_list(known, server) {
+                if world.settled.is_none()
+                    && is_new
+                    && knows_all
+                    && outranks_old_list(known, server)
+                {
                     after.settled = Some((server, last_report_number(known, server)));
                 }
                 search.push(after, ());

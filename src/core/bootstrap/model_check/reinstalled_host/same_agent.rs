@@ -35,8 +35,13 @@ struct World {
 
 impl World {
     fn settle(&mut self) {
-        let nodes = (0..FOUNDERS).map(|voter| (id(voter), peer_entry(voter))).collect();
-        let view = PeerView { nodes, ..PeerView::default() };
+        let nodes = (0..FOUNDERS)
+            .map(|voter| (id(voter), peer_entry(voter)))
+            .collect();
+        let view = PeerView {
+            nodes,
+            ..PeerView::default()
+        };
         learn(&mut self.host, &self.leader);
         for agent in [&mut self.host, &mut self.leader] {
             (0..FOUNDERS).for_each(|voter| agent.rollback_guard.record_response(id(voter)));
@@ -53,7 +58,9 @@ impl World {
         let report = EstablishedReport {
             cluster_id: CERTIFICATE.id(),
             config_index: Some(self.lists),
-            voters: (0..count).map(|voter| VoterRef::Id(id(voter)).into()).collect(),
+            voters: (0..count)
+                .map(|voter| VoterRef::Id(id(voter)).into())
+                .collect(),
             highest_number: None,
             adopt: false,
         };
@@ -63,7 +70,11 @@ impl World {
 
     /// The server keeps its id, which is the hardest case.
     fn start(&mut self) -> bool {
-        let has_started = self.host.server_begins(empty_server(0), self.now).group().is_some();
+        let has_started = self
+            .host
+            .server_begins(empty_server(0), self.now)
+            .group()
+            .is_some();
         self.settle();
         self.host.server_attests(empty_server(0), self.now);
         self.settle();
@@ -73,11 +84,21 @@ impl World {
 
 /// Returns a description of the state after `steps`.
 fn replay(steps: &[Step], mutant: Option<Mutant>) -> Result<[bool; 6], Violation> {
-    #[expect(clippy::disallowed_methods, reason = "the model needs one fixed instant")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the model needs one fixed instant"
+    )]
     let now = Instant::now();
-    let managed = Config { entry: ServerJoinMethod::Admitted, ..config(FOUNDERS - 1) };
-    let mut world =
-        World { leader: agent(0, config(0), now), host: agent(FOUNDERS - 1, managed, now), lists: 0, now };
+    let managed = Config {
+        entry: ServerJoinMethod::Admitted,
+        ..config(FOUNDERS - 1)
+    };
+    let mut world = World {
+        leader: agent(0, config(0), now),
+        host: agent(FOUNDERS - 1, managed, now),
+        lists: 0,
+        now,
+    };
     let cluster_id = CERTIFICATE.id();
     world.host.record_server_started(cluster_id, false);
     world.host.server_attests(empty_server(0), now);
@@ -96,7 +117,12 @@ fn replay(steps: &[Step], mutant: Option<Mutant>) -> Result<[bool; 6], Violation
             }
             Step::Admit if !was_added && mutant != Some(Mutant::TrustsList) => {}
             Step::Admit => {
-                let status = AdmissionStatus { cluster_id, is_listed: true, wait: None, members: Vec::new() };
+                let status = AdmissionStatus {
+                    cluster_id,
+                    is_listed: true,
+                    wait: None,
+                    members: Vec::new(),
+                };
                 world.host.hear_admittance(id(0), status, now);
                 is_admitted = true;
             }
@@ -130,7 +156,12 @@ fn check(mutant: Option<Mutant>) -> Result<(), Violation> {
     let (mut pending, mut seen) = (vec![Vec::new()], BTreeSet::new());
     while let Some(steps) = pending.pop() {
         if seen.insert(replay(&steps, mutant)?) {
-            let next = [Step::WrongList, Step::RemoveAndAdd, Step::Admit, Step::Start];
+            let next = [
+                Step::WrongList,
+                Step::RemoveAndAdd,
+                Step::Admit,
+                Step::Start,
+            ];
             pending.extend(next.map(|step| [&steps[..], &[step]].concat()));
         }
     }
@@ -140,7 +171,16 @@ fn check(mutant: Option<Mutant>) -> Result<(), Violation> {
 #[test]
 fn emptied_voter_starts_once_for_each_removal() {
     assert_eq!(check(None), Ok(()));
-    assert_eq!(check(Some(Mutant::TrustsLeader)), Err(Violation::StartedEmptyAsOldMember));
-    assert_eq!(check(Some(Mutant::TrustsList)), Err(Violation::StartedEmptyAsOldMember));
-    assert_eq!(check(Some(Mutant::NeverReadmits)), Err(Violation::NewServerWaits));
+    assert_eq!(
+        check(Some(Mutant::TrustsLeader)),
+        Err(Violation::StartedEmptyAsOldMember)
+    );
+    assert_eq!(
+        check(Some(Mutant::TrustsList)),
+        Err(Violation::StartedEmptyAsOldMember)
+    );
+    assert_eq!(
+        check(Some(Mutant::NeverReadmits)),
+        Err(Violation::NewServerWaits)
+    );
 }

@@ -9,7 +9,8 @@ use crate::{
     bootstrap::{
         Attestation, Author, Ballot, Body, Bootstrap, BootstrapRecord, ClusterId, Config, Decision,
         DirectiveScope, EstablishedReport, InitialConfig, Message, PeerView, PeerViewEntry, Reason,
-        ReplicatedState, ReplicatedStateResponse, ServerId, ServerJoinMethod, ServerReport, VoterRef,
+        ReplicatedState, ReplicatedStateResponse, ServerId, ServerJoinMethod, ServerReport,
+        VoterRef,
         fixture::{certify, config, founder, id, key, name, peer_entry},
     },
     membership::BootstrapSummary,
@@ -121,26 +122,50 @@ pub(super) struct World {
 
 impl World {
     /// Returns a running cluster that the agents have bootstrapped.
-    pub(super) fn bootstrapped(scope: DirectiveScope, mutant: Option<Mutant>) -> Result<Self, Violation> {
-        #[expect(clippy::disallowed_methods, reason = "the model needs one fixed instant")]
+    pub(super) fn bootstrapped(
+        scope: DirectiveScope,
+        mutant: Option<Mutant>,
+    ) -> Result<Self, Violation> {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the model needs one fixed instant"
+        )]
         let now = Instant::now();
-        let ballot = Ballot { round: 1, node: id(0) };
-        let initial_config = InitialConfig::new(&name(), ballot, (0..HOSTS).map(founder).collect(), None);
+        let ballot = Ballot {
+            round: 1,
+            node: id(0),
+        };
+        let initial_config =
+            InitialConfig::new(&name(), ballot, (0..HOSTS).map(founder).collect(), None);
         let previous = initial_config.id();
         let host = |me| {
             let mut disk = BootstrapRecord::blank(key(me));
-            disk.knowledge.foundings.insert(previous, certify(&initial_config));
+            disk.knowledge
+                .foundings
+                .insert(previous, certify(&initial_config));
             let server = Server {
                 process: Process::Running,
                 identity: BOOTSTRAPPED,
                 index: LED_INDEX,
                 is_restored: false,
             };
-            Host { agent: start_agent(me, &disk, scope, now), disk, server, reported: None }
+            Host {
+                agent: start_agent(me, &disk, scope, now),
+                disk,
+                server,
+                reported: None,
+            }
         };
         let hosts = (0..HOSTS).map(host).collect();
-        let mut world =
-            Self { hosts, in_flight: Vec::new(), scope, mutant, previous, is_confirmed: false, now };
+        let mut world = Self {
+            hosts,
+            in_flight: Vec::new(),
+            scope,
+            mutant,
+            previous,
+            is_confirmed: false,
+            now,
+        };
         world.settle()?;
         Ok(world)
     }
@@ -151,9 +176,17 @@ impl World {
             let mut agent = start_agent(me, &host.disk, self.scope, self.now);
             peers(me).for_each(|peer| agent.rollback_guard.record_response(id(peer)));
             agent.server_attests(self.server_report(me), self.now);
-            Host { agent, disk: host.disk.clone(), ..*host }
+            Host {
+                agent,
+                disk: host.disk.clone(),
+                ..*host
+            }
         };
-        Self { hosts: self.hosts.iter().enumerate().map(copy).collect(), in_flight: Vec::new(), ..*self }
+        Self {
+            hosts: self.hosts.iter().enumerate().map(copy).collect(),
+            in_flight: Vec::new(),
+            ..*self
+        }
     }
 
     pub(super) fn identity(&self) -> Identity {
@@ -174,10 +207,23 @@ impl World {
         self.is_confirmed = false;
         for (me, Host { server, .. }) in self.hosts.iter_mut().enumerate() {
             *server = if me < count {
-                Server { process: Process::Waiting, identity, index: RESTORED_INDEX, is_restored: true }
+                Server {
+                    process: Process::Waiting,
+                    identity,
+                    index: RESTORED_INDEX,
+                    is_restored: true,
+                }
             } else {
-                let process = if others_run { Process::Running } else { Process::Stopped };
-                Server { process, is_restored: false, ..*server }
+                let process = if others_run {
+                    Process::Running
+                } else {
+                    Process::Stopped
+                };
+                Server {
+                    process,
+                    is_restored: false,
+                    ..*server
+                }
             };
         }
     }
@@ -204,7 +250,11 @@ impl World {
     /// Delivers all messages and polls all servers, until that changes nothing.
     pub(super) fn settle(&mut self) -> Result<(), Violation> {
         let progress = |world: &Self| -> Vec<_> {
-            world.hosts.iter().map(|host| (host.agent.knowledge(), host.server.process)).collect()
+            world
+                .hosts
+                .iter()
+                .map(|host| (host.agent.knowledge(), host.server.process))
+                .collect()
         };
         self.deliver_all(|_| true)?;
         for _ in 0..10 {
@@ -231,17 +281,33 @@ impl World {
     /// Checks that the first `count` servers run in one cluster, and that their agents know no other.
     pub(super) fn check_converged(&self, count: usize) -> Result<(), Violation> {
         let has_converged = |me: usize| {
-            let Host { agent, disk, reported, .. } = &self.hosts[me];
+            let Host {
+                agent,
+                disk,
+                reported,
+                ..
+            } = &self.hosts[me];
             self.is_running(me)
                 && matches!(agent.decision(), Decision::Resume(_))
                 && disk.active_clusters().clusters.into_keys().eq(*reported)
                 && *reported == self.cluster_id(0)
         };
-        (0..count).all(has_converged).then_some(()).ok_or(Violation::NotConverged)
+        (0..count)
+            .all(has_converged)
+            .then_some(())
+            .ok_or(Violation::NotConverged)
     }
 
     fn poll(&mut self, me: usize) -> Result<(), Violation> {
-        let (Server { process, identity, is_restored, .. }, now) = (self.hosts[me].server, self.now);
+        let (
+            Server {
+                process,
+                identity,
+                is_restored,
+                ..
+            },
+            now,
+        ) = (self.hosts[me].server, self.now);
         if process == Process::Stopped {
             return Ok(());
         }
@@ -254,7 +320,9 @@ impl World {
             self.hosts[me].server.index = LED_INDEX;
         }
         let report = self.attest(me)?;
-        let own_cluster = report.cluster_id.filter(|id| Some(*id) == self.cluster_id(me));
+        let own_cluster = report
+            .cluster_id
+            .filter(|id| Some(*id) == self.cluster_id(me));
         let host = &mut self.hosts[me];
         if process == Process::Waiting && host.agent.decision().group().is_some() {
             if is_restored && !self.is_confirmed {
@@ -263,8 +331,14 @@ impl World {
             if host.agent.server_begins(report, now).group().is_some() {
                 host.server.process = Process::Running;
             }
-        } else if let Some(cluster_id) = own_cluster.filter(|id| has_leader && host.reported != Some(*id)) {
-            assert_eq!(host.agent.established(&voter_list(cluster_id, Some(LED_INDEX)), now), Ok(()));
+        } else if let Some(cluster_id) =
+            own_cluster.filter(|id| has_leader && host.reported != Some(*id))
+        {
+            assert_eq!(
+                host.agent
+                    .established(&voter_list(cluster_id, Some(LED_INDEX)), now),
+                Ok(())
+            );
             host.reported = Some(cluster_id);
         }
         self.save(me)
@@ -272,7 +346,9 @@ impl World {
 
     fn attest(&mut self, me: usize) -> Result<ServerReport, Violation> {
         let report = self.server_report(me);
-        self.hosts[me].agent.server_attests(report.clone(), self.now);
+        self.hosts[me]
+            .agent
+            .server_attests(report.clone(), self.now);
         self.save(me).map(|()| report)
     }
 
@@ -291,22 +367,36 @@ impl World {
             _ => Some(server.index),
         };
         let once = !self.is_running(me) || self.mutant == Some(Mutant::KeepsConfirmation);
-        ServerReport { once, ..ServerReport::running(self.server_id(me), cluster_id, starts) }
+        ServerReport {
+            once,
+            ..ServerReport::running(self.server_id(me), cluster_id, starts)
+        }
     }
 
     /// Follows the `adopt` command and its HTTP endpoint. The operator has seen the local server's current status.
     fn adopt(&mut self, me: usize) -> Result<(), Violation> {
         self.attest(me)?;
         let known = self.cluster_id(me).unwrap();
-        let disagrees = matches!(self.hosts[me].agent.decision().reasons(), [Reason::ServerDisagrees { .. }]);
-        let adopted = if disagrees { self.derived_id(me) } else { known };
+        let disagrees = matches!(
+            self.hosts[me].agent.decision().reasons(),
+            [Reason::ServerDisagrees { .. }]
+        );
+        let adopted = if disagrees {
+            self.derived_id(me)
+        } else {
+            known
+        };
         let is_obstacle = |peer: usize| {
             let (cluster_id, server_up) = (self.cluster_id(peer), Some(self.is_running(peer)));
             match self.mutant {
                 Some(Mutant::IgnoresRunningVoters) => false,
                 Some(Mutant::CountsRestoredVoters) => self.is_running(peer),
-                _ => BootstrapSummary { cluster_id, server_up, ..BootstrapSummary::default() }
-                    .runs_server_outside(adopted),
+                _ => BootstrapSummary {
+                    cluster_id,
+                    server_up,
+                    ..BootstrapSummary::default()
+                }
+                .runs_server_outside(adopted),
             }
         };
         if adopted != known && peers(me).any(is_obstacle) {
@@ -331,7 +421,11 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: usize) {
-        self.in_flight.push(InFlight { from, to, state: self.hosts[from].disk.knowledge.clone() });
+        self.in_flight.push(InFlight {
+            from,
+            to,
+            state: self.hosts[from].disk.knowledge.clone(),
+        });
     }
 
     fn deliver_all(&mut self, is_deliverable: impl Fn(&InFlight) -> bool) -> Result<(), Violation> {
@@ -346,8 +440,18 @@ impl World {
         let InFlight { from, to, state } = self.in_flight.remove(at);
         let agent = &mut self.hosts[to].agent;
         let number = agent.timers.state_request_nonce(id(from));
-        let body = Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge: state }));
-        agent.handle_message(id(from), &Message { cluster_name: name(), body }, self.now);
+        let body = Body::Answer(Box::new(ReplicatedStateResponse {
+            number,
+            knowledge: state,
+        }));
+        agent.handle_message(
+            id(from),
+            &Message {
+                cluster_name: name(),
+                body,
+            },
+            self.now,
+        );
         self.save(to)
     }
 
@@ -363,13 +467,18 @@ impl World {
             peers(me).for_each(|peer| self.send(me, peer));
         }
         let reasons = self.hosts[me].agent.decision().reasons();
-        if matches!(reasons, [Reason::RemovedVoter { .. } | Reason::ServerBehind { .. }]) {
+        if matches!(
+            reasons,
+            [Reason::RemovedVoter { .. } | Reason::ServerBehind { .. }]
+        ) {
             return Err(Violation::DataMayBeMoved);
         }
-        let runs_previous = |host: usize| self.is_running(host) && !self.hosts[host].server.is_restored;
+        let runs_previous =
+            |host: usize| self.is_running(host) && !self.hosts[host].server.is_restored;
         // A server that returns to a cluster that was given up without a gossip key has no majority, and harms nobody.
-        let must_stay =
-            !self.is_confirmed || (0..HOSTS).any(runs_previous) && self.has_key() || runs_previous(me);
+        let must_stay = !self.is_confirmed
+            || (0..HOSTS).any(runs_previous) && self.has_key()
+            || runs_previous(me);
         if must_stay && self.cluster_id(me) != Some(self.previous) {
             return Err(Violation::ClusterReplaced);
         }
@@ -381,7 +490,9 @@ impl World {
     }
 
     fn server_id(&self, me: usize) -> ServerId {
-        format!("etcd:{}/{me}", self.hosts[me].server.identity).try_into().unwrap()
+        format!("etcd:{}/{me}", self.hosts[me].server.identity)
+            .try_into()
+            .unwrap()
     }
 
     fn derived_id(&self, me: usize) -> ClusterId {
@@ -395,7 +506,9 @@ fn peers(me: usize) -> impl Iterator<Item = usize> {
 
 /// Lists all hosts as voters. Only the operator's list has no index.
 fn voter_list(cluster_id: ClusterId, config_index: Option<u64>) -> EstablishedReport {
-    let voters = (0..HOSTS).map(|host| VoterRef::Id(id(host)).into()).collect();
+    let voters = (0..HOSTS)
+        .map(|host| VoterRef::Id(id(host)).into())
+        .collect();
     EstablishedReport {
         cluster_id,
         config_index,
@@ -405,11 +518,29 @@ fn voter_list(cluster_id: ClusterId, config_index: Option<u64>) -> EstablishedRe
     }
 }
 
-fn start_agent(me: usize, disk: &BootstrapRecord, scope: DirectiveScope, now: Instant) -> Bootstrap {
-    let config = Config { entry: ServerJoinMethod::Admitted, words: scope, ..config(me) };
+fn start_agent(
+    me: usize,
+    disk: &BootstrapRecord,
+    scope: DirectiveScope,
+    now: Instant,
+) -> Bootstrap {
+    let config = Config {
+        entry: ServerJoinMethod::Admitted,
+        words: scope,
+        ..config(me)
+    };
     let mut agent = Bootstrap::new(config, disk.clone(), now, StdRng::seed_from_u64(7));
-    let entry = |peer| PeerViewEntry { attestation: Attestation::HoldsData, ..peer_entry(peer) };
+    let entry = |peer| PeerViewEntry {
+        attestation: Attestation::HoldsData,
+        ..peer_entry(peer)
+    };
     let nodes = peers(me).map(|peer| (id(peer), entry(peer))).collect();
-    agent.handle_sightings(PeerView { nodes, ..PeerView::default() }, now);
+    agent.handle_sightings(
+        PeerView {
+            nodes,
+            ..PeerView::default()
+        },
+        now,
+    );
     agent
 }

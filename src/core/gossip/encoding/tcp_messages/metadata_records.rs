@@ -25,8 +25,17 @@ impl LazyRecords {
     /// Returns a list of one record without an owner, which protocol 2 skips. An agent of protocol 1 cannot decode it,
     /// whereas it would accept an empty list and add the sender as a member.
     pub(super) fn unreadable_in_protocol_1() -> Self {
-        let (empty, seal) = (<&ByteSlice>::from(&[][..]), SignatureWithKey::from_bytes(&[0; _]));
-        let record = EncodedRecord { version: 0, bytes: empty, peer: empty, instance: 0, seal };
+        let (empty, seal) = (
+            <&ByteSlice>::from(&[][..]),
+            SignatureWithKey::from_bytes(&[0; _]),
+        );
+        let record = EncodedRecord {
+            version: 0,
+            bytes: empty,
+            peer: empty,
+            instance: 0,
+            seal,
+        };
         Self::Encoded(minicbor::to_vec([record]).expect("writing to a vector cannot fail"))
     }
 
@@ -48,9 +57,14 @@ impl<C> Encode<C> for LazyRecords {
         match self {
             Self::Decoded(records) => {
                 e.array(records.len() as u64)?;
-                records.iter().try_for_each(|record| EncodedRecord::write(record, e, context))
+                records
+                    .iter()
+                    .try_for_each(|record| EncodedRecord::write(record, e, context))
             }
-            Self::Encoded(encoded) => e.writer_mut().write_all(encoded).map_err(encode::Error::write),
+            Self::Encoded(encoded) => e
+                .writer_mut()
+                .write_all(encoded)
+                .map_err(encode::Error::write),
         }
     }
 }
@@ -74,14 +88,18 @@ pub(super) fn read(
     from: u64,
 ) -> Result<impl Iterator<Item = Result<EncodedRecord<'_>, decode::Error>>, decode::Error> {
     let mut list = Decoder::new(encoded);
-    let count = list
-        .array()?
-        .ok_or_else(|| decode::Error::message("the member metadata list does not state its length"))?;
+    let count = list.array()?.ok_or_else(|| {
+        decode::Error::message("the member metadata list does not state its length")
+    })?;
     if count > max as u64 {
-        return Err(decode::Error::message("the message lists more members than the limit allows"));
+        return Err(decode::Error::message(
+            "the message lists more members than the limit allows",
+        ));
     }
     let (mut again, first) = (list.clone(), from.checked_rem(count).unwrap_or_default());
-    let rest = (0..count).map(move |_| list.decode()).skip(usize::try_from(first).unwrap_or(usize::MAX));
+    let rest = (0..count)
+        .map(move |_| list.decode())
+        .skip(usize::try_from(first).unwrap_or(usize::MAX));
     Ok(rest.chain((0..first).map(move |_| again.decode())))
 }
 
@@ -108,11 +126,23 @@ impl EncodedRecord<'_> {
         e: &mut Encoder<W>,
         context: &mut C,
     ) -> Result<(), encode::Error<W::Error>> {
-        let UnverifiedProof { stamp, instance, seal, .. } = record.life().claimed();
+        let UnverifiedProof {
+            stamp,
+            instance,
+            seal,
+            ..
+        } = record.life().claimed();
         let mut peer = Vec::new();
         put_peer(&record.life().peer(), &mut peer);
         let (bytes, peer) = (record.bytes().into(), peer.as_slice().into());
-        EncodedRecord { version: stamp.version, bytes, peer, instance, seal }.encode(e, context)
+        EncodedRecord {
+            version: stamp.version,
+            bytes,
+            peer,
+            instance,
+            seal,
+        }
+        .encode(e, context)
     }
 
     /// Returns what the record claims about its owner (id, address, start time and metadata version) with the
@@ -120,9 +150,19 @@ impl EncodedRecord<'_> {
     /// identity is malformed.
     pub(super) fn claimed(&self) -> Option<UnverifiedProof> {
         let owner = get_peer(&mut &**self.peer).ok()?;
-        let stamp = Stamp { epoch: owner.epoch(), version: self.version };
+        let stamp = Stamp {
+            epoch: owner.epoch(),
+            version: self.version,
+        };
         let Self { instance, seal, .. } = *self;
         let digest = [0; DIGEST_LEN];
-        Some(UnverifiedProof { owner: owner.id, addr: owner.addr(), stamp, instance, digest, seal })
+        Some(UnverifiedProof {
+            owner: owner.id,
+            addr: owner.addr(),
+            stamp,
+            instance,
+            digest,
+            seal,
+        })
     }
 }

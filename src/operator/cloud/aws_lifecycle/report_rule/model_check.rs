@@ -40,7 +40,16 @@ enum Hazard {
 
 const HAZARDS: [Hazard; 8] = {
     use Hazard::*;
-    [Unreplicated, OwnPartitions, Stopped, CutOff, ReplacedCluster, Diverged, ZonalShift, Suspended]
+    [
+        Unreplicated,
+        OwnPartitions,
+        Stopped,
+        CutOff,
+        ReplacedCluster,
+        Diverged,
+        ZonalShift,
+        Suspended,
+    ]
 };
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,17 +73,28 @@ const LAST_DAY: u32 = 2;
 
 impl State {
     fn reports(&self, server: Server, mutant: Option<Mutant>) -> bool {
-        let Some(broken) = server.broken else { return false };
+        let Some(broken) = server.broken else {
+            return false;
+        };
         let hides = |fact| mutant == Some(fact);
         let shows = |hazard, fact| server.hazard == Some(hazard) && !hides(fact);
         let age = |day| QUIET_TIME * (self.day - day);
         let current = self.servers.iter().filter(|it| it.broken.is_none()).count();
-        let current_voters = if hides(Mutant::OtherServers) { 2 } else { current };
+        let current_voters = if hides(Mutant::OtherServers) {
+            2
+        } else {
+            current
+        };
         let last_removal = self.servers.iter().filter_map(|it| it.launched).max();
         let case = Case {
-            broken_for: if hides(Mutant::StartOfFault) { Duration::ZERO } else { age(broken) },
+            broken_for: if hides(Mutant::StartOfFault) {
+                Duration::ZERO
+            } else {
+                age(broken)
+            },
             timeout: (!self.is_maintenance || hides(Mutant::Maintenance)).then_some(Duration::ZERO),
-            responds: !shows(Hazard::Stopped, Mutant::Silence) && !shows(Hazard::CutOff, Mutant::Silence),
+            responds: !shows(Hazard::Stopped, Mutant::Silence)
+                && !shows(Hazard::CutOff, Mutant::Silence),
             is_fully_replicated: !shows(Hazard::OwnPartitions, Mutant::Kind),
             copy: DataCopy {
                 is_known: !shows(Hazard::ReplacedCluster, Mutant::Cluster),
@@ -86,11 +106,22 @@ impl State {
             since_other_failure: last_removal.filter(|_| !hides(Mutant::History)).map(age),
         };
         let groups = [
-            (server.hazard == Some(Hazard::ZonalShift), GroupState::MayBeShifted),
-            (server.hazard == Some(Hazard::Suspended), GroupState::Suspended),
-            (self.servers.iter().any(|it| it.is_reported), GroupState::Changing),
+            (
+                server.hazard == Some(Hazard::ZonalShift),
+                GroupState::MayBeShifted,
+            ),
+            (
+                server.hazard == Some(Hazard::Suspended),
+                GroupState::Suspended,
+            ),
+            (
+                self.servers.iter().any(|it| it.is_reported),
+                GroupState::Changing,
+            ),
         ];
-        let group = groups.into_iter().find(|(applies, state)| *applies && !hides(Mutant::Group(*state)));
+        let group = groups
+            .into_iter()
+            .find(|(applies, state)| *applies && !hides(Mutant::Group(*state)));
         let consent = Consent {
             guard_allows: !shows(Hazard::Unreplicated, Mutant::Guard),
             group: group.map_or(GroupState::Settled, |(_, state)| state),
@@ -100,7 +131,11 @@ impl State {
 
     /// Returns the property that a report of `server` would violate.
     fn violation(&self, server: Server) -> Option<&'static str> {
-        let lasting = self.servers.iter().filter(|it| it.broken.is_none() && !it.is_reported).count();
+        let lasting = self
+            .servers
+            .iter()
+            .filter(|it| it.broken.is_none() && !it.is_reported)
+            .count();
         [
             (self.is_maintenance, "maintenance"),
             (server.hazard == Some(Hazard::Stopped), "stopped instance"),
@@ -124,21 +159,36 @@ fn check(hazard: Option<Hazard>, mutant: Option<Mutant>) -> Result<usize, &'stat
         if !seen.insert(state) {
             continue;
         }
-        pending.push(State { is_maintenance: !state.is_maintenance, ..state });
-        pending.push(State { day: LAST_DAY.min(state.day + 1), ..state });
+        pending.push(State {
+            is_maintenance: !state.is_maintenance,
+            ..state
+        });
+        pending.push(State {
+            day: LAST_DAY.min(state.day + 1),
+            ..state
+        });
         for (position, server) in state.servers.into_iter().enumerate() {
             let mut step = |changed| {
                 let mut next = state;
                 next.servers[position] = changed;
                 pending.push(next);
             };
-            step(Server { broken: server.broken.xor(Some(state.day)), ..server });
+            step(Server {
+                broken: server.broken.xor(Some(state.day)),
+                ..server
+            });
             if server.is_reported {
-                step(Server { launched: Some(state.day), ..Server::default() });
+                step(Server {
+                    launched: Some(state.day),
+                    ..Server::default()
+                });
             } else if state.reports(server, mutant) {
                 state.violation(server).map_or(Ok(()), Err)?;
                 reports += 1;
-                step(Server { is_reported: true, ..server });
+                step(Server {
+                    is_reported: true,
+                    ..server
+                });
             }
         }
     }
@@ -148,7 +198,10 @@ fn check(hazard: Option<Hazard>, mutant: Option<Mutant>) -> Result<usize, &'stat
 #[test]
 fn reports_keep_the_data_and_the_majority_and_do_not_loop() {
     for hazard in HAZARDS.map(Some).into_iter().chain([None]) {
-        assert!(check(hazard, None).unwrap() > 0, "nothing was ever reported beside {hazard:?}");
+        assert!(
+            check(hazard, None).unwrap() > 0,
+            "nothing was ever reported beside {hazard:?}"
+        );
     }
 }
 
@@ -163,8 +216,16 @@ fn each_mutant_is_caught() {
         (Mutant::Silence, Some(Hazard::CutOff), "data lost"),
         (Mutant::Cluster, Some(Hazard::ReplacedCluster), "data lost"),
         (Mutant::Divergence, Some(Hazard::Diverged), "data lost"),
-        (Mutant::Group(GroupState::MayBeShifted), Some(Hazard::ZonalShift), "zonal shift"),
-        (Mutant::Group(GroupState::Suspended), Some(Hazard::Suspended), "outdated proof"),
+        (
+            Mutant::Group(GroupState::MayBeShifted),
+            Some(Hazard::ZonalShift),
+            "zonal shift",
+        ),
+        (
+            Mutant::Group(GroupState::Suspended),
+            Some(Hazard::Suspended),
+            "outdated proof",
+        ),
         (Mutant::Group(GroupState::Changing), None, "majority lost"),
         (Mutant::History, None, "replacement loop"),
         (Mutant::StartOfFault, None, "replacement loop"),

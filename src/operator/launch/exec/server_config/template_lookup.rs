@@ -50,7 +50,10 @@ impl Template {
     /// Returns the template's name for error messages, and its text.
     pub(super) fn read(&self) -> Result<(String, String), ExecError> {
         Ok(match self {
-            Self::BuiltIn(template) => (format!("the {} template", template.name), template.text.to_owned()),
+            Self::BuiltIn(template) => (
+                format!("the {} template", template.name),
+                template.text.to_owned(),
+            ),
             Self::File(path) => {
                 let text = text::read(path, config_file::MAX_CONFIG_FILE_BYTES)
                     .map_err(config_file::map_file_error("cannot read", path))?;
@@ -86,5 +89,8 @@ pub(super) fn file_template_names() -> String {
 }
 
 fn names(is_included: fn(&BuiltInTemplate) -> bool) -> Vec<&'static str> {
-    Kind::all_templates().filter(|template| is_included(template)).map(|template| template.name).collect()
+    Kind::all_templates()
+        .filter(|template| is_included(template))
+        .map(|template| template.name)
+        .collect()
 }

@@ -5,7 +5,9 @@
 /// `holder` is the agent that last reported data under the member's id, and whether it is alive. `recorded` is the voter
 /// at the member's address in the agents' list. A reinstalled host gets the member only after a list without that voter.
 pub(super) fn owner<Id>(holder: Option<(Id, bool)>, recorded: Option<Id>) -> Option<Id> {
-    holder.and_then(|(id, is_alive)| is_alive.then_some(id)).or(recorded)
+    holder
+        .and_then(|(id, is_alive)| is_alive.then_some(id))
+        .or(recorded)
 }
 
 #[cfg(test)]
@@ -38,27 +40,69 @@ mod model_check {
         }
         let steps = [
             // The leader's agent reports the list, removes the member, or adds it after a report without it.
-            (true, World { recorded: it.listed.map(|_| owner), ..it }),
+            (
+                true,
+                World {
+                    recorded: it.listed.map(|_| owner),
+                    ..it
+                },
+            ),
             (true, World { listed: None, ..it }),
             (
                 it.listed.is_none() && it.recorded.is_none() && !it.has_data,
-                World { listed: Some(false), ..it },
+                World {
+                    listed: Some(false),
+                    ..it
+                },
             ),
             // The server starts, is polled, or restarts and announces the id in its data directory instead.
-            (is_new_voter, World { has_data: true, listed: Some(true), ..it }),
-            (it.has_data, World { holder: Some(it.agent), ..it }),
+            (
+                is_new_voter,
+                World {
+                    has_data: true,
+                    listed: Some(true),
+                    ..it
+                },
+            ),
+            (
+                it.has_data,
+                World {
+                    holder: Some(it.agent),
+                    ..it
+                },
+            ),
             (it.holder == Some(it.agent), World { holder: None, ..it }),
             // The agent loses its state, or the host is reinstalled.
-            (it.agent < 3, World { agent: it.agent + 1, ..it }),
-            (it.agent < 3, World { agent: it.agent + 1, has_data: false, ..it }),
+            (
+                it.agent < 3,
+                World {
+                    agent: it.agent + 1,
+                    ..it
+                },
+            ),
+            (
+                it.agent < 3,
+                World {
+                    agent: it.agent + 1,
+                    has_data: false,
+                    ..it
+                },
+            ),
         ];
-        Ok(steps.into_iter().filter_map(|(is_enabled, next)| is_enabled.then_some(next)).collect())
+        Ok(steps
+            .into_iter()
+            .filter_map(|(is_enabled, next)| is_enabled.then_some(next))
+            .collect())
     }
 
     fn explore(rule: Rule) -> Result<(), &'static str> {
         let (mut seen, mut queue) = (BTreeSet::new(), vec![World::default()]);
         while let Some(world) = queue.pop() {
-            queue.extend(successors(world, rule)?.into_iter().filter(|next| seen.insert(*next)));
+            queue.extend(
+                successors(world, rule)?
+                    .into_iter()
+                    .filter(|next| seen.insert(*next)),
+            );
         }
         Ok(())
     }
@@ -66,11 +110,17 @@ mod model_check {
     #[test]
     fn reinstalled_host_joins_only_as_a_new_member() {
         assert_eq!(explore(super::owner), Ok(()));
-        assert_eq!(explore(|holder, _| super::owner(holder, None)), Err("an empty server takes an old vote"));
+        assert_eq!(
+            explore(|holder, _| super::owner(holder, None)),
+            Err("an empty server takes an old vote")
+        );
         assert_eq!(
             explore(|holder, recorded| holder.map(|it| it.0).or(recorded)),
             Err("a server is locked out")
         );
-        assert_eq!(explore(|_, recorded| recorded), Err("a server is locked out"));
+        assert_eq!(
+            explore(|_, recorded| recorded),
+            Err("a server is locked out")
+        );
     }
 }

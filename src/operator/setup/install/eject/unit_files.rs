@@ -20,8 +20,15 @@ pub(super) fn check(unit: &UnitProperties) -> Result<(), String> {
             "the ExecStart of etcd.service is not `{AGENT} exec`: take that out of any script by hand, and disable the agent"
         ));
     };
-    let program = command.split(' ').skip_while(|word| *word != "--").nth(1).unwrap_or_default();
-    let first = start.split(' ').find_map(|word| word.strip_prefix("path=")).unwrap_or_default();
+    let program = command
+        .split(' ')
+        .skip_while(|word| *word != "--")
+        .nth(1)
+        .unwrap_or_default();
+    let first = start
+        .split(' ')
+        .find_map(|word| word.strip_prefix("path="))
+        .unwrap_or_default();
     for (found, wanted) in [(first, AGENT), (program, "etcd")] {
         if !Path::new(found).ends_with(wanted) {
             return Err(format!(
@@ -30,25 +37,49 @@ pub(super) fn check(unit: &UnitProperties) -> Result<(), String> {
         }
     }
     let binds = |name: &str| {
-        ["Requires", "Requisite", "BindsTo", "PartOf", "StopPropagatedFrom"].contains(&name)
+        [
+            "Requires",
+            "Requisite",
+            "BindsTo",
+            "PartOf",
+            "StopPropagatedFrom",
+        ]
+        .contains(&name)
             || name.starts_with("Exec") && !["ExecStart", "ExecStartEx"].contains(&name)
     };
-    if let Some((name, _)) = unit.all().find(|(name, value)| binds(name) && value.contains(AGENT)) {
-        return Err(format!("etcd.service names {AGENT} in {name}=: remove that setting"));
+    if let Some((name, _)) = unit
+        .all()
+        .find(|(name, value)| binds(name) && value.contains(AGENT))
+    {
+        return Err(format!(
+            "etcd.service names {AGENT} in {name}=: remove that setting"
+        ));
     }
     let is_later = |path: &&str| {
-        Path::new(path).file_name() > Path::new(EJECTED).file_name() && path.contains("/etcd.service.d/")
+        Path::new(path).file_name() > Path::new(EJECTED).file_name()
+            && path.contains("/etcd.service.d/")
     };
     match unit.get("DropInPaths").split(' ').find(is_later) {
-        Some(path) => Err(format!("{path} would override {EJECTED}: give it a name that sorts earlier")),
+        Some(path) => Err(format!(
+            "{path} would override {EJECTED}: give it a name that sorts earlier"
+        )),
         None => Ok(()),
     }
 }
 
 /// `source` is the unit with its drop-ins, and `settings` the text of etcd's new settings.
-pub(super) fn etcd_drop_in(unit: &UnitProperties, source: &str, program: &str, settings: &str) -> String {
+pub(super) fn etcd_drop_in(
+    unit: &UnitProperties,
+    source: &str,
+    program: &str,
+    settings: &str,
+) -> String {
     let groups = unit.get("SupplementaryGroups").split_whitespace();
-    let groups = Vec::from_iter(groups.filter(|it| ![API_GROUP, CA_GROUP].contains(it)).chain([GROUP]));
+    let groups = Vec::from_iter(
+        groups
+            .filter(|it| ![API_GROUP, CA_GROUP].contains(it))
+            .chain([GROUP]),
+    );
     let mut text = format!(
         "# Written by {AGENT} eject. The settings are in {DIR}/etcd.env.\n\
          [Unit]\nDescription=etcd\n\n[Service]\n\
@@ -62,14 +93,23 @@ pub(super) fn etcd_drop_in(unit: &UnitProperties, source: &str, program: &str, s
         groups.join(" "),
     );
     // The unit would fail once the source of a credential is deleted.
-    let loaded = source.lines().rev().filter_map(|line| line.trim().strip_prefix("LoadCredential="));
+    let loaded = source
+        .lines()
+        .rev()
+        .filter_map(|line| line.trim().strip_prefix("LoadCredential="));
     let is_unused = |credential: &&str| {
         let (id, path) = credential.split_once(':').unwrap_or_default();
         path.contains(AGENT) && !settings.contains(&format!("etcd.service/{id}"))
     };
-    let (unused, kept): (Vec<_>, Vec<_>) = loaded.take_while(|it| !it.is_empty()).partition(is_unused);
+    let (unused, kept): (Vec<_>, Vec<_>) =
+        loaded.take_while(|it| !it.is_empty()).partition(is_unused);
     if !unused.is_empty() {
-        text.extend(kept.into_iter().chain([""]).rev().map(|it| format!("LoadCredential={it}\n")));
+        text.extend(
+            kept.into_iter()
+                .chain([""])
+                .rev()
+                .map(|it| format!("LoadCredential={it}\n")),
+        );
     }
     text
 }
@@ -81,13 +121,21 @@ pub(super) fn agent_drop_in() -> String {
 
 pub(super) fn environment(variables: &BTreeMap<String, String>) -> String {
     let escape = |value: &str| {
-        ['\\', '"', '$', '`'].iter().fold(value.to_owned(), |text, it| text.replace(*it, &format!("\\{it}")))
+        ['\\', '"', '$', '`']
+            .iter()
+            .fold(value.to_owned(), |text, it| {
+                text.replace(*it, &format!("\\{it}"))
+            })
     };
     let mut text =
         "# These override the unit's variables. Keep the initial cluster `existing` and without peers, so \
                     that etcd does not start without its data.\n"
             .to_owned();
-    text.extend(variables.iter().map(|(name, value)| format!("{name}=\"{}\"\n", escape(value))));
+    text.extend(
+        variables
+            .iter()
+            .map(|(name, value)| format!("{name}=\"{}\"\n", escape(value))),
+    );
     text
 }
 
@@ -100,14 +148,37 @@ mod tests {
 
     #[test]
     fn unit_that_would_still_need_the_agent_is_refused() {
-        assert_eq!(check(&UnitProperties(format!("{START}\nWants=chronik-agent.service"))), Ok(()));
+        assert_eq!(
+            check(&UnitProperties(format!(
+                "{START}\nWants=chronik-agent.service"
+            ))),
+            Ok(())
+        );
         for (unit, expected) in [
-            (START.replace("chronik-agent exec", "script"), "is not `chronik-agent exec`"),
-            (START.replace("-- ", "-- nice "), "\"nice\" in front of etcd"),
-            (START.replace("path=/usr/bin/chronik-agent", "path=/bin/sh"), "\"/bin/sh\" in front of"),
-            (format!("{START}\nRequires=a.mount chronik-agent.service"), "in Requires="),
-            (format!("{START}\nExecStartPre=true\nExecStartPre=chronik-agent wait"), "in ExecStartPre="),
-            (format!("{START}\nDropInPaths=/run/etcd.service.d/zzz.conf"), "zzz.conf would override"),
+            (
+                START.replace("chronik-agent exec", "script"),
+                "is not `chronik-agent exec`",
+            ),
+            (
+                START.replace("-- ", "-- nice "),
+                "\"nice\" in front of etcd",
+            ),
+            (
+                START.replace("path=/usr/bin/chronik-agent", "path=/bin/sh"),
+                "\"/bin/sh\" in front of",
+            ),
+            (
+                format!("{START}\nRequires=a.mount chronik-agent.service"),
+                "in Requires=",
+            ),
+            (
+                format!("{START}\nExecStartPre=true\nExecStartPre=chronik-agent wait"),
+                "in ExecStartPre=",
+            ),
+            (
+                format!("{START}\nDropInPaths=/run/etcd.service.d/zzz.conf"),
+                "zzz.conf would override",
+            ),
         ] {
             let error = check(&UnitProperties(unit)).unwrap_err();
             assert!(error.contains(expected), "{error}");
@@ -116,14 +187,32 @@ mod tests {
 
     #[test]
     fn only_the_agents_groups_and_credentials_are_dropped() {
-        let unit = UnitProperties("SupplementaryGroups=chronik-agent-api ssl chronik-agent-ca".to_owned());
-        let lines =
-            |all: &[&str]| Vec::from_iter(all.iter().map(|it| format!("LoadCredential={it}\n"))).concat();
-        let source =
-            lines(&["old:/a", "", "token:/etc/chronik-agent/token", "own:/b", "key:/etc/chronik-agent/c"]);
-        let text = etcd_drop_in(&unit, &source, "/bin/etcd", "/run/credentials/etcd.service/key");
-        assert!(text.contains("\nSupplementaryGroups=ssl etcd-plain\n"), "{text}");
-        assert!(text.ends_with(&lines(&["", "own:/b", "key:/etc/chronik-agent/c"])), "{text}");
+        let unit =
+            UnitProperties("SupplementaryGroups=chronik-agent-api ssl chronik-agent-ca".to_owned());
+        let lines = |all: &[&str]| {
+            Vec::from_iter(all.iter().map(|it| format!("LoadCredential={it}\n"))).concat()
+        };
+        let source = lines(&[
+            "old:/a",
+            "",
+            "token:/etc/chronik-agent/token",
+            "own:/b",
+            "key:/etc/chronik-agent/c",
+        ]);
+        let text = etcd_drop_in(
+            &unit,
+            &source,
+            "/bin/etcd",
+            "/run/credentials/etcd.service/key",
+        );
+        assert!(
+            text.contains("\nSupplementaryGroups=ssl etcd-plain\n"),
+            "{text}"
+        );
+        assert!(
+            text.ends_with(&lines(&["", "own:/b", "key:/etc/chronik-agent/c"])),
+            "{text}"
+        );
     }
 
     #[test]

@@ -33,60 +33,86 @@ impl Case {
             .values_mut()
             .for_each(|it| it.since -= Duration::from_secs(20));
         let server = PolledServerStatus::unasked("etcd=http://127.0.0.1:2379".to_owned(), None);
-        snapshot.server = Some(Arc::new(PolledServerStatus { answers: true, ..server }));
+        snapshot.server = Some(Arc::new(PolledServerStatus {
+            answers: true,
+            ..server
+        }));
         snapshot.encryption.keys.push("01234567".parse().unwrap());
-        let case =
-            Self { snapshot, verdict: Some(verdict(MemberState::Current, None)), backup: None, lost: vec![] };
-        (1..=3).fold(case, |case, node| case.edit(node, |it| it.founding.server_up = Some(true)))
+        let case = Self {
+            snapshot,
+            verdict: Some(verdict(MemberState::Current, None)),
+            backup: None,
+            lost: vec![],
+        };
+        (1..=3).fold(case, |case, node| {
+            case.edit(node, |it| it.founding.server_up = Some(true))
+        })
     }
 
     fn edit(mut self, node: u8, edit: impl FnOnce(&mut Metadata)) -> Self {
-        let member =
-            Arc::make_mut(&mut self.snapshot.membership).members.get_mut(&fixture::id(node)).unwrap();
+        let member = Arc::make_mut(&mut self.snapshot.membership)
+            .members
+            .get_mut(&fixture::id(node))
+            .unwrap();
         edit(Arc::make_mut(&mut member.metadata));
         self
     }
 
     fn tag(self, node: u8, key: &str, value: &str) -> Self {
-        self.edit(node, |it| _ = it.tags.insert(key.parse().unwrap(), value.to_owned()))
+        self.edit(node, |it| {
+            _ = it.tags.insert(key.parse().unwrap(), value.to_owned())
+        })
     }
 
     fn stopped(mut self, nodes: &[u8]) -> Self {
         self.verdict = (nodes == [3]).then(|| verdict(MemberState::Down, None));
         Arc::make_mut(self.snapshot.server.as_mut().unwrap()).answers &= !nodes.contains(&1);
         let case = (1..=3).fold(self, |case, node| case.tag(node, "chronik.position", "7"));
-        nodes.iter().fold(case, |case, node| case.edit(*node, |it| it.founding.server_up = Some(false)))
+        nodes.iter().fold(case, |case, node| {
+            case.edit(*node, |it| it.founding.server_up = Some(false))
+        })
     }
 
     fn failed(mut self, nodes: &[u8]) -> Self {
         let members = &mut Arc::make_mut(&mut self.snapshot.membership).members;
-        nodes.iter().for_each(|it| members.get_mut(&fixture::id(*it)).unwrap().status = MemberStatus::Failed);
+        nodes.iter().for_each(|it| {
+            members.get_mut(&fixture::id(*it)).unwrap().status = MemberStatus::Failed
+        });
         self.stopped(nodes)
     }
 
     fn lost(self, nodes: &[u8]) -> Self {
-        let case = Self { lost: nodes.to_vec(), ..self.stopped(nodes) };
+        let case = Self {
+            lost: nodes.to_vec(),
+            ..self.stopped(nodes)
+        };
         nodes.iter().fold(case, |case, node| {
-            case.edit(*node, |it| it.founding.attestation = Attestation::Blank).tag(
-                *node,
-                "chronik.position",
-                "no_data",
-            )
+            case.edit(*node, |it| it.founding.attestation = Attestation::Blank)
+                .tag(*node, "chronik.position", "no_data")
         })
     }
 
     fn isolated(mut self) -> Self {
         Arc::make_mut(&mut self.snapshot.quorum).stale = true;
-        Self { verdict: None, ..self }
+        Self {
+            verdict: None,
+            ..self
+        }
     }
 
     fn forming(mut self) -> Self {
-        Arc::make_mut(&mut self.snapshot.founding).cluster.as_mut().unwrap().established = false;
+        Arc::make_mut(&mut self.snapshot.founding)
+            .cluster
+            .as_mut()
+            .unwrap()
+            .established = false;
         self
     }
 
     fn waiting(mut self, reason: Reason) -> Self {
-        Arc::make_mut(&mut self.snapshot.founding).decision = Decision::Wait { reasons: vec![reason] };
+        Arc::make_mut(&mut self.snapshot.founding).decision = Decision::Wait {
+            reasons: vec![reason],
+        };
         self
     }
 
@@ -94,14 +120,22 @@ impl Case {
         let mut verdict = verdict(state, Some(code));
         (verdict.findings[0].message, verdict.findings[0].fix) =
             ("(finding)".to_owned(), Some("(its fix)".to_owned()));
-        Self { verdict: Some(verdict), ..self }
+        Self {
+            verdict: Some(verdict),
+            ..self
+        }
     }
 
     fn planned(mut self) -> Self {
         let [member, action, cause] =
             ["node-3", "replace node-3 with node-4", "host_failed"].map(str::to_owned);
-        self.verdict.as_mut().unwrap().next =
-            Some(NextStep { member, action, cause, due_in_ms: 5_000, delay: None });
+        self.verdict.as_mut().unwrap().next = Some(NextStep {
+            member,
+            action,
+            cause,
+            due_in_ms: 5_000,
+            delay: None,
+        });
         self
     }
 
@@ -132,8 +166,16 @@ impl Case {
     fn moved(mut self, nodes: &[u8]) -> Self {
         for node in nodes {
             let at = |net| [("peer".parse().unwrap(), format!("10.0.{net}.{node}:2380"))].into();
-            let voters = &mut Arc::make_mut(&mut self.snapshot.founding).cluster.as_mut().unwrap().voters;
-            voters.iter_mut().find(|it| it.id == Some(fixture::id(*node))).unwrap().endpoints = at(0);
+            let voters = &mut Arc::make_mut(&mut self.snapshot.founding)
+                .cluster
+                .as_mut()
+                .unwrap()
+                .voters;
+            voters
+                .iter_mut()
+                .find(|it| it.id == Some(fixture::id(*node)))
+                .unwrap()
+                .endpoints = at(0);
             self = self.edit(*node, |it| it.endpoints = at(1));
         }
         self.stopped(&[1, 2, 3])
@@ -149,35 +191,75 @@ impl Case {
             "version": 1, "token": 1, "cluster_id": self.snapshot.founding.cluster.as_ref().unwrap().id, "generations": [], "members": [],
         }))
         .unwrap();
-        let mut state = ControllerState { record: Some(record), ..ControllerState::default() };
+        let mut state = ControllerState {
+            record: Some(record),
+            ..ControllerState::default()
+        };
         edit(&mut state);
-        Self { backup: Some(state), ..self.tag(1, "chronik.recovery", "{}") }
+        Self {
+            backup: Some(state),
+            ..self.tag(1, "chronik.recovery", "{}")
+        }
     }
 
     fn status(self) -> ClusterStatus {
-        let Self { mut snapshot, verdict, backup, lost } = self;
-        let unheard = snapshot.quorum.stale.then(|| [2, 3].map(fixture::id).into());
-        snapshot.quorum =
-            Quorum::assess(&snapshot.membership, &snapshot.founding, None, unheard.as_ref(), None).into();
+        let Self {
+            mut snapshot,
+            verdict,
+            backup,
+            lost,
+        } = self;
+        let unheard = snapshot
+            .quorum
+            .stale
+            .then(|| [2, 3].map(fixture::id).into());
+        snapshot.quorum = Quorum::assess(
+            &snapshot.membership,
+            &snapshot.founding,
+            None,
+            unheard.as_ref(),
+            None,
+        )
+        .into();
         let (mut api, ..) = fixture::api();
-        let store =
-            crate::backup_store::BackupStore::open(&"/store".parse().unwrap(), &snapshot.about.cluster);
-        let snapshots = "etcd".parse::<crate::servers::ServerFlag>().unwrap().snapshots(&Default::default());
-        let link =
-            backup.map(|state| BackupLink::new(store, snapshots, state, tokio::sync::mpsc::channel(1).0));
-        Arc::make_mut(&mut api.handle).operator = OperatorState::new(Backups { link, launcher: None }).into();
+        let store = crate::backup_store::BackupStore::open(
+            &"/store".parse().unwrap(),
+            &snapshot.about.cluster,
+        );
+        let snapshots = "etcd"
+            .parse::<crate::servers::ServerFlag>()
+            .unwrap()
+            .snapshots(&Default::default());
+        let link = backup
+            .map(|state| BackupLink::new(store, snapshots, state, tokio::sync::mpsc::channel(1).0));
+        Arc::make_mut(&mut api.handle).operator = OperatorState::new(Backups {
+            link,
+            launcher: None,
+        })
+        .into();
         let answers = snapshot.server.as_ref().unwrap().answers;
-        let state = if answers { LocalServerState::Up } else { LocalServerState::Down };
-        api.handle.operator.repair.update(|it| it.server_health.state = state);
+        let state = if answers {
+            LocalServerState::Up
+        } else {
+            LocalServerState::Down
+        };
         api.handle
             .operator
             .repair
-            .update(|it| it.data_loss.confirmed.extend(lost.into_iter().map(fixture::id)));
+            .update(|it| it.server_health.state = state);
+        api.handle.operator.repair.update(|it| {
+            it.data_loss
+                .confirmed
+                .extend(lost.into_iter().map(fixture::id))
+        });
         api.handle
             .operator
             .repair
             .update(|it| it.shared.latest = verdict.clone().map(|it| (it, snapshot.taken)));
-        api.handle.operator.repair.update(|it| it.verdict.current = verdict.map(|it| (it, snapshot.taken)));
+        api.handle
+            .operator
+            .repair
+            .update(|it| it.verdict.current = verdict.map(|it| (it, snapshot.taken)));
         status(&api, &snapshot)
     }
 }
@@ -186,7 +268,9 @@ impl Case {
 fn cases() -> Vec<(&'static str, Case)> {
     let new = Case::new;
     let condition = |case: Case, nodes: &[u8], text| {
-        nodes.iter().fold(case, |case, node| case.tag(*node, "chronik.condition", text))
+        nodes.iter().fold(case, |case, node| {
+            case.tag(*node, "chronik.condition", text)
+        })
     };
     let recovered = Recovered {
         is_local: false,
@@ -200,75 +284,168 @@ fn cases() -> Vec<(&'static str, Case)> {
     let recovering = WaitCause::RECOVERING.reason("", "wait");
     vec![
         ("healthy", new()),
-        ("no verdict", Case { verdict: None, ..new() }),
+        (
+            "no verdict",
+            Case {
+                verdict: None,
+                ..new()
+            },
+        ),
         ("no gossip key", new().keyless()),
         ("server stopped", new().stopped(&[3])),
         ("host failed", new().failed(&[3])),
-        ("host failed, another waits", new().failed(&[3]).with_newcomer()),
+        (
+            "host failed, another waits",
+            new().failed(&[3]).with_newcomer(),
+        ),
         ("host failed, repair planned", new().failed(&[3]).planned()),
-        ("host failed, only copy", new().failed(&[3]).found(MemberState::Down, "only_copy")),
-        ("leader's agent failed", new().failed(&[3]).found(MemberState::Unverified, "leader_agent_down")),
-        ("peer port blocked", Case { verdict: Some(verdict(MemberState::Down, None)), ..new() }),
-        ("stalled", new().found(MemberState::Stalled, "voter_stalled").planned()),
-        ("finding of a later release", new().found(MemberState::Current, "something_new")),
+        (
+            "host failed, only copy",
+            new().failed(&[3]).found(MemberState::Down, "only_copy"),
+        ),
+        (
+            "leader's agent failed",
+            new()
+                .failed(&[3])
+                .found(MemberState::Unverified, "leader_agent_down"),
+        ),
+        (
+            "peer port blocked",
+            Case {
+                verdict: Some(verdict(MemberState::Down, None)),
+                ..new()
+            },
+        ),
+        (
+            "stalled",
+            new().found(MemberState::Stalled, "voter_stalled").planned(),
+        ),
+        (
+            "finding of a later release",
+            new().found(MemberState::Current, "something_new"),
+        ),
         ("healthy voter is to be removed", new().planned()),
-        ("one volume missing", new().stopped(&[3]).found(MemberState::Down, "volume_missing")),
-        ("two volumes missing", condition(new().stopped(&[2, 3]), &[2, 3], "volume_missing /data")),
+        (
+            "one volume missing",
+            new()
+                .stopped(&[3])
+                .found(MemberState::Down, "volume_missing"),
+        ),
+        (
+            "two volumes missing",
+            condition(new().stopped(&[2, 3]), &[2, 3], "volume_missing /data"),
+        ),
         (
             "one host failed, one disk full",
             condition(new().failed(&[2]).stopped(&[2, 3]), &[3], "disk_full /data"),
         ),
-        ("data unreadable", condition(new().stopped(&[3]), &[3], "data_unreadable bad checksum")),
-        ("state disk full", condition(new(), &[3], "fault no space left")),
-        ("outdated data", new().stopped(&[3]).tag(3, "chronik.held", "server_state_old")),
+        (
+            "data unreadable",
+            condition(new().stopped(&[3]), &[3], "data_unreadable bad checksum"),
+        ),
+        (
+            "state disk full",
+            condition(new(), &[3], "fault no space left"),
+        ),
+        (
+            "outdated data",
+            new()
+                .stopped(&[3])
+                .tag(3, "chronik.held", "server_state_old"),
+        ),
         ("one disk lost", new().lost(&[3]).replaceable()),
-        ("one disk lost, repair planned", new().lost(&[3]).replaceable().planned()),
+        (
+            "one disk lost, repair planned",
+            new().lost(&[3]).replaceable().planned(),
+        ),
         ("two disks lost", new().lost(&[2, 3])),
         ("all disks lost", new().lost(&[1, 2, 3])),
         ("all servers stopped", new().stopped(&[1, 2, 3])),
         ("write check timed out", new().timed_out(14)),
         ("write checks keep timing out", new().timed_out(15)),
-        ("two servers have just stopped", new().stopped(&[2, 3]).timed_out(1)),
-        ("two servers slow", condition(new().timed_out(5), &[2, 3], "server_slow")),
-        ("two servers hung", condition(new().stopped(&[2, 3]), &[2, 3], "server_slow")),
-        ("certificate expired", condition(new(), &[3], "certificate_expired (detail)")),
-        ("all servers stopped, one address changed", new().moved(&[3])),
+        (
+            "two servers have just stopped",
+            new().stopped(&[2, 3]).timed_out(1),
+        ),
+        (
+            "two servers slow",
+            condition(new().timed_out(5), &[2, 3], "server_slow"),
+        ),
+        (
+            "two servers hung",
+            condition(new().stopped(&[2, 3]), &[2, 3], "server_slow"),
+        ),
+        (
+            "certificate expired",
+            condition(new(), &[3], "certificate_expired (detail)"),
+        ),
+        (
+            "all servers stopped, one address changed",
+            new().moved(&[3]),
+        ),
         ("all addresses changed", new().moved(&[1, 2, 3])),
-        ("all addresses changed, with a store", new().moved(&[1, 2, 3]).store(|it| it.can_restore = true)),
-        ("all addresses changed, one host failed", new().moved(&[1, 2, 3]).failed(&[3]).stopped(&[1, 2])),
+        (
+            "all addresses changed, with a store",
+            new().moved(&[1, 2, 3]).store(|it| it.can_restore = true),
+        ),
+        (
+            "all addresses changed, one host failed",
+            new().moved(&[1, 2, 3]).failed(&[3]).stopped(&[1, 2]),
+        ),
         ("two hosts failed", new().failed(&[2, 3])),
-        ("old majority runs", new().tag(3, "chronik.position", "second_cluster")),
+        (
+            "old majority runs",
+            new().tag(3, "chronik.position", "second_cluster"),
+        ),
         ("isolated", new().isolated()),
         (
             "datacenter lost",
-            new().failed(&[3]).failed(&[2]).tag(2, "chronik.datacenter", "b").tag(
-                3,
-                "chronik.datacenter",
-                "b",
-            ),
+            new()
+                .failed(&[3])
+                .failed(&[2])
+                .tag(2, "chronik.datacenter", "b")
+                .tag(3, "chronik.datacenter", "b"),
         ),
         ("forming", new().forming().stopped(&[2, 3])),
         ("founders gone", new().forming().failed(&[2, 3])),
-        ("restored snapshot", new().stopped(&[1, 2, 3]).waiting(Reason::ServerBehind { shows: 7, known: 9 })),
+        (
+            "restored snapshot",
+            new()
+                .stopped(&[1, 2, 3])
+                .waiting(Reason::ServerBehind { shows: 7, known: 9 }),
+        ),
         (
             "two hosts failed, with a store",
             new()
                 .failed(&[2, 3])
                 .store(|it| (it.can_restore, it.waiting) = (true, Some("(no proof)".to_owned()))),
         ),
-        ("two EC2 instances failed", new().failed(&[2, 3]).tag(1, "chronik.instance", "aws:i-1")),
+        (
+            "two EC2 instances failed",
+            new().failed(&[2, 3]).tag(1, "chronik.instance", "aws:i-1"),
+        ),
         (
             "two hosts and the store failed",
-            new().failed(&[2, 3]).store(|it| it.store_error = Some("(error)".to_owned())),
+            new()
+                .failed(&[2, 3])
+                .store(|it| it.store_error = Some("(error)".to_owned())),
         ),
         (
             "recovering",
-            new().stopped(&[1, 2, 3]).waiting(recovering).store(|it| it.hold = Some(Hold::Recovering)),
+            new()
+                .stopped(&[1, 2, 3])
+                .waiting(recovering)
+                .store(|it| it.hold = Some(Hold::Recovering)),
         ),
-        ("recovered", new().store(|it| it.record.as_mut().unwrap().last_recovery = Some(recovered))),
+        (
+            "recovered",
+            new().store(|it| it.record.as_mut().unwrap().last_recovery = Some(recovered)),
+        ),
         (
             "old cluster runs",
-            new().store(|it| (it.replaced_servers, it.is_overdue) = (vec!["node-9".to_owned()], true)),
+            new().store(|it| {
+                (it.replaced_servers, it.is_overdue) = (vec!["node-9".to_owned()], true)
+            }),
         ),
     ]
 }
@@ -277,8 +454,16 @@ fn cases() -> Vec<(&'static str, Case)> {
 fn status_matches_the_golden_file() {
     let mut text = String::new();
     for (name, case) in cases() {
-        let ClusterStatus { health, summary, writable, failures_tolerated, view, voters, problems, .. } =
-            case.status();
+        let ClusterStatus {
+            health,
+            summary,
+            writable,
+            failures_tolerated,
+            view,
+            voters,
+            problems,
+            ..
+        } = case.status();
         let servers: Vec<_> = voters.iter().map(|it| it.server).collect();
         writeln!(text, "# {name}\n{health:?}: {summary}").unwrap();
         writeln!(
@@ -288,7 +473,10 @@ fn status_matches_the_golden_file() {
         )
         .unwrap();
         for it in problems {
-            let labels: Vec<_> = [Some(it.code), it.cause, it.node].into_iter().flatten().collect();
+            let labels: Vec<_> = [Some(it.code), it.cause, it.node]
+                .into_iter()
+                .flatten()
+                .collect();
             writeln!(
                 text,
                 "{} {}: {}",
@@ -297,7 +485,10 @@ fn status_matches_the_golden_file() {
                 it.message
             )
             .unwrap();
-            text.extend(it.next_action.map(|next| format!("  Next: {} at {}\n", next.action, next.due)));
+            text.extend(
+                it.next_action
+                    .map(|next| format!("  Next: {} at {}\n", next.action, next.due)),
+            );
             text.extend(it.fix.map(|fix| format!("  Fix: {fix}\n")));
         }
     }

@@ -14,14 +14,30 @@ const TWO_BALLOTS: Bounds = Bounds {
     mutant: None,
 };
 /// Older agents run no large ballots, which keeps the model small.
-const OLDER_AGENTS: Bounds = Bounds { older: ALL_SERVERS, ..TWO_BALLOTS };
+const OLDER_AGENTS: Bounds = Bounds {
+    older: ALL_SERVERS,
+    ..TWO_BALLOTS
+};
 /// Each side of a partition runs a ballot.
-const PARTITION: Bounds = Bounds { is_partitioned: true, ..TWO_BALLOTS };
+const PARTITION: Bounds = Bounds {
+    is_partitioned: true,
+    ..TWO_BALLOTS
+};
 /// Each side of a partition runs a ballot, and one side runs another.
-const THREE_BALLOTS: Bounds = Bounds { rounds: [&[1], &[2, 3]], ..PARTITION };
+const THREE_BALLOTS: Bounds = Bounds {
+    rounds: [&[1], &[2, 3]],
+    ..PARTITION
+};
 const RESETS: [Bounds; 2] = [
-    Bounds { is_reset: true, ..OLDER_AGENTS },
-    Bounds { is_reset: true, rounds: [&[2], &[1]], ..OLDER_AGENTS },
+    Bounds {
+        is_reset: true,
+        ..OLDER_AGENTS
+    },
+    Bounds {
+        is_reset: true,
+        rounds: [&[2], &[1]],
+        ..OLDER_AGENTS
+    },
 ];
 
 #[test]
@@ -50,13 +66,20 @@ fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
 #[ignore = "too slow without --release"]
 fn large_ballots_are_safe_whichever_servers_each_one_counts() {
     assert_safe(TWO_BALLOTS);
-    RESETS.into_iter().for_each(|bounds| assert_safe(Bounds { older: 0, ..bounds }));
+    RESETS
+        .into_iter()
+        .for_each(|bounds| assert_safe(Bounds { older: 0, ..bounds }));
 }
 
 #[test]
 #[ignore = "too slow without --release"]
 fn any_mix_of_versions_is_safe_in_three_ballots() {
-    (1..=ALL_SERVERS).for_each(|older| assert_safe(Bounds { older, ..THREE_BALLOTS }));
+    (1..=ALL_SERVERS).for_each(|older| {
+        assert_safe(Bounds {
+            older,
+            ..THREE_BALLOTS
+        })
+    });
 }
 
 #[test]
@@ -64,7 +87,11 @@ fn any_mix_of_versions_is_safe_in_three_ballots() {
 fn three_relaxed_ballots_are_safe_in_any_order() {
     let orders: [[&[u64]; 2]; 3] = [[&[1], &[2, 3]], [&[2], &[1, 3]], [&[3], &[1, 2]]];
     for rounds in orders {
-        assert_safe(Bounds { rounds, may_relax: true, ..THREE_BALLOTS });
+        assert_safe(Bounds {
+            rounds,
+            may_relax: true,
+            ..THREE_BALLOTS
+        });
     }
 }
 
@@ -114,20 +141,43 @@ fn catches_ballot_that_becomes_large_in_phase_two() {
 }
 
 fn assert_safe(bounds: Bounds) {
-    let ElectorateCheckResult { states, split_brains, large_ballots, violation } =
-        ElectorateModel::search(bounds);
-    println!("{bounds:?}: {states} states, {split_brains} with a split brain that no quorum could detect");
+    let ElectorateCheckResult {
+        states,
+        split_brains,
+        large_ballots,
+        violation,
+    } = ElectorateModel::search(bounds);
+    println!(
+        "{bounds:?}: {states} states, {split_brains} with a split brain that no quorum could detect"
+    );
     assert_eq!(violation, None, "{bounds:?}");
-    assert!(split_brains > 0, "isolated groups must be able to bootstrap twice, or the search is vacuous");
+    assert!(
+        split_brains > 0,
+        "isolated groups must be able to bootstrap twice, or the search is vacuous"
+    );
     match bounds.older.count_ones() {
         0 => assert!(large_ballots > 0, "a large ballot must be able to conclude"),
         1 => {}
-        _ => assert_eq!(large_ballots, 0, "older agents do not vote in a large ballot"),
+        _ => assert_eq!(
+            large_ballots, 0,
+            "older agents do not vote in a large ballot"
+        ),
     }
 }
 
 fn assert_mutant_caught(models: &[Bounds], mutant: Mutant) {
-    let search =
-        |bounds: &Bounds| ElectorateModel::search(Bounds { mutant: Some(mutant), ..*bounds }).violation;
-    println!("{mutant:?}: {:?}", models.iter().find_map(search).expect("the mutant was not caught"));
+    let search = |bounds: &Bounds| {
+        ElectorateModel::search(Bounds {
+            mutant: Some(mutant),
+            ..*bounds
+        })
+        .violation
+    };
+    println!(
+        "{mutant:?}: {:?}",
+        models
+            .iter()
+            .find_map(search)
+            .expect("the mutant was not caught")
+    );
 }
