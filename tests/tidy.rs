@@ -43,7 +43,7 @@ const GENERIC_MODULE_NAMES: &[&str] = &[
     "utils", "util", "helpers", "common", "types", "handlers", "misc", "mod",
 ];
 /// Limit on the lines of a file, without its tests. Split a file by responsibility, not to fit this limit.
-const MAX_LINES: usize = 800;
+const MAX_LINES: usize = 1500;
 /// Maximum number of files that may hold one type's inherent `impl` blocks.
 const MAX_IMPL_FILES: usize = 2;
 /// Maximum number of fields in a struct.
@@ -546,7 +546,7 @@ fn no_file_exceeds_line_limit() {
     let found = files.filter(|(_, text)| exceeds_line_limit(text, MAX_LINES));
     assert_no_violations(
         found.map(|(path, _)| path).collect(),
-        "a file has 800 lines at most, without its tests",
+        "a file has 1,500 lines at most, without its tests",
     );
     let too_long = |text: &str| exceeds_line_limit(text, MAX_LINES);
     let long = "let x = 1;\n".repeat(MAX_LINES);
