@@ -434,11 +434,11 @@ impl Agent {
             tasks.spawn(dns.serve(self.handle.clone()).map(|never| match never {}));
         }
         let checks =
-            endpoint_checks::run_checks(config.draft.endpoint_checks.clone(), self.handle.clone());
+            endpoint_checks::run_checks(config.flags.endpoint_checks.clone(), self.handle.clone());
         tasks.spawn(checks.map(|never| match never {}));
         // The hooks of a copy would act on the original's behalf.
         if self.clearance.quarantine().is_none() {
-            let hooks = event_hooks::run_hooks(config.draft.hooks(), self.handle.clone());
+            let hooks = event_hooks::run_hooks(config.flags.hooks(), self.handle.clone());
             tasks.spawn(hooks.map(|_| FinishedTask::Other("reactions")));
         }
         let quarantine = self
@@ -493,7 +493,7 @@ fn create_handle(
     let mut handle = Handle::new(snapshots, commands);
     handle.channels = publisher.channels.clone();
 
-    let results = endpoint_checks::initial_results(&config.draft.endpoint_checks);
+    let results = endpoint_checks::initial_results(&config.flags.endpoint_checks);
     handle.channels.endpoint_checks.send_replace(results);
     handle
 }
@@ -571,13 +571,13 @@ fn is_configured(node: &NodeRecord) -> bool {
 
 async fn bind_listeners(config: &Config) -> Result<ClientListeners, AgentError> {
     let mut listeners = http::bind(&config.http).await?;
-    if let Some(addr) = config.draft.metrics {
+    if let Some(addr) = config.flags.metrics {
         listeners.push(http::bind_metrics(addr).await?);
     }
     Ok(ClientListeners {
         http: listeners,
         #[cfg(feature = "dns")]
-        dns: crate::dns::DnsServer::bind(config.draft.dns).await?,
+        dns: crate::dns::DnsServer::bind(config.flags.dns).await?,
     })
 }
 

@@ -204,7 +204,7 @@ impl Config {
 /// so prefer changing a [`ConfigBuilder`] before [`Config::new`].
 impl DerefMut for Config {
     fn deref_mut(&mut self) -> &mut ConfigBuilder {
-        &mut self.draft
+        &mut self.flags
     }
 }
 

@@ -64,7 +64,7 @@ pub const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 /// host or on other settings. Only [`Config::new`] creates one, so functions that take one need no further checks.
 #[derive(Debug)]
 pub struct Config {
-    pub(crate) draft: ParsedFlags,
+    pub(crate) flags: ParsedFlags,
     /// `--skip-store`.
     pub(crate) skips_store: bool,
     /// `--node-name`, or the hostname.
@@ -88,7 +88,7 @@ impl Deref for Config {
     type Target = ConfigBuilder;
 
     fn deref(&self) -> &ConfigBuilder {
-        &self.draft
+        &self.flags
     }
 }
 
@@ -98,11 +98,11 @@ impl Config {
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn resolve(options: &Options, host: &Host) -> Result<Self, ConfigError> {
-        let mut draft = ParsedFlags::default();
-        options.apply_to(&mut draft)?;
+        let mut flags = ParsedFlags::default();
+        options.apply_to(&mut flags)?;
         Ok(Self {
             origins: options.origins(),
-            ..Self::from_parsed(draft, host)?
+            ..Self::from_parsed(flags, host)?
         })
     }
 
@@ -110,36 +110,36 @@ impl Config {
     ///
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
-    pub fn new(draft: ConfigBuilder, host: &Host) -> Result<Self, ConfigError> {
-        Self::from_parsed(draft.into(), host)
+    pub fn new(flags: ConfigBuilder, host: &Host) -> Result<Self, ConfigError> {
+        Self::from_parsed(flags.into(), host)
     }
 
-    fn from_parsed(mut draft: ParsedFlags, host: &Host) -> Result<Self, ConfigError> {
-        auto_tls::check(&draft)?;
-        if draft.tls.ca_file.is_some() {
-            let dir = state_dir(&draft, host)?;
-            auto_tls::use_certificates(&mut draft, &dir);
+    fn from_parsed(mut flags: ParsedFlags, host: &Host) -> Result<Self, ConfigError> {
+        auto_tls::check(&flags)?;
+        if flags.tls.ca_file.is_some() {
+            let dir = state_dir(&flags, host)?;
+            auto_tls::use_certificates(&mut flags, &dir);
         }
-        validate::check(&draft)?;
-        let draft = auto_tls::with_tls_endpoint(with_default_endpoints(draft));
-        validate::check_endpoint_checks(&draft)?;
-        let node_name = node_name(&draft, host)?;
-        check_pod_name(&draft, &node_name)?;
-        check_features(&draft)?;
-        check_enable_auth(&draft)?;
-        check_recovery(&draft)?;
+        validate::check(&flags)?;
+        let flags = auto_tls::with_tls_endpoint(with_default_endpoints(flags));
+        validate::check_endpoint_checks(&flags)?;
+        let node_name = node_name(&flags, host)?;
+        check_pod_name(&flags, &node_name)?;
+        check_features(&flags)?;
+        check_enable_auth(&flags)?;
+        check_recovery(&flags)?;
         Ok(Self {
-            state_dir: state_dir(&draft, host)?,
-            retry_join: retry_join(&draft)?,
-            replace_failed: replace_failed(&draft),
-            admission: admission(&draft, &node_name),
+            state_dir: state_dir(&flags, host)?,
+            retry_join: retry_join(&flags)?,
+            replace_failed: replace_failed(&flags),
+            admission: admission(&flags, &node_name),
             ignored_variables: unknown_variables::unknown_variables(&host.variables)
                 .map(str::to_owned)
                 .collect(),
             origins: BTreeMap::new(),
             skips_store: false,
             node_name,
-            draft,
+            flags,
         })
     }
 
@@ -157,29 +157,29 @@ impl Config {
 }
 
 /// Adds the default endpoints for the kind of server, except those that the builder already sets.
-fn with_default_endpoints(mut draft: ParsedFlags) -> ParsedFlags {
-    for endpoint in draft
+fn with_default_endpoints(mut flags: ParsedFlags) -> ParsedFlags {
+    for endpoint in flags
         .server
         .as_ref()
         .map_or(&[][..], |server| server.kind().facts().endpoints)
     {
         let is_named = |given: &EndpointFlag| endpoint.names.contains(&given.name.as_str());
         let name = endpoint.names.first().and_then(|name| name.parse().ok());
-        if let Some(name) = name.filter(|_| !draft.endpoints.iter().any(is_named)) {
-            draft.endpoints.push(EndpointFlag {
+        if let Some(name) = name.filter(|_| !flags.endpoints.iter().any(is_named)) {
+            flags.endpoints.push(EndpointFlag {
                 name,
                 host: None,
                 port: endpoint.port,
             });
         }
     }
-    draft
+    flags
 }
 
-fn check_enable_auth(draft: &ParsedFlags) -> Result<(), ConfigError> {
+fn check_enable_auth(flags: &ParsedFlags) -> Result<(), ConfigError> {
     let is_possible =
-        matches!(draft.server, Some(ServerFlag::Etcd(_))) && draft.server_tls.secret.is_some();
-    if draft.etcd_enable_auth && !is_possible {
+        matches!(flags.server, Some(ServerFlag::Etcd(_))) && flags.server_tls.secret.is_some();
+    if flags.etcd_enable_auth && !is_possible {
         let message = "--etcd-enable-auth needs --server etcd and --server-secret-file";
         return Err(ConfigError::Together(message.to_owned()));
     }
@@ -187,35 +187,35 @@ fn check_enable_auth(draft: &ParsedFlags) -> Result<(), ConfigError> {
 }
 
 /// Rejects flags that this build could not act on.
-fn check_features(draft: &ParsedFlags) -> Result<(), ConfigError> {
+fn check_features(flags: &ParsedFlags) -> Result<(), ConfigError> {
     for (flag, value, feature, is_built) in [
         (
             "aws-lifecycle-hook",
-            draft.aws_hooks.termination.clone(),
+            flags.aws_hooks.termination.clone(),
             "aws",
             cfg!(feature = "aws"),
         ),
         (
             "aws-launch-hook",
-            draft.aws_hooks.launch.clone(),
+            flags.aws_hooks.launch.clone(),
             "aws",
             cfg!(feature = "aws"),
         ),
         (
             "aws-report-unhealthy",
-            draft.aws_hooks.reports_unhealthy.then(|| "true".to_owned()),
+            flags.aws_hooks.reports_unhealthy.then(|| "true".to_owned()),
             "aws",
             cfg!(feature = "aws"),
         ),
         (
             "backup",
-            draft.backup.url.as_ref().map(ToString::to_string),
+            flags.backup.url.as_ref().map(ToString::to_string),
             "backup",
             cfg!(feature = "backup"),
         ),
         (
             "tls-ca-file",
-            draft
+            flags
                 .tls
                 .ca_file
                 .as_ref()
@@ -225,7 +225,7 @@ fn check_features(draft: &ParsedFlags) -> Result<(), ConfigError> {
         ),
         (
             "dns",
-            draft.dns.map(|addr| addr.to_string()),
+            flags.dns.map(|addr| addr.to_string()),
             "dns",
             cfg!(feature = "dns"),
         ),
@@ -244,8 +244,8 @@ fn check_features(draft: &ParsedFlags) -> Result<(), ConfigError> {
 }
 
 /// Checks that the node is named after a pod of its `--statefulset`, because the name tells whether it is scaled down.
-fn check_pod_name(draft: &ParsedFlags, node: &NodeName) -> Result<(), ConfigError> {
-    match &draft.statefulset {
+fn check_pod_name(flags: &ParsedFlags, node: &NodeName) -> Result<(), ConfigError> {
+    match &flags.statefulset {
         Some(name) if pod_ordinal(node.as_str(), name).is_none() => Err(ConfigError::Value {
             flag: "statefulset",
             value: name.clone(),
@@ -258,14 +258,14 @@ fn check_pod_name(draft: &ParsedFlags, node: &NodeName) -> Result<(), ConfigErro
     }
 }
 
-fn replace_failed(draft: &ConfigBuilder) -> ReplaceFailed {
-    draft
+fn replace_failed(flags: &ConfigBuilder) -> ReplaceFailed {
+    flags
         .replace_failed
-        .unwrap_or_else(|| ReplaceFailed::default_for(draft.server.as_ref()))
+        .unwrap_or_else(|| ReplaceFailed::default_for(flags.server.as_ref()))
 }
 
-fn node_name(draft: &ConfigBuilder, host: &Host) -> Result<NodeName, ConfigError> {
-    if let Some(name) = &draft.node_name {
+fn node_name(flags: &ConfigBuilder, host: &Host) -> Result<NodeName, ConfigError> {
+    if let Some(name) = &flags.node_name {
         return Ok(name.clone());
     }
     host.name.parse().map_err(|_| {
@@ -276,8 +276,8 @@ fn node_name(draft: &ConfigBuilder, host: &Host) -> Result<NodeName, ConfigError
     })
 }
 
-fn state_dir(draft: &ConfigBuilder, host: &Host) -> Result<PathBuf, ConfigError> {
-    draft.state_dir.clone().or_else(|| host.state_dir()).ok_or_else(|| {
+fn state_dir(flags: &ConfigBuilder, host: &Host) -> Result<PathBuf, ConfigError> {
+    flags.state_dir.clone().or_else(|| host.state_dir()).ok_or_else(|| {
         ConfigError::Together(
             "no default state directory: neither HOME nor XDG_STATE_HOME is set; give --state-dir DIR"
                 .to_owned(),
@@ -285,26 +285,26 @@ fn state_dir(draft: &ConfigBuilder, host: &Host) -> Result<PathBuf, ConfigError>
     })
 }
 
-fn retry_join(draft: &ConfigBuilder) -> Result<Vec<Spec>, ConfigError> {
-    let mut specs = draft.retry_join.clone();
-    if !draft.join.is_empty() {
-        let listed = Spec::of_addrs(&draft.join);
+fn retry_join(flags: &ConfigBuilder) -> Result<Vec<Spec>, ConfigError> {
+    let mut specs = flags.retry_join.clone();
+    if !flags.join.is_empty() {
+        let listed = Spec::of_addrs(&flags.join);
         specs.push(listed.map_err(|error| ConfigError::Together(format!("--join: {error}")))?);
     }
     Ok(specs)
 }
 
-fn check_recovery(draft: &ParsedFlags) -> Result<(), ConfigError> {
-    let (backup, source) = (&draft.backup, draft.backup.restore_from.as_ref());
+fn check_recovery(flags: &ParsedFlags) -> Result<(), ConfigError> {
+    let (backup, source) = (&flags.backup, flags.backup.restore_from.as_ref());
     for (flag, is_set) in [
         ("--auto-recover", backup.auto_recover),
         ("--restore-from", source.is_some()),
     ] {
-        if is_set && let Some(obstacle) = draft.recovery_obstacle() {
+        if is_set && let Some(obstacle) = flags.recovery_obstacle() {
             return Err(ConfigError::Together(format!("{flag} {obstacle}")));
         }
     }
-    if backup.is_record_only && draft.has_snapshots() {
+    if backup.is_record_only && flags.has_snapshots() {
         return Err(ConfigError::Together(
             "--backup-record-only is for a server that cannot be backed up, but this one can: leave it out"
                 .to_owned(),
@@ -327,15 +327,15 @@ fn check_recovery(draft: &ParsedFlags) -> Result<(), ConfigError> {
 ///
 /// In a StatefulSet, only the first `--bootstrap-expect` pods bootstrap. Later ones could otherwise form a second cluster
 /// while the first have no address yet.
-fn admission(draft: &ParsedFlags, node: &NodeName) -> BootstrapPolicy {
-    let ordinal = draft
+fn admission(flags: &ParsedFlags, node: &NodeName) -> BootstrapPolicy {
+    let ordinal = flags
         .statefulset
         .as_ref()
         .and_then(|name| pod_ordinal(node.as_str(), name));
     let is_later_pod = ordinal
-        .zip(draft.bootstrap_expect)
+        .zip(flags.bootstrap_expect)
         .is_some_and(|(ordinal, n)| ordinal >= n.get().into());
-    match (draft.cluster_id, draft.join_only || is_later_pod) {
+    match (flags.cluster_id, flags.join_only || is_later_pod) {
         (Some(id), _) => BootstrapPolicy::Only(id),
         (None, true) => BootstrapPolicy::JoinOnly,
         (None, false) => BootstrapPolicy::Found,
@@ -446,9 +446,9 @@ mod tests {
         );
         assert_eq!(config.bootstrap_expect, None);
         assert!(config.retry_join.is_empty());
-        let draft = Config::new(ConfigBuilder::default(), &host()).unwrap();
+        let flags = Config::new(ConfigBuilder::default(), &host()).unwrap();
         assert_eq!(
-            format!("{draft:?}"),
+            format!("{flags:?}"),
             format!("{config:?}"),
             "the builder has the same defaults"
         );
@@ -486,7 +486,7 @@ mod tests {
 
     #[test]
     fn node_name_and_state_dir_default_from_host() {
-        let draft = || ConfigBuilder {
+        let flags = || ConfigBuilder {
             node_name: Some("n1".parse().unwrap()),
             ..ConfigBuilder::default()
         };
@@ -495,7 +495,7 @@ mod tests {
             ..host()
         };
         assert_eq!(
-            Config::new(draft(), &bad_name).unwrap().node_name.as_str(),
+            Config::new(flags(), &bad_name).unwrap().node_name.as_str(),
             "n1"
         );
         let error = Config::new(ConfigBuilder::default(), &bad_name)

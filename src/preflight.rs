@@ -45,7 +45,7 @@ pub fn check_files(config: &Config) -> FileProblems {
         check_backup_key(config).or_else(|| check_backup_store(config, &mut problems.warnings)),
     );
     if let (Some(server @ servers::ServerFlag::Hooks(dir)), Some(_)) =
-        (&config.server, &config.draft.backup.url)
+        (&config.server, &config.flags.backup.url)
         && !server.is_api()
     {
         problems
@@ -86,11 +86,11 @@ pub fn check_files(config: &Config) -> FileProblems {
 /// Names the server and the fix.
 #[doc(hidden)]
 pub fn check_backup_support(config: &Config, is_starting: bool) -> Result<Option<String>, String> {
-    let backup = &config.draft.backup;
+    let backup = &config.flags.backup;
     let (Some(url), Some(server)) = (&backup.url, &config.server) else {
         return Ok(None);
     };
-    if backup.is_record_only || config.draft.has_snapshots() {
+    if backup.is_record_only || config.flags.has_snapshots() {
         return Ok(None);
     }
     let problem = format!(
@@ -119,7 +119,7 @@ pub fn check_backup_support(config: &Config, is_starting: bool) -> Result<Option
 }
 
 fn check_server_files(config: &Config) -> Vec<String> {
-    let Some(ca_file) = &config.draft.tls.ca_file else {
+    let Some(ca_file) = &config.flags.tls.ca_file else {
         return servers::check_files(config.server.as_ref(), &config.server_tls);
     };
     // The agent issues the other files when it starts.
@@ -139,11 +139,11 @@ fn check_server_files(config: &Config) -> Vec<String> {
 /// Returns the reason why `--backup-key-file` cannot be used.
 fn check_backup_key(config: &Config) -> Option<String> {
     let keys = config
-        .draft
+        .flags
         .backup
         .key_file
         .as_ref()
-        .map(|_| config.draft.backup.keys())?;
+        .map(|_| config.flags.backup.keys())?;
     servers::block_on(Box::pin(keys.ids()))
         .unwrap_or_else(|error| Err(format!("--backup-key-file: {error}")))
         .err()
@@ -152,12 +152,12 @@ fn check_backup_key(config: &Config) -> Option<String> {
 /// Returns the reason why the store cannot be used.
 fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Option<String> {
     let url = config
-        .draft
+        .flags
         .backup
         .url
         .as_ref()
         .filter(|_| !config.skips_store)?;
-    let store = BackupStore::open(url, &config.cluster).with_keys(config.draft.backup.keys());
+    let store = BackupStore::open(url, &config.cluster).with_keys(config.flags.backup.keys());
     let keyring = config
         .encrypt_key_file
         .as_deref()
@@ -168,7 +168,7 @@ fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Option<Str
         .map(|id| id.to_string())
         .collect();
     let deployment = Deployment {
-        seeds: seed_digests(&config.retry_join, config.draft.statefulset.as_ref()),
+        seeds: seed_digests(&config.retry_join, config.flags.statefulset.as_ref()),
         keys,
     };
     let own = StateDir::peek(&config.state_dir).map_or_else(BTreeSet::new, |node| {
@@ -208,7 +208,7 @@ fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Option<Str
                 .map_err(|error| format!("--backup: {advice}{error}"))?;
         }
         if let (Some(source), None, true) = (
-            &config.draft.backup.restore_from,
+            &config.flags.backup.restore_from,
             head.description(),
             own.is_empty(),
         ) {
@@ -237,7 +237,7 @@ pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentErro
     let http = http::try_bind(&config.http).err().map(AgentError::from);
     let gossip = sockets::try_bind(bound).err().map(AgentError::from);
     let metrics = config
-        .draft
+        .flags
         .metrics
         .and_then(|addr| http::try_bind_metrics(addr).err())
         .map(AgentError::from);
@@ -245,7 +245,7 @@ pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentErro
     #[cfg(feature = "dns")]
     let problems = problems.chain(
         config
-            .draft
+            .flags
             .dns
             .and_then(|addr| Some(crate::dns::try_bind(addr).err()?.into())),
     );

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{
     address::{self, Address},
-    provider_trait::Seeds,
+    discover::Seeds,
     resolve_hosts::HostNameResolver,
     sanitize::one_line_excerpt,
     text,

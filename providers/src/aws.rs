@@ -44,8 +44,8 @@ pub use self::{
     s3_access::S3Access,
 };
 use crate::{
-    provider_interface::{Registration, Source},
-    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    discover::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    registration::{Registration, Source},
     spec::error::SpecError,
 };
 

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, fmt, num::NonZeroU16, sync::Arc};
 
 use crate::{
-    provider_interface::Source,
-    provider_trait::Discover,
+    discover::Discover,
+    registration::Source,
     secret::SecretSource,
     spec::{
         error::SpecError,

@@ -28,8 +28,8 @@ use self::{
     spec::{DnsSearchMode, DnsSourceSpec, NAME, Query, SCHEMA, SRV_SCHEMA},
 };
 use crate::{
-    provider_interface::{Registration, Source},
-    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    registration::{Registration, Source},
     sanitize::one_line,
     spec::error::SpecError,
 };

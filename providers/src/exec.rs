@@ -7,9 +7,9 @@ use async_trait::async_trait;
 
 use crate::{
     address_list, command,
-    provider_interface::{Registration, Source},
-    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     redact::mask,
+    registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     spec::{
         error::SpecError,

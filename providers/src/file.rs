@@ -13,9 +13,9 @@ use tokio::sync::Semaphore;
 
 use crate::{
     address_list,
+    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     expand_path::expand_path,
-    provider_interface::{Registration, Source},
-    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     spec::{
         error::SpecError,

@@ -10,7 +10,7 @@ use crate::aws;
 #[cfg(feature = "dns")]
 use crate::dns;
 use crate::{
-    provider_trait::{DiscoverError, Seeds},
+    discover::{DiscoverError, Seeds},
     registry::Spec,
     spec::{REDACTED, error::SpecError},
 };

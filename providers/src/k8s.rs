@@ -25,9 +25,9 @@ use self::{
     pod_watch::{PodQuery, PodWatch},
 };
 use crate::{
+    discover::{Cadence, Discover, DiscoverError, Seeds},
     expand_path::expand_path,
-    provider_interface::{Registration, Source},
-    provider_trait::{Cadence, Discover, DiscoverError, Seeds},
+    registration::{Registration, Source},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

@@ -13,6 +13,7 @@ mod clouds;
 #[cfg(feature = "exec")]
 mod command;
 mod custom;
+mod discover;
 #[cfg(feature = "dns")]
 mod dns;
 #[cfg(any(feature = "aws", feature = "clouds"))]
@@ -33,10 +34,9 @@ mod k8s;
 mod mdns;
 #[cfg(any(feature = "aws", feature = "exec"))]
 mod process_group;
-mod provider_interface;
-mod provider_trait;
 #[cfg(any(feature = "aws", feature = "exec", test))]
 mod redact;
+mod registration;
 mod registry;
 mod resolve_hosts;
 mod sanitize;
@@ -56,10 +56,10 @@ pub use crate::k8s::StatefulSet;
 pub use crate::{
     address::{Address, AddressFault, Host, HostName, parse_port},
     custom::Options,
-    expand_path::expand_path,
-    provider_trait::{
+    discover::{
         Cadence, Discover, DiscoverError, FailureKind, Instance, Presence, Seeds, TerminationNotice,
     },
+    expand_path::expand_path,
     registry::{Registry, Spec},
     spec::{error::SpecError, pairs::GrammarFault},
     suggest::{misspelling_of, nearest},

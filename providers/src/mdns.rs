@@ -13,8 +13,8 @@ use futures_util::future::try_join_all;
 use mdns_sd::{ServiceDaemon, ServiceEvent};
 
 use crate::{
-    provider_interface::{Registration, Source},
-    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    registration::{Registration, Source},
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

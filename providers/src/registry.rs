@@ -18,8 +18,8 @@ use crate::k8s;
 use crate::mdns;
 use crate::{
     custom::{CustomProvider, Options},
-    provider_interface::{Registration, Source},
-    provider_trait::Discover,
+    discover::Discover,
+    registration::{Registration, Source},
     spec::{
         self,
         error::SpecError,

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::{
     address::{Address, Host},
-    provider_trait::Seeds,
+    discover::Seeds,
 };
 
 /// Maximum number of concurrent lookups. Each occupies one of the 512 threads in the runtime's blocking pool.

@@ -12,8 +12,8 @@ use async_trait::async_trait;
 
 use crate::{
     address::{self, Address, AddressFault, Host},
-    provider_interface::{Registration, Source},
-    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     spec::{
         error::SpecError,

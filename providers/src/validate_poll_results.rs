@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use tokio::time::timeout;
 
 use crate::{
-    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    discover::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
     sanitize::one_line,
 };
 

@@ -27,7 +27,7 @@ pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
     let mut tags = config.tags.clone();
     let host = kubernetes::node_name().filter(|name| check_tag_value(name).is_ok());
     for (tag, value) in [
-        (ReservedTag::Datacenter, &config.draft.datacenter),
+        (ReservedTag::Datacenter, &config.flags.datacenter),
         (ReservedTag::Host, &host),
     ] {
         tag.write(&mut tags, value.as_deref().or(tag.of(&config.tags)));

@@ -34,7 +34,7 @@ impl SuccessionStore {
     pub(super) fn open(config: &Config, machine: &mut Machine, seed: u64, now: Instant) -> Self {
         let participation = if config.server.is_some() {
             Participation::Learner
-        } else if config.draft.replace_voters {
+        } else if config.flags.replace_voters {
             Participation::Successor
         } else {
             Participation::Voter

@@ -13,28 +13,28 @@ impl Config {
     /// # Errors
     /// Fails if the new values conflict with settings that cannot change until a restart.
     pub fn follow(&self, next: &Self) -> Result<(Self, Vec<Change>), ConfigError> {
-        let mut draft = self.draft.clone();
-        draft.retry_join.clone_from(&next.draft.retry_join);
-        draft.join.clone_from(&next.draft.join);
-        draft.tags.clone_from(&next.draft.tags);
+        let mut draft = self.flags.clone();
+        draft.retry_join.clone_from(&next.flags.retry_join);
+        draft.join.clone_from(&next.flags.join);
+        draft.tags.clone_from(&next.flags.tags);
         draft
             .http_allow_hosts
-            .clone_from(&next.draft.http_allow_hosts);
+            .clone_from(&next.flags.http_allow_hosts);
         draft
             .http_token_file
-            .clone_from(&next.draft.http_token_file);
-        draft.log_level.clone_from(&next.draft.log_level);
+            .clone_from(&next.flags.http_token_file);
+        draft.log_level.clone_from(&next.flags.log_level);
         // A policy that was written for another kind of server waits for the restart that switches to it.
         if draft.server.as_ref().map(ServerFlag::kind)
-            == next.draft.server.as_ref().map(ServerFlag::kind)
+            == next.flags.server.as_ref().map(ServerFlag::kind)
         {
-            draft.voters = next.draft.voters;
-            draft.replace_failed = next.draft.replace_failed;
-            draft.auto_defrag = next.draft.auto_defrag;
+            draft.voters = next.flags.voters;
+            draft.replace_failed = next.flags.replace_failed;
+            draft.auto_defrag = next.flags.auto_defrag;
         }
         // A driver identifies the local server by its endpoints, so they are reloadable only without `--server`.
-        if draft.server.is_none() && next.draft.server.is_none() {
-            draft.endpoints.clone_from(&next.draft.endpoints);
+        if draft.server.is_none() && next.flags.server.is_none() {
+            draft.endpoints.clone_from(&next.flags.endpoints);
         }
         validate::check(&draft)?;
         validate::check_endpoint_checks(&draft)?;
@@ -42,8 +42,8 @@ impl Config {
         let mut changes = Vec::new();
         for flag in FLAGS {
             let [was, used, now] =
-                [&self.draft, &draft, &next.draft].map(|draft| flag.show_parsed(draft));
-            let waits = used != now || differs_including_secrets(flag.name, &draft, &next.draft);
+                [&self.flags, &draft, &next.flags].map(|draft| flag.show_parsed(draft));
+            let waits = used != now || differs_including_secrets(flag.name, &draft, &next.flags);
             if !waits {
                 origins.remove(flag.name);
                 origins.extend(
@@ -52,7 +52,7 @@ impl Config {
                         .map(|(flag, from)| (*flag, from.clone())),
                 );
             }
-            if was != now || differs_including_secrets(flag.name, &self.draft, &next.draft) {
+            if was != now || differs_including_secrets(flag.name, &self.flags, &next.flags) {
                 changes.push(Change {
                     flag: flag.name,
                     was,

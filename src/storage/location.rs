@@ -120,7 +120,7 @@ impl Location {
             has_addr: own_ips.contains(&addr.ip()),
             endpoints,
             namespace: kubernetes::namespace(),
-            statefulset: config.draft.statefulset.clone(),
+            statefulset: config.flags.statefulset.clone(),
         }
     }
 

@@ -69,7 +69,7 @@ mod tests {
                 },
             )
             .unwrap();
-            config.draft.voters = voters.map(|count: u16| count.try_into().unwrap());
+            config.flags.voters = voters.map(|count: u16| count.try_into().unwrap());
             assert!(exists(&config), "{case}");
             assert_eq!(
                 is_in_effect(&config),

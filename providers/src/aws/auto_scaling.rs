@@ -9,7 +9,7 @@ use super::{
     sdk_config,
     spec::{Credentials, Service},
 };
-use crate::provider_trait::FailureKind;
+use crate::discover::FailureKind;
 
 /// Maximum number of pages in a listing, at 50 instances each.
 const MAX_PAGES: usize = 200;

@@ -23,7 +23,7 @@ use super::{
     spec::{self, AccessKeys, Service},
 };
 use crate::{
-    environment::env_var, error_chain::format_error_chain, provider_trait::FailureKind,
+    discover::FailureKind, environment::env_var, error_chain::format_error_chain,
     spec::error::SpecError,
 };
 

@@ -15,7 +15,7 @@ use super::{
     spec::EcsTaskFilter,
 };
 use crate::{
-    provider_trait::{FailureKind, Instance as Facts, Seeds},
+    discover::{FailureKind, Instance as Facts, Seeds},
     sanitize::one_line_excerpt,
 };
 

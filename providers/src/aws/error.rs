@@ -14,7 +14,7 @@ use aws_sdk_ec2::{
 
 use super::{proxy, spec::Service};
 use crate::{
-    error_chain::format_error_chain, provider_trait::FailureKind, redact::mask, sanitize::one_line,
+    discover::FailureKind, error_chain::format_error_chain, redact::mask, sanitize::one_line,
 };
 
 /// Maximum message length, in characters. An access denial includes about a thousand characters of encoded text that

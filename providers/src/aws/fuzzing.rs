@@ -26,7 +26,7 @@ use super::{
     spec::{Ec2InstanceFilter, SCHEMA},
 };
 use crate::{
-    provider_trait::{DiscoverError, Seeds},
+    discover::{DiscoverError, Seeds},
     spec::{keys::Keys, pairs},
 };
 

@@ -19,7 +19,7 @@ use super::{
     spec::{AddrType, Ec2InstanceFilter},
 };
 use crate::{
-    provider_trait::{FailureKind, Instance as Facts, Seeds},
+    discover::{FailureKind, Instance as Facts, Seeds},
     sanitize::one_line_excerpt,
 };
 

@@ -11,7 +11,7 @@ use super::{
     metadata,
     spec::Credentials,
 };
-use crate::{error_chain::format_error_chain, provider_trait::TerminationNotice};
+use crate::{discover::TerminationNotice, error_chain::format_error_chain};
 
 /// The lifecycle of the EC2 instance that this process runs on. The region and credentials come from the standard AWS
 /// chain.

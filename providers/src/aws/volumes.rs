@@ -17,7 +17,7 @@ use super::{
     instances,
     spec::{Ec2InstanceFilter, Service},
 };
-use crate::{provider_trait::FailureKind, sanitize::one_line_excerpt};
+use crate::{discover::FailureKind, sanitize::one_line_excerpt};
 
 /// Maximum number of values in a filter.
 const MAX_FILTER_VALUES: usize = 200;

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::retry_after::{self, Pauses};
 use crate::{
-    error_chain::format_error_chain, provider_trait::FailureKind, secret::Secret, spec::REDACTED,
+    discover::FailureKind, error_chain::format_error_chain, secret::Secret, spec::REDACTED,
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

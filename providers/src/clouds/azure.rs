@@ -19,9 +19,9 @@ use super::{
     token::TokenSource,
 };
 use crate::{
+    discover::Presence,
     environment::env_var,
-    provider_interface::Registration,
-    provider_trait::Presence,
+    registration::Registration,
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

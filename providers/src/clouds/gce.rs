@@ -21,9 +21,9 @@ use super::{
     token::TokenSource,
 };
 use crate::{
+    discover::{FailureKind, Presence, Seeds},
     expand_path::expand_path,
-    provider_interface::Registration,
-    provider_trait::{FailureKind, Presence, Seeds},
+    registration::Registration,
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

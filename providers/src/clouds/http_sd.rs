@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     address_list,
-    provider_interface::{Registration, Source},
-    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
+    registration::{Registration, Source},
     resolve_hosts::HostNameResolver,
     secret::{Secret, SecretSource},
     spec::{

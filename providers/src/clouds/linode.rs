@@ -15,7 +15,7 @@ use super::{
     token::{ApiToken, TokenSource},
 };
 use crate::{
-    provider_interface::Registration,
+    registration::Registration,
     spec::{
         error::SpecError,
         keys::{Keys, Schema},

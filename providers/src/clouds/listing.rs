@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use crate::{
-    provider_trait::{Instance, Seeds},
+    discover::{Instance, Seeds},
     sanitize::{one_line, one_line_excerpt},
 };
 

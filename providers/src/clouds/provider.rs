@@ -14,8 +14,8 @@ use super::{
     token::TokenSource,
 };
 use crate::{
-    provider_interface::Source,
-    provider_trait::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    discover::{Cadence, Discover, DiscoverError, FailureKind, Presence, Seeds},
+    registration::Source,
     spec::{REDACTED, error::SpecError, keys::Keys},
 };
 

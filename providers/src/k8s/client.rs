@@ -8,7 +8,7 @@ use kube::{
 };
 
 use crate::{
-    provider_trait::{DiscoverError, FailureKind},
+    discover::{DiscoverError, FailureKind},
     sanitize::one_line,
 };
 

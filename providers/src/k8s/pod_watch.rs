@@ -23,7 +23,7 @@ use super::{
     node_zones::NodeZones,
     pod::Pod,
 };
-use crate::provider_trait::{DiscoverError, FailureKind};
+use crate::discover::{DiscoverError, FailureKind};
 
 /// Duration of one watch request, after which the API server ends it.
 const WATCH_SECONDS: u32 = 60;

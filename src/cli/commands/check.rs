@@ -51,11 +51,11 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
     ];
     rows.extend(
         config
-            .draft
+            .flags
             .metrics
             .map(|addr| ("metrics", format!("http://{addr}"))),
     );
-    rows.extend(config.draft.dns.map(|addr| {
+    rows.extend(config.flags.dns.map(|addr| {
         (
             "dns",
             format!("{addr}, for the zone {}.internal", config.cluster),
@@ -73,25 +73,25 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         ));
     }
     if let Some(url) = config
-        .draft
+        .flags
         .backup
         .url
         .as_ref()
-        .filter(|_| !config.draft.has_snapshots())
+        .filter(|_| !config.flags.has_snapshots())
     {
         rows.push((
             "backup",
             format!("{url}, which only remembers the cluster; no backups are taken"),
         ));
-    } else if let Some(url) = &config.draft.backup.url {
-        let [interval, retention] = [config.draft.backup.interval, config.draft.backup.retention]
+    } else if let Some(url) = &config.flags.backup.url {
+        let [interval, retention] = [config.flags.backup.interval, config.flags.backup.retention]
             .map(humantime::format_duration);
-        let encrypted = if config.draft.backup.key_file.is_some() {
+        let encrypted = if config.flags.backup.key_file.is_some() {
             ", encrypted"
         } else {
             ""
         };
-        let recovery = if config.draft.backup.auto_recover {
+        let recovery = if config.flags.backup.auto_recover {
             "is automatic"
         } else {
             "is on request"
@@ -100,7 +100,7 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
             "backup",
             format!(
                 "{url}, every {interval}, kept for {retention}{encrypted}; a recovery {}",
-                config.draft.recovery_obstacle().unwrap_or(recovery)
+                config.flags.recovery_obstacle().unwrap_or(recovery)
             ),
         ));
     }

@@ -135,48 +135,48 @@ pub(crate) async fn info(
     };
     let all_settings = AllSettings {
         public: info.config.clone(),
-        tls: config.draft.tls.clone(),
-        etcd_enable_auth: config.draft.etcd_enable_auth,
-        statefulset: config.draft.statefulset.clone(),
-        server_timeout: humantime::format_duration(config.draft.server_timeout()).to_string(),
+        tls: config.flags.tls.clone(),
+        etcd_enable_auth: config.flags.etcd_enable_auth,
+        statefulset: config.flags.statefulset.clone(),
+        server_timeout: humantime::format_duration(config.flags.server_timeout()).to_string(),
         aws: AwsFlags {
-            aws_lifecycle_hook: config.draft.aws_hooks.termination.clone(),
-            aws_launch_hook: config.draft.aws_hooks.launch.clone(),
-            aws_report_unhealthy: config.draft.aws_hooks.reports_unhealthy,
+            aws_lifecycle_hook: config.flags.aws_hooks.termination.clone(),
+            aws_launch_hook: config.flags.aws_hooks.launch.clone(),
+            aws_report_unhealthy: config.flags.aws_hooks.reports_unhealthy,
         },
         backup: BackupFlags {
-            backup: config.draft.backup.url.as_ref().map(ToString::to_string),
-            backup_interval: humantime::format_duration(config.draft.backup.interval).to_string(),
-            backup_retention: humantime::format_duration(config.draft.backup.retention).to_string(),
-            backup_compression: config.draft.backup.compression().map(str::to_owned),
-            backup_key_file: config.draft.backup.key_file.as_ref().map(|path| {
+            backup: config.flags.backup.url.as_ref().map(ToString::to_string),
+            backup_interval: humantime::format_duration(config.flags.backup.interval).to_string(),
+            backup_retention: humantime::format_duration(config.flags.backup.retention).to_string(),
+            backup_compression: config.flags.backup.compression().map(str::to_owned),
+            backup_key_file: config.flags.backup.key_file.as_ref().map(|path| {
                 let absolute = std::path::absolute(path)
                     .ok()
                     .filter(|_| private_file::variable(path).is_none());
                 absolute.as_ref().unwrap_or(path).display().to_string()
             }),
             restore_from: config
-                .draft
+                .flags
                 .backup
                 .restore_from
                 .as_ref()
                 .map(ToString::to_string),
-            backup_record_only: config.draft.backup.is_record_only,
-            auto_recover: config.draft.backup.auto_recover,
+            backup_record_only: config.flags.backup.is_record_only,
+            auto_recover: config.flags.backup.auto_recover,
         },
-        drain_time: humantime::format_duration(config.draft.drain_time()).to_string(),
-        auto_defrag: config.draft.auto_defrag,
-        no_periodic_comparison: config.draft.no_periodic_comparison,
-        replace_voters: config.draft.replace_voters,
+        drain_time: humantime::format_duration(config.flags.drain_time()).to_string(),
+        auto_defrag: config.flags.auto_defrag,
+        no_periodic_comparison: config.flags.no_periodic_comparison,
+        replace_voters: config.flags.replace_voters,
         endpoint_check: config
-            .draft
+            .flags
             .endpoint_checks
             .iter()
             .map(ToString::to_string)
             .collect(),
-        datacenter: config.draft.datacenter.clone(),
-        metrics: config.draft.metrics,
-        dns: config.draft.dns,
+        datacenter: config.flags.datacenter.clone(),
+        metrics: config.flags.metrics,
+        dns: config.flags.dns,
     };
     let mut info = serde_json::json!(info);
     info["config"] = serde_json::json!(all_settings);

@@ -102,7 +102,7 @@ pub(crate) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Pr
         .configuration
         .now()
         .config
-        .draft
+        .flags
         .recovery_obstacle()
     {
         return Err(Problem::conflict(&format_args!("a recovery {obstacle}")));

@@ -89,7 +89,7 @@ impl BackupTask {
         updates: mpsc::Sender<PendingUpdate>,
     ) -> Option<Self> {
         let url = config
-            .draft
+            .flags
             .backup
             .url
             .as_ref()
@@ -102,7 +102,7 @@ impl BackupTask {
         let saved = cluster_record::read(&config.state_dir);
         let controller = Box::new(Controller::new(saved, rand::random(), now()));
         let (sender, commands) = mpsc::channel(MAX_QUEUED_COMMANDS);
-        let store = BackupStore::open(url, &config.cluster).with_keys(config.draft.backup.keys());
+        let store = BackupStore::open(url, &config.cluster).with_keys(config.flags.backup.keys());
         let link = BackupLink::new(store, snapshots, controller.state().clone(), sender);
         machine
             .bootstrap()

@@ -93,7 +93,7 @@ fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
             .configuration
             .now()
             .config
-            .draft
+            .flags
             .recovery_obstacle()
             .is_none()
         && matches!(

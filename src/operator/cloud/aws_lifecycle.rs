@@ -46,7 +46,7 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
     let Some(hook) = configuration
         .now()
         .config
-        .draft
+        .flags
         .aws_hooks
         .termination
         .clone()

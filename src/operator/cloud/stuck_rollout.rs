@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Deletes this pod if it is outdated, has no data and knows no cluster. Returns at once without both flags.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let config = configuration.now().config.clone();
-    let (Some(name), Some(_)) = (&config.draft.statefulset, &config.draft.backup.url) else {
+    let (Some(name), Some(_)) = (&config.flags.statefulset, &config.flags.backup.url) else {
         return;
     };
     let Some(ordinal) = pod_ordinal(config.node_name.as_str(), name) else {

@@ -5,7 +5,7 @@ use crate::handle::{Handle, live_config::LiveConfig};
 
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let replicas = statefulset::watch(
-        configuration.now().config.draft.statefulset.clone(),
+        configuration.now().config.flags.statefulset.clone(),
         |replicas| {
             handle
                 .operator

@@ -99,7 +99,7 @@ pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
         is_repair_off: config.replace_failed.0.is_none(),
         is_in_maintenance: window_endpoint::status(api, snapshot).active,
         // A StatefulSet runs only the pods that it wants as members.
-        is_kept_out: config.draft.statefulset.is_none()
+        is_kept_out: config.flags.statefulset.is_none()
             && (removal_record::is_in_effect(config) || is_unrecorded),
         has_diverged: snapshot
             .myself()

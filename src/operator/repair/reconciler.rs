@@ -90,7 +90,7 @@ impl LocalServer {
             StatusLink::default(),
         );
         let driver = if let ServerFlag::Hooks(dir) = server {
-            hooks_driver(dir, own, link.clone(), config.draft.server_timeout())
+            hooks_driver(dir, own, link.clone(), config.flags.server_timeout())
         } else {
             server.driver(own, &config.server_tls, Some(&settings.key))
         };
@@ -160,7 +160,7 @@ impl Reconciler {
         };
         // A poll runs up to two hooks.
         let hooks = if driver.kind() == Kind::Hooks {
-            2 * config.draft.server_timeout()
+            2 * config.flags.server_timeout()
         } else {
             Duration::ZERO
         };

@@ -86,7 +86,7 @@ pub(crate) fn run(
         } else if step.writes(layout::CONFIG) {
             let shown = FLAGS.iter().filter(|flag| settings.contains_key(flag.name));
             let masked = shown
-                .map(|flag| (flag.name, flag.show_parsed(&config.draft)))
+                .map(|flag| (flag.name, flag.show_parsed(&config.flags)))
                 .collect();
             file_settings::to_toml(&masked)
                 .lines()

@@ -45,6 +45,6 @@ pub(crate) fn auto_defrag(config: &Config) -> Option<Arc<dyn Defrag>> {
     config
         .server
         .as_ref()
-        .filter(|_| config.draft.auto_defrag)?
+        .filter(|_| config.flags.auto_defrag)?
         .defrag(&config.server_tls)
 }

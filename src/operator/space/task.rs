@@ -95,7 +95,7 @@ impl DatabaseWatch {
         let launcher = self.handle.operator.space.launcher().launcher(now());
         let inputs = Inputs {
             me: self.handle.snapshot().about.id,
-            is_enabled: self.configuration.now().config.draft.auto_defrag,
+            is_enabled: self.configuration.now().config.flags.auto_defrag,
             has_turn: reading.is_ok() && turn.is_granted(defrag::OWNER),
             database: match reading {
                 // A compaction that waits for a defragmentation blocks the metrics too.

@@ -52,7 +52,7 @@ pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
             state.is_repair_off = active.config.replace_failed.0.is_none();
             state
                 .statefulset
-                .clone_from(&active.config.draft.statefulset);
+                .clone_from(&active.config.flags.statefulset);
         });
         tokio::select! {
             () = configuration.wait_for_reload(active.readings) => {}

@@ -11,7 +11,7 @@ use crate::{
 pub(crate) async fn watch(handle: &Handle, config: &Config) {
     let cluster_id =
         |snapshot: &Snapshot| snapshot.founding.cluster.as_ref().map(|cluster| cluster.id);
-    while let (true, Some(ServerFlag::Etcd(url))) = (config.draft.etcd_enable_auth, &config.server)
+    while let (true, Some(ServerFlag::Etcd(url))) = (config.flags.etcd_enable_auth, &config.server)
     {
         Box::pin(enable_etcd_auth(url.clone(), config.server_tls.clone())).await;
         let secured = cluster_id(&handle.snapshot());

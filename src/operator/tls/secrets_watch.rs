@@ -21,8 +21,8 @@ const DERIVED_KEY_LEN: usize = 64;
 pub(crate) fn publish_unread(handle: &Handle, config: &Config) {
     let mut ids = Fingerprints::default();
     let files = [
-        (Secret::Ca, &config.draft.tls.ca_file),
-        (Secret::Backup, &config.draft.backup.key_file),
+        (Secret::Ca, &config.flags.tls.ca_file),
+        (Secret::Backup, &config.flags.backup.key_file),
     ];
     for (secret, file) in files {
         ids.set(
@@ -46,11 +46,11 @@ pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
         .filter(|_| server.kind() == Kind::Chronik);
     let files = [
         config.encrypt_key_file.clone(),
-        config.draft.backup.key_file.clone(),
+        config.flags.backup.key_file.clone(),
         admin_file,
     ];
     while files.iter().any(Option::is_some) {
-        let backup_ids = config.draft.backup.keys().ids().await;
+        let backup_ids = config.flags.backup.keys().ids().await;
         let (files, read) = (files.clone(), |path: Option<PathBuf>| {
             read_private(&path?).ok()
         });

@@ -45,7 +45,7 @@ struct CertificateWatch {
 
 /// Returns at once if there is no certificate to watch.
 pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
-    let settings = config.draft.tls.clone();
+    let settings = config.flags.tls.clone();
     let managed = config
         .server
         .as_ref()
@@ -295,7 +295,7 @@ impl CertificateWatch {
         let lifetime = self
             .own
             .as_ref()
-            .map(|_| self.config.draft.tls.lifetime.0.as_secs());
+            .map(|_| self.config.flags.tls.lifetime.0.as_secs());
         let watched = chains.into_iter().filter_map(|(role, chain)| {
             let first = chain.iter().min_by_key(|it| it.validity.not_after)?;
             let expiry = first.validity.expiry(lifetime.filter(|_| role != "ca"));

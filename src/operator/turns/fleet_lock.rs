@@ -43,7 +43,7 @@ pub(crate) async fn lock(
         until: Until::Released,
         i_will_lose_data: group == CONSENT_GROUP,
     };
-    let deadline = now() + GRANT_TIMEOUT + api.shared.configuration.now().config.draft.drain_time();
+    let deadline = now() + GRANT_TIMEOUT + api.shared.configuration.now().config.flags.drain_time();
     loop {
         let status = endpoint::request(&api, request.clone())
             .map_err(|it| it.for_fleet_lock("turn_refused"))?;

@@ -22,7 +22,7 @@ pub(crate) fn restore(handle: &Handle, config: &Config) {
         .operator
         .turns
         .turn
-        .update(|it| *it = turn.with_drain_time(config.draft.drain_time()));
+        .update(|it| *it = turn.with_drain_time(config.flags.drain_time()));
 }
 
 /// Saves the turn whenever it changes. A failure does not hold up the turn, because a reboot may be the cure.

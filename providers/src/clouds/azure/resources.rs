@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::{
     clouds::{api::Page, listing::instance},
-    provider_trait::Instance,
+    discover::Instance,
 };
 
 /// One page of resources.

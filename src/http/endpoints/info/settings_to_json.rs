@@ -55,7 +55,7 @@ pub(crate) fn settings(config: &Config) -> Settings {
         log_format: config.log_format.word().to_owned(),
         log_level: config.log_level.to_string(),
         on: config
-            .draft
+            .flags
             .hooks()
             .iter()
             .map(ToString::to_string)

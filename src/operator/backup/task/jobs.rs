@@ -96,7 +96,7 @@ impl Jobs {
     pub(super) async fn import(self) -> Result<String, String> {
         let source = self
             .config
-            .draft
+            .flags
             .backup
             .restore_from
             .as_ref()
@@ -135,7 +135,7 @@ impl Jobs {
         let expired = self
             .link
             .store
-            .expire(cluster_id, self.config.draft.backup.retention)
+            .expire(cluster_id, self.config.flags.backup.retention)
             .await;
         Ok((backup.id, expired.err().map(String::from)))
     }

@@ -35,7 +35,7 @@ impl Observer {
     pub(super) fn new(config: Arc<Config>, has_snapshots: bool) -> Self {
         let machine = kubernetes::namespace_identity().or_else(machine_digest);
         Self {
-            seeds: seed_digests(&config.retry_join, config.draft.statefulset.as_ref()),
+            seeds: seed_digests(&config.retry_join, config.flags.statefulset.as_ref()),
             config,
             has_snapshots,
             machine,
@@ -103,7 +103,7 @@ impl Observer {
     }
 
     fn settings(&self, snapshot: &Snapshot, backup_keys: KeyIds) -> Settings {
-        let (config, backup) = (&self.config, &self.config.draft.backup);
+        let (config, backup) = (&self.config, &self.config.flags.backup);
         let keys = snapshot
             .encryption
             .keys
@@ -158,7 +158,7 @@ impl Observer {
     fn host_digest(&self, launcher: &LauncherReport, snapshot: &Snapshot) -> Option<String> {
         let place = if kubernetes::is_in_pod() {
             // A StatefulSet runs at most one pod of a name, and only with its claim.
-            self.config.draft.statefulset.clone()?
+            self.config.flags.statefulset.clone()?
         } else {
             let mounts: Vec<_> = launcher
                 .dirs

@@ -58,7 +58,7 @@ struct GroupHealth<'a> {
 /// Runs for as long as the agent does. Returns at once if no flag says that this instance is in a group.
 pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     let config = configuration.now().config.clone();
-    let flags = &config.draft;
+    let flags = &config.flags;
     if flags.aws_hooks.termination.is_none()
         && flags.aws_hooks.launch.is_none()
         && !flags.aws_hooks.reports_unhealthy

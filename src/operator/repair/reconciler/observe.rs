@@ -27,9 +27,9 @@ pub(crate) fn desired(config: &Config, handle: &Handle) -> Desired {
             .replace_failed
             .0
             .filter(|_| handle.operator.turns.window().until(now()).is_none()),
-        is_timeout_explicit: config.draft.replace_failed.is_some(),
+        is_timeout_explicit: config.flags.replace_failed.is_some(),
         has_gossip_key: config.encrypt_key_file.is_some(),
-        skips_periodic_comparison: config.draft.no_periodic_comparison,
+        skips_periodic_comparison: config.flags.no_periodic_comparison,
     }
 }
 

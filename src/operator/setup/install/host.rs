@@ -187,7 +187,7 @@ pub(super) fn inspect(server: Server, config: &Config) -> Result<HostState, Stri
         format!("{why}; install the agent's Debian package or tarball, and run `systemctl daemon-reload`")
     })?;
     let store = config
-        .draft
+        .flags
         .backup
         .url
         .as_ref()

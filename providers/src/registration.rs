@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::{
-    provider_trait::Discover,
+    discover::Discover,
     spec::{
         error::SpecError,
         keys::{Keys, Schema},
