@@ -75,8 +75,8 @@ pub use crate::shared_state::{
 };
 use crate::{
     admission::{
-        AgentServerState, Change, ClusterObservation, Decider, Facts, JoiningServer,
-        ObservedHealth, Removal, RepairCause, Scheduled, Step, takeover,
+        AgentServerState, Change, ClusterObservation, Decider, Facts, ObservedHealth, Removal,
+        RepairCause, Scheduled, Step, takeover,
     },
     bootstrap::{AdmissionStatus, ServerId},
     membership_rpc::{ChangeResult, ChangeResultKind},
@@ -178,6 +178,27 @@ pub struct PlannedChange {
     pub expires_at: Instant,
 }
 
+/// What a round does about the next change and the operator's request.
+#[derive(Default)]
+struct Choice {
+    /// The change to make now.
+    intended: Option<Intended>,
+    /// The response, if there is a request.
+    response: Option<ChangeResult>,
+    /// True if a change is allowed, and waits only for newer evidence.
+    awaits_proof: bool,
+}
+
+impl Choice {
+    /// Makes no change, and gives `response` if there is a request.
+    fn decline(inputs: &Inputs<'_>, response: ChangeResult) -> Self {
+        Self {
+            response: inputs.request.is_some().then_some(response),
+            ..Self::default()
+        }
+    }
+}
+
 impl Planner {
     /// Returns a planner that lacks one rule, for mutation tests.
     pub fn without(safeguard: Safeguard) -> Self {
@@ -192,32 +213,37 @@ impl Planner {
     pub fn checks(&mut self, inputs: &Inputs<'_>) -> (Checks, Update) {
         let server = &self.complete(inputs.server);
         let inputs = &Inputs { server, ..*inputs };
-        let is_calm = others_verdict(inputs).is_some_and(|it| {
-            it.is_writable
-                && it.next.is_none()
-                && it.member(inputs.me).is_some()
-                && it
-                    .members
-                    .iter()
-                    .all(|it| it.state_now(inputs.agents) == MemberState::Current)
-        });
-        let has_trouble = !is_calm || inputs.is_voter() && !inputs.has_leader();
-        let surveys = inputs.is_leader() || has_trouble || inputs.request.is_some();
-        let about = self.agents.values().copied().collect();
-        self.checks_placement |= inputs.request.is_some();
+        let member_agents = BTreeSet::from_iter(self.agents.values().copied());
+
+        let is_leaderless_voter = inputs.is_voter() && !inputs.has_leader();
+        let has_trouble = !is_reported_calm(inputs) || is_leaderless_voter;
+        let needs_survey = inputs.is_leader() || has_trouble || inputs.request.is_some();
+        let survey = if needs_survey {
+            Some(self.coordination.survey(inputs, &member_agents))
+        } else {
+            None
+        };
+
+        // A request may remove a member.
+        if inputs.request.is_some() {
+            self.checks_placement = true;
+        }
+
+        let has_member_in_doubt = self
+            .in_doubt
+            .iter()
+            .any(|id| server.members.contains_key(id));
+        let has_inactive_agent = member_agents.iter().any(|node| !inputs.is_active(*node));
         let checks = Checks {
             placement: self.checks_placement,
-            survey: surveys.then(|| self.coordination.survey(inputs, &about)),
-            writes: surveys && inputs.is_voter() && inputs.has_leader(),
-            acknowledgements: inputs.is_leader()
-                && (self
-                    .in_doubt
-                    .iter()
-                    .any(|id| server.members.contains_key(id))
-                    || about.iter().any(|it| !inputs.is_active(*it))),
-            about,
+            survey,
+            writes: needs_survey && inputs.is_voter() && inputs.has_leader(),
+            acknowledgements: inputs.is_leader() && (has_member_in_doubt || has_inactive_agent),
+            about: member_agents,
         };
-        (self.own.applied, self.own.is_leader) = (server.index, inputs.is_leader());
+
+        self.own.applied = server.index;
+        self.own.is_leader = inputs.is_leader();
         self.expires_at = Some(inputs.now + EVIDENCE_LIFETIME);
         (checks, self.update(inputs, History::default()))
     }
@@ -226,113 +252,116 @@ impl Planner {
     pub fn plan(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) -> Plan {
         let server = &self.complete(inputs.server);
         let inputs = &Inputs { server, ..*inputs };
-        let is_fresh = self.expires_at.is_some_and(|at| inputs.now < at);
+        let now = inputs.now;
+
+        // After a pause of the agent, the evidence is too old to report or act on.
+        let is_fresh = self.expires_at.is_some_and(|at| now < at);
         if is_fresh {
-            self.weigh(inputs, evidence);
+            self.apply_evidence(inputs, evidence);
         } else {
             self.coordination.is_reporter = false;
         }
-        let observation = Observer {
-            inputs,
-            evidence,
-            progress: &self.progress,
-        }
-        .observation();
+        let observation = Observer::new(inputs, evidence, &self.progress).observation();
         let evidence = &*self.complete_evidence(inputs, evidence, &observation);
-        let mut shared = inputs.shared.clone();
+
+        // The rules below read the history, so it must first show the changes that have taken effect.
+        let shared_before = inputs.shared;
+        let mut shared = shared_before.clone();
         let confirmed = self.record_outcomes(inputs, &observation, &mut shared.history);
-        let (before, inputs) = (
-            inputs.shared,
-            &Inputs {
-                shared: &shared,
-                ..*inputs
-            },
-        );
+        let inputs = &Inputs {
+            shared: &shared,
+            ..*inputs
+        };
+
+        // List the allowed changes. A difference in the members' data restricts them.
         self.decider.facts = self.facts(inputs, evidence, &observation);
         let (hashes, divergence) = self.compare(inputs, evidence, &observation);
-        let mut schedule = self.decider.schedule(&observation, inputs.now);
-        schedule.retain(|it| is_supported(&it.candidate.change, &server.abilities));
-        let next = schedule.iter().find(|it| it.candidate.removes.is_some());
-        let due = schedule.first().filter(|it| it.due <= inputs.now);
+        let mut schedule = self.decider.schedule(&observation, now);
+        schedule.retain(|scheduled| is_supported(&scheduled.candidate.change, &server.abilities));
+        let next_removal = schedule
+            .iter()
+            .find(|scheduled| scheduled.candidate.removes.is_some());
+        let due = schedule.first().filter(|scheduled| scheduled.due <= now);
+
+        // Choose at most one change, and record the intent to make it.
         let is_acting =
             is_fresh && self.coordination.leads(inputs) && server.abilities.changes.is_some();
-        let (intended, response, awaits_proof) = self.decide(inputs, &observation, due, is_acting);
+        let choice = self.decide(inputs, &observation, due, is_acting);
         let mut update = self.update(inputs, shared.history.clone());
-        let waited = due.map_or(Duration::ZERO, |it| {
-            inputs.now.saturating_duration_since(it.since)
-        });
-        let recorder = Recorder {
-            inputs,
-            observation: &observation,
-            history: &mut update.history,
-        };
-        let step = intended.map(|it| self.begin(it, waited, recorder));
-        let observer = Observer {
-            inputs,
-            evidence,
-            progress: &self.progress,
-        };
-        let (is_change_due, divergence) = (step.is_some() || awaits_proof, divergence.as_ref());
+        let mut step = None;
+        if let Some(intended) = choice.intended {
+            let waited = due.map_or(Duration::ZERO, |due| {
+                now.saturating_duration_since(due.since)
+            });
+            let recorder = Recorder {
+                inputs,
+                observation: &observation,
+                history: &mut update.history,
+            };
+            step = Some(self.begin(intended, waited, recorder));
+        }
+
+        // The maintenance turns come after the choice, because none is granted while a change is due.
+        let observer = Observer::new(inputs, evidence, &self.progress);
         let guard = TurnGuard {
             observer,
             observation: &observation,
-            is_change_due,
-            next,
-            divergence,
+            is_change_due: step.is_some() || choice.awaits_proof,
+            next: next_removal,
+            divergence: divergence.as_ref(),
         };
-        let (decides, disabled) = (
-            self.coordination.is_reporter && self.own.reaches_quorum,
-            self.disabled,
-        );
-        let round = turns::Round {
+        let (ledger, hands_over_to) = self.turns.advance(turns::Round {
             guard,
-            decides,
+            decides: self.coordination.is_reporter && self.own.reaches_quorum,
             is_placement_fresh: self.checks_placement,
-            disabled,
-        };
-        let (ledger, hands_over_to) = self.turns.advance(round);
-        update
-            .host
-            .turn
-            .iter_mut()
-            .for_each(|report| report.ledger.merge(&ledger));
-        self.checks_placement =
-            awaits_proof || self.turns.is_busy() || is_acting && is_imminent(&schedule, inputs.now);
-        let findings = Findings {
-            of_turns: turn_findings::findings(&guard, &ledger),
-            divergence,
-            is_comparing: self.comparator.is_unconfirmed(),
-            observer,
-            observation: &observation,
-            decider: &self.decider,
-            next,
-            is_stuck: self.coordination.is_stuck(inputs),
-        };
-        update.verdict = self
-            .coordination
-            .is_reporter
-            .then(|| self.versions.describe(findings.verdict()));
-        self.coordination.note_news(before, &update, inputs.now);
-        let waits = is_acting.then(|| {
-            self.decider.waits(
-                step.as_ref().map(|it| it.step.clone()),
-                &observation,
-                inputs.now,
-            )
+            disabled: self.disabled,
         });
+        if let Some(report) = &mut update.host.turn {
+            report.ledger.merge(&ledger);
+        }
+
+        // The next round needs a fresh placement if it may remove a member or grant a turn.
+        let expects_change = is_acting && is_imminent(&schedule, now);
+        self.checks_placement = choice.awaits_proof || self.turns.is_busy() || expects_change;
+
+        // Only one agent states the cluster's health.
+        if self.coordination.is_reporter {
+            let findings = Findings {
+                of_turns: turn_findings::findings(&guard, &ledger),
+                divergence: divergence.as_ref(),
+                is_comparing: self.comparator.is_unconfirmed(),
+                observer,
+                observation: &observation,
+                decider: &self.decider,
+                next: next_removal,
+                is_stuck: self.coordination.is_stuck(inputs),
+            };
+            update.verdict = Some(self.versions.describe(findings.verdict()));
+        }
+        self.coordination.note_news(shared_before, &update, now);
+
+        // The agent that makes the changes also explains why the other servers must wait.
+        let mut waiting = Vec::new();
+        let mut statuses = Vec::new();
+        if is_acting {
+            let step = step.as_ref().map(|planned| planned.step.clone());
+            let waits = self.decider.waits(step, &observation, now);
+            waiting = waiting::servers(&observation, &waits);
+            statuses = waiting::statuses(observer, &observation, &waits, self.successor);
+        }
+
+        let mut moves_leadership = false;
+        if has_work(inputs, &observation, &schedule) {
+            moves_leadership = self.coordination.take_move(inputs);
+        }
+
         Plan {
             unknown: observer.unknown_members(),
-            moves_leadership: has_work(inputs, &observation, &schedule)
-                && self.coordination.take_move(inputs),
+            moves_leadership,
             clears_space_alarm: self.coordination.is_reporter
                 && space::may_clear_alarm(observer, self.disabled),
-            waiting: waits
-                .as_ref()
-                .map(|it| waiting::servers(&observation, it))
-                .unwrap_or_default(),
-            statuses: waits
-                .map(|it| waiting::statuses(observer, &observation, &it, self.successor))
-                .unwrap_or_default(),
+            waiting,
+            statuses,
             shrink_target: intent::shrink_target(inputs),
             interval: self.interval(inputs, &observation, &schedule, is_acting),
             observation,
@@ -341,36 +370,35 @@ impl Planner {
             hands_over_to,
             hashes,
             step,
-            response,
-            awaits_proof,
+            response: choice.response,
+            awaits_proof: choice.awaits_proof,
             confirmed,
         }
     }
 
     /// Notes that the server has made the plan's change, and returns the update that says so.
     pub fn applied(&mut self, plan: &Plan, now: Instant) -> Update {
-        let records = plan.step.iter().flat_map(|step| &step.records);
-        let changes: Vec<_> = records
-            .map(|record| ChangeRecord {
-                is_done: true,
-                ..record.clone()
-            })
-            .collect();
-        if changes
+        let mut changes = Vec::new();
+        if let Some(planned) = &plan.step {
+            changes.clone_from(&planned.records);
+            if let Some((.., joiner)) = takeover(&planned.step.change, &plan.observation) {
+                self.successor = Some(joiner.node);
+            }
+        }
+        for record in &mut changes {
+            record.is_done = true;
+        }
+
+        // The removal of a new member that has failed does not count towards the rate limit.
+        let is_repair = changes
             .iter()
             .filter_map(ChangeRecord::repair_cause)
-            .any(|cause| cause != RepairCause::NotReady)
-        {
+            .any(|cause| cause != RepairCause::NotReady);
+        if is_repair {
             self.decider.record_repair(now);
         }
+
         self.coordination.news_at = Some(now);
-        if let Some((.., joiner)) = plan
-            .step
-            .as_ref()
-            .and_then(|it| takeover(&it.step.change, &plan.observation))
-        {
-            self.successor = Some(joiner.node);
-        }
         Update {
             host: plan.update.host.clone(),
             verdict: None,
@@ -390,17 +418,20 @@ impl Planner {
         schedule: &[Scheduled],
         is_acting: bool,
     ) -> Duration {
-        let is_settling = |id| {
-            self.progress.state(id) == MemberState::Current && self.progress.index(id).is_some()
-        };
+        // A learner that is current, but not yet for long enough, is about to become promotable.
+        let has_settling_learner = observation.learners().any(|(id, learner)| {
+            learner.seen == ObservedHealth::Up
+                && self.progress.state(id) == MemberState::Current
+                && self.progress.index(id).is_some()
+        });
+        let expects_change =
+            is_acting && (is_imminent(schedule, inputs.now) || has_settling_learner);
+        let expects_hashes = self.coordination.is_reporter && self.comparator.is_busy();
+
         let is_busy = self.coordination.has_news(inputs)
             || self.turns.is_busy()
-            || self.coordination.is_reporter && self.comparator.is_busy()
-            || is_acting && is_imminent(schedule, inputs.now)
-            || is_acting
-                && observation
-                    .learners()
-                    .any(|(id, it)| it.seen == ObservedHealth::Up && is_settling(id));
+            || expects_hashes
+            || expects_change;
         if is_busy {
             FAST_POLL_INTERVAL
         } else {
@@ -412,14 +443,22 @@ impl Planner {
     fn complete(&mut self, server: &ServerView) -> ServerView {
         let mut server = server.clone();
         for (id, member) in &mut server.members {
-            member.node = member.node.or(self.agents.get(id).copied());
+            if member.node.is_none() {
+                member.node = self.agents.get(id).copied();
+            }
         }
+
+        // Rebuilding the map forgets the members that have been removed.
         self.agents = server
             .members
             .iter()
-            .filter_map(|(id, it)| Some((id.clone(), it.node?)))
+            .filter_map(|(id, member)| Some((id.clone(), member.node?)))
             .collect();
-        server.abilities.has_comparable_index &= self.disabled != Some(Safeguard::Progress);
+
+        // Mutation tests disable these two safeguards by taking away the ability that each needs.
+        if self.disabled == Some(Safeguard::Progress) {
+            server.abilities.has_comparable_index = false;
+        }
         if self.disabled == Some(Safeguard::Takeover) {
             server.abilities.takeover = Takeover::Unsupported;
         }
@@ -436,48 +475,56 @@ impl Planner {
         if !evidence.placement.is_pinned {
             return Cow::Borrowed(evidence);
         }
-        self.successor.take_if(|node| {
-            observation
-                .member_of(*node)
-                .is_some_and(|(_, it)| it.is_up())
-                || observation
-                    .agents
-                    .get(node)
-                    .is_none_or(|it| it.server == AgentServerState::Begun)
-        });
-        let placement = Observer {
-            inputs,
-            evidence,
-            progress: &self.progress,
+
+        if let Some(node) = self.successor {
+            let is_up = observation
+                .member_of(node)
+                .is_some_and(|(_, member)| member.is_up());
+            let has_started_or_gone = observation
+                .agents
+                .get(&node)
+                .is_none_or(|agent| agent.server == AgentServerState::Begun);
+            if is_up || has_started_or_gone {
+                self.successor = None;
+            }
         }
-        .pinned_placement(observation);
+
+        let observer = Observer::new(inputs, evidence, &self.progress);
         Cow::Owned(Evidence {
-            placement,
+            placement: observer.pinned_placement(observation),
             ..evidence.clone()
         })
     }
 
     /// Updates the members' states and this agent's part from the evidence.
-    fn weigh(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
+    fn apply_evidence(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         let server = inputs.server;
         self.progress.observe(inputs, evidence);
         self.defragmenting.observe(inputs, &self.progress);
         if self.disabled != Some(Safeguard::CompatibleVersion) {
             self.versions.observe(inputs, evidence);
         }
+
         let others = server.members.keys().filter(|id| **id != server.me);
         self.in_doubt = others
             .filter(|id| !evidence.answering.contains(id) || self.progress.index(id).is_none())
             .cloned()
             .collect();
+
+        // The reporting agent's judgement of the local server takes precedence over this agent's.
         let reported = others_verdict(inputs).and_then(|verdict| verdict.member(inputs.me));
-        let state = reported.map_or(self.progress.state(&server.me), |me| me.state);
-        self.own.is_lagging_learner = !inputs.is_voter() && state != MemberState::Current;
+        let own_state = match reported {
+            Some(member) => member.state,
+            None => self.progress.state(&server.me),
+        };
+        self.own.is_lagging_learner = !inputs.is_voter() && own_state != MemberState::Current;
         self.own.reaches_quorum = inputs.has_leader() && evidence.writes != WriteCheck::TimedOut;
+
         let placement = &evidence.placement;
+        let has_unlisted_data = placement.is_pinned && !placement.unlisted.is_empty();
         self.own.data_groups = placement.known_groups();
-        self.own.has_unlisted_data =
-            (placement.is_pinned && !placement.unlisted.is_empty()).then_some(true);
+        self.own.has_unlisted_data = has_unlisted_data.then_some(true);
+
         self.coordination.observe(inputs, evidence, self.own);
     }
 
@@ -488,27 +535,24 @@ impl Planner {
         evidence: &Evidence,
         observation: &'a ClusterObservation,
     ) -> (Option<HashRequest>, Option<Divergence<'a>>) {
-        let is_own = inputs.shared.history.cluster_id == Some(inputs.cluster.id);
-        self.comparator
-            .adopt(inputs.shared.comparison.as_ref().filter(|_| is_own));
-        let round = divergence::round(Observer {
-            inputs,
-            evidence,
-            progress: &self.progress,
-        });
-        let commits =
-            round.commits && self.coordination.is_reporter && inputs.server.abilities.has_hashes;
-        let request = self
-            .comparator
-            .advance(&comparison::Round { commits, ..round });
-        let divergence = self
-            .comparator
-            .result
-            .as_ref()
-            .and_then(|it| Divergence::of(it, observation));
-        divergence
-            .iter()
-            .for_each(|it| it.restrict(&mut self.decider.facts, inputs.server.leader.as_ref()));
+        let is_same_cluster = inputs.shared.history.cluster_id == Some(inputs.cluster.id);
+        if is_same_cluster {
+            self.comparator.adopt(inputs.shared.comparison.as_ref());
+        }
+
+        // The comparator starts no pass in a round that does not commit.
+        let mut round = divergence::round(Observer::new(inputs, evidence, &self.progress));
+        let may_start_pass = self.coordination.is_reporter && inputs.server.abilities.has_hashes;
+        if !may_start_pass {
+            round.commits = false;
+        }
+        let request = self.comparator.advance(&round);
+
+        let result = self.comparator.result.as_ref();
+        let divergence = result.and_then(|result| Divergence::of(result, observation));
+        if let Some(divergence) = &divergence {
+            divergence.restrict(&mut self.decider.facts, inputs.server.leader.as_ref());
+        }
         (request, divergence)
     }
 
@@ -523,37 +567,48 @@ impl Planner {
         if !self.own.reaches_quorum || !inputs.is_voter() {
             return Vec::new();
         }
-        let before = self.list.observe(&observation.list.members, inputs.now);
+
+        // Every voter's agent follows the list, but only the reporting one writes to the history.
+        let previous_members = self.list.observe(&observation.list.members, inputs.now);
         if !self.coordination.is_reporter {
             return Vec::new();
         }
+
         let mut recorder = Recorder {
             inputs,
             observation,
             history,
         };
         let confirmed = recorder.confirm();
-        before.inspect(|before| recorder.record_external(before));
+        if let Some(previous) = &previous_members {
+            recorder.record_external(previous);
+        }
         recorder.record_size();
         confirmed
     }
 
-    /// Returns the change to make now, the response if there is a request, and whether a removal awaits proof.
+    /// Chooses a change by the rules, and holds it back if it needs newer evidence.
     fn decide(
         &mut self,
         inputs: &Inputs<'_>,
         observation: &ClusterObservation,
         due: Option<&Scheduled>,
         is_acting: bool,
-    ) -> (Option<Intended>, Option<ChangeResult>, bool) {
-        match self.choose(inputs, observation, due, is_acting) {
-            (Some(it), response) if self.awaits_proof(&it.change, inputs, observation) => (
-                None,
-                response
-                    .map(|_| ChangeResult::of(ChangeResultKind::Waits)(AWAITS_PROOF.to_owned())),
-                true,
-            ),
-            (intended, response) => (intended, response, false),
+    ) -> Choice {
+        let choice = self.choose(inputs, observation, due, is_acting);
+        let Some(intended) = &choice.intended else {
+            return choice;
+        };
+
+        let awaits_proof = self.awaits_proof(&intended.change, inputs, observation);
+        if !awaits_proof {
+            return choice;
+        }
+
+        let response = ChangeResult::of(ChangeResultKind::Waits)(AWAITS_PROOF.to_owned());
+        Choice {
+            awaits_proof,
+            ..Choice::decline(inputs, response)
         }
     }
 
@@ -564,36 +619,43 @@ impl Planner {
         observation: &ClusterObservation,
         due: Option<&Scheduled>,
         is_acting: bool,
-    ) -> (Option<Intended>, Option<ChangeResult>) {
-        let requested_at = self.requested_at.get_or_insert(inputs.now);
+    ) -> Choice {
+        // A new agent does not know when the last request came, so it counts from its first round.
+        let requested_at = *self.requested_at.get_or_insert(inputs.now);
+
         if !is_acting {
-            return (None, inputs.request.map(|_| ChangeResult::not_leader()));
+            return Choice::decline(inputs, ChangeResult::not_leader());
         }
         if !self.own.reaches_quorum {
             let why = "the leader cannot reach a majority of the voters";
-            return (
-                None,
-                inputs
-                    .request
-                    .map(|_| ChangeResult::of(ChangeResultKind::Waits)(why.to_owned())),
-            );
+            let response = ChangeResult::of(ChangeResultKind::Waits)(why.to_owned());
+            return Choice::decline(inputs, response);
         }
+
         if let Some(request) = inputs.request {
-            *requested_at = if request.execute {
-                inputs.now
-            } else {
-                *requested_at
-            };
+            if request.execute {
+                self.requested_at = Some(inputs.now);
+            }
             let (intended, response) =
                 requests::answer(&mut self.decider, request, inputs, observation);
-            return (intended, Some(response));
+            return Choice {
+                intended,
+                response: Some(response),
+                awaits_proof: false,
+            };
         }
-        let may_resume =
-            inputs.now >= *requested_at + intent::RESUME_DELAY && inputs.desired.has_gossip_key;
-        let resumed = may_resume
-            .then(|| requests::resume(&mut self.decider, inputs, observation))
-            .flatten();
-        (resumed.or_else(|| due.map(automatic)), None)
+
+        // A requested change whose command has been interrupted comes before any automatic one.
+        let has_command_stopped = inputs.now >= requested_at + intent::RESUME_DELAY;
+        let resumed = if has_command_stopped && inputs.desired.has_gossip_key {
+            requests::resume(&mut self.decider, inputs, observation)
+        } else {
+            None
+        };
+        Choice {
+            intended: resumed.or_else(|| due.map(automatic)),
+            ..Choice::default()
+        }
     }
 
     /// Returns true if `change` needs newer evidence. A removal needs a fresh placement and, for a running voter, proof
@@ -604,25 +666,32 @@ impl Planner {
         inputs: &Inputs<'_>,
         observation: &ClusterObservation,
     ) -> bool {
-        if let Change::AdmitVoter(JoiningServer {
-            node, number: None, ..
-        }) = change
-        {
-            return inputs.server.abilities.is_status_optional
-                && observation
-                    .agents
-                    .get(node)
-                    .is_some_and(|it| it.server == AgentServerState::Lost);
+        if let Change::AdmitVoter(joiner) = change {
+            let may_reuse_id =
+                joiner.number.is_none() && inputs.server.abilities.is_status_optional;
+            let has_lost_data = observation
+                .agents
+                .get(&joiner.node)
+                .is_some_and(|agent| agent.server == AgentServerState::Lost);
+            return may_reuse_id && has_lost_data;
         }
+
         let Change::Remove(removed, _) = change else {
             return false;
         };
-        !self.checks_placement
-            || observation
-                .voters()
-                .any(|(id, voter)| *id == removed.id && voter.is_up())
-                && self.disabled != Some(Safeguard::CurrentCopies)
-                && !self.progress.confirm_removal(&removed.id, inputs)
+        if !self.checks_placement {
+            return true;
+        }
+
+        let is_running_voter = observation
+            .voters()
+            .any(|(id, voter)| *id == removed.id && voter.is_up());
+        if !is_running_voter || self.disabled == Some(Safeguard::CurrentCopies) {
+            return false;
+        }
+
+        let is_proven = self.progress.confirm_removal(&removed.id, inputs);
+        !is_proven
     }
 
     /// Records the intent to make a change.
@@ -638,12 +707,18 @@ impl Planner {
             ..
         } = recorder;
         let records = recorder.begin(&intended);
-        let is_new = *recorder.history != inputs.shared.history;
-        let others = self
-            .agents
-            .values()
-            .copied()
-            .filter(|it| is_new && *it != inputs.me && inputs.is_active(*it));
+
+        // A repeated attempt adds no record, so there is nothing to announce.
+        let is_first_attempt = *recorder.history != inputs.shared.history;
+        let announce_to = if is_first_attempt {
+            let agents = self.agents.values().copied();
+            agents
+                .filter(|node| *node != inputs.me && inputs.is_active(*node))
+                .collect()
+        } else {
+            BTreeSet::new()
+        };
+
         let optimistic = self.decider.facts.safeguards.assume_up(observation);
         PlannedChange {
             also_gone: self
@@ -655,13 +730,14 @@ impl Planner {
                 change: intended.change,
                 on_version: observation.list.version,
             },
-            announce_to: others.collect(),
+            announce_to,
             records,
             waited,
             expires_at: self.expires_at.unwrap_or(inputs.now),
         }
     }
 
+    /// Returns an update with the local host's report, the last comparison and `history`, but no verdict.
     fn update(&self, inputs: &Inputs<'_>, history: History) -> Update {
         let running_version = inputs
             .server
@@ -673,6 +749,7 @@ impl Planner {
             running_version,
             ..inputs.host.clone()
         };
+
         Update {
             host,
             verdict: None,
@@ -684,84 +761,80 @@ impl Planner {
         }
     }
 
+    /// Returns what the rules need to know beyond the observation.
     fn facts(
         &self,
         inputs: &Inputs<'_>,
         evidence: &Evidence,
         observation: &ClusterObservation,
     ) -> Facts {
-        let mut facts = self.mutate(
-            Observer {
-                inputs,
-                evidence,
-                progress: &self.progress,
-            }
-            .facts(observation, self.defragmenting.agents()),
-        );
+        let observer = Observer::new(inputs, evidence, &self.progress);
+        let mut facts = observer.facts(observation, self.defragmenting.agents());
+        self.clear_disabled_facts(&mut facts);
         facts.unfit.extend(self.versions.holds(observation));
         facts
     }
 
-    fn mutate(&self, facts: Facts) -> Facts {
-        let none = Facts::default();
-        match self.disabled {
-            None
-            | Some(
-                Safeguard::Progress
-                | Safeguard::CompatibleVersion
-                | Safeguard::DataOfIncompatibleServer
-                | Safeguard::Takeover
-                | Safeguard::TurnTolerance
-                | Safeguard::StoppedRollout
-                | Safeguard::DefragTurn
-                | Safeguard::DefragConditions
-                | Safeguard::SpareRoom
-                | Safeguard::SecondVoter
-                | Safeguard::RemovalIntent
-                | Safeguard::ResumeGuard,
-            ) => facts,
-            Some(Safeguard::CurrentCopies) => Facts {
-                lagging: none.lagging,
-                ..facts
-            },
-            Some(Safeguard::DefragHold) => Facts {
-                defragmenting: none.defragmenting,
-                ..facts
-            },
-            Some(Safeguard::Spread) => Facts {
-                failure_domains: none.failure_domains,
-                ..facts
-            },
-            Some(Safeguard::WorkingSuccessor) => Facts {
-                failed_joins: none.failed_joins,
-                unfit: none.unfit,
-                ..facts
-            },
-            Some(Safeguard::ProvenSpare) => Facts {
-                learners: none.learners,
-                ..facts
-            },
-            Some(Safeguard::TurnHold) => Facts {
-                turn: None,
-                ..facts
-            },
-            Some(Safeguard::Deadline) => Facts {
-                deadlines: none.deadlines,
-                ..facts
-            },
+    /// Clears the facts that the disabled safeguard needs. Only mutation tests disable one.
+    fn clear_disabled_facts(&self, facts: &mut Facts) {
+        let Some(disabled) = self.disabled else {
+            return;
+        };
+
+        match disabled {
+            Safeguard::CurrentCopies => facts.lagging.clear(),
+            Safeguard::DefragHold => facts.defragmenting.clear(),
+            Safeguard::Spread => facts.failure_domains = Default::default(),
+            Safeguard::WorkingSuccessor => {
+                facts.failed_joins.clear();
+                facts.unfit.clear();
+            }
+            Safeguard::ProvenSpare => facts.learners = Default::default(),
+            Safeguard::TurnHold => facts.turn = None,
+            Safeguard::Deadline => facts.deadlines.clear(),
+            // These are disabled where they apply.
+            Safeguard::Progress
+            | Safeguard::CompatibleVersion
+            | Safeguard::DataOfIncompatibleServer
+            | Safeguard::Takeover
+            | Safeguard::TurnTolerance
+            | Safeguard::StoppedRollout
+            | Safeguard::DefragTurn
+            | Safeguard::DefragConditions
+            | Safeguard::SpareRoom
+            | Safeguard::SecondVoter
+            | Safeguard::RemovalIntent
+            | Safeguard::ResumeGuard => {}
         }
     }
 }
 
+/// Returns true if another agent reports a writable cluster that lists this agent's server, in which every member is
+/// current and no change is planned.
+fn is_reported_calm(inputs: &Inputs<'_>) -> bool {
+    let Some(verdict) = others_verdict(inputs) else {
+        return false;
+    };
+
+    let are_all_current = verdict
+        .members
+        .iter()
+        .all(|member| member.state_now(inputs.agents) == MemberState::Current);
+    verdict.is_writable
+        && verdict.next.is_none()
+        && verdict.member(inputs.me).is_some()
+        && are_all_current
+}
+
 fn is_supported(change: &Change, abilities: &Abilities) -> bool {
-    abilities.changes.is_some()
-        && (abilities.can_move_voter || !matches!(change, Change::UpdateAddress { .. }))
+    let is_move = matches!(change, Change::UpdateAddress { .. });
+    abilities.changes.is_some() && (!is_move || abilities.can_move_voter)
 }
 
 fn is_imminent(schedule: &[Scheduled], now: Instant) -> bool {
     schedule
         .first()
-        .is_some_and(|it| it.due <= now + 2 * POLL_INTERVAL)
+        .is_some_and(|first| first.due <= now + 2 * POLL_INTERVAL)
 }
 
 /// Returns true if something needs an agent on the leader's host.
@@ -769,12 +842,14 @@ fn has_work(inputs: &Inputs<'_>, observation: &ClusterObservation, schedule: &[S
     // A learner may need the leader's agent in order to start.
     !schedule.is_empty()
         || inputs.request.is_some()
-        || observation.learners().any(|(_, it)| !it.is_up())
+        || observation.learners().any(|(_, learner)| !learner.is_up())
         || intent::unfinished(inputs).next().is_some()
 }
 
-fn automatic(Scheduled { candidate, .. }: &Scheduled) -> Intended {
-    let routine = match candidate.change {
+/// Describes a scheduled change for the history. Unless it is a repair, its cause follows from the kind of change.
+fn automatic(scheduled: &Scheduled) -> Intended {
+    let candidate = &scheduled.candidate;
+    let routine_cause = match candidate.change {
         Change::AdmitLearner(_)
         | Change::AdmitVoter(_)
         | Change::Promote(_)
@@ -782,9 +857,10 @@ fn automatic(Scheduled { candidate, .. }: &Scheduled) -> Intended {
         Change::Remove(_, Removal::Leaves) => ChangeRecord::LEAVING,
         Change::Remove(..) | Change::UpdateAddress { .. } => ChangeRecord::ADDRESS_CHANGED,
     };
+
     Intended {
         change: candidate.change.clone(),
-        cause: candidate.cause().map_or(routine, RepairCause::code),
+        cause: candidate.cause().map_or(routine_cause, RepairCause::code),
         requester: None,
         replacement: candidate.replacement.clone(),
         replaces: candidate

@@ -47,6 +47,17 @@ pub struct Hashes {
     pub members: BTreeMap<ServerId, MemberHash>,
 }
 
+impl Hashes {
+    /// Returns true if every member has hashed the requested revision and, if nothing was written during the pass, has
+    /// no later one.
+    fn are_at_same_revision(&self) -> bool {
+        self.members.values().all(|hash| {
+            let has_other_latest = self.is_quiet && hash.latest != self.revision;
+            hash.revision == self.revision && !has_other_latest
+        })
+    }
+}
+
 /// The hash of one member's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberHash {
@@ -73,6 +84,16 @@ pub(super) struct Round<'a> {
     pub(super) hashes: Option<&'a Hashes>,
     pub(super) now: Instant,
     pub(super) unix_ms: u64,
+}
+
+impl Round<'_> {
+    /// Returns the members that can be hashed now.
+    fn ready_members(&self) -> impl Iterator<Item = (&ServerId, &Subject)> {
+        self.members
+            .iter()
+            .filter(|(_, member)| member.is_ready)
+            .map(|(id, member)| (*id, member))
+    }
 }
 
 /// A member of the cluster.
@@ -102,9 +123,10 @@ pub(super) struct Comparator {
     pub(super) result: Option<Comparison>,
     /// The cluster's members at the start of the last pass, and whether each was a voter.
     listed: BTreeMap<ServerId, bool>,
-    /// Set during a pass, to the members that are known to have applied all that the suspect pass saw.
+    /// Set during a pass, to the members that are known to have applied all that the unconfirmed pass saw.
     running: Option<BTreeSet<ServerId>>,
-    suspect: Option<Suspect>,
+    /// The last pass, if it needs another to confirm it.
+    unconfirmed: Option<UnconfirmedPass>,
     /// The number of passes since the last complete result.
     passes: u32,
     retry_at: Option<Instant>,
@@ -113,81 +135,125 @@ pub(super) struct Comparator {
 
 /// A pass that may show a difference.
 #[derive(Debug)]
-struct Suspect {
+struct UnconfirmedPass {
     hashes: Hashes,
     groups: Vec<BTreeSet<ServerId>>,
     /// True if it had the same hashes as the pass before it, in an idle cluster.
     is_repeat: bool,
-    /// The local server's index in a later round.
+    /// The local server's index in a later round. A member that has applied it has all that this pass saw.
     index: Option<u64>,
 }
 
 impl Comparator {
     /// Takes the result of a pass, and returns the next pass if one is due.
     pub(super) fn advance(&mut self, round: &Round<'_>) -> Option<HashRequest> {
-        if let Some(hashes) = round.hashes
-            && let Some(caught_up) = self.running.take()
-        {
-            self.evaluate(hashes, &caught_up, round);
+        if let Some(hashes) = round.hashes {
+            let ended_pass = self.running.take();
+            if let Some(caught_up) = ended_pass {
+                self.evaluate(hashes, &caught_up, round);
+                return None;
+            }
+        }
+
+        // A member that has been removed may never respond, so the running pass is abandoned.
+        let has_lost_member = self.listed.keys().any(|id| !round.members.contains_key(id));
+        if has_lost_member {
+            self.running = None;
+        }
+
+        let local = round.members.get(round.me)?;
+        let can_compare = local.is_ready && round.commits && round.ready_members().count() >= 2;
+        if !can_compare || self.running.is_some() {
             return None;
         }
-        // A member that has been removed may never respond.
-        self.running
-            .take_if(|_| self.listed.keys().any(|id| !round.members.contains_key(id)));
-        let ready = || round.members.iter().filter(|(_, it)| it.is_ready);
-        let own = round
-            .members
-            .get(round.me)
-            .filter(|it| it.is_ready && round.commits)?;
-        if self.running.is_some() || ready().count() < 2 {
-            return None;
-        }
-        if round
+
+        let has_new_member_or_role = round
             .members
             .iter()
-            .any(|(id, it)| self.listed.get(*id) != Some(&it.is_voter))
-        {
-            (self.passes, self.retry_at) = (0, None);
+            .any(|(id, member)| self.listed.get(*id) != Some(&member.is_voter));
+        if has_new_member_or_role {
+            self.reset_backoff();
         }
-        if self.retry_at.is_some_and(|at| round.now < at) || !self.is_due(round) {
+
+        let is_backing_off = self.retry_at.is_some_and(|at| round.now < at);
+        if is_backing_off || !self.is_due(round) {
             return None;
         }
-        let index = self
-            .suspect
-            .as_mut()
-            .and_then(|it| Some(*it.index.get_or_insert(own.applied?)));
-        let index = index.filter(|_| self.has(Rule::CaughtUp));
-        if ready().any(|(_, it)| it.applied.is_some() && it.applied < index) {
-            return None;
+
+        // Lag could explain unequal hashes, so a confirming pass waits for the members that are known to be behind.
+        let required_index = self.pin_required_index(local.applied);
+        if let Some(required) = required_index {
+            let is_any_behind = round
+                .ready_members()
+                .filter_map(|(_, member)| member.applied)
+                .any(|applied| applied < required);
+            if is_any_behind {
+                return None;
+            }
         }
+
+        Some(self.start_pass(round, required_index))
+    }
+
+    /// Returns the log index that the members must apply before the last pass can be confirmed, if there is one. The
+    /// first call after that pass fixes it at `local_index`, so that a busy cluster can reach it.
+    fn pin_required_index(&mut self, local_index: Option<u64>) -> Option<u64> {
+        let pass = self.unconfirmed.as_mut()?;
+        let local_index = local_index?;
+        let required = *pass.index.get_or_insert(local_index);
+
+        self.has(Rule::CaughtUp).then_some(required)
+    }
+
+    /// Notes the members at the start of a pass, and returns the request for their hashes.
+    fn start_pass(&mut self, round: &Round<'_>, required_index: Option<u64>) -> HashRequest {
         self.listed = round
             .members
             .iter()
-            .map(|(id, it)| ((*id).clone(), it.is_voter))
+            .map(|(&id, member)| (id.clone(), member.is_voter))
             .collect();
-        self.running = Some(
-            ready()
-                .filter(|(_, it)| it.applied >= index)
-                .map(|it| (*it.0).clone())
-                .collect(),
-        );
-        let busy = self
-            .suspect
-            .as_ref()
-            .filter(|it| !it.hashes.is_quiet && self.has(Rule::CommonRevision));
-        Some(HashRequest {
-            others: ready()
-                .map(|(id, _)| *id)
-                .filter(|id| *id != round.me)
-                .cloned()
-                .collect(),
-            revision: busy.and_then(|it| it.hashes.members.values().map(|it| it.revision).min()),
-        })
+
+        let mut caught_up = BTreeSet::new();
+        let mut others = Vec::new();
+        for (id, member) in round.ready_members() {
+            let has_caught_up = match required_index {
+                Some(required) => member.applied.is_some_and(|applied| applied >= required),
+                None => true,
+            };
+            if has_caught_up {
+                caught_up.insert(id.clone());
+            }
+            if id != round.me {
+                others.push(id.clone());
+            }
+        }
+        self.running = Some(caught_up);
+
+        HashRequest {
+            others,
+            revision: self.common_revision(),
+        }
+    }
+
+    /// Returns a revision that all members had in the unconfirmed pass, if writes continued during that pass. In a busy
+    /// cluster, the other members may never have the local server's latest one.
+    fn common_revision(&self) -> Option<u64> {
+        let hashes = &self.unconfirmed.as_ref()?.hashes;
+        if hashes.is_quiet || !self.has(Rule::CommonRevision) {
+            return None;
+        }
+
+        hashes.members.values().map(|hash| hash.revision).min()
+    }
+
+    fn reset_backoff(&mut self) {
+        self.passes = 0;
+        self.retry_at = None;
     }
 
     /// Continues from another agent's result, if that is newer.
     pub(super) fn adopt(&mut self, result: Option<&Comparison>) {
-        if result.is_some_and(|it| it.supersedes(self.result.as_ref())) {
+        if result.is_some_and(|result| result.supersedes(self.result.as_ref())) {
             *self = Self {
                 result: result.cloned(),
                 ..Self::default()
@@ -203,20 +269,31 @@ impl Comparator {
     /// Returns true while a voter's first comparison is under way, or may have shown a difference. A member that cannot
     /// be hashed does not prolong that.
     pub(super) fn is_unconfirmed(&self) -> bool {
-        let is_first_attempt =
-            self.retry_at.is_none() && (self.running.is_some() || self.suspect.is_some());
-        let is_new = |id| self.result.as_ref().is_none_or(|it| !it.covers(id));
-        (is_first_attempt || self.suspect.as_ref().is_some_and(|it| it.groups.len() > 1))
-            && self
-                .listed
-                .iter()
-                .any(|(id, is_voter)| *is_voter && is_new(id))
+        let is_under_way = self.running.is_some() || self.unconfirmed.is_some();
+        let is_first_attempt = is_under_way && self.retry_at.is_none();
+        let may_differ = self
+            .unconfirmed
+            .as_ref()
+            .is_some_and(|pass| pass.groups.len() > 1);
+        if !is_first_attempt && !may_differ {
+            return false;
+        }
+
+        let was_compared = |id| self.result.as_ref().is_some_and(|result| result.covers(id));
+        self.listed
+            .iter()
+            .any(|(id, is_voter)| *is_voter && !was_compared(id))
     }
 
+    /// Returns true if the last result is missing, unconfirmed or old, or does not cover a member in its present role.
     fn is_due(&self, round: &Round<'_>) -> bool {
-        let (Some(result), None) = (&self.result, &self.suspect) else {
+        let Some(result) = &self.result else {
             return true;
         };
+        if self.unconfirmed.is_some() {
+            return true;
+        }
+
         let differs = result.among(|id| round.members.contains_key(id)).len() > 1;
         let age = round.unix_ms.abs_diff(result.unix_ms);
         let is_outdated = if differs {
@@ -225,80 +302,116 @@ impl Comparator {
             round.is_periodic && age >= millis(INTERVAL)
         };
 
-        let has_new_member = round.members.iter().any(|(id, it)| {
-            it.is_ready && (!result.covers(id) || it.is_voter && result.learners.contains(id))
+        let has_new_member = round.ready_members().any(|(id, member)| {
+            let was_promoted = member.is_voter && result.learners.contains(id);
+            !result.covers(id) || was_promoted
         });
         is_outdated || has_new_member
     }
 
+    /// Takes the hashes of a pass that has ended. They become the result if they are conclusive, and are otherwise kept
+    /// for the next pass to confirm.
     fn evaluate(&mut self, hashes: &Hashes, caught_up: &BTreeSet<ServerId>, round: &Round<'_>) {
-        let before = self.suspect.take();
-        let is_repeat = hashes.is_quiet && before.as_ref().is_some_and(|it| it.hashes == *hashes);
+        let previous = self.unconfirmed.take();
+        let is_repeat =
+            hashes.is_quiet && previous.as_ref().is_some_and(|pass| pass.hashes == *hashes);
+
         // Nothing was written between the passes, although the log advanced, so all must be at the same revision. The
         // first pass does not count, because it has not waited for the members.
-        let is_idle = is_repeat
-            && before.as_ref().is_some_and(|it| it.is_repeat)
-            && self.has(Rule::LatestRevision);
+        let is_second_repeat = is_repeat && previous.as_ref().is_some_and(|pass| pass.is_repeat);
+        let is_idle = is_second_repeat && self.has(Rule::LatestRevision);
+
         let groups = self.groups(hashes, is_idle.then_some(caught_up));
-        let is_uneven = |it: &MemberHash| {
-            it.revision != hashes.revision || hashes.is_quiet && it.latest != hashes.revision
-        };
-        let is_certain = match groups.len() {
-            _ if is_idle => true,
-            count if (count < 2 || hashes.is_quiet) && hashes.members.values().any(is_uneven) => {
-                false
-            }
-            ..2 => true,
-            2.. => before.is_some_and(|it| it.groups == groups) || !self.has(Rule::Confirmation),
-        };
-        self.retry_at = Some(round.now + INTERVAL.min(RETRY_DELAY * 4_u32.pow(self.passes.min(8))));
+        let is_conclusive = is_idle || self.is_conclusive(hashes, &groups, previous.as_ref());
+
+        // Only a result that covers every member cancels this backoff.
+        let backoff = RETRY_DELAY * 4_u32.pow(self.passes.min(8));
+        self.retry_at = Some(round.now + backoff.min(INTERVAL));
         self.passes = self.passes.saturating_add(1);
-        if !is_certain {
-            self.retry_at.take_if(|_| self.passes < PROMPT_PASSES);
-            self.suspect = Some(Suspect {
-                hashes: hashes.clone(),
-                groups,
-                is_repeat,
-                index: None,
-            });
+
+        if is_conclusive {
+            self.record_result(groups, hashes.revision, round);
             return;
         }
+
+        if self.passes < PROMPT_PASSES {
+            self.retry_at = None;
+        }
+        self.unconfirmed = Some(UnconfirmedPass {
+            hashes: hashes.clone(),
+            groups,
+            is_repeat,
+            index: None,
+        });
+    }
+
+    /// Returns true if a pass in a cluster that is not known to be idle needs no further pass.
+    fn is_conclusive(
+        &self,
+        hashes: &Hashes,
+        groups: &[BTreeSet<ServerId>],
+        previous: Option<&UnconfirmedPass>,
+    ) -> bool {
+        // A member at another revision may only lag, or may have lost or repeated a write.
+        let has_difference = groups.len() > 1;
+        if !has_difference {
+            return hashes.are_at_same_revision();
+        }
+        if hashes.is_quiet && !hashes.are_at_same_revision() {
+            return false;
+        }
+
+        let is_confirmed = previous.is_some_and(|pass| pass.groups == groups);
+        is_confirmed || !self.has(Rule::Confirmation)
+    }
+
+    /// Makes `groups` the result, unless they hold fewer than two members or would hide a known difference.
+    fn record_result(&mut self, groups: Vec<BTreeSet<ServerId>>, revision: u64, round: &Round<'_>) {
         let learners = self
             .listed
             .iter()
             .filter(|(_, is_voter)| !**is_voter)
-            .map(|(id, _)| id.clone());
-        let serial = self
-            .result
-            .as_ref()
-            .map_or(0, |it| it.serial.saturating_add(1));
-        let new = Comparison {
+            .map(|(id, _)| id.clone())
+            .collect();
+        let serial = match &self.result {
+            Some(last) => last.serial.saturating_add(1),
+            None => 0,
+        };
+        let result = Comparison {
             groups,
-            learners: learners.collect(),
+            learners,
             unix_ms: round.unix_ms,
             serial,
         };
-        // A known difference does not end because a member could not be hashed.
-        let known = self
-            .result
-            .as_ref()
-            .map(|it| it.among(|id| round.members.contains_key(id)));
-        let hides =
-            known.is_some_and(|it| it.len() > 1 && it.iter().flatten().any(|id| !new.covers(id)));
-        if new.groups.iter().flatten().count() < 2 || hides && self.has(Rule::KeptDifference) {
+
+        let members = result.groups.iter().flatten().count();
+        if members < 2 {
             return;
         }
-        if self.listed.keys().all(|id| new.covers(id)) {
-            (self.passes, self.retry_at) = (0, None);
+
+        // A known difference does not end because a member could not be hashed.
+        if self.would_hide_difference(&result, round) && self.has(Rule::KeptDifference) {
+            return;
         }
-        let (members, versions) = (new.groups.iter().flatten().count(), new.groups.len());
-        tracing::info!(
-            revision = hashes.revision,
-            members,
-            versions,
-            "compared the members' data"
-        );
-        self.result = Some(new);
+
+        let is_complete = self.listed.keys().all(|id| result.covers(id));
+        if is_complete {
+            self.reset_backoff();
+        }
+
+        let versions = result.groups.len();
+        tracing::info!(revision, members, versions, "compared the members' data");
+        self.result = Some(result);
+    }
+
+    /// Returns true if the last result shows a difference among the present members, and `new` leaves one of them out.
+    fn would_hide_difference(&self, new: &Comparison, round: &Round<'_>) -> bool {
+        let Some(last) = &self.result else {
+            return false;
+        };
+
+        let known_groups = last.among(|id| round.members.contains_key(id));
+        known_groups.len() > 1 && known_groups.iter().flatten().any(|id| !new.covers(id))
     }
 
     /// Groups the members whose hashes are comparable by their data. `caught_up` is set if the cluster is idle.
@@ -307,31 +420,56 @@ impl Comparator {
         hashes: &Hashes,
         caught_up: Option<&BTreeSet<ServerId>>,
     ) -> Vec<BTreeSet<ServerId>> {
-        let usable = hashes.members.iter().filter(|(id, it)| match caught_up {
-            Some(caught_up) => it.latest >= hashes.revision || caught_up.contains(id),
-            None => it.revision == hashes.revision,
-        });
-        let points = usable.clone().map(|(_, it)| it.compacted);
-        let common = points
-            .clone()
-            .max_by_key(|point| points.clone().filter(|it| it == point).count());
+        let mut comparable = Vec::new();
+        for (id, hash) in &hashes.members {
+            let is_comparable = match caught_up {
+                Some(caught_up) => hash.latest >= hashes.revision || caught_up.contains(id),
+                None => hash.revision == hashes.revision,
+            };
+            if is_comparable {
+                comparable.push((id, hash));
+            }
+        }
+
+        // A compaction changes the hash, so only the members with the most frequent compaction point are compared.
+        let compactions = Vec::from_iter(comparable.iter().map(|(_, hash)| hash.compacted));
+        let Some(common_compaction) = most_frequent(&compactions) else {
+            return Vec::new();
+        };
+        if self.has(Rule::SameCompaction) {
+            comparable.retain(|(_, hash)| hash.compacted == common_compaction);
+        }
+
+        // In an idle cluster, another latest revision is a difference too.
+        let is_idle = caught_up.is_some();
         let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
-        for (id, it) in
-            usable.filter(|(_, it)| Some(it.compacted) == common || !self.has(Rule::SameCompaction))
-        {
+        for (id, hash) in comparable {
+            let latest = is_idle.then_some(hash.latest);
             groups
-                .entry((it.value, caught_up.map(|_| it.latest)))
+                .entry((hash.value, latest))
                 .or_default()
                 .insert(id.clone());
         }
+
         // Without any key, etcd also hashes what a compaction has yet to delete, and what only some versions delete.
-        if groups.len() > 1 && !hashes.has_keys && common > Some(0) && self.has(Rule::SomeKey) {
+        let is_unreliable = !hashes.has_keys && common_compaction > 0 && self.has(Rule::SomeKey);
+        if groups.len() > 1 && is_unreliable {
             return Vec::new();
         }
-        Vec::from_iter(BTreeSet::from_iter(groups.into_values()))
+
+        // Sorted by their members, the groups of two passes can be compared although the hashes have changed.
+        let mut groups = Vec::from_iter(groups.into_values());
+        groups.sort();
+        groups
     }
 
     fn has(&self, rule: Rule) -> bool {
         self.disabled != Some(rule)
     }
+}
+
+/// Returns the value that occurs most often. Of several such values, it returns the last.
+fn most_frequent(values: &[u64]) -> Option<u64> {
+    let occurrences = |value: &u64| values.iter().filter(|other| *other == value).count();
+    values.iter().copied().max_by_key(occurrences)
 }

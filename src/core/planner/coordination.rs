@@ -28,9 +28,9 @@ const MAX_MOVE_INTERVAL: Duration = Duration::from_secs(240);
 /// Interval at which observers get an unchanged verdict.
 const OBSERVER_INTERVAL: Duration = Duration::from_secs(40);
 /// Agents without a server are told a few at a time, so that they do not delay the responses that a decision needs: at
-/// least this many in a round, and all within [`ROUNDS_PER_TURN`].
-const MIN_TURN: usize = 8;
-const ROUNDS_PER_TURN: usize = 20;
+/// least this many in a round, and all within [`ROUNDS_PER_CYCLE`].
+const MIN_BATCH: usize = 8;
+const ROUNDS_PER_CYCLE: usize = 20;
 
 /// This agent's part in managing the cluster.
 #[derive(Debug, Default)]
@@ -51,7 +51,63 @@ pub(super) fn others_verdict<'a>(inputs: &Inputs<'a>) -> Option<&'a Verdict> {
     let (verdict, at) = inputs
         .shared
         .verdict(inputs.me, inputs.agents, inputs.now)?;
-    (verdict.author != inputs.me && inputs.now <= at + VERDICT_AGE).then_some(verdict)
+    let is_recent = inputs.now <= at + VERDICT_AGE;
+    (is_recent && verdict.author != inputs.me).then_some(verdict)
+}
+
+/// Returns true if a decision can depend on this agent's report. `members` holds the members' agents.
+fn is_involved(agent: &Member, members: &BTreeSet<NodeId>, inputs: &Inputs<'_>) -> bool {
+    if members.contains(&agent.id) || inputs.cluster.has_voter(agent.id) {
+        return true;
+    }
+
+    let has_turn = inputs
+        .shared
+        .turns
+        .turns()
+        .any(|turn| turn.node == agent.id);
+    let is_at_listed_address = inputs.address_of(agent.id).is_some_and(|address| {
+        let mut listed = inputs.server.members.values();
+        listed.any(|member| member.addresses.contains(address))
+    });
+    let is_named_in_request = inputs.request.is_some_and(|request| {
+        request.node == agent.name.as_str() || request.node == agent.id.to_string()
+    });
+    has_turn || is_at_listed_address || is_named_in_request
+}
+
+/// Returns true if the local agent comes first among the voters' agents that could report the cluster's health.
+fn is_first_in_line(inputs: &Inputs<'_>, evidence: &Evidence, own: LocalServer) -> bool {
+    // A server without a leader may list only itself, even after its removal. The agents' record then counts too.
+    let mut voters = Vec::from_iter(inputs.voter_agents());
+    if !inputs.has_leader() {
+        let recorded = Vec::from_iter(inputs.cluster.voters.iter().filter_map(|voter| voter.id));
+        let is_removed = !recorded.is_empty() && !inputs.cluster.has_voter(inputs.me);
+        if is_removed {
+            return false;
+        }
+        voters.extend(recorded);
+    }
+
+    if own.is_leader && own.reaches_quorum {
+        return true;
+    }
+
+    let own_rank = reporter_rank(inputs.me, own);
+    voters
+        .into_iter()
+        .filter(|node| *node != inputs.me)
+        .filter_map(|node| {
+            let server = evidence.reports.get(&node)?.host()?.server?;
+            Some(reporter_rank(node, server))
+        })
+        .all(|rival_rank| own_rank < rival_rank)
+}
+
+/// Returns a key that is lowest for the agent that should report: one whose server reaches a quorum, then the
+/// leader's, then the one with the lowest id. `false` sorts before `true`.
+fn reporter_rank(node: NodeId, server: LocalServer) -> (bool, bool, NodeId) {
+    (!server.reaches_quorum, !server.is_leader, node)
 }
 
 impl Coordination {
@@ -61,126 +117,121 @@ impl Coordination {
         inputs: &Inputs<'_>,
         members: &BTreeSet<NodeId>,
     ) -> BTreeSet<NodeId> {
-        let is_involved = |agent: &&Member| {
-            let is_listed = |address| {
-                inputs
-                    .server
-                    .members
-                    .values()
-                    .any(|it| it.addresses.contains(address))
-            };
-            members.contains(&agent.id)
-                || inputs
-                    .shared
-                    .turns
-                    .turns()
-                    .any(|turn| turn.node == agent.id)
-                || inputs.cluster.has_voter(agent.id)
-                || inputs.address_of(agent.id).is_some_and(is_listed)
-                || inputs.request.is_some_and(|it| {
-                    it.node == agent.name.as_str() || it.node == agent.id.to_string()
-                })
-        };
         self.surveyed_at.retain(|node, _| inputs.is_active(*node));
-        let (involved, mut others): (Vec<_>, Vec<_>) = inputs
+
+        let (mut queue, mut others): (Vec<&Member>, Vec<&Member>) = inputs
             .agents
             .active()
-            .filter(|it| it.id != inputs.me)
-            .partition(is_involved);
+            .filter(|agent| agent.id != inputs.me)
+            .partition(|agent| is_involved(agent, members, inputs));
+
+        // Agents that were never surveyed (`None`) sort first, and then those that have waited longest.
         others.sort_by_key(|agent| self.surveyed_at.get(&agent.id));
-        let has_server =
-            |it: &&&Member| inputs.is_voter() && it.founding.attestation != Attestation::Silent;
-        let is_due = |it: &&&Member| {
-            (self.is_reporter || inputs.is_leader())
-                && (it.role == Role::Server || self.lacks_news(it, inputs.now))
-        };
-        let mut asked = BTreeSet::new();
-        for agent in involved
-            .iter()
-            .chain(others.iter().filter(has_server).take(MOST / 2))
-            .chain(
-                others
-                    .iter()
-                    .filter(is_due)
-                    .take(MIN_TURN.max(others.len() / ROUNDS_PER_TURN)),
-            )
-        {
-            if asked.len() < MOST {
-                asked.insert(agent.id);
-            }
+
+        if inputs.is_voter() {
+            let with_server = others
+                .iter()
+                .copied()
+                .filter(|agent| agent.founding.attestation != Attestation::Silent);
+            queue.extend(with_server.take(MOST / 2));
         }
-        self.surveyed_at
-            .extend(asked.iter().map(|node| (*node, inputs.now)));
-        asked
+        if self.is_reporter || inputs.is_leader() {
+            let batch = MIN_BATCH.max(others.len() / ROUNDS_PER_CYCLE);
+            let due = others
+                .iter()
+                .copied()
+                .filter(|agent| agent.role == Role::Server || self.lacks_news(agent, inputs.now));
+            queue.extend(due.take(batch));
+        }
+
+        let mut surveyed = BTreeSet::new();
+        for agent in queue {
+            if surveyed.len() >= MOST {
+                break;
+            }
+            surveyed.insert(agent.id);
+            self.surveyed_at.insert(agent.id, inputs.now);
+        }
+        surveyed
     }
 
     /// Notes the time if `update` changes the verdict or the history.
     pub(super) fn note_news(&mut self, before: &SharedState, update: &Update, now: Instant) {
-        let is_known = |new: &Verdict| {
-            before
-                .latest
-                .as_ref()
-                .is_some_and(|(old, _)| old.is_same_as(new))
+        let has_new_verdict = match (&update.verdict, &before.latest) {
+            (Some(new), Some((old, _))) => !old.is_same_as(new),
+            (Some(_), None) => true,
+            (None, _) => false,
         };
-        if update.history != before.history || !update.verdict.as_ref().is_none_or(is_known) {
+        if has_new_verdict || update.history != before.history {
             self.news_at = Some(now);
         }
     }
 
     /// Returns true if some agent has yet to be sent the latest change.
     pub(super) fn has_news(&self, inputs: &Inputs<'_>) -> bool {
-        let is_untold = |it: &Member| {
-            it.id != inputs.me && self.surveyed_at.get(&it.id).copied() <= self.news_at
-        };
-        self.is_reporter && inputs.agents.active().any(is_untold)
+        if !self.is_reporter {
+            return false;
+        }
+
+        let mut others = inputs.agents.active().filter(|agent| agent.id != inputs.me);
+        others.any(|agent| {
+            let surveyed_at = self.surveyed_at.get(&agent.id);
+            surveyed_at.is_none_or(|at| self.has_news_since(*at))
+        })
     }
 
+    fn has_news_since(&self, at: Instant) -> bool {
+        self.news_at.is_some_and(|news_at| at <= news_at)
+    }
+
+    /// Returns true if an observer is due to be sent the verdict.
     fn lacks_news(&self, agent: &Member, now: Instant) -> bool {
-        self.surveyed_at.get(&agent.id).is_none_or(|at| {
-            Some(*at) <= self.news_at || *at <= agent.since || now >= *at + OBSERVER_INTERVAL
-        })
+        let Some(&surveyed_at) = self.surveyed_at.get(&agent.id) else {
+            return true;
+        };
+
+        let has_changed_status = surveyed_at <= agent.since;
+        self.has_news_since(surveyed_at)
+            || has_changed_status
+            || now >= surveyed_at + OBSERVER_INTERVAL
     }
 
     /// Works out this agent's part from the reports of the other voters' agents.
     pub(super) fn observe(&mut self, inputs: &Inputs<'_>, evidence: &Evidence, own: LocalServer) {
-        let Inputs {
-            server, me, now, ..
-        } = *inputs;
-        let leader = server.leader.as_ref().filter(|_| !own.is_leader);
-        let leaders_agent = leader.and_then(|id| server.members.get(id)?.node);
-        let is_led = evidence.reports.is_empty()
-            || others_verdict(inputs)
-                .is_some_and(|it| Some(it.author) == leaders_agent && it.is_writable);
-        let rank = |node: NodeId, it: LocalServer| (!it.reaches_quorum, !it.is_leader, node);
-        let voters = server
-            .members
-            .values()
-            .filter(|member| member.is_voter)
-            .filter_map(|member| member.node);
-        // A server without a leader may list only itself, even after its removal.
-        let recorded = || inputs.cluster.voters.iter().filter_map(|voter| voter.id);
-        let is_removed =
-            !inputs.has_leader() && recorded().next().is_some() && !inputs.cluster.has_voter(me);
-        let mut rivals = voters
-            .chain(recorded().filter(|_| !inputs.has_leader()))
-            .filter(|node| *node != me)
-            .filter_map(|node| Some(rank(node, evidence.reports.get(&node)?.host()?.server?)));
-        self.is_reporter = inputs.is_voter()
-            && !is_led
-            && !is_removed
-            && (own.is_leader && own.reaches_quorum || rivals.all(|rival| rank(me, own) < rival));
+        let server = inputs.server;
+        let remote_leader = if own.is_leader {
+            None
+        } else {
+            server.leader.as_ref()
+        };
+        let leaders_agent = remote_leader.and_then(|id| server.members.get(id)?.node);
+
+        // A round has no survey only while another agent reports that all is well.
+        let has_surveyed = !evidence.reports.is_empty();
+        let has_leaders_verdict = others_verdict(inputs)
+            .is_some_and(|verdict| Some(verdict.author) == leaders_agent && verdict.is_writable);
+        let is_reported_by_other = !has_surveyed || has_leaders_verdict;
+        self.is_reporter =
+            inputs.is_voter() && !is_reported_by_other && is_first_in_line(inputs, evidence, own);
+
         // An agent of an earlier release reports nothing about its host, but does manage its server.
-        let report = leaders_agent.and_then(|node| evidence.reports.get(&node));
-        let is_managed =
-            is_led || report.is_some_and(|it| it.host().is_none_or(|host| host.server.is_some()));
-        let since = self
-            .unmanaged
-            .take()
-            .filter(|(id, _)| Some(id) == leader)
-            .map_or(now, |(_, since)| since);
-        self.unmanaged = leader
-            .filter(|_| !is_managed && own.reaches_quorum)
-            .map(|id| (id.clone(), since));
+        let leaders_report = leaders_agent.and_then(|node| evidence.reports.get(&node));
+        let is_leader_polled = leaders_report
+            .is_some_and(|report| report.host().is_none_or(|host| host.server.is_some()));
+        let is_managed = is_reported_by_other || is_leader_polled;
+
+        // The wait for a takeover continues only while the same leader is without a working agent.
+        let previous = self.unmanaged.take();
+        if let Some(leader) = remote_leader
+            && !is_managed
+            && own.reaches_quorum
+        {
+            let since = match previous {
+                Some((id, since)) if id == *leader => since,
+                _ => inputs.now,
+            };
+            self.unmanaged = Some((leader.clone(), since));
+        }
     }
 
     /// Returns true if changes go through the local server.
@@ -190,37 +241,43 @@ impl Coordination {
 
     /// Returns how this agent takes over from the leader's, if it is time to.
     pub(super) fn takeover(&self, inputs: &Inputs<'_>) -> Option<Takeover> {
-        let (_, since) = self.unmanaged.as_ref().filter(|_| self.is_reporter)?;
-        (inputs.now >= *since + TAKEOVER_DELAY).then_some(inputs.server.abilities.takeover)
+        let (_, since) = self.unmanaged.as_ref()?;
+        let is_due = self.is_reporter && inputs.now >= *since + TAKEOVER_DELAY;
+        is_due.then_some(inputs.server.abilities.takeover)
     }
 
     /// Returns true, at a limited rate, if this agent should move the leadership.
     pub(super) fn take_move(&mut self, inputs: &Inputs<'_>) -> bool {
-        let is_due = self.takeover(inputs) == Some(Takeover::MoveLeadership)
-            && self
-                .moved_at
-                .is_none_or(|at| inputs.now >= at + self.move_interval);
-        if is_due {
-            let is_repeat = self
-                .moved_at
-                .replace(inputs.now)
-                .is_some_and(|at| inputs.now < at + 3 * self.move_interval);
-            self.move_interval = if is_repeat {
-                MAX_MOVE_INTERVAL.min(2 * self.move_interval)
-            } else {
-                MOVE_INTERVAL
-            };
+        let now = inputs.now;
+        let is_too_soon = self
+            .moved_at
+            .is_some_and(|at| now < at + self.move_interval);
+        if self.takeover(inputs) != Some(Takeover::MoveLeadership) || is_too_soon {
+            return false;
         }
-        is_due
+
+        let is_repeat = self
+            .moved_at
+            .is_some_and(|at| now < at + 3 * self.move_interval);
+        self.move_interval = if is_repeat {
+            MAX_MOVE_INTERVAL.min(2 * self.move_interval)
+        } else {
+            MOVE_INTERVAL
+        };
+        self.moved_at = Some(now);
+        true
     }
 
     /// Returns true if no agent can make changes, because the leader has none and the leadership stays where it is.
     pub(super) fn is_stuck(&self, inputs: &Inputs<'_>) -> bool {
-        let has_tried = self
-            .unmanaged
-            .as_ref()
-            .is_some_and(|(_, since)| self.moved_at > Some(*since));
-        self.takeover(inputs)
-            .is_some_and(|how| how == Takeover::Unsupported || has_tried)
+        let Some(takeover) = self.takeover(inputs) else {
+            return false;
+        };
+
+        let has_tried_to_move = match (&self.unmanaged, self.moved_at) {
+            (Some((_, since)), Some(moved_at)) => moved_at > *since,
+            _ => false,
+        };
+        takeover == Takeover::Unsupported || has_tried_to_move
     }
 }

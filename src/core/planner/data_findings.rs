@@ -8,8 +8,9 @@ use crate::{
     shared_state::verdict::{Finding, host_of, hosts_to_spare},
 };
 
-const SINGLE_COPY: &str = "the servers do not replicate their data: each one's share is unavailable while it is down, and \
-                           lost with its disk; a restart, or a change in the number of voters, can make data unreadable";
+const SINGLE_COPY: &str = "the servers do not replicate their data: each one's share is \
+                           unavailable while it is down, and lost with its disk; a restart, or a \
+                           change in the number of voters, can make data unreadable";
 
 /// The placement of the data in one round.
 pub(super) struct DataFindings<'a> {
@@ -25,126 +26,130 @@ impl DataFindings<'_> {
         if self.placement.is_single_copy() {
             return Some(0);
         }
-        let is_running = |id| {
-            self.observation
-                .list
-                .members
-                .get(id)
-                .is_some_and(|member| member.is_up())
-        };
-        let unknown = self.placement.unlisted.iter().any(is_running).then_some(0);
+
+        // Data that cannot be listed may have no other copy.
+        let members = &self.observation.list.members;
+        let is_running = |id| members.get(id).is_some_and(|member| member.is_up());
+        if self.placement.unlisted.iter().any(is_running) {
+            return Some(0);
+        }
+
         self.placement
             .groups
             .iter()
             .filter_map(|group| self.tolerance(group))
-            .chain(unknown)
             .min()
     }
 
     /// Returns the findings, given the number of failures that the voters tolerate.
     pub(super) fn findings(&self, by_voters: usize) -> Vec<Finding> {
-        let names = |holds: &dyn Fn(&ReplicaGroup<ServerId>) -> bool| {
-            summarize(
-                self.placement
-                    .groups
-                    .iter()
-                    .filter(|it| holds(it))
-                    .map(|it| it.name.as_str()),
-            )
-        };
-        let is_unavailable = |it: &ReplicaGroup<ServerId>| {
-            it.current.is_empty() && !matches!(it.redundancy, Redundancy::Failover(_))
-        };
-        let is_orphaned = |it: &ReplicaGroup<ServerId>| {
-            self.placement.is_pinned
-                && !it
-                    .holders
-                    .iter()
-                    .any(|id| self.observation.list.members.contains_key(id))
-        };
-        let orphaned = names(&is_orphaned).map(|data| {
-            let message = format!("a removed member is still assigned {data}");
-            let fix = "wait a minute for the server to reassign it; if this persists, see the server's page in the manual";
-            Finding::problem(&Code::DataUnavailable, None, message, Some(fix))
-        });
-        let unavailable = names(&|it| is_unavailable(it) && !is_orphaned(it)).map(|data| {
-            let fix = Some("start the servers that hold it");
-            Finding::problem(
-                &Code::DataUnavailable,
-                None,
-                format!("no server is serving {data}"),
-                fix,
-            )
-        });
-        let pending = self.placement.pending.as_ref().map(|it| {
-            Finding::problem(
-                &Code::ReplicationPending,
-                None,
-                format!("replication is not complete: {it}"),
-                None,
-            )
-        });
-        let weakest = self
-            .failures_tolerated()
-            .filter(|it| *it < by_voters && pending.is_none());
-        let limit = weakest
-            .and_then(|_| names(&|it| self.tolerance(it) == weakest))
-            .map(|data| {
-                let message = format!("the failure tolerance is limited by {data}");
-                Finding::problem(&Code::FewerReplicas, None, message, None).into_remark()
-            });
-        let single_copy = self.placement.is_single_copy().then(|| {
-            Finding::problem(&Code::UnreplicatedData, None, SINGLE_COPY.to_owned(), None)
-                .into_remark()
-        });
-        let unsupported = self
-            .placement
-            .unsupported
-            .clone()
-            .map(Hold::UnsupportedVersion)
-            .map(|hold| {
-                let message = format!(
-                    "no server is added, removed or replaced, because {}",
-                    hold.problem()
-                );
-                Finding::problem(
-                    &Code::UnsupportedVersion,
+        let mut findings = self.unavailable_data();
+
+        match &self.placement.pending {
+            Some(detail) => {
+                let message = format!("replication is not complete: {detail}");
+                findings.push(Finding::problem(
+                    &Code::ReplicationPending,
                     None,
                     message,
-                    Some(&hold.remedy()),
-                )
-                .into_remark()
-            });
-        let unreplicated = self
-            .observation
-            .list
-            .members
-            .iter()
-            .filter_map(|(id, member)| {
-                let data = names(&|it| it.quorum().is_none() && it.current.contains(id))?;
-                let message = format!("{} holds the only copy of {data}", member.name);
-                let fix = (!self.placement.is_single_copy()).then_some(
-                    "give that data three replicas if it must survive the loss of the host",
-                );
-                Some(
-                    Finding::problem(&Code::UnreplicatedData, Some(&member.name), message, fix)
-                        .into_remark(),
-                )
-            });
-        [
-            unavailable,
-            orphaned,
-            pending,
-            limit,
-            single_copy,
-            unsupported,
-        ]
-        .into_iter()
-        .flatten()
-        .chain(unreplicated)
-        .collect()
+                    None,
+                ));
+            }
+            None => findings.extend(self.weakest_groups(by_voters)),
+        }
+
+        if self.placement.is_single_copy() {
+            let message = SINGLE_COPY.to_owned();
+            let finding = Finding::problem(&Code::UnreplicatedData, None, message, None);
+            findings.push(finding.into_remark());
+        }
+
+        if let Some(reason) = &self.placement.unsupported {
+            let hold = Hold::UnsupportedVersion(reason.clone());
+            let problem = hold.problem();
+            let message = format!("no server is added, removed or replaced, because {problem}");
+            let fix = hold.remedy();
+            let finding = Finding::problem(&Code::UnsupportedVersion, None, message, Some(&fix));
+            findings.push(finding.into_remark());
+        }
+
+        for (id, member) in &self.observation.list.members {
+            findings.extend(self.only_copies(id, &member.name));
+        }
+        findings
     }
 
+    /// Names the data that no server is serving, and the data that only removed members are assigned.
+    fn unavailable_data(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+
+        let unserved = self.group_names(|group| {
+            let has_data = !matches!(group.redundancy, Redundancy::Failover(_));
+            has_data && group.current.is_empty() && !self.is_orphaned(group)
+        });
+        if let Some(data) = unserved {
+            let message = format!("no server is serving {data}");
+            let fix = "start the servers that hold it";
+            findings.push(Finding::problem(
+                &Code::DataUnavailable,
+                None,
+                message,
+                Some(fix),
+            ));
+        }
+
+        if let Some(data) = self.group_names(|group| self.is_orphaned(group)) {
+            let message = format!("a removed member is still assigned {data}");
+            let fix = "wait a minute for the server to reassign it; if this persists, see the \
+                       server's page in the manual";
+            findings.push(Finding::problem(
+                &Code::DataUnavailable,
+                None,
+                message,
+                Some(fix),
+            ));
+        }
+        findings
+    }
+
+    /// Names the groups that tolerate the fewest failures, if that is fewer than the voters tolerate.
+    fn weakest_groups(&self, by_voters: usize) -> Option<Finding> {
+        let by_data = self.failures_tolerated()?;
+        if by_data >= by_voters {
+            return None;
+        }
+
+        let data = self.group_names(|group| self.tolerance(group) == Some(by_data))?;
+        let message = format!("the failure tolerance is limited by {data}");
+        Some(Finding::problem(&Code::FewerReplicas, None, message, None).into_remark())
+    }
+
+    /// Names the unreplicated data that a member serves.
+    fn only_copies(&self, id: &ServerId, name: &str) -> Option<Finding> {
+        let data =
+            self.group_names(|group| group.quorum().is_none() && group.current.contains(id))?;
+        let message = format!("{name} holds the only copy of {data}");
+        let fix = if self.placement.is_single_copy() {
+            None
+        } else {
+            Some("give that data three replicas if it must survive the loss of the host")
+        };
+        Some(Finding::problem(&Code::UnreplicatedData, Some(name), message, fix).into_remark())
+    }
+
+    /// Returns true if the placement is pinned, and all holders of the group have been removed.
+    fn is_orphaned(&self, group: &ReplicaGroup<ServerId>) -> bool {
+        let members = &self.observation.list.members;
+        self.placement.is_pinned && !group.holders.iter().any(|id| members.contains_key(id))
+    }
+
+    /// Summarizes the names of the groups that match. Returns `None` if none does.
+    fn group_names(&self, matches: impl Fn(&ReplicaGroup<ServerId>) -> bool) -> Option<String> {
+        let groups = self.placement.groups.iter().filter(|group| matches(group));
+        summarize(groups.map(|group| group.name.as_str()))
+    }
+
+    /// Returns the number of hosts that the group can lose, or `None` if it is not replicated.
     fn tolerance(&self, group: &ReplicaGroup<ServerId>) -> Option<usize> {
         let members = group
             .current

@@ -33,31 +33,27 @@ pub(super) struct Divergence<'a> {
 }
 
 /// Returns the comparator's inputs.
-pub(super) fn round(
-    Observer {
+pub(super) fn round(observer: Observer<'_>) -> Round<'_> {
+    let Observer {
         inputs,
         evidence,
         progress,
-    }: Observer<'_>,
-) -> Round<'_> {
-    let members = inputs.server.members.iter().map(|(id, member)| {
-        let is_busy = member
-            .node
-            .and_then(|node| inputs.agents.members.get(&node))
-            .is_some_and(is_defragmenting);
-        let is_ready = progress.state(id) == MemberState::Current && !is_busy;
-        (
-            id,
-            Subject {
-                is_voter: member.is_voter,
-                is_ready,
-                applied: progress.index(id),
-            },
-        )
-    });
+    } = observer;
+
+    let mut members = BTreeMap::new();
+    for (id, member) in &inputs.server.members {
+        let is_busy = inputs.agent_of(member).is_some_and(is_defragmenting);
+        let subject = Subject {
+            is_voter: member.is_voter,
+            is_ready: progress.state(id) == MemberState::Current && !is_busy,
+            applied: progress.index(id),
+        };
+        members.insert(id, subject);
+    }
+
     Round {
         me: &inputs.server.me,
-        members: BTreeMap::from_iter(members),
+        members,
         commits: evidence.writes == WriteCheck::Committed,
         is_periodic: !inputs.desired.skips_periodic_comparison,
         hashes: evidence.hashes.as_ref(),
@@ -70,19 +66,20 @@ impl<'a> Divergence<'a> {
     /// Returns `None` unless members that are still listed differ.
     pub(super) fn of(comparison: &Comparison, observation: &'a ClusterObservation) -> Option<Self> {
         let groups = comparison.among(|id| observation.list.members.contains_key(id));
-        let votes = |group: &BTreeSet<_>| {
-            observation
-                .voters()
-                .filter(|(id, _)| group.contains(*id))
-                .count()
-        };
+        if groups.len() < 2 {
+            return None;
+        }
+
+        let voters = observation.voters().count();
         let majority = groups
             .iter()
-            .find(|it| votes(it) > observation.voters().count() / 2);
-        (groups.len() > 1).then_some(Self {
+            .find(|group| voters_in(group, observation) > voters / 2)
+            .cloned()
+            .unwrap_or_default();
+        Some(Self {
             observation,
-            majority: majority.cloned().unwrap_or_default(),
             groups,
+            majority,
         })
     }
 
@@ -94,75 +91,101 @@ impl<'a> Divergence<'a> {
     /// Holds back the changes that would copy or promote doubtful data, or give up any other copy.
     pub(super) fn restrict(&self, facts: &mut Facts, leader: Option<&ServerId>) {
         let observation = self.observation;
-        let unfit = observation
-            .agents
-            .keys()
-            .filter(|node| match observation.member_of(**node) {
+        for node in observation.agents.keys() {
+            let is_unfit = match observation.member_of(*node) {
                 Some((id, member)) => !member.is_voter && self.is_in_doubt(id),
                 // A new member gets its data from the leader.
                 None => leader.is_none_or(|id| self.is_in_doubt(id)),
-            });
-        facts
-            .unfit
-            .extend(unfit.map(|node| (*node, Hold::DataDiffers)));
-        let kept = observation.list.members.iter().filter(|(id, it)| {
-            self.splits_voters() && !self.is_odd(id) && (it.is_voter || self.is_compared(id))
-        });
-        facts.safeguards.disputed = kept.map(|(id, _)| id.clone()).collect();
+            };
+            if is_unfit {
+                facts.unfit.insert(*node, Hold::DataDiffers);
+            }
+        }
+
+        // While the voters differ, every member that may hold the right copy must stay.
+        let mut disputed = BTreeSet::new();
+        if self.splits_voters() {
+            for (id, member) in &observation.list.members {
+                let has_relevant_copy = member.is_voter || self.is_compared(id);
+                if has_relevant_copy && !self.is_outvoted(id) {
+                    disputed.insert(id.clone());
+                }
+            }
+        }
+        facts.safeguards.disputed = disputed;
     }
 
     /// Returns a finding for each member that a majority outvotes, or else one that names none.
     pub(super) fn findings(&self, is_current: impl Fn(&ServerId) -> bool) -> Vec<Finding> {
-        let members = &self.observation.list.members;
         if self.majority.is_empty() {
-            let groups = BTreeSet::from_iter(self.groups.iter().map(|it| self.names(it.iter())));
-            let groups = Vec::from_iter(groups).join(" / ");
-            let message = format!(
-                "the members hold different data, and no majority of the voters agrees: {groups}"
-            );
-            let fix =
-                format!("keep the data of every host, and stop the clients' writes; {MANUAL}");
-            let finding = Finding::problem(&Code::DataDiffers, None, message, Some(&fix));
-            return vec![Finding {
-                degrades: self.splits_voters(),
-                ..finding
-            }];
+            return vec![self.no_majority_finding()];
         }
-        let voters = || self.majority.iter().filter(|id| members[*id].is_voter);
-        let can_stop =
-            voters().filter(|id| is_current(id)).count() > self.observation.voters().count() / 2;
-        let odd = members.iter().filter(|(id, _)| self.is_odd(id)).map(|(_, member)| {
+
+        // A member may be stopped only if the voters with the majority's data form a quorum without it.
+        let members = &self.observation.list.members;
+        let majority_voters = || self.majority.iter().filter(|id| members[*id].is_voter);
+        let current_voters = majority_voters().filter(|id| is_current(id)).count();
+        let can_stop = current_voters > self.observation.voters().count() / 2;
+
+        let mut findings = Vec::new();
+        for (id, member) in members {
+            if !self.is_outvoted(id) {
+                continue;
+            }
+
             let name = &member.name;
-            let message = format!("the data of {name} differs from that of the majority ({})", self.names(voters()));
+            let majority = self.names(majority_voters());
+            let message =
+                format!("the data of {name} differs from that of the majority ({majority})");
             let fix = if can_stop {
                 format!(
-                    "{name} may have writes that the others lack, so first {MANUAL}; to keep the majority's data, stop \
-                     the server on {name}, move its data directory aside and start it again"
+                    "{name} may have writes that the others lack, so first {MANUAL}; to keep the \
+                     majority's data, stop the server on {name}, move its data directory aside \
+                     and start it again"
                 )
             } else {
-                let absent = self.names(voters().filter(|id| !is_current(id)));
+                let absent = self.names(majority_voters().filter(|id| !is_current(id)));
                 format!("first bring back {absent}, and keep {name} running until then; {MANUAL}")
             };
-            let finding = Finding::problem(&Code::DataDiffers, Some(name), message, Some(&fix));
-            Finding { degrades: member.is_voter, ..finding }
-        });
-        odd.collect()
+            findings.push(Finding {
+                degrades: member.is_voter,
+                ..Finding::problem(&Code::DataDiffers, Some(name), message, Some(&fix))
+            });
+        }
+        findings
+    }
+
+    /// Returns the finding that lists all groups, because none of them holds a majority of the voters.
+    fn no_majority_finding(&self) -> Finding {
+        let groups = BTreeSet::from_iter(self.groups.iter().map(|group| self.names(group.iter())));
+        let groups = Vec::from_iter(groups).join(" / ");
+        let message = format!(
+            "the members hold different data, and no majority of the voters agrees: {groups}"
+        );
+        let fix = format!("keep the data of every host, and stop the clients' writes; {MANUAL}");
+
+        Finding {
+            degrades: self.splits_voters(),
+            ..Finding::problem(&Code::DataDiffers, None, message, Some(&fix))
+        }
     }
 
     fn is_compared(&self, id: &ServerId) -> bool {
-        self.groups.iter().any(|it| it.contains(id))
+        self.groups.iter().any(|group| group.contains(id))
     }
 
-    fn is_odd(&self, id: &ServerId) -> bool {
+    /// Returns true if the member's data is known to differ from that of a majority of the voters.
+    fn is_outvoted(&self, id: &ServerId) -> bool {
         !self.majority.is_empty() && !self.majority.contains(id) && self.is_compared(id)
     }
 
+    /// Returns true if the voters differ among themselves, and not only from learners.
     fn splits_voters(&self) -> bool {
-        self.groups
+        let groups_with_voters = self
+            .groups
             .iter()
-            .filter(|it| self.observation.voters().any(|(id, _)| it.contains(id)))
-            .count()
-            > 1
+            .filter(|group| voters_in(group, self.observation) > 0);
+        groups_with_voters.count() > 1
     }
 
     fn names<'b>(&self, ids: impl Iterator<Item = &'b ServerId>) -> String {
@@ -170,4 +193,12 @@ impl<'a> Divergence<'a> {
             BTreeSet::from_iter(ids.map(|id| self.observation.list.members[id].name.as_str()));
         Vec::from_iter(names).join(", ")
     }
+}
+
+/// Counts the voters in `group`.
+fn voters_in(group: &BTreeSet<ServerId>, observation: &ClusterObservation) -> usize {
+    observation
+        .voters()
+        .filter(|(id, _)| group.contains(*id))
+        .count()
 }

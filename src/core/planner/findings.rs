@@ -8,7 +8,6 @@ use crate::{
     admission::{
         AgentServerState, ClusterMemberEntry, ClusterObservation, Decider, Hold,
         MembershipWaitReason, OperatorRequest, RepairCause, RequestEvaluation, Scheduled, Timeout,
-        VoterCount,
     },
     bootstrap::ServerId,
     problem_code::Code,
@@ -33,23 +32,18 @@ pub(super) struct Findings<'a> {
     pub(super) is_comparing: bool,
 }
 
+/// Returns the note that a voter stays in the cluster because of its data.
 fn kept_for_data(voter: &str, hold: &Hold) -> Finding {
     let verb = if matches!(hold, Hold::Takeover { .. }) {
         "replaced"
     } else {
         "removed"
     };
-    let message = format!(
-        "{voter} is not {verb} automatically, because {}",
-        hold.problem()
-    );
-    Finding::problem(
-        &Code::named(hold.code()),
-        Some(voter),
-        message,
-        Some(&hold.remedy()),
-    )
-    .into_remark()
+    let problem = hold.problem();
+    let message = format!("{voter} is not {verb} automatically, because {problem}");
+
+    let code = Code::named(hold.code());
+    Finding::problem(&code, Some(voter), message, Some(&hold.remedy())).into_remark()
 }
 
 impl Findings<'_> {
@@ -61,150 +55,192 @@ impl Findings<'_> {
         } = self.observer;
         let members = &self.observation.list.members;
         let outage = self.outage();
-        // Gossip on an isolated host declares no failures, so an outage is certain only if the other agents respond.
-        let is_witness = |node| outage.is_none() || evidence.reports.contains_key(&node);
-        let member = |(id, it): (&ServerId, &ClusterMemberEntry)| MemberVerdict {
-            name: it.name.clone(),
-            node: it.node,
-            is_voter: it.is_voter,
-            is_leader: inputs.server.leader.as_ref() == Some(id),
-            state: progress.reported_state(id, inputs),
-            version: None,
-            has_agent: it
-                .node
-                .is_some_and(|node| inputs.is_active(node) && is_witness(node)),
-        };
+        let is_writable = outage.is_none();
+
         let mut verdict = Verdict {
             author: inputs.me,
             cluster_version: None,
-            members: members.iter().map(member).collect(),
-            is_writable: outage.is_none(),
-            commit_age_ms: outage.as_ref().and_then(|_| self.commit_age_ms()),
+            members: members
+                .iter()
+                .map(|(id, member)| self.member_verdict(id, member, is_writable))
+                .collect(),
+            is_writable,
+            commit_age_ms: if is_writable {
+                None
+            } else {
+                self.commit_age_ms()
+            },
             findings: Vec::new(),
             data_tolerance: None,
             replaceable: self.replaceable(),
-            next: self.next_step().filter(|_| !self.is_stuck),
+            next: if self.is_stuck {
+                None
+            } else {
+                self.next_step()
+            },
         };
+
+        // The verdict is assessed before it has the data's tolerance, so that only the voters count.
+        let tolerated_by_voters = verdict.assess(inputs.agents).failures_tolerated;
         let data = DataFindings {
             inputs,
             observation: self.observation,
             placement: &evidence.placement,
         };
-        let by_voters = verdict.assess(inputs.agents).failures_tolerated;
         verdict.data_tolerance = data.failures_tolerated();
-        let colocated = Vec::from_iter(verdict.colocated_voters(inputs.agents)).join(", ");
-        let shared_host = (!colocated.is_empty()).then(|| {
-            let message =
-                format!("{colocated} each share a host with another voter, and fail with it");
-            Finding::problem(
-                &Code::SharedHost,
-                None,
-                message,
-                Some("run each voter on a host of its own"),
-            )
-            .into_remark()
-        });
-        let differences = self
-            .divergence
-            .iter()
-            .flat_map(|it| it.findings(|id| progress.state(id) == MemberState::Current));
-        verdict
-            .findings
-            .extend(outage.into_iter().chain(differences));
-        verdict
-            .findings
-            .extend(members.iter().filter_map(|(id, it)| self.member(id, it)));
-        verdict.findings.extend(
-            [
-                self.unmanaged_leader(),
-                self.size().filter(|_| inputs.has_leader()),
-                self.layout(),
-                self.open_comparison().filter(|_| verdict.is_writable),
-                shared_host,
-            ]
-            .into_iter()
-            .flatten(),
-        );
-        verdict.findings.extend(
-            self.observation
-                .voters()
-                .filter_map(|(id, it)| self.obstacle(id, it)),
-        );
-        verdict.findings.extend(
-            data.findings(by_voters)
-                .into_iter()
-                .chain(self.forgetful_servers()),
-        );
-        verdict.findings.extend_from_slice(&self.of_turns);
+
+        // Faults of the cluster and of its members.
+        let mut findings = Vec::from_iter(outage);
+        if let Some(divergence) = self.divergence {
+            findings.extend(divergence.findings(|id| progress.state(id) == MemberState::Current));
+        }
+        for (id, member) in members {
+            findings.extend(self.member_fault(id, member));
+        }
+        findings.extend(self.unmanaged_leader());
+
+        // The cluster's size and layout, and what keeps repair from acting.
+        if inputs.has_leader() {
+            findings.extend(self.size());
+        }
+        findings.extend(self.layout());
+        if is_writable {
+            findings.extend(self.open_comparison());
+        }
+        findings.extend(self.shared_host(&verdict));
+        for (id, voter) in self.observation.voters() {
+            findings.extend(self.obstacle(id, voter));
+        }
+
+        // The data's placement, and the maintenance turns.
+        findings.extend(data.findings(tolerated_by_voters));
+        findings.extend(self.forgetful_servers());
+        findings.extend_from_slice(&self.of_turns);
+
+        verdict.findings = findings;
         verdict
     }
 
+    fn member_verdict(
+        &self,
+        id: &ServerId,
+        member: &ClusterMemberEntry,
+        is_writable: bool,
+    ) -> MemberVerdict {
+        let Observer {
+            inputs,
+            evidence,
+            progress,
+        } = self.observer;
+
+        // Gossip on an isolated host declares no failures, so an outage is certain only if the other agents respond.
+        let has_agent = member.node.is_some_and(|node| {
+            let has_responded = evidence.reports.contains_key(&node);
+            inputs.is_active(node) && (is_writable || has_responded)
+        });
+
+        MemberVerdict {
+            name: member.name.clone(),
+            node: member.node,
+            is_voter: member.is_voter,
+            is_leader: inputs.server.leader.as_ref() == Some(id),
+            state: progress.reported_state(id, inputs),
+            version: None,
+            has_agent,
+        }
+    }
+
+    /// Names the voters that run on the same host as another.
+    fn shared_host(&self, verdict: &Verdict) -> Option<Finding> {
+        let colocated =
+            Vec::from_iter(verdict.colocated_voters(self.observer.inputs.agents)).join(", ");
+        if colocated.is_empty() {
+            return None;
+        }
+
+        let message = format!("{colocated} each share a host with another voter, and fail with it");
+        let fix = "run each voter on a host of its own";
+        Some(Finding::problem(&Code::SharedHost, None, message, Some(fix)).into_remark())
+    }
+
+    /// Returns the age of the last known commit if it is so recent that the cluster may only be slow.
     fn commit_age_ms(&self) -> Option<u64> {
         let Observer {
             inputs,
             evidence,
             progress,
         } = self.observer;
-        let is_refused = matches!(evidence.writes, WriteCheck::Refused { .. });
-        let age = inputs
-            .now
-            .saturating_duration_since(inputs.shared.committed_at().max(progress.advanced_after)?);
-        (!is_refused && age < TIMEOUT_GRACE).then(|| millis(age))
+        if matches!(evidence.writes, WriteCheck::Refused { .. }) {
+            return None;
+        }
+
+        let known_commits = [inputs.shared.committed_at(), progress.advanced_after];
+        let last_commit = known_commits.into_iter().flatten().max()?;
+        let age = inputs.now.saturating_duration_since(last_commit);
+        (age < TIMEOUT_GRACE).then(|| millis(age))
     }
 
     fn open_comparison(&self) -> Option<Finding> {
-        self.is_comparing.then(|| {
-            let message = "the voters' data is being compared".to_owned();
-            Finding::problem(
-                &Code::HealthUnconfirmed,
-                None,
-                message,
-                Some("wait for the result"),
-            )
-        })
+        if !self.is_comparing {
+            return None;
+        }
+
+        let message = "the voters' data is being compared".to_owned();
+        let fix = "wait for the result";
+        Some(Finding::problem(
+            &Code::HealthUnconfirmed,
+            None,
+            message,
+            Some(fix),
+        ))
     }
 
     /// Names the running servers that know less of the data than others do. It is only a note, because it also shows for
     /// a moment when data is created.
     fn forgetful_servers(&self) -> Vec<Finding> {
-        let Observer {
-            inputs, evidence, ..
-        } = self.observer;
-        let placement = &evidence.placement;
-        if !placement.is_single_copy() {
+        if !self.observer.evidence.placement.is_single_copy() {
             return Vec::new();
         }
 
-        let groups = |member: &ClusterMemberEntry| match member.node? {
-            node if node == inputs.me => placement.known_groups(),
-            node => self.observer.host(node)?.server?.data_groups,
+        let members = self.observation.list.members.values();
+        let group_counts: Vec<_> = members
+            .filter(|member| member.is_up())
+            .filter_map(|member| Some((&member.name, self.groups_known_to(member)?)))
+            .collect();
+        let Some(highest_count) = group_counts.iter().map(|(_, count)| *count).max() else {
+            return Vec::new();
         };
-        let running = || {
-            self.observation
-                .list
-                .members
-                .values()
-                .filter(|it| it.is_up())
-        };
-        let most = running().filter_map(groups).max();
         // Long lists are read rarely, so the hosts' counts can be minutes apart.
-        if most.is_some_and(|most| most > 100) {
+        if highest_count > 100 {
             return Vec::new();
         }
 
-        let describe = |ClusterMemberEntry { name, .. }: &ClusterMemberEntry| {
+        let mut findings = Vec::new();
+        for (name, count) in group_counts {
+            if count == highest_count {
+                continue;
+            }
+
             let message = format!(
-                "the server of {name} does not know where all data is, so its share may be unreadable, and a client can make it \
-                 reassign the rest"
+                "the server of {name} does not know where all data is, so its share may be \
+                 unreadable, and a client can make it reassign the rest"
             );
             let fix =
                 format!("if this persists, restart it through `exec` on {name}, which tells it");
-            Finding::problem(&Code::DataUnavailable, Some(name), message, Some(&fix)).into_remark()
-        };
-        running()
-            .filter(|it| groups(it).is_some_and(|known| Some(known) < most))
-            .map(describe)
-            .collect()
+            let finding = Finding::problem(&Code::DataUnavailable, Some(name), message, Some(&fix));
+            findings.push(finding.into_remark());
+        }
+        findings
+    }
+
+    /// Returns the number of replica groups that a member's server knows, if its agent reports that.
+    fn groups_known_to(&self, member: &ClusterMemberEntry) -> Option<usize> {
+        let node = member.node?;
+        if node == self.observer.inputs.me {
+            self.observer.evidence.placement.known_groups()
+        } else {
+            self.observer.host(node)?.server?.data_groups
+        }
     }
 
     /// Returns why writes fail, if they do.
@@ -214,114 +250,129 @@ impl Findings<'_> {
             evidence,
             progress,
         } = self.observer;
-        let fix = Some(
-            "check that a majority of the voters is running, can reach each other and can write to disk",
-        );
-        let may_work = self
+        match &evidence.writes {
+            WriteCheck::Committed => return None,
+            WriteCheck::Refused { problem, fix } => {
+                let message = format!("the cluster refuses writes: {problem}");
+                return Some(Finding::problem(
+                    &Code::WritesFailing,
+                    None,
+                    message,
+                    Some(fix),
+                ));
+            }
+            WriteCheck::Unknown | WriteCheck::TimedOut => {}
+        }
+
+        let fix = "check that a majority of the voters is running, can reach each other and can \
+                   write to disk";
+        if !inputs.has_leader() {
+            let message = "the cluster has no leader".to_owned();
+            return Some(Finding::problem(&Code::NoLeader, None, message, Some(fix)));
+        }
+
+        // If writes cannot be checked, they are assumed to work while a majority of the voters may be up.
+        let possibly_up = self
             .observation
             .voters()
-            .filter(|(id, it)| it.is_up() || progress.state(id) == MemberState::Unknown);
-        let has_majority = may_work.count() > self.observation.voters().count() / 2;
-        match &evidence.writes {
-            WriteCheck::Refused { problem: why, fix } => Some(Finding::problem(
-                &Code::WritesFailing,
-                None,
-                format!("the cluster refuses writes: {why}"),
-                Some(fix),
-            )),
-            WriteCheck::Committed => None,
-            _ if !inputs.has_leader() => Some(Finding::problem(
-                &Code::NoLeader,
-                None,
-                "the cluster has no leader".to_owned(),
-                fix,
-            )),
-            WriteCheck::Unknown if has_majority => None,
-            WriteCheck::Unknown | WriteCheck::TimedOut => Some(Finding::problem(
-                &Code::WritesFailing,
-                None,
-                "writes do not reach a majority of the voters".to_owned(),
-                fix,
-            )),
+            .filter(|(id, voter)| voter.is_up() || progress.state(id) == MemberState::Unknown);
+        let may_have_majority = possibly_up.count() > self.observation.voters().count() / 2;
+        if evidence.writes == WriteCheck::Unknown && may_have_majority {
+            return None;
         }
+
+        let message = "writes do not reach a majority of the voters".to_owned();
+        Some(Finding::problem(
+            &Code::WritesFailing,
+            None,
+            message,
+            Some(fix),
+        ))
     }
 
-    fn member(&self, id: &ServerId, member: &ClusterMemberEntry) -> Option<Finding> {
+    /// Returns why a member is not current. Only a voter's fault degrades the cluster.
+    fn member_fault(&self, id: &ServerId, member: &ClusterMemberEntry) -> Option<Finding> {
+        let Observer {
+            inputs, progress, ..
+        } = self.observer;
+        let state = progress.reported_state(id, inputs);
+        if state == MemberState::Current {
+            return None;
+        }
+
         let name = &member.name;
-        let check = format!("check the disk, the network and the server's log on {name}");
-        let is_volume_missing = member
-            .node
-            .and_then(|node| self.observer.host(node))
-            .is_some_and(|it| it.is_volume_missing);
-        let (code, message, fix) = match self
-            .observer
-            .progress
-            .reported_state(id, self.observer.inputs)
-        {
-            MemberState::Current => return None,
-            _ if is_volume_missing => (
+        let fault = |code: &Code, message: String, fix: String| {
+            Some(Finding {
+                degrades: member.is_voter,
+                ..Finding::problem(code, Some(name), message, Some(&fix))
+            })
+        };
+
+        let host = member.node.and_then(|node| self.observer.host(node));
+        if host.is_some_and(|host| host.is_volume_missing) {
+            return fault(
                 &Code::VolumeMissing,
                 format!("the data volume of {name} is not mounted"),
                 format!("mount it on {name}; the server then starts by itself"),
-            ),
-            _ if !member.is_voter && self.decider.facts.is_in_maintenance(member) => return None,
-            _ if !member.is_voter => (
+            );
+        }
+
+        let check = format!("check the disk, the network and the server's log on {name}");
+        if !member.is_voter {
+            if self.decider.facts.is_in_maintenance(member) {
+                return None;
+            }
+            return fault(
                 &Code::SpareNotReady,
                 format!(
                     "learner {name} is not keeping up with the leader, so it cannot replace a voter"
                 ),
                 format!("if this persists, {check}"),
-            ),
-            MemberState::Down => return None,
-            MemberState::Stalled => (
+            );
+        }
+
+        match state {
+            MemberState::Current | MemberState::Down => None,
+            MemberState::Stalled => fault(
                 &Code::VoterStalled,
                 format!("the server of {name} responds, but does not replicate"),
                 check,
             ),
-            MemberState::Behind => (
+            MemberState::Behind => fault(
                 &Code::VoterBehind,
                 format!("the server of {name} lags behind the leader"),
                 format!("if this persists, {check}"),
             ),
-            MemberState::Unverified | MemberState::Unknown => (
+            MemberState::Unverified | MemberState::Unknown => fault(
                 &Code::VoterUnverified,
                 format!("cannot confirm that the server of {name} replicates"),
                 format!("if this persists, read the logs of the agent and the server on {name}"),
             ),
-        };
-        Some(Finding {
-            degrades: member.is_voter,
-            ..Finding::problem(code, Some(name), message, Some(&fix))
-        })
+        }
     }
 
+    /// Returns why a voter that is down or stalled is not being replaced.
     fn obstacle(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Finding> {
-        let is_down = matches!(
-            self.observer
-                .progress
-                .reported_state(id, self.observer.inputs),
-            MemberState::Down | MemberState::Stalled
-        ) && !self.decider.facts.is_in_maintenance(voter);
-        // Without a leader nothing is removed, and the placement is unknown as a matter of course.
-        let hold = self
-            .decider
-            .data_hold(id, self.observation, self.observer.inputs.now);
-        if let Some(hold) = hold.filter(|_| is_down && self.observer.inputs.has_leader()) {
-            return Some(kept_for_data(&voter.name, &hold));
+        let Observer {
+            inputs, progress, ..
+        } = self.observer;
+        let state = progress.reported_state(id, inputs);
+        let has_failed = matches!(state, MemberState::Down | MemberState::Stalled);
+        if !has_failed || self.decider.facts.is_in_maintenance(voter) {
+            return None;
         }
-        let why = is_down.then(|| {
-            self.decider
-                .obstacle(id, self.observation, self.observer.inputs.now)
-        })??;
-        Some(
-            Finding::problem(
-                &Code::RepairBlocked,
-                Some(&voter.name),
-                format!("{} is not being replaced, because {why}", voter.name),
-                None,
-            )
-            .into_remark(),
-        )
+
+        // Without a leader nothing is removed, and the placement is unknown as a matter of course.
+        let name = &voter.name;
+        if inputs.has_leader()
+            && let Some(hold) = self.decider.data_hold(id, self.observation, inputs.now)
+        {
+            return Some(kept_for_data(name, &hold));
+        }
+
+        let why = self.decider.obstacle(id, self.observation, inputs.now)?;
+        let message = format!("{name} is not being replaced, because {why}");
+        Some(Finding::problem(&Code::RepairBlocked, Some(name), message, None).into_remark())
     }
 
     /// Evaluates `voters replace` for each voter that is down, so that the status advises it only if it would be accepted.
@@ -332,90 +383,112 @@ impl Findings<'_> {
         if self.is_stuck || !inputs.has_leader() || inputs.server.abilities.changes.is_none() {
             return None;
         }
-        let is_accepted = |id: &ServerId| {
-            let result = self.decider.clone().request(
-                &OperatorRequest::Replace(id.clone()),
-                self.observation,
-                inputs.now,
-            );
-            matches!(result, Ok(Ok(RequestEvaluation::Does(_))))
-        };
-        let voters = self.observation.voters().filter(|(id, _)| {
-            progress.reported_state(id, inputs) == MemberState::Down && is_accepted(id)
-        });
-        Some(Vec::from_iter(voters.map(|(_, voter)| voter.name.clone())))
-            .filter(|names| !names.is_empty())
+
+        let mut names = Vec::new();
+        for (id, voter) in self.observation.voters() {
+            if progress.reported_state(id, inputs) != MemberState::Down {
+                continue;
+            }
+
+            // A request updates the decider's timers, so a copy evaluates it.
+            let request = OperatorRequest::Replace(id.clone());
+            let result = self
+                .decider
+                .clone()
+                .request(&request, self.observation, inputs.now);
+            if matches!(result, Ok(Ok(RequestEvaluation::Does(_)))) {
+                names.push(voter.name.clone());
+            }
+        }
+
+        if names.is_empty() { None } else { Some(names) }
     }
 
     /// Returns the names of the servers that run as learners or wait to be added.
     fn joiners(&self) -> Vec<&str> {
-        let joiners = self.observation.agents.iter().filter(|(node, agent)| {
-            match self.observation.member_of(**node) {
+        let mut names = Vec::new();
+        for (node, agent) in &self.observation.agents {
+            let is_joining = match self.observation.member_of(*node) {
                 Some((_, member)) => !member.is_voter,
                 None => matches!(
                     agent.server,
                     AgentServerState::Waiting | AgentServerState::Lost
                 ),
+            };
+            if is_joining && agent.is_alive() {
+                names.push(agent.name.as_str());
             }
-        });
-        joiners
-            .filter(|(_, agent)| agent.is_alive())
-            .map(|(_, agent)| agent.name.as_str())
-            .collect()
+        }
+        names
     }
 
     fn unmanaged_leader(&self) -> Option<Finding> {
-        let leader = self
-            .observer
-            .inputs
-            .server
-            .leader
-            .as_ref()
-            .filter(|_| self.is_stuck)?;
+        if !self.is_stuck {
+            return None;
+        }
+
+        let leader = self.observer.inputs.server.leader.as_ref()?;
         let name = &self.observation.list.members.get(leader)?.name;
         let message = format!(
             "the leader, {name}, has no working agent, and no other agent can change the members"
         );
+        let fix = format!("start the agent on {name}, with --server");
         Some(Finding::problem(
             &Code::LeaderAgentDown,
             Some(name),
             message,
-            Some(&format!("start the agent on {name}, with --server")),
+            Some(&fix),
         ))
     }
 
+    /// Reports a cluster that has fewer voters than desired, or one voter although it has hosts for three.
     fn size(&self) -> Option<Finding> {
-        let (inputs, voters) = (self.observer.inputs, self.observation.voters().count());
-        // An even size tolerates no more failures than the odd one below it.
-        let desired = inputs
-            .desired
-            .voters
-            .map(VoterCount::get)
-            .or_else(|| Some(intent::recorded_size(inputs)?.checked_sub(1)? | 1))?;
+        let voters = self.observation.voters().count();
+        let desired = self.desired_voters()?;
         if voters < desired {
+            let message = format!("the cluster has {voters} of its {desired} voters");
+            let fix = self.growth_advice(desired - voters);
             return Some(Finding::problem(
                 &Code::BelowTarget,
                 None,
-                format!("the cluster has {voters} of its {desired} voters"),
-                Some(&self.growth_advice(desired - voters)),
+                message,
+                Some(&fix),
             ));
         }
-        let servers = self
-            .observation
-            .agents
-            .values()
-            .filter(|it| it.is_alive() && it.server != AgentServerState::Unknown);
-        (inputs.desired.voters.is_some() && desired == 1 && servers.count() >= 3).then(|| {
-            let message =
-                "with --voters 1 the cluster tolerates no failure, although it has hosts for three voters"
-                    .to_owned();
-            Finding::problem(
-                &Code::SingleVoter,
-                None,
-                message,
-                Some("set --voters 3 on every agent, unless one voter is intended"),
-            )
-        })
+
+        let is_limited_to_one = self.observer.inputs.desired.voters.is_some() && desired == 1;
+        let agents = self.observation.agents.values();
+        let servers =
+            agents.filter(|agent| agent.is_alive() && agent.server != AgentServerState::Unknown);
+        if !is_limited_to_one || servers.count() < 3 {
+            return None;
+        }
+
+        let message = "with --voters 1 the cluster tolerates no failure, although it has hosts for \
+                       three voters";
+        let fix = "set --voters 3 on every agent, unless one voter is intended";
+        Some(Finding::problem(
+            &Code::SingleVoter,
+            None,
+            message.to_owned(),
+            Some(fix),
+        ))
+    }
+
+    /// Returns `--voters`, or else the recorded number of voters, rounded down to an odd one.
+    fn desired_voters(&self) -> Option<usize> {
+        let inputs = self.observer.inputs;
+        if let Some(voters) = inputs.desired.voters {
+            return Some(voters.get());
+        }
+
+        // An even size tolerates no more failures than the odd one below it.
+        let recorded = intent::recorded_size(inputs)?;
+        if recorded.is_multiple_of(2) {
+            recorded.checked_sub(1)
+        } else {
+            Some(recorded)
+        }
     }
 
     /// Every host shows this advice, so it must make sense on the host that it names.
@@ -449,51 +522,48 @@ impl Findings<'_> {
 
     /// Returns the name of a server that waits for an operator to add it to a single voter without learners.
     fn second_voter(&self) -> Option<&str> {
-        self.observer.inputs.server.abilities.changes?;
-        let (outcome, _) = self
-            .decider
-            .waits(None, self.observation, self.observer.inputs.now);
-        let waiting = outcome
+        let inputs = self.observer.inputs;
+        let can_change_members = inputs.server.abilities.changes.is_some();
+        if !can_change_members {
+            return None;
+        }
+
+        let (outcome, _) = self.decider.waits(None, self.observation, inputs.now);
+        outcome
             .waits
             .iter()
-            .filter(|(_, why)| **why == MembershipWaitReason::SingleVoter);
-        waiting
-            .filter_map(|(node, _)| Some(self.observation.agents.get(node)?.name.as_str()))
+            .filter(|(_, reason)| **reason == MembershipWaitReason::SingleVoter)
+            .filter_map(|(node, _)| self.observation.agents.get(node))
+            .map(|agent| agent.name.as_str())
             .min()
     }
 
+    /// Notes a scale-down or a move between zones that is planned, or that the data prevents.
     fn layout(&self) -> Option<Finding> {
-        if let Some((voter, hold)) = self
-            .decider
-            .layout_hold(self.observation, self.observer.inputs.now)
-        {
+        let now = self.observer.inputs.now;
+        if let Some((voter, hold)) = self.decider.layout_hold(self.observation, now) {
             return Some(kept_for_data(&voter, &hold));
         }
-        let (member, cause) = self
-            .next?
-            .candidate
-            .removes
-            .as_ref()
-            .filter(|(_, cause)| cause.is_layout_change())?;
+
+        let (member, cause) = self.next?.candidate.removes.as_ref()?;
+        if !cause.is_layout_change() {
+            return None;
+        }
+
         let message = if *cause == RepairCause::ScaleDown {
             "the cluster has more voters than --voters"
         } else {
             "the voters are not spread evenly across datacenters or zones"
         };
-        Some(
-            Finding::problem(
-                &Code::named(cause.code()),
-                Some(&member.name),
-                message.to_owned(),
-                None,
-            )
-            .into_remark(),
-        )
+        let code = Code::named(cause.code());
+        Some(Finding::problem(&code, Some(&member.name), message.to_owned(), None).into_remark())
     }
 
+    /// Describes the removal or replacement that is due first, and why it waits longer than usual.
     fn next_step(&self) -> Option<NextStep> {
         let Scheduled { candidate, due, .. } = self.next?;
         let (member, cause) = candidate.removes.as_ref()?;
+
         let action = match &candidate.replacement {
             Some(replacement) if *replacement == member.name => {
                 format!("add {member} again as a new member")
@@ -508,6 +578,7 @@ impl Findings<'_> {
                 Some("another voter is down or missing, which suggests a bad rollout".to_owned())
             }
         };
+
         let due_in_ms = millis(due.saturating_duration_since(self.observer.inputs.now));
         Some(NextStep {
             member: member.name.clone(),

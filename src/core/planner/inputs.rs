@@ -10,7 +10,7 @@ pub use crate::admission::WriteCheck;
 use crate::{
     admission::{Placement, ReconfigCapabilities, VoterCount},
     bootstrap::{Cluster, ServerId},
-    membership::Membership,
+    membership::{Member, Membership},
     membership_rpc::{AgentStatusReport, ChangeOperation},
     node::{EndpointName, NodeId},
     server_version::MinorVersion,
@@ -112,7 +112,7 @@ pub struct Abilities {
 impl Abilities {
     /// Returns true if a new server becomes a voter without a step, even if it is listed as a learner at first.
     pub(super) fn promotes_itself(&self) -> bool {
-        self.joins_itself && self.changes.is_some_and(|it| !it.has_learners())
+        self.joins_itself && self.changes.is_some_and(|changes| !changes.has_learners())
     }
 
     /// Returns true if the server has no built-in driver, and reports no position in its log.
@@ -270,6 +270,26 @@ impl Inputs<'_> {
                 .members
                 .get(&node)
                 .is_some_and(|agent| agent.status.is_active())
+    }
+
+    /// Returns a member's agent, if gossip knows it.
+    pub(super) fn agent_of(&self, member: &ListedMember) -> Option<&Member> {
+        self.agents.members.get(&member.node?)
+    }
+
+    /// Returns true if an agent announces one of the member's peer addresses for its server.
+    pub(super) fn is_at_address_of(&self, node: NodeId, member: &ListedMember) -> bool {
+        self.address_of(node)
+            .is_some_and(|address| member.addresses.contains(address))
+    }
+
+    /// Returns the agents of the voters that the local server lists.
+    pub(super) fn voter_agents(&self) -> impl Iterator<Item = NodeId> {
+        self.server
+            .members
+            .values()
+            .filter(|member| member.is_voter)
+            .filter_map(|member| member.node)
     }
 
     /// Returns the peer address that an agent announces for its server.

@@ -48,57 +48,57 @@ pub(super) fn recent<'a>(inputs: &'a Inputs<'_>) -> impl Iterator<Item = &'a Cha
 
 /// Returns the servers that were recently removed because they did not start or catch up.
 pub(super) fn failed_joins(inputs: &Inputs<'_>) -> BTreeMap<NodeId, FailedJoins> {
-    let mut failures = BTreeMap::new();
-    for (node, record) in inputs
-        .shared
-        .history
-        .done()
-        .filter_map(|it| Some((it.node?, it)))
-    {
+    // Count each server's failures, and keep the age of the last. A promotion or any other removal resets the count.
+    let mut failures = BTreeMap::<NodeId, (u32, Duration)>::new();
+    for record in inputs.shared.history.done() {
+        let Some(node) = record.node else {
+            continue;
+        };
         if record.cause == RepairCause::NotReady.code() {
-            let count = failures.get(&node).map_or(1_u32, |(count, _)| count + 1);
-            failures.insert(node, (count, age(record, inputs)));
+            let earlier = failures.get(&node).map_or(0, |(count, _)| *count);
+            failures.insert(node, (earlier + 1, age(record, inputs)));
         } else if matches!(record.action, ChangeAction::Promote | ChangeAction::Remove) {
             failures.remove(&node);
         }
     }
-    let recent = failures.into_iter().filter(|(_, (_, age))| *age < RECENT);
-    let backs_off =
-        |count: u32, age| count > 1 && age < FIRST_BACKOFF * 2_u32.saturating_pow(count - 2);
+
+    let mut recent = BTreeMap::new();
+    for (node, (count, age)) in failures {
+        if age < RECENT {
+            let backs_off = count > 1 && age < FIRST_BACKOFF * 2_u32.saturating_pow(count - 2);
+            recent.insert(node, FailedJoins { count, backs_off });
+        }
+    }
     recent
-        .map(|(node, (count, age))| {
-            (
-                node,
-                FailedJoins {
-                    count,
-                    backs_off: backs_off(count, age),
-                },
-            )
-        })
-        .collect()
 }
 
 /// Returns how long a learner may show no progress. That quadruples whenever it has not been enough, so that two hosts whose
 /// progress is invisible do not displace each other forever.
 pub(super) fn catch_up_timeout(node: Option<NodeId>, inputs: &Inputs<'_>) -> Duration {
-    let (mut timeout, mut added_ms) = (CATCH_UP_TIMEOUT, u64::MAX);
-    for record in inputs
-        .shared
-        .history
-        .done()
-        .filter(|it| node.is_some() && it.node == node)
-    {
-        let lasted = Duration::from_millis(record.unix_ms.saturating_sub(added_ms));
+    let Some(node) = node else {
+        return CATCH_UP_TIMEOUT;
+    };
+
+    let mut timeout = CATCH_UP_TIMEOUT;
+    let mut added_ms = None;
+    let history = &inputs.shared.history;
+    for record in history.done().filter(|record| record.node == Some(node)) {
         match record.action {
-            ChangeAction::AddLearner | ChangeAction::AddVoter => added_ms = record.unix_ms,
-            ChangeAction::Promote => (timeout, added_ms) = (CATCH_UP_TIMEOUT, u64::MAX),
-            // The two records may come from different clocks.
-            ChangeAction::Remove
-                if record.cause == RepairCause::NotReady.code() && lasted > timeout / 2 =>
-            {
-                timeout = timeout.saturating_mul(4);
+            ChangeAction::AddLearner | ChangeAction::AddVoter => added_ms = Some(record.unix_ms),
+            ChangeAction::Promote => {
+                timeout = CATCH_UP_TIMEOUT;
+                added_ms = None;
             }
-            ChangeAction::Remove | ChangeAction::UpdateAddress => {}
+            ChangeAction::Remove => {
+                // Half the timeout counts as all of it, because the two records may come from different clocks.
+                let lasted_ms =
+                    added_ms.map_or(0, |added_ms| record.unix_ms.saturating_sub(added_ms));
+                let has_timed_out = Duration::from_millis(lasted_ms) > timeout / 2;
+                if record.cause == RepairCause::NotReady.code() && has_timed_out {
+                    timeout = timeout.saturating_mul(4);
+                }
+            }
+            ChangeAction::UpdateAddress => {}
         }
     }
     timeout
@@ -106,43 +106,52 @@ pub(super) fn catch_up_timeout(node: Option<NodeId>, inputs: &Inputs<'_>) -> Dur
 
 /// Returns the move between zones that the last promotion began, if it did.
 pub(super) fn handover(inputs: &Inputs<'_>) -> Option<Handover> {
-    let last = inputs
-        .shared
-        .history
-        .done()
-        .rfind(|record| record.action == ChangeAction::Promote)?;
-    let handover = Handover {
-        voter: server_id(&last.replaces)?,
-        learner: server_id(&last.member)?,
-    };
-    (last.cause == RepairCause::ZoneImbalance.code()).then_some(handover)
+    let mut done = inputs.shared.history.done();
+    let promotion = done.rfind(|record| record.action == ChangeAction::Promote)?;
+    if promotion.cause != RepairCause::ZoneImbalance.code() {
+        return None;
+    }
+
+    Some(Handover {
+        voter: server_id(&promotion.replaces)?,
+        learner: server_id(&promotion.member)?,
+    })
 }
 
 /// Returns each voter whose requested replacement has begun, with the latest record of that.
 pub(super) fn unfinished<'a>(
     inputs: &'a Inputs<'_>,
 ) -> impl Iterator<Item = (ServerId, &'a ChangeRecord)> {
-    let is_removed = |begun: &ChangeRecord| {
-        let mut later = recent(inputs)
-            .filter(|it| it.sequence > begun.sequence && it.action == ChangeAction::Remove);
-        later.any(|it| it.member == begun.replaces || it.node == begun.node)
-    };
-    let begun = recent(inputs).filter(move |record| record.is_requested() && !is_removed(record));
-    begun
-        .filter_map(|it| Some((server_id(&it.replaces)?, it)))
-        .filter(|(id, _)| inputs.server.members.contains_key(id))
+    recent(inputs)
+        .filter(move |record| record.is_requested() && !has_replacement_ended(record, inputs))
+        .filter_map(|record| Some((server_id(&record.replaces)?, record)))
+        .filter(|(voter, _)| inputs.server.members.contains_key(voter))
+}
+
+/// Returns true if the voter that `begun` was to replace, or its successor, has been removed since.
+fn has_replacement_ended(begun: &ChangeRecord, inputs: &Inputs<'_>) -> bool {
+    recent(inputs)
+        .filter(|later| later.sequence > begun.sequence && later.action == ChangeAction::Remove)
+        .any(|removal| removal.member == begun.replaces || removal.node == begun.node)
 }
 
 /// Returns the requested removal of a former leader that has got only as far as moving the leadership.
 pub(super) fn leader_removal<'a>(inputs: &'a Inputs<'_>) -> Option<(ServerId, &'a ChangeRecord)> {
     let last = inputs.shared.history.changes.last()?;
-    let is_own = last.action == ChangeAction::Remove
-        && last.node == Some(last.author)
-        && last.author != inputs.me;
-    let is_open = !last.is_done
-        && last.is_requested()
-        && (RESUME_DELAY..6 * RESUME_DELAY).contains(&age(last, inputs));
-    Some((server_id(&last.member).filter(|_| is_own && is_open)?, last))
+
+    // The former leader's agent wrote the record, about its own server.
+    let removes_author = last.action == ChangeAction::Remove && last.node == Some(last.author);
+    if !removes_author || last.author == inputs.me {
+        return None;
+    }
+
+    let is_open_request = !last.is_done && last.is_requested();
+    let resume_window = RESUME_DELAY..6 * RESUME_DELAY;
+    if !is_open_request || !resume_window.contains(&age(last, inputs)) {
+        return None;
+    }
+
+    Some((server_id(&last.member)?, last))
 }
 
 /// Returns the recorded number of voters, unless `--voters` has changed since.
@@ -158,19 +167,13 @@ pub(super) fn recorded_size(inputs: &Inputs<'_>) -> Option<usize> {
 
 /// Returns the number of voters that this agent asks the cluster to shrink to, if it has more.
 pub(super) fn shrink_target(inputs: &Inputs<'_>) -> Option<usize> {
-    let target = inputs
-        .desired
-        .voters?
-        .get()
-        .max(recorded_size(inputs).unwrap_or(0));
-    (inputs
-        .server
-        .members
-        .values()
-        .filter(|member| member.is_voter)
-        .count()
-        > target)
-        .then_some(target)
+    // `voters add` may have raised the intended size above `--voters`.
+    let limit = inputs.desired.voters?.get();
+    let target = limit.max(recorded_size(inputs).unwrap_or(0));
+
+    let members = inputs.server.members.values();
+    let voters = members.filter(|member| member.is_voter).count();
+    (voters > target).then_some(target)
 }
 
 pub(super) fn server_id(recorded: &Option<String>) -> Option<ServerId> {

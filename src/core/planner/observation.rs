@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use super::{
@@ -44,255 +44,376 @@ pub(super) struct Observer<'a> {
     pub(super) progress: &'a Progress,
 }
 
-impl Observer<'_> {
+impl<'a> Observer<'a> {
+    pub(super) fn new(
+        inputs: &'a Inputs<'a>,
+        evidence: &'a Evidence,
+        progress: &'a Progress,
+    ) -> Self {
+        Self {
+            inputs,
+            evidence,
+            progress,
+        }
+    }
+
+    /// Returns the members, their agents and the settings, as the membership change rules need them.
     pub(super) fn observation(&self) -> ClusterObservation {
-        let Inputs {
-            server,
-            cluster,
-            desired,
-            agents,
-            ..
-        } = self.inputs;
-        let servers = agents
+        let Inputs { server, agents, .. } = self.inputs;
+
+        let list = ClusterMemberList {
+            kind: server.abilities.changes.unwrap_or(NO_CHANGES),
+            version: server.version,
+            members: server
+                .members
+                .iter()
+                .map(|(id, member)| (id.clone(), self.member(id, member)))
+                .collect(),
+        };
+
+        // A member's agent counts even if gossip has forgotten it.
+        let gossiped_servers = agents
             .members
             .values()
             .filter(|agent| agent.role == Role::Server)
             .map(|agent| agent.id);
-        let nodes = servers.chain(server.members.values().filter_map(|member| member.node));
-        let ordinals = self
-            .evidence
-            .reports
-            .iter()
-            .filter_map(|(node, report)| Some((*node, report.number?)));
+        let member_agents = server.members.values().filter_map(|member| member.node);
+        let nodes = gossiped_servers.chain(member_agents);
+
         ClusterObservation {
-            list: ClusterMemberList {
-                kind: server.abilities.changes.unwrap_or(NO_CHANGES),
-                version: server.version,
-                members: server
-                    .members
-                    .iter()
-                    .map(|(id, it)| (id.clone(), self.member(id, it)))
-                    .collect(),
-            },
+            list,
             agents: nodes.map(|node| (node, self.agent(node))).collect(),
-            settings: Settings {
-                voters: desired.voters,
-                founders: cluster
-                    .founding
-                    .as_ref()
-                    .map_or(cluster.voters.len(), |it| it.founders().len()),
-                replace_failed: desired
-                    .replace_failed
-                    .filter(|_| server.abilities.changes.is_some()),
-                has_group_key: desired.has_gossip_key,
-            },
-            numbers: server
-                .members
-                .values()
-                .any(|it| it.number.is_some())
-                .then(|| PersistedOrdinals {
-                    on_disk: ordinals.collect(),
-                }),
+            settings: self.settings(),
+            numbers: self.persisted_ordinals(),
         }
     }
 
+    fn settings(&self) -> Settings {
+        let Inputs {
+            server,
+            cluster,
+            desired,
+            ..
+        } = self.inputs;
+        let founders = match &cluster.founding {
+            Some(founding) => founding.founders().len(),
+            None => cluster.voters.len(),
+        };
+        let can_change_members = server.abilities.changes.is_some();
+
+        Settings {
+            voters: desired.voters,
+            founders,
+            replace_failed: if can_change_members {
+                desired.replace_failed
+            } else {
+                None
+            },
+            has_group_key: desired.has_gossip_key,
+        }
+    }
+
+    /// Returns the highest ordinal that each surveyed agent has stored, or `None` if the server uses no ordinals.
+    fn persisted_ordinals(&self) -> Option<PersistedOrdinals> {
+        let mut members = self.inputs.server.members.values();
+        let uses_ordinals = members.any(|member| member.number.is_some());
+        if !uses_ordinals {
+            return None;
+        }
+
+        let reports = self.evidence.reports.iter();
+        let on_disk = reports
+            .filter_map(|(node, report)| Some((*node, report.number?)))
+            .collect();
+        Some(PersistedOrdinals { on_disk })
+    }
+
+    /// Returns what the membership change rules need to know beyond the observation.
     pub(super) fn facts(
         &self,
         observation: &ClusterObservation,
         defragmenting: BTreeSet<NodeId>,
     ) -> Facts {
-        let Inputs {
-            server,
-            agents,
-            now,
-            ..
-        } = *self.inputs;
-        let voters = |states: &[MemberState]| -> BTreeSet<ServerId> {
-            observation
-                .voters()
-                .map(|(id, _)| id)
-                .filter(|id| states.contains(&self.progress.state(id)))
-                .cloned()
-                .collect()
-        };
-        let by_agent = |value: &dyn Fn(&Member) -> Option<String>| -> BTreeMap<NodeId, String> {
-            observation
-                .agents
-                .keys()
-                .filter_map(|node| Some((*node, value(agents.members.get(node)?)?)))
-                .collect()
-        };
-        let hosts = || {
-            self.evidence
-                .reports
-                .keys()
-                .filter_map(|node| Some((*node, self.host(*node)?)))
-        };
-        let rebuildable = hosts()
-            .filter(|(_, host)| host.can_rebuild)
-            .map(|(node, _)| node);
-        let zones = by_agent(&|it| zone_of(&it.tags));
-        let datacenters = by_agent(&|it| datacenter::of(&it.tags).map(str::to_owned));
-        let shrink_target = |it: &Member| ReservedTag::Voters.of(&it.tags)?.parse().ok();
-        let unknown = voters(&[MemberState::Unknown])
-            .into_iter()
-            .map(|id| (id.clone(), self.probe_error(&id)));
-        let failed_joins = intent::failed_joins(self.inputs);
-        // A server that still has data must first hear that it was removed.
-        let empty_servers = observation.agents.iter().filter(|(_, it)| {
-            matches!(
-                it.server,
-                AgentServerState::Waiting | AgentServerState::Lost
-            )
-        });
-        let turn = self.turn_holder(observation);
-        let unfit = empty_servers.filter_map(|(node, agent)| {
-            // The holder could not be promoted during its turn, and would keep the others from the learner's place.
-            if turn == Some(*node) && observation.member_of(*node).is_none() {
-                return Some((*node, Hold::MaintenanceTurn(agent.name.clone())));
-            }
+        let inputs = self.inputs;
+        let agents = inputs.agents;
 
-            let backs_off = failed_joins.get(node).is_some_and(|it| it.backs_off);
-            Some((
-                *node,
-                self.lack_of_space(*node)
-                    .or(backs_off.then_some(Hold::BackingOff))?,
-            ))
+        // Voters are spread across datacenters if there are several, and otherwise across zones.
+        let hosts = self.label_agents(observation, |agent| host_of(agents, agent.id));
+        let zones = self.label_agents(observation, |agent| zone_of(&agent.tags));
+        let datacenters = self.label_agents(observation, |agent| {
+            datacenter::of(&agent.tags).map(str::to_owned)
         });
+        let layout = if datacenter::spans_several(agents) {
+            self.layout_inputs(datacenters.clone())
+        } else {
+            self.layout_inputs(zones.clone())
+        };
+
+        let mut unknown = BTreeMap::new();
+        for id in self.voters_in_states(observation, &[MemberState::Unknown]) {
+            let error = self.probe_error(&id);
+            unknown.insert(id, error);
+        }
+
+        let failed_joins = intent::failed_joins(inputs);
+        let turn = self.turn_holder(observation);
         Facts {
             repair: self.repair_inputs(),
-            layout: LayoutInputs {
-                zones: if datacenter::spans_several(agents) {
-                    &datacenters
-                } else {
-                    &zones
-                }
-                .clone(),
-                leader: server
-                    .leader
-                    .as_ref()
-                    .and_then(|id| server.members.get(id)?.node),
-                shrink_targets: agents
-                    .active()
-                    .filter_map(|it| Some((it.id, shrink_target(it)?)))
-                    .collect(),
-            },
+            layout,
             safeguards: Safeguards {
-                unknown: unknown.collect(),
+                unknown,
                 replication_pending: self.evidence.placement.pending.clone(),
                 disputed: BTreeSet::new(),
             },
             placement: self.evidence.placement.clone(),
-            accepts_data_loss: self
-                .inputs
+            accepts_data_loss: inputs
                 .request
                 .is_some_and(|request| request.accepts_data_loss),
-            lagging: voters(&[MemberState::Behind, MemberState::Unverified]),
-            stalled: voters(&[MemberState::Stalled]),
+            lagging: self
+                .voters_in_states(observation, &[MemberState::Behind, MemberState::Unverified]),
+            stalled: self.voters_in_states(observation, &[MemberState::Stalled]),
             learners: self.learners(observation),
             defragmenting,
-            rebuildable: rebuildable.chain(self.stranded()).collect(),
-            unfit: unfit.collect(),
+            rebuildable: self.rebuildable(),
+            unfit: self.unfit_joiners(observation, turn, &failed_joins),
             failed_joins: failed_joins
                 .iter()
-                .map(|(node, it)| (*node, it.count))
+                .map(|(node, joins)| (*node, joins.count))
                 .collect(),
-            deadlines: hosts()
-                .filter_map(|(node, it)| {
-                    Some((
-                        node,
-                        now.checked_add(Duration::from_millis(it.deadline_in_ms?))?,
-                    ))
-                })
-                .collect(),
-            failure_domains: [by_agent(&|it| host_of(agents, it.id)), zones, datacenters],
+            deadlines: self.deadlines(),
+            failure_domains: [hosts, zones, datacenters],
             turn,
-            handover: intent::handover(self.inputs),
+            handover: intent::handover(inputs),
         }
+    }
+
+    /// Returns a label, such as the zone, for each observed agent that is in gossip and has one.
+    fn label_agents(
+        &self,
+        observation: &ClusterObservation,
+        label_of: impl Fn(&Member) -> Option<String>,
+    ) -> BTreeMap<NodeId, String> {
+        let mut labels = BTreeMap::new();
+        for node in observation.agents.keys() {
+            if let Some(agent) = self.inputs.agents.members.get(node)
+                && let Some(label) = label_of(agent)
+            {
+                labels.insert(*node, label);
+            }
+        }
+        labels
+    }
+
+    fn voters_in_states(
+        &self,
+        observation: &ClusterObservation,
+        states: &[MemberState],
+    ) -> BTreeSet<ServerId> {
+        observation
+            .voters()
+            .filter(|(id, _)| states.contains(&self.progress.state(id)))
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
+    fn layout_inputs(&self, zones: BTreeMap<NodeId, String>) -> LayoutInputs {
+        let Inputs { server, agents, .. } = self.inputs;
+        let leader = server
+            .leader
+            .as_ref()
+            .and_then(|id| server.members.get(id)?.node);
+
+        let mut shrink_targets = BTreeMap::new();
+        for agent in agents.active() {
+            if let Some(tag) = ReservedTag::Voters.of(&agent.tags)
+                && let Ok(target) = tag.parse()
+            {
+                shrink_targets.insert(agent.id, target);
+            }
+        }
+
+        LayoutInputs {
+            zones,
+            leader,
+            shrink_targets,
+        }
+    }
+
+    /// Returns the empty servers that must not be added now, each with the reason. `turn` holds the maintenance turn.
+    fn unfit_joiners(
+        &self,
+        observation: &ClusterObservation,
+        turn: Option<NodeId>,
+        failed_joins: &BTreeMap<NodeId, intent::FailedJoins>,
+    ) -> BTreeMap<NodeId, Hold> {
+        let mut unfit = BTreeMap::new();
+        for (&node, agent) in &observation.agents {
+            // A server that still has data must first hear that it was removed.
+            let is_empty = matches!(
+                agent.server,
+                AgentServerState::Waiting | AgentServerState::Lost
+            );
+            if !is_empty {
+                continue;
+            }
+
+            // The holder could not be promoted during its turn, and would keep the others from the learner's place.
+            if turn == Some(node) && observation.member_of(node).is_none() {
+                unfit.insert(node, Hold::MaintenanceTurn(agent.name.clone()));
+            } else if let Some(hold) = self.lack_of_space(node) {
+                unfit.insert(node, hold);
+            } else if failed_joins.get(&node).is_some_and(|joins| joins.backs_off) {
+                unfit.insert(node, Hold::BackingOff);
+            }
+        }
+        unfit
+    }
+
+    /// Returns the agents whose servers can be repaired by starting them again without their data.
+    fn rebuildable(&self) -> BTreeSet<NodeId> {
+        let mut nodes = self.stranded();
+        for node in self.evidence.reports.keys() {
+            if self.host(*node).is_some_and(|host| host.can_rebuild) {
+                nodes.insert(*node);
+            }
+        }
+        nodes
+    }
+
+    /// Returns the times at which the surveyed hosts expect to be terminated.
+    fn deadlines(&self) -> BTreeMap<NodeId, Instant> {
+        let deadline_of = |node: NodeId| {
+            let remaining = Duration::from_millis(self.host(node)?.deadline_in_ms?);
+            self.inputs.now.checked_add(remaining)
+        };
+        let surveyed = self.evidence.reports.keys();
+        surveyed
+            .filter_map(|node| Some((*node, deadline_of(*node)?)))
+            .collect()
     }
 
     /// Completes a pinned placement, which is only the local server's view. A member holds nothing only if its own agent
     /// says so, because a server accepts new data without the others.
     pub(super) fn pinned_placement(&self, observation: &ClusterObservation) -> Placement<ServerId> {
-        let (mut placement, members) = (self.evidence.placement.clone(), &observation.list.members);
+        let members = &observation.list.members;
+        let mut placement = self.evidence.placement.clone();
         for group in &mut placement.groups {
             group
                 .current
-                .retain(|id| members.get(id).is_some_and(|it| it.is_up()));
+                .retain(|id| members.get(id).is_some_and(|member| member.is_up()));
         }
-        for (id, member) in members
-            .iter()
-            .filter(|(id, _)| **id != self.inputs.server.me)
-        {
-            let known = member
-                .node
-                .and_then(|node| self.host(node)?.server?.all_groups());
-            let is_empty = placement.groups.is_empty()
-                && member
-                    .node
-                    .and_then(|node| self.inputs.agents.members.get(&node))
-                    .is_some_and(|it| {
-                        it.status.is_active() && it.founding.attestation == Attestation::Blank
-                    });
-            match known.filter(|_| member.is_up()) {
-                Some(count) if count > placement.groups.len() && !placement.is_replicated => {
-                    placement.unlisted.extend(members.keys().cloned())
+
+        for (id, member) in members {
+            if *id == self.inputs.server.me {
+                continue;
+            }
+
+            // If another server knows more groups than the local one, any member may hold those.
+            if let Some(count) = self.complete_group_count(member) {
+                if count > placement.groups.len() && !placement.is_replicated {
+                    placement.unlisted.extend(members.keys().cloned());
                 }
-                None if !is_empty && !placement.groups.iter().any(|it| it.holders.contains(id)) => {
-                    placement.unlisted.insert(id.clone());
-                }
-                Some(_) | None => {}
+                continue;
+            }
+
+            // A member that cannot say what it holds, and is assigned no known group, may hold unknown ones.
+            let is_known_empty = placement.groups.is_empty() && self.announces_no_data(member);
+            let holds_known_group = placement
+                .groups
+                .iter()
+                .any(|group| group.holders.contains(id));
+            if !is_known_empty && !holds_known_group {
+                placement.unlisted.insert(id.clone());
             }
         }
         placement
     }
 
+    /// Returns the number of groups that a running member knows, if its agent reports that it lists them all.
+    fn complete_group_count(&self, member: &ClusterMemberEntry) -> Option<usize> {
+        if !member.is_up() {
+            return None;
+        }
+        self.host(member.node?)?.server?.all_groups()
+    }
+
+    /// Returns true if the member's agent is active, and says in gossip that its server has no data.
+    fn announces_no_data(&self, member: &ClusterMemberEntry) -> bool {
+        let agent = member
+            .node
+            .and_then(|node| self.inputs.agents.members.get(&node));
+        agent.is_some_and(|agent| {
+            agent.status.is_active() && agent.founding.attestation == Attestation::Blank
+        })
+    }
+
+    /// Returns the agent that has the maintenance turn or the offer of it.
+    ///
     /// A holder that was removed because it lost its data must be able to join again, or its turn would never end.
     fn turn_holder(&self, observation: &ClusterObservation) -> Option<NodeId> {
-        let turn = self.inputs.shared.turns.turn.as_ref()?;
-        let is_released = self
-            .host(turn.node)
-            .and_then(|it| it.turn.as_ref())
-            .is_some_and(|it| it.active.is_none() && it.waiting.is_none());
-        (!is_released || observation.member_of(turn.node).is_some()).then_some(turn.node)
+        let holder = self.inputs.shared.turns.turn.as_ref()?.node;
+        let report = self.host(holder).and_then(|host| host.turn.as_ref());
+        let is_released =
+            report.is_some_and(|report| report.active.is_none() && report.waiting.is_none());
+        if is_released && observation.member_of(holder).is_none() {
+            return None;
+        }
+        Some(holder)
     }
 
     fn learners(&self, observation: &ClusterObservation) -> LearnerFacts {
-        let Inputs {
-            server,
-            agents,
-            now,
-            ..
-        } = *self.inputs;
-        let is_absent =
-            |it: &Member| !it.status.is_active() && now >= it.since + AGENT_RESTART_TIME;
-        let nodes = observation.learners().filter_map(|(_, it)| it.node);
-        let slow = observation.learners().filter(|(id, it)| {
-            let stuck_since = self.progress.stuck_since(id);
-            stuck_since.is_some_and(|at| now - at >= intent::catch_up_timeout(it.node, self.inputs))
-        });
+        let Inputs { server, now, .. } = *self.inputs;
+
+        let mut slow = BTreeSet::new();
+        let mut absent = BTreeSet::new();
+        for (id, learner) in observation.learners() {
+            if let Some(since) = self.progress.stuck_since(id)
+                && now - since >= intent::catch_up_timeout(learner.node, self.inputs)
+            {
+                slow.insert(id.clone());
+            }
+            if let Some(node) = learner.node
+                && self.is_absent_beyond_restart(node)
+            {
+                absent.insert(node);
+            }
+        }
+
         LearnerFacts {
-            slow: slow.map(|(id, _)| id.clone()).collect(),
-            absent: nodes
-                .filter(|node| agents.members.get(node).is_none_or(is_absent))
-                .collect(),
+            slow,
+            absent,
             is_address_fixed: !server.abilities.can_move_learner,
             promote_themselves: server.abilities.promotes_itself(),
             is_progress_unknown: server.abilities.is_progress_unknown(),
         }
     }
 
+    /// Returns true if an agent is not in gossip, or has been inactive for longer than its restart takes.
+    fn is_absent_beyond_restart(&self, node: NodeId) -> bool {
+        let Some(agent) = self.inputs.agents.members.get(&node) else {
+            return true;
+        };
+        !agent.status.is_active() && self.inputs.now >= agent.since + AGENT_RESTART_TIME
+    }
+
     /// Returns the live agents of the members that have moved, if the server cannot change their addresses.
-    fn stranded(&self) -> impl Iterator<Item = NodeId> {
-        let Inputs { server, .. } = self.inputs;
-        server
-            .members
-            .values()
-            .filter(|_| !server.abilities.can_move_voter)
-            .filter_map(|member| {
-                let node = member.node.filter(|node| self.inputs.is_active(*node))?;
-                (!member.addresses.contains(self.inputs.address_of(node)?)).then_some(node)
-            })
+    fn stranded(&self) -> BTreeSet<NodeId> {
+        let inputs = self.inputs;
+        if inputs.server.abilities.can_move_voter {
+            return BTreeSet::new();
+        }
+
+        let mut stranded = BTreeSet::new();
+        for member in inputs.server.members.values() {
+            if let Some(node) = member.node
+                && inputs.is_active(node)
+                && let Some(announced) = inputs.address_of(node)
+                && !member.addresses.contains(announced)
+            {
+                stranded.insert(node);
+            }
+        }
+        stranded
     }
 
     fn repair_inputs(&self) -> RepairInputs {
@@ -301,6 +422,7 @@ impl Observer<'_> {
             .members
             .values()
             .filter(|agent| agent.founding.attestation == Attestation::Blank);
+
         RepairInputs {
             is_timeout_explicit: self.inputs.desired.is_timeout_explicit,
             empty_servers: empty.map(|agent| agent.id).collect(),
@@ -309,7 +431,7 @@ impl Observer<'_> {
             in_unreachable_datacenter: datacenter::unreachable(agents)
                 .values()
                 .flatten()
-                .map(|it| it.id)
+                .map(|agent| agent.id)
                 .collect(),
         }
     }
@@ -351,117 +473,125 @@ impl Observer<'_> {
             .to_owned()
     }
 
+    /// Returns a hold if the agent's host is known to have less free space than a new member needs.
     fn lack_of_space(&self, node: NodeId) -> Option<Hold> {
         let needed = self.inputs.server.data_bytes?;
-        (self.host(node)?.free_bytes? < needed).then(|| Hold::NoDiskSpace {
-            needed_mib: needed.div_ceil(1 << 20),
-        })
+        let free = self.host(node)?.free_bytes?;
+        if free >= needed {
+            return None;
+        }
+
+        let needed_mib = needed.div_ceil(1 << 20);
+        Some(Hold::NoDiskSpace { needed_mib })
     }
 
     fn member(&self, id: &ServerId, member: &ListedMember) -> ClusterMemberEntry {
+        let agent_name = member.node.and_then(|node| self.name(node));
+
+        // Of several addresses, prefer the one that the agent announces, so that the member does not seem to have moved.
         let announced = member.node.and_then(|node| self.inputs.address_of(node));
-        let seen = match self.progress.state(id) {
+        let address = announced
+            .filter(|address| member.addresses.contains(address))
+            .or(member.addresses.first());
+
+        ClusterMemberEntry {
+            name: agent_name.unwrap_or_else(|| member.name.clone()),
+            node: member.node,
+            is_voter: member.is_voter,
+            seen: self.health(id, member),
+            has_run: member.has_run,
+            address: address.cloned(),
+            number: member.number,
+        }
+    }
+
+    /// Reduces a member's state to the three that the membership change rules know.
+    fn health(&self, id: &ServerId, member: &ListedMember) -> ObservedHealth {
+        match self.progress.state(id) {
             MemberState::Down | MemberState::Stalled => ObservedHealth::Down,
             MemberState::Unknown if member.is_voter => ObservedHealth::Down,
-            _ if member.is_voter || self.progress.is_stable(id, self.inputs.now) => {
-                ObservedHealth::CaughtUp
-            }
             // A learner that cannot be checked is neither promoted nor timed out, and so holds up nothing else.
             MemberState::Unknown
             | MemberState::Current
             | MemberState::Unverified
-            | MemberState::Behind => ObservedHealth::Up,
-        };
-        ClusterMemberEntry {
-            name: member
-                .node
-                .and_then(|node| self.name(node))
-                .unwrap_or_else(|| member.name.clone()),
-            node: member.node,
-            is_voter: member.is_voter,
-            seen,
-            has_run: member.has_run,
-            address: announced
-                .filter(|it| member.addresses.contains(it))
-                .or(member.addresses.first())
-                .cloned(),
-            number: member.number,
+            | MemberState::Behind => {
+                if member.is_voter || self.progress.is_stable(id, self.inputs.now) {
+                    ObservedHealth::CaughtUp
+                } else {
+                    ObservedHealth::Up
+                }
+            }
         }
     }
 
     /// Returns an agent's name. The voter list still has it after a restart has emptied the gossip view.
     fn name(&self, node: NodeId) -> Option<String> {
-        let gossiped = self
-            .inputs
-            .agents
-            .members
-            .get(&node)
-            .map(|agent| &agent.name);
-        let mut voters = self
-            .inputs
-            .cluster
-            .voters
-            .iter()
-            .filter(|voter| voter.id == Some(node));
-        gossiped
-            .or_else(|| Some(&voters.next()?.name.as_ref()?.0))
-            .map(ToString::to_string)
+        if let Some(agent) = self.inputs.agents.members.get(&node) {
+            return Some(agent.name.to_string());
+        }
+
+        let mut voters = self.inputs.cluster.voters.iter();
+        let voter = voters.find(|voter| voter.id == Some(node))?;
+        Some(voter.name.as_ref()?.0.to_string())
     }
 
     fn agent(&self, node: NodeId) -> Agent {
-        let (gossiped, report) = (
-            self.inputs.agents.members.get(&node),
-            self.evidence.reports.get(&node),
-        );
-        let is_me = node == self.inputs.me;
-        let absent = |reason| {
-            if self.is_confirmed_absent(node) {
-                AgentLiveness::AwayForAll(reason)
-            } else {
-                AgentLiveness::AwayForSome(reason)
-            }
+        let inputs = self.inputs;
+        let gossiped = inputs.agents.members.get(&node);
+        let report = self.evidence.reports.get(&node);
+        let is_me = node == inputs.me;
+
+        let server = match report {
+            Some(report) => report.server.into(),
+            // The local server has just responded, so it has been started.
+            None if is_me => AgentServerState::Begun,
+            None => AgentServerState::Unknown,
         };
-        // The local server has just responded, so it has been started.
-        let unreported = if is_me {
-            AgentServerState::Begun
-        } else {
-            AgentServerState::Unknown
-        };
+
+        // A voter that is about to be terminated requests its own removal, which waits for a successor.
+        let has_deadline = self
+            .host(node)
+            .is_some_and(|host| host.deadline_in_ms.is_some());
+        let is_leaving = has_deadline && !inputs.voter_agents().any(|voter| voter == node);
+
         Agent {
             name: self.name(node).unwrap_or_else(|| node.to_string()),
-            life: match gossiped.map(|agent| agent.status) {
-                _ if is_me => AgentLiveness::Alive,
-                Some(MemberStatus::Alive | MemberStatus::Suspect) => AgentLiveness::Alive,
-                Some(MemberStatus::Failed) => absent(AbsenceReason::Failed),
-                Some(MemberStatus::Left) => absent(AbsenceReason::Left),
-                None => absent(AbsenceReason::Forgotten),
-            },
+            life: self.liveness(node),
             role: gossiped.map_or(Role::Server, |agent| agent.role),
-            server: report.map_or(unreported, |report| report.server.into()),
-            is_proven: self.inputs.desired.has_gossip_key && (is_me || report.is_some()),
-            // A voter that is about to be terminated requests its own removal, which waits for a successor.
-            is_leaving: self
-                .host(node)
-                .is_some_and(|it| it.deadline_in_ms.is_some())
-                && !self.voters().any(|it| it == node),
-            address: self.inputs.address_of(node).cloned(),
+            server,
+            is_proven: inputs.desired.has_gossip_key && (is_me || report.is_some()),
+            is_leaving,
+            address: inputs.address_of(node).cloned(),
         }
     }
 
-    fn voters(&self) -> impl Iterator<Item = NodeId> {
-        self.inputs
-            .server
-            .members
-            .values()
-            .filter(|member| member.is_voter)
-            .filter_map(|member| member.node)
+    /// Combines an agent's status in gossip with what the other voters' agents say about it.
+    fn liveness(&self, node: NodeId) -> AgentLiveness {
+        if node == self.inputs.me {
+            return AgentLiveness::Alive;
+        }
+
+        let gossiped = self.inputs.agents.members.get(&node);
+        let reason = match gossiped.map(|agent| agent.status) {
+            Some(MemberStatus::Alive | MemberStatus::Suspect) => return AgentLiveness::Alive,
+            Some(MemberStatus::Failed) => AbsenceReason::Failed,
+            Some(MemberStatus::Left) => AbsenceReason::Left,
+            None => AbsenceReason::Forgotten,
+        };
+
+        if self.is_confirmed_absent(node) {
+            AgentLiveness::AwayForAll(reason)
+        } else {
+            AgentLiveness::AwayForSome(reason)
+        }
     }
 
     /// Returns true if the live agents of all other voters have confirmed that `node` is down.
     fn is_confirmed_absent(&self, node: NodeId) -> bool {
         let mut others = self
-            .voters()
-            .filter(|it| *it != self.inputs.me && self.inputs.is_active(*it));
+            .inputs
+            .voter_agents()
+            .filter(|voter| *voter != self.inputs.me && self.inputs.is_active(*voter));
         others.all(|other| {
             self.evidence
                 .reports

@@ -43,16 +43,32 @@ pub(super) struct Progress {
     led: Option<(u64, Instant)>,
     /// The last time after which the local server has committed an entry as the leader, however slowly.
     pub(super) advanced_after: Option<Instant>,
-    /// The running voter to remove, with the index and the time at which that was decided.
-    pending_removal: Option<(ServerId, u64, Instant)>,
+    pending_removal: Option<PendingRemoval>,
+}
+
+/// The decision to remove a running voter, which waits for proof that the other voters replicate.
+#[derive(Debug)]
+struct PendingRemoval {
+    voter: ServerId,
+    /// The local server's index at the time of the decision.
+    index: u64,
+    decided_at: Instant,
+}
+
+/// A member's applied index, with the times of its first and latest report.
+#[derive(Debug, Clone, Copy)]
+struct AppliedIndex {
+    index: u64,
+    first_reported_at: Instant,
+    last_reported_at: Instant,
 }
 
 /// The evidence about one member. Each time is the start of an unbroken period.
 #[derive(Debug, Clone, Copy, Default)]
 struct MemberProgress {
     state: Option<MemberState>,
-    /// The applied index, and the times of its first and latest report.
-    applied: Option<(u64, Instant, Instant)>,
+    applied: Option<AppliedIndex>,
+    /// True if the last change of the applied index was an increase.
     has_advanced: bool,
     /// The index at which the member stalled, until it is current again.
     stalled_at: Option<u64>,
@@ -80,103 +96,115 @@ impl Progress {
     /// Updates the state of every member.
     pub(super) fn observe(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         let now = inputs.now;
-        if self
+        let is_continuous = self
             .observed_at
-            .replace(now)
-            .is_none_or(|before| now > before + MEMORY)
-        {
+            .is_some_and(|before| now <= before + MEMORY);
+        if !is_continuous {
             *self = Self {
-                observed_at: Some(now),
                 halted_at: Some(now),
                 ..Self::default()
             };
         }
+        self.observed_at = Some(now);
+
+        self.record_leadership(inputs, evidence);
         self.record_index(inputs, evidence);
         if is_halted(inputs, evidence) {
             self.halted_at = Some(now);
         }
-        let keep = |since: Option<Instant>, holds: bool| holds.then(|| since.unwrap_or(now));
-        let members = inputs.server.members.iter().map(|(id, member)| {
-            let mut it = self.members.get(id).copied().unwrap_or_default();
-            let answers = answers(id, member, inputs, evidence);
-            match member.node.and_then(|node| evidence.reports.get(&node)) {
-                _ if *id == inputs.server.me => it.record(inputs.server.index, now),
-                Some(report) => it.record(applied(report), now),
-                // One missed report is no evidence against a member that still answers.
-                None => {
-                    it.applied = it
-                        .applied
-                        .filter(|(.., at)| answers == Some(true) && now < *at + MAX_LAG)
-                }
-            }
-            it.unacknowledged_since = keep(
-                it.unacknowledged_since,
-                evidence.acknowledging.get(id) == Some(&false),
-            );
-            it.acknowledged_since = keep(
-                it.acknowledged_since,
-                evidence.acknowledging.get(id) == Some(&true),
-            );
-            let has_leader = knows_leader(member, inputs, evidence);
-            it.leaderless_since = match has_leader {
-                // Some servers, such as dqlite, name the leader only on a voter.
-                Some(has_leader) => keep(
-                    it.leaderless_since,
-                    !has_leader && member.is_voter && member.is_up.is_none(),
-                ),
-                // One missed report must not restart the wait for a repair.
-                None => it
-                    .leaderless_since
-                    .filter(|_| answers == Some(true) && !evidence.reports.is_empty()),
-            }
-            .filter(|_| inputs.has_leader() && *id != inputs.server.me);
-            let bytes = member
-                .node
-                .and_then(|node| evidence.reports.get(&node)?.host()?.stored_bytes);
-            let gap = it
+
+        let members = inputs.server.members.iter();
+        self.members = members
+            .map(|(id, member)| {
+                (
+                    id.clone(),
+                    self.observe_member(id, member, inputs, evidence),
+                )
+            })
+            .collect();
+    }
+
+    /// Returns a member's progress, updated with this round's evidence.
+    fn observe_member(
+        &self,
+        id: &ServerId,
+        member: &ListedMember,
+        inputs: &Inputs<'_>,
+        evidence: &Evidence,
+    ) -> MemberProgress {
+        let now = inputs.now;
+        let is_local = *id == inputs.server.me;
+        let has_surveyed = !evidence.reports.is_empty();
+        let report = member.node.and_then(|node| evidence.reports.get(&node));
+        let answers = answers(id, member, inputs, evidence);
+        let mut progress = self.members.get(id).copied().unwrap_or_default();
+
+        if is_local {
+            progress.record_applied(inputs.server.index, now);
+        } else if let Some(report) = report {
+            progress.record_applied(applied(report), now);
+        } else {
+            // One missed report is no evidence against a member that still answers.
+            let is_recent = progress
                 .applied
-                .zip(self.indexes.back())
-                .map(|(own, leader)| leader.0.saturating_sub(own.0));
-            if it
-                .catch_up
-                .record(bytes.filter(|_| it.applied.is_none()), gap, now)
-            {
-                it.stuck_since = None;
+                .is_some_and(|applied| now < applied.last_reported_at + MAX_LAG);
+            if answers != Some(true) || !is_recent {
+                progress.applied = None;
             }
-            let state = self.judge((id, member), &it, answers, inputs, evidence);
-            // A copy can fill a learner's link, so that probes time out.
-            let is_excused = matches!(state, MemberState::Down | MemberState::Stalled)
-                && !member.is_voter
-                && it
-                    .catch_up
-                    .grown_at
-                    .is_some_and(|at| now < at + GROWTH_LIFETIME);
-            it.set_state(if is_excused {
-                MemberState::Behind
-            } else {
-                state
-            });
-            it.heard_at = if state == MemberState::Down {
-                it.heard_at
-            } else {
-                Some(now)
-            };
-            let abilities = inputs.server.abilities;
-            let follows =
-                it.applied.is_some() || abilities.is_progress_unknown() && has_leader.is_some();
-            let is_promotable =
-                it.state == Some(MemberState::Current) && follows && !abilities.promotes_itself();
-            it.current_since = keep(it.current_since, is_promotable);
-            it.stuck_since = keep(
-                it.stuck_since,
-                !it.is_stable(now) && !evidence.reports.is_empty(),
-            );
-            if it.is_stable(now) {
-                it.catch_up = CatchUp::default();
-            }
-            (id.clone(), it)
-        });
-        self.members = members.collect();
+        }
+
+        let acknowledges = evidence.acknowledging.get(id).copied();
+        run_timer(
+            &mut progress.acknowledged_since,
+            acknowledges == Some(true),
+            now,
+        );
+        run_timer(
+            &mut progress.unacknowledged_since,
+            acknowledges == Some(false),
+            now,
+        );
+
+        let knows_leader = knows_leader(member, inputs, evidence);
+        let is_leaderless = match knows_leader {
+            // Some servers, such as dqlite, name the leader only on a voter.
+            Some(knows_leader) => !knows_leader && member.is_voter && member.is_up.is_none(),
+            // One missed report must not restart the wait for a repair.
+            None => progress.leaderless_since.is_some() && answers == Some(true) && has_surveyed,
+        };
+        let is_cut_off = is_leaderless && inputs.has_leader() && !is_local;
+        run_timer(&mut progress.leaderless_since, is_cut_off, now);
+
+        let stored_bytes = report.and_then(|report| report.host()?.stored_bytes);
+        let leader_index = self.indexes.back().map(|(index, _)| *index);
+        progress.record_catch_up(stored_bytes, leader_index, now);
+
+        // A copy can fill a learner's link, so that probes time out.
+        let state = self.judge(id, member, &progress, answers, inputs, evidence);
+        let seems_failed = matches!(state, MemberState::Down | MemberState::Stalled);
+        if seems_failed && !member.is_voter && progress.catch_up.is_growing(now) {
+            progress.set_state(MemberState::Behind);
+        } else {
+            progress.set_state(state);
+        }
+        if state != MemberState::Down {
+            progress.heard_at = Some(now);
+        }
+
+        // A member is stable once it has been promotable for long enough. Until then, it is timed as stuck.
+        let abilities = inputs.server.abilities;
+        let reports_only_leader = abilities.is_progress_unknown() && knows_leader.is_some();
+        let follows = progress.applied.is_some() || reports_only_leader;
+        let is_promotable =
+            progress.state == Some(MemberState::Current) && follows && !abilities.promotes_itself();
+        run_timer(&mut progress.current_since, is_promotable, now);
+
+        let is_stable = progress.is_stable(now);
+        run_timer(&mut progress.stuck_since, !is_stable && has_surveyed, now);
+        if is_stable {
+            progress.catch_up = CatchUp::default();
+        }
+        progress
     }
 
     pub(super) fn state(&self, id: &ServerId) -> MemberState {
@@ -189,22 +217,23 @@ impl Progress {
     /// Returns the state to report. A member that has only just fallen silent may be slow, unless its agent is gone too
     /// or knows that it has stopped. The rules for changes use [`Self::state`], and have their own waits.
     pub(super) fn reported_state(&self, id: &ServerId, inputs: &Inputs<'_>) -> MemberState {
-        let agent = inputs
-            .server
-            .members
-            .get(id)
-            .and_then(|it| inputs.agents.members.get(&it.node?));
-        let may_be_slow = self.state(id) == MemberState::Down
-            && agent.is_some_and(|it| it.status.is_active() && it.founding.server_up == Some(true))
-            && self
-                .members
-                .get(id)
-                .and_then(|it| it.heard_at)
-                .is_some_and(|at| inputs.now < at + TIMEOUT_GRACE);
-        if may_be_slow {
+        let state = self.state(id);
+        if state != MemberState::Down {
+            return state;
+        }
+
+        let member = inputs.server.members.get(id);
+        let agent = member.and_then(|member| inputs.agent_of(member));
+        let is_announced_up = agent.is_some_and(|agent| {
+            agent.status.is_active() && agent.founding.server_up == Some(true)
+        });
+        let heard_at = self.members.get(id).and_then(|progress| progress.heard_at);
+        let was_just_heard = heard_at.is_some_and(|at| inputs.now < at + TIMEOUT_GRACE);
+
+        if is_announced_up && was_just_heard {
             MemberState::Unknown
         } else {
-            self.state(id)
+            MemberState::Down
         }
     }
 
@@ -222,71 +251,90 @@ impl Progress {
 
     /// Returns the member's applied index, if its agent reports it.
     pub(super) fn index(&self, id: &ServerId) -> Option<u64> {
-        Some(self.members.get(id)?.applied?.0)
+        Some(self.members.get(id)?.applied?.index)
     }
 
     /// Returns true once a majority of the other voters has applied an entry from after the decision to remove `voter`.
     /// Being current is not enough, because a disk may have hung within the last [`MAX_LAG`].
     pub(super) fn confirm_removal(&mut self, voter: &ServerId, inputs: &Inputs<'_>) -> bool {
         let Inputs { server, now, .. } = *inputs;
-        let Some(index) = server
-            .index
-            .filter(|_| server.abilities.has_comparable_index)
-        else {
+
+        // Without comparable indexes, there is no proof to wait for.
+        let Some(index) = server.index else {
             return true;
         };
-        self.pending_removal
-            .take_if(|(id, _, at)| id != voter || now > *at + PROOF_LIFETIME);
-        let &mut (_, before, decided_at) =
-            self.pending_removal
-                .get_or_insert((voter.clone(), index, now));
+        if !server.abilities.has_comparable_index {
+            return true;
+        }
+
+        let is_pending = self.pending_removal.as_ref().is_some_and(|pending| {
+            pending.voter == *voter && now <= pending.decided_at + PROOF_LIFETIME
+        });
+        if !is_pending {
+            self.pending_removal = None;
+        }
+        let pending = self.pending_removal.get_or_insert_with(|| PendingRemoval {
+            voter: voter.clone(),
+            index,
+            decided_at: now,
+        });
+
         // The write check does not advance the log of every server version.
-        let needed = index.min(before + 1);
-        let others = || {
-            server
-                .members
-                .iter()
-                .filter(|(id, it)| it.is_voter && *id != voter)
+        let needed_index = index.min(pending.index + 1);
+        let is_later_round = pending.decided_at < now;
+
+        let other_voters: Vec<_> = server
+            .members
+            .iter()
+            .filter(|(id, member)| member.is_voter && *id != voter)
+            .collect();
+        let proven = other_voters
+            .iter()
+            .filter_map(|(id, _)| self.members.get(*id))
+            .filter(|progress| progress.state == Some(MemberState::Current))
+            .filter(|progress| {
+                progress
+                    .applied
+                    .is_none_or(|applied| applied.index >= needed_index)
+            })
+            .count();
+        is_later_round && proven > other_voters.len() / 2
+    }
+
+    /// Notes whether the local server has committed an entry as the leader since the last round.
+    fn record_leadership(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
+        let last_round = self.led.take();
+        if !inputs.is_leader() || evidence.has_alarm {
+            return;
+        }
+        let Some(index) = inputs.server.index else {
+            return;
         };
-        let proven = others()
-            .filter_map(|(id, _)| self.members.get(id))
-            .filter(|it| {
-                it.state == Some(MemberState::Current)
-                    && it.applied.is_none_or(|(applied, ..)| applied >= needed)
-            });
-        decided_at < now && proven.count() > others().count() / 2
+
+        self.led = Some((index, inputs.now));
+        if let Some((last_index, last_at)) = last_round
+            && last_index < index
+        {
+            self.advanced_after = Some(last_at);
+        }
     }
 
     /// Records the leader's index. On another host, the highest index of any voter stands for it.
     fn record_index(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
-        let leading = inputs
-            .server
-            .index
-            .filter(|_| inputs.is_leader() && !evidence.has_alarm);
-        let before = std::mem::replace(&mut self.led, leading.map(|index| (index, inputs.now)));
-        if let Some((_, at)) = before.filter(|(index, _)| Some(*index) < leading) {
-            self.advanced_after = Some(at);
-        }
-        let voters = evidence
-            .reports
-            .iter()
-            .filter(|(node, _)| !inputs.is_leader() && inputs.cluster.has_voter(**node));
-        let own = inputs.server.index.filter(|_| inputs.is_voter());
-        let Some(index) = voters
-            .filter_map(|(_, report)| applied(report))
-            .chain(own)
-            .max()
-        else {
+        let now = inputs.now;
+        let Some(index) = highest_voter_index(inputs, evidence) else {
             return;
         };
-        self.indexes.retain(|(before, _)| *before <= index);
+
+        // The indexes stay in ascending order, even if the highest known one has fallen.
+        self.indexes.retain(|(earlier, _)| *earlier <= index);
         if self.indexes.back().is_none_or(|(last, _)| *last < index) {
-            self.indexes.push_back((index, inputs.now));
+            self.indexes.push_back((index, now));
         }
-        while self
-            .indexes
-            .get(1)
-            .is_some_and(|(_, at)| inputs.now > *at + MEMORY)
+
+        // The newest of the expired indexes is kept, so that a member that lacks it is still seen to lag.
+        while let Some(&(_, second_seen_at)) = self.indexes.get(1)
+            && now > second_seen_at + MEMORY
         {
             self.indexes.pop_front();
         }
@@ -294,21 +342,28 @@ impl Progress {
 
     /// Returns the lowest index that shows progress. A member that failed during an outage has every index up to its end.
     fn baseline(&self, inputs: &Inputs<'_>, evidence: &Evidence) -> Option<u64> {
-        let resumed = self
+        let first_after_halt = self
             .indexes
             .iter()
-            .find(|(_, at)| Some(*at) > self.halted_at);
-        let is_resuming = !is_halted(inputs, evidence)
-            && self.halted_at.is_some_and(|at| inputs.now < at + MAX_LAG);
-        resumed
-            .or(self.indexes.front().filter(|_| !is_resuming))
-            .map(|(index, _)| *index)
+            .find(|(_, seen_at)| self.halted_at.is_none_or(|halted_at| *seen_at > halted_at));
+        if let Some((index, _)) = first_after_halt {
+            return Some(*index);
+        }
+
+        // Just after an outage, wait for a new index. If none comes, the oldest known one has to do.
+        let was_just_halted = self.halted_at.is_some_and(|at| inputs.now < at + MAX_LAG);
+        if was_just_halted && !is_halted(inputs, evidence) {
+            return None;
+        }
+        self.indexes.front().map(|(index, _)| *index)
     }
 
+    /// Returns a member's state according to this round's evidence. `answers` is `None` if its probe was inconclusive.
     fn judge(
         &self,
-        (id, member): (&ServerId, &ListedMember),
-        it: &MemberProgress,
+        id: &ServerId,
+        member: &ListedMember,
+        progress: &MemberProgress,
         answers: Option<bool>,
         inputs: &Inputs<'_>,
         evidence: &Evidence,
@@ -316,61 +371,53 @@ impl Progress {
         let age = |at: Instant| inputs.now.saturating_duration_since(at);
         let is_comparable = inputs.server.abilities.has_comparable_index;
         let acknowledges = evidence.acknowledging.get(id).copied();
-        let advances = is_comparable
-            && it.has_advanced
-            && it.applied.is_some_and(|(_, at, _)| age(at) <= STALL_TIME);
-        if answers != Some(true) && !acknowledges.unwrap_or(advances) {
+
+        // A member that fails its probe still runs if it acknowledges the leader or, where that is unknown, advances.
+        let has_recent_index = progress
+            .applied
+            .is_some_and(|applied| age(applied.first_reported_at) <= STALL_TIME);
+        let advances = is_comparable && progress.has_advanced && has_recent_index;
+        let is_running = answers == Some(true) || acknowledges.unwrap_or(advances);
+        if !is_running {
             return match answers {
                 None => MemberState::Unknown,
                 Some(_) if may_be_copying(member, inputs, evidence) => MemberState::Behind,
                 Some(_) => MemberState::Down,
             };
         }
+
         // A member that lacks only its index is copying a snapshot.
-        if it.leaderless_since.is_some_and(|at| age(at) > STALL_TIME)
-            && (!is_comparable || it.applied.is_some())
-        {
+        let is_copying = is_comparable && progress.applied.is_none();
+        let has_lost_leader = progress
+            .leaderless_since
+            .is_some_and(|at| age(at) > STALL_TIME);
+        if has_lost_leader && !is_copying {
             return MemberState::Stalled;
         }
+
         if !is_comparable {
             return MemberState::Current;
         }
-        let Some((applied, unchanged_since, _)) = it.applied else {
-            let leads = inputs.server.leader.as_ref() == Some(id)
-                && evidence.writes == WriteCheck::Committed;
-            let is_settled = it.state == Some(MemberState::Current)
-                || !owes_index(member, inputs)
-                    && it
-                        .acknowledged_since
-                        .is_none_or(|at| age(at) >= STABLE_PERIOD);
-            return match acknowledges.or(member.is_up) {
-                _ if it
-                    .unacknowledged_since
-                    .is_some_and(|at| age(at) > STALL_TIME) =>
-                {
-                    MemberState::Stalled
-                }
-                Some(true) if member.is_voter && is_settled => MemberState::Current,
-                _ if leads => MemberState::Current,
-                Some(_) | None => MemberState::Unverified,
-            };
+        let Some(applied) = progress.applied else {
+            return judge_without_index(id, member, progress, inputs, evidence);
         };
-        let lag = self
+
+        let oldest_missing = self
             .indexes
             .iter()
-            .find(|(index, _)| *index > applied)
-            .map_or(Duration::ZERO, |(_, at)| age(*at));
+            .find(|(index, _)| *index > applied.index);
+        let lag = oldest_missing.map_or(Duration::ZERO, |(_, seen_at)| age(*seen_at));
+        if lag > STALL_TIME && age(applied.first_reported_at) > STALL_TIME {
+            return MemberState::Stalled;
+        }
+        if lag > MAX_LAG {
+            return MemberState::Behind;
+        }
+
         // Behind a one-way link, a member applies the log and yet does not count for the quorum.
         let is_heard = acknowledges.unwrap_or(answers != Some(false));
-        if lag.min(age(unchanged_since)) > STALL_TIME {
-            MemberState::Stalled
-        } else if lag > MAX_LAG {
-            MemberState::Behind
-        } else if is_heard
-            && self
-                .baseline(inputs, evidence)
-                .is_some_and(|index| index <= applied)
-        {
+        let baseline = self.baseline(inputs, evidence);
+        if is_heard && baseline.is_some_and(|baseline| applied.index >= baseline) {
             MemberState::Current
         } else {
             MemberState::Unverified
@@ -379,52 +426,91 @@ impl Progress {
 }
 
 impl CatchUp {
-    /// Returns true on progress. A server that is copying the data has no index, and so only its size can show that.
-    fn record(&mut self, bytes: Option<u64>, gap: Option<u64>, now: Instant) -> bool {
-        let has_grown = self
-            .most_bytes
-            .zip(bytes)
-            .is_some_and(|(most, it)| it.saturating_sub(most) >= MIN_GROWTH_BYTES);
+    /// Records the size of the member's data. Returns true if it is clearly larger than ever before.
+    fn record_size(&mut self, bytes: u64, now: Instant) -> bool {
+        let most_bytes = *self.most_bytes.get_or_insert(bytes);
+        let has_grown = bytes.saturating_sub(most_bytes) >= MIN_GROWTH_BYTES;
         if has_grown {
-            (self.most_bytes, self.grown_at) = (bytes, Some(now));
+            self.most_bytes = Some(bytes);
+            self.grown_at = Some(now);
         }
-        self.most_bytes = self.most_bytes.or(bytes);
-        let is_closer = gap.is_some_and(|gap| self.least_gap.is_none_or(|least| gap < least));
+        has_grown
+    }
+
+    /// Records the number of entries by which the member is behind. Returns true if it is closer than ever before.
+    fn record_gap(&mut self, gap: u64) -> bool {
+        let is_closer = self.least_gap.is_none_or(|least| gap < least);
         if is_closer {
-            self.least_gap = gap;
+            self.least_gap = Some(gap);
         }
-        has_grown || is_closer
+        is_closer
+    }
+
+    fn is_growing(&self, now: Instant) -> bool {
+        self.grown_at.is_some_and(|at| now < at + GROWTH_LIFETIME)
     }
 }
 
 impl MemberProgress {
-    fn record(&mut self, applied: Option<u64>, now: Instant) {
-        match (&mut self.applied, applied) {
-            (Some((before, _, reported)), Some(index)) if *before == index => *reported = now,
-            (before, _) => {
-                self.has_advanced = before.is_some_and(|(before, ..)| Some(before) < applied);
-                *before = applied.map(|index| (index, now, now));
-            }
+    fn record_applied(&mut self, index: Option<u64>, now: Instant) {
+        if let Some(applied) = &mut self.applied
+            && Some(applied.index) == index
+        {
+            applied.last_reported_at = now;
+            return;
+        }
+
+        self.has_advanced = match (self.applied, index) {
+            (Some(before), Some(index)) => before.index < index,
+            _ => false,
+        };
+        self.applied = index.map(|index| AppliedIndex {
+            index,
+            first_reported_at: now,
+            last_reported_at: now,
+        });
+    }
+
+    /// Restarts the timer of a stuck member if it has got further. A server that is copying the data has no index, and
+    /// so only its size can show that.
+    fn record_catch_up(
+        &mut self,
+        stored_bytes: Option<u64>,
+        leader_index: Option<u64>,
+        now: Instant,
+    ) {
+        let has_progressed = match (self.applied, leader_index, stored_bytes) {
+            (Some(applied), Some(leader_index), _) => self
+                .catch_up
+                .record_gap(leader_index.saturating_sub(applied.index)),
+            (None, _, Some(bytes)) => self.catch_up.record_size(bytes, now),
+            _ => false,
+        };
+        if has_progressed {
+            self.stuck_since = None;
         }
     }
 
     /// Only progress ends a stall. A missed report would otherwise restart the wait for the repair.
     fn set_state(&mut self, state: MemberState) {
-        let index = self.applied.map(|(index, ..)| index);
-        let is_unchanged = self
-            .stalled_at
-            .is_some_and(|at| index.map_or(self.unacknowledged_since.is_some(), |it| it == at));
-        (self.state, self.stalled_at) = match state {
-            MemberState::Current => (Some(state), None),
-            MemberState::Stalled => (Some(state), index.or(self.stalled_at)),
-            MemberState::Behind | MemberState::Unverified if is_unchanged => {
-                (Some(MemberState::Stalled), self.stalled_at)
-            }
-            MemberState::Behind
-            | MemberState::Unverified
-            | MemberState::Down
-            | MemberState::Unknown => (Some(state), self.stalled_at),
+        let index = self.applied.map(|applied| applied.index);
+        let is_still_stalled = match (self.stalled_at, index) {
+            (None, _) => false,
+            (Some(stalled_at), Some(index)) => index == stalled_at,
+            (Some(_), None) => self.unacknowledged_since.is_some(),
         };
+
+        self.state = Some(state);
+        match state {
+            MemberState::Current => self.stalled_at = None,
+            MemberState::Stalled => self.stalled_at = index.or(self.stalled_at),
+            MemberState::Behind | MemberState::Unverified => {
+                if is_still_stalled {
+                    self.state = Some(MemberState::Stalled);
+                }
+            }
+            MemberState::Down | MemberState::Unknown => {}
+        }
     }
 
     fn is_stable(&self, now: Instant) -> bool {
@@ -433,55 +519,112 @@ impl MemberProgress {
     }
 }
 
+/// Keeps `since` at the start of the unbroken period for which a condition has held, and clears it otherwise.
+fn run_timer(since: &mut Option<Instant>, holds: bool, now: Instant) {
+    if holds {
+        since.get_or_insert(now);
+    } else {
+        *since = None;
+    }
+}
+
+/// Returns the highest applied index of the local voter and, unless it is the leader, of the voters that have reported.
+fn highest_voter_index(inputs: &Inputs<'_>, evidence: &Evidence) -> Option<u64> {
+    let mut indexes = Vec::new();
+    if inputs.is_voter() {
+        indexes.extend(inputs.server.index);
+    }
+    if !inputs.is_leader() {
+        for (node, report) in &evidence.reports {
+            if inputs.cluster.has_voter(*node) {
+                indexes.extend(applied(report));
+            }
+        }
+    }
+    indexes.into_iter().max()
+}
+
+/// Returns the state of a running member whose index is not reported, from what the leader says about it.
+fn judge_without_index(
+    id: &ServerId,
+    member: &ListedMember,
+    progress: &MemberProgress,
+    inputs: &Inputs<'_>,
+    evidence: &Evidence,
+) -> MemberState {
+    let age = |at: Instant| inputs.now.saturating_duration_since(at);
+    if progress
+        .unacknowledged_since
+        .is_some_and(|at| age(at) > STALL_TIME)
+    {
+        return MemberState::Stalled;
+    }
+
+    let is_leader = inputs.server.leader.as_ref() == Some(id);
+    if is_leader && evidence.writes == WriteCheck::Committed {
+        return MemberState::Current;
+    }
+
+    let acknowledges = evidence.acknowledging.get(id).copied();
+    let follows_leader = acknowledges.or(member.is_up) == Some(true);
+    let was_current = progress.state == Some(MemberState::Current);
+    let has_just_returned = progress
+        .acknowledged_since
+        .is_some_and(|at| age(at) < STABLE_PERIOD);
+    let may_be_catching_up = !was_current && (owes_index(member, inputs) || has_just_returned);
+    if member.is_voter && follows_leader && !may_be_catching_up {
+        MemberState::Current
+    } else {
+        MemberState::Unverified
+    }
+}
+
 /// Returns true if an agent can query the member's server, or last said that it is not up. A server acknowledges before
 /// it has caught up, so that agent must report an index first. A reinstalled host's agent is known only by its address.
 fn owes_index(member: &ListedMember, inputs: &Inputs<'_>) -> bool {
-    let agent = member
-        .node
-        .and_then(|node| inputs.agents.members.get(&node));
-    let mut not_up = inputs
+    if let Some(agent) = inputs.agent_of(member)
+        && let Some(is_up) = agent.founding.server_up
+        && (agent.status.is_active() || !is_up)
+    {
+        return true;
+    }
+
+    inputs
         .agents
         .active()
-        .filter(|it| it.founding.server_up == Some(false));
-    agent.is_some_and(|it| {
-        it.founding
-            .server_up
-            .is_some_and(|is_up| it.status.is_active() || !is_up)
-    }) || not_up.any(|it| {
-        inputs
-            .address_of(it.id)
-            .is_some_and(|address| member.addresses.contains(address))
-    })
+        .filter(|agent| agent.founding.server_up == Some(false))
+        .any(|agent| inputs.is_at_address_of(agent.id, member))
 }
 
 /// Returns true if a member that its peers list as down runs at its address, and has no progress to report yet. Without a
 /// built-in driver, that is all that shows of a long initial sync.
 fn may_be_copying(member: &ListedMember, inputs: &Inputs<'_>, evidence: &Evidence) -> bool {
-    let is_copying = |node| {
-        inputs.is_active(node)
-            && inputs
-                .agents
-                .members
-                .get(&node)
-                .is_some_and(|it| it.founding.server_up == Some(true))
-            && inputs
-                .address_of(node)
-                .is_some_and(|address| member.addresses.contains(address))
-            && evidence
-                .reports
-                .get(&node)
-                .is_some_and(|report| applied(report).is_none())
+    if !inputs.server.abilities.is_status_optional {
+        return false;
+    }
+    let Some(node) = member.node else {
+        return false;
     };
-    inputs.server.abilities.is_status_optional && member.node.is_some_and(is_copying)
+
+    let is_announced_up = inputs
+        .agent_of(member)
+        .is_some_and(|agent| agent.founding.server_up == Some(true));
+    let is_running = inputs.is_active(node) && is_announced_up;
+    let reports_no_index = evidence
+        .reports
+        .get(&node)
+        .is_some_and(|report| applied(report).is_none());
+    is_running && inputs.is_at_address_of(node, member) && reports_no_index
 }
 
 /// Returns whether a server without a built-in driver tells its own agent of a leader. If the server reports neither
 /// contact nor progress, nothing else reveals a member that runs but is cut off.
 fn knows_leader(member: &ListedMember, inputs: &Inputs<'_>, evidence: &Evidence) -> Option<bool> {
-    let report = evidence
-        .reports
-        .get(&member.node?)
-        .filter(|_| inputs.server.abilities.is_status_optional)?;
+    if !inputs.server.abilities.is_status_optional {
+        return None;
+    }
+
+    let report = evidence.reports.get(&member.node?)?;
     Some(report.host()?.server?.reaches_quorum)
 }
 
@@ -489,10 +632,12 @@ fn is_halted(inputs: &Inputs<'_>, evidence: &Evidence) -> bool {
     !inputs.has_leader() || evidence.writes == WriteCheck::TimedOut
 }
 
+/// Returns the applied index in a report. An agent of an earlier release sends it without a report on its host.
 fn applied(report: &AgentStatusReport) -> Option<u64> {
-    report
-        .host()
-        .map_or(report.applied, |host| host.server?.applied)
+    match report.host() {
+        Some(host) => host.server?.applied,
+        None => report.applied,
+    }
 }
 
 /// Returns whether a member responds, or `None` if that is unknown. Its own agent speaks for it only if it cannot be
@@ -506,28 +651,28 @@ fn answers(
     if *id == inputs.server.me || evidence.answering.contains(id) {
         return Some(true);
     }
+
     let is_inconclusive = evidence.unknown.contains_key(id);
-    let is_delegated = inputs.server.abilities.is_status_optional && member.is_up.is_none();
-    let agent = member
-        .node
-        .and_then(|node| inputs.agents.members.get(&node));
-    if let Some(agent) =
-        agent.filter(|it| it.status.is_active() && (is_delegated || is_inconclusive))
+    let is_left_to_agent = inputs.server.abilities.is_status_optional && member.is_up.is_none();
+    if (is_left_to_agent || is_inconclusive)
+        && let Some(agent) = inputs.agent_of(member)
+        && agent.status.is_active()
     {
-        let report = evidence.reports.get(&agent.id);
         // An agent reports an applied index only while its server responds, and sooner than gossip would.
-        match report
-            .and_then(applied)
-            .map(|_| true)
-            .or(agent.founding.server_up)
-        {
-            Some(true) if is_delegated || report.is_some() || evidence.reports.is_empty() => {
-                return Some(true);
-            }
-            None => return None,
-            // Older agents also report a server as down if they cannot authenticate, so that settles nothing.
-            Some(_) => {}
+        let report = evidence.reports.get(&agent.id);
+        let has_index = report.and_then(applied).is_some();
+        let is_up = if has_index {
+            true
+        } else {
+            agent.founding.server_up?
+        };
+
+        // Only "up" is believed. Older agents also report a server as down if they cannot authenticate.
+        let has_missed_survey = report.is_none() && !evidence.reports.is_empty();
+        if is_up && (is_left_to_agent || !has_missed_survey) {
+            return Some(true);
         }
     }
-    (!is_inconclusive).then_some(false)
+
+    if is_inconclusive { None } else { Some(false) }
 }

@@ -8,7 +8,8 @@ use std::{
 use super::{inputs::Inputs, intent};
 use crate::{
     admission::{
-        Change, ClusterMemberEntry, ClusterObservation, NamedMember, VoterCount, takeover,
+        Change, ClusterMemberEntry, ClusterObservation, JoiningServer, NamedMember, VoterCount,
+        takeover,
     },
     bootstrap::ServerId,
     shared_state::history::{ChangeAction, ChangeRecord, History, SizeRecord},
@@ -42,20 +43,22 @@ pub(super) struct ListWatch {
 impl ListWatch {
     /// Returns the previous member list, once another has settled.
     pub(super) fn observe(&mut self, members: &Members, now: Instant) -> Option<Members> {
-        let is_same = |other: &Members| {
-            other
-                .iter()
-                .map(|(id, it)| (id, it.is_voter))
-                .eq(members.iter().map(|(id, it)| (id, it.is_voter)))
+        let unchanged_since = match &self.latest {
+            Some((latest, since)) if have_same_roles(latest, members) => *since,
+            _ => {
+                self.latest = Some((members.clone(), now));
+                now
+            }
         };
-        self.latest.take_if(|(latest, _)| !is_same(latest));
-        let (_, since) = self.latest.get_or_insert_with(|| (members.clone(), now));
-        if now < *since + SETTLE_TIME && self.settled.is_some() {
+
+        // The first list needs no wait, because there is none to compare it with.
+        let is_settling = now < unchanged_since + SETTLE_TIME;
+        if is_settling && self.settled.is_some() {
             return None;
         }
-        self.settled
-            .replace(members.clone())
-            .filter(|before| !is_same(before))
+
+        let previous = self.settled.replace(members.clone());
+        previous.filter(|previous| !have_same_roles(previous, members))
     }
 }
 
@@ -69,73 +72,87 @@ pub(super) struct Recorder<'a> {
 impl Recorder<'_> {
     /// Records a change that is about to be made, unless an earlier attempt has. Returns its records.
     pub(super) fn begin(&mut self, intended: &Intended) -> Vec<ChangeRecord> {
-        let of = |action, it: &NamedMember| {
-            self.describe(action, &it.id, &self.observation.list.members[&it.id])
-        };
-        let records = match &intended.change {
-            Change::AdmitLearner(it) => {
-                vec![ChangeRecord {
-                    node: Some(it.node),
-                    ..self.blank(ChangeAction::AddLearner, &it.name)
-                }]
+        let mut records = Vec::new();
+        for mut record in self.describe_change(&intended.change) {
+            record.cause = intended.cause.to_owned();
+            record.requester = intended.requester.clone();
+            if record.action == ChangeAction::Remove {
+                record.replacement = intended.replacement.clone();
+            } else {
+                record.replaces = intended.replaces.clone().map(String::from);
             }
-            Change::AdmitVoter(it) => {
-                let removed = takeover(&intended.change, self.observation)
-                    .map(|(id, member, _)| self.describe(ChangeAction::Remove, id, member));
-                let added = ChangeRecord {
-                    node: Some(it.node),
-                    ..self.blank(ChangeAction::AddVoter, &it.name)
-                };
-                removed.into_iter().chain([added]).collect()
-            }
-            Change::Promote(learner) => vec![of(ChangeAction::Promote, learner)],
-            Change::Remove(member, _) => vec![of(ChangeAction::Remove, member)],
-            Change::RemoveAndPromote { voter, learner } => {
-                vec![
-                    of(ChangeAction::Remove, voter),
-                    of(ChangeAction::Promote, learner),
-                ]
-            }
-            Change::UpdateAddress { member, .. } => vec![of(ChangeAction::UpdateAddress, member)],
-        };
-        let record = |record: ChangeRecord| {
-            let is_removal = record.action == ChangeAction::Remove;
-            let record = ChangeRecord {
-                cause: intended.cause.to_owned(),
-                requester: intended.requester.clone(),
-                replacement: intended.replacement.clone().filter(|_| is_removal),
-                replaces: intended
-                    .replaces
-                    .clone()
-                    .filter(|_| !is_removal)
-                    .map(String::from),
-                ..record
-            };
+
             // Some removals begin by stopping the server, so the first attempt says whether it was running.
-            let earlier = self
-                .history
-                .changes
-                .iter()
-                .rfind(|it| is_same_change(it, &record));
-            let earlier = earlier.filter(|it| {
-                !it.is_done
-                    && it.cause == record.cause
-                    && intent::age(it, self.inputs) < RETRY_WINDOW
-            });
-            earlier.cloned().unwrap_or_else(|| self.append(record))
+            let recorded = match self.earlier_attempt(&record) {
+                Some(earlier) => earlier.clone(),
+                None => self.append(record),
+            };
+            records.push(recorded);
+        }
+        records
+    }
+
+    /// Returns a record for each member that `change` affects. The caller fills in the cause.
+    fn describe_change(&self, change: &Change) -> Vec<ChangeRecord> {
+        let of_member = |action, member: &NamedMember| {
+            self.describe(
+                action,
+                &member.id,
+                &self.observation.list.members[&member.id],
+            )
         };
-        records.into_iter().map(record).collect()
+        let of_joiner = |action, joiner: &JoiningServer| ChangeRecord {
+            node: Some(joiner.node),
+            ..self.new_record(action, &joiner.name)
+        };
+
+        match change {
+            Change::AdmitLearner(joiner) => vec![of_joiner(ChangeAction::AddLearner, joiner)],
+            Change::AdmitVoter(joiner) => {
+                let added = of_joiner(ChangeAction::AddVoter, joiner);
+                match takeover(change, self.observation) {
+                    Some((id, displaced, _)) => {
+                        vec![self.describe(ChangeAction::Remove, id, displaced), added]
+                    }
+                    None => vec![added],
+                }
+            }
+            Change::Promote(learner) => vec![of_member(ChangeAction::Promote, learner)],
+            Change::Remove(member, _) => vec![of_member(ChangeAction::Remove, member)],
+            Change::RemoveAndPromote { voter, learner } => vec![
+                of_member(ChangeAction::Remove, voter),
+                of_member(ChangeAction::Promote, learner),
+            ],
+            Change::UpdateAddress { member, .. } => {
+                vec![of_member(ChangeAction::UpdateAddress, member)]
+            }
+        }
+    }
+
+    /// Returns the record of a recent, incomplete attempt at the same change for the same cause.
+    fn earlier_attempt(&self, record: &ChangeRecord) -> Option<&ChangeRecord> {
+        let mut changes = self.history.changes.iter();
+        let earlier = changes.rfind(|earlier| is_same_change(earlier, record))?;
+
+        let is_recent = intent::age(earlier, self.inputs) < RETRY_WINDOW;
+        let is_retry = !earlier.is_done && earlier.cause == record.cause && is_recent;
+        is_retry.then_some(earlier)
     }
 
     /// Completes the records of changes that took effect without a reply from the server, and returns them.
     pub(super) fn confirm(&mut self) -> Vec<ChangeRecord> {
         let mut confirmed = Vec::new();
-        for at in 0..self.history.changes.len() {
-            let (record, later) = (&self.history.changes[at], &self.history.changes[at + 1..]);
-            let is_open = !record.is_done && !later.iter().any(|it| is_same_change(it, record));
+        for position in 0..self.history.changes.len() {
+            let record = &self.history.changes[position];
+            let later = &self.history.changes[position + 1..];
+
+            // Of several attempts at one change, only the last is completed.
+            let is_open =
+                !record.is_done && !later.iter().any(|later| is_same_change(later, record));
             if is_open && intent::is_recent(record, self.inputs) && self.has_taken_effect(record) {
-                self.history.changes[at].is_done = true;
-                confirmed.push(self.history.changes[at].clone());
+                let record = &mut self.history.changes[position];
+                record.is_done = true;
+                confirmed.push(record.clone());
             }
         }
         confirmed
@@ -144,84 +161,81 @@ impl Recorder<'_> {
     /// Records the differences from the member list `before` that no agent has recorded.
     pub(super) fn record_external(&mut self, before: &Members) {
         let members = &self.observation.list.members;
-        // A server that joins by itself is listed under a provisional id until it starts.
-        let removed = before
-            .iter()
-            .filter(|(id, it)| !members.contains_key(id) && it.has_run != Some(false));
-        let added = members.iter().filter_map(|(id, it)| {
-            match (before.get(id).map(|it| it.is_voter), it.is_voter) {
-                (None, false) => Some((ChangeAction::AddLearner, id, it)),
-                (None, true) => Some((ChangeAction::AddVoter, id, it)),
-                (Some(false), true) => Some((ChangeAction::Promote, id, it)),
-                (Some(_), _) => None,
-            }
-        });
-        for (action, id, member) in removed
-            .map(|(id, it)| (ChangeAction::Remove, id, it))
-            .chain(added)
-        {
-            let record = ChangeRecord {
-                is_done: true,
-                ..self.describe(action, id, member)
-            };
-            let as_promotion = ChangeRecord {
-                action: ChangeAction::Promote,
-                ..record.clone()
-            };
-            let as_admission = ChangeRecord {
-                action: ChangeAction::AddVoter,
-                ..record.clone()
-            };
-            let is_joining =
-                self.inputs.server.abilities.promotes_itself() && action != ChangeAction::Remove;
-            let explains = |it: &ChangeRecord| {
-                is_same_change(it, &record)
-                    || action == ChangeAction::AddVoter && is_same_change(it, &as_promotion)
-                    || is_joining && is_same_change(it, &as_admission)
-            };
-            if !self
-                .history
-                .done()
-                .any(|it| intent::is_recent(it, self.inputs) && explains(it))
-            {
-                self.append(record);
+
+        for (id, member) in before {
+            // A server that joins by itself is listed under a provisional id until it starts.
+            let has_never_run = member.has_run == Some(false);
+            if !members.contains_key(id) && !has_never_run {
+                self.record_unless_known(ChangeAction::Remove, id, member);
             }
         }
+
+        for (id, member) in members {
+            let action = match before.get(id) {
+                None if member.is_voter => ChangeAction::AddVoter,
+                None => ChangeAction::AddLearner,
+                Some(old) if member.is_voter && !old.is_voter => ChangeAction::Promote,
+                Some(_) => continue,
+            };
+            self.record_unless_known(action, id, member);
+        }
+    }
+
+    /// Records a change as made from outside the agents, unless a recent record explains it.
+    fn record_unless_known(
+        &mut self,
+        action: ChangeAction,
+        id: &ServerId,
+        member: &ClusterMemberEntry,
+    ) {
+        let record = ChangeRecord {
+            is_done: true,
+            ..self.describe(action, id, member)
+        };
+
+        // A new voter may have been added and promoted between two settled lists. A server that promotes itself is
+        // recorded as added as a voter, whichever of its steps the list shows.
+        let may_be_promotion = action == ChangeAction::AddVoter;
+        let may_be_admission =
+            self.inputs.server.abilities.promotes_itself() && action != ChangeAction::Remove;
+        let is_known = self.has_recent(action, &record)
+            || (may_be_promotion && self.has_recent(ChangeAction::Promote, &record))
+            || (may_be_admission && self.has_recent(ChangeAction::AddVoter, &record));
+
+        if !is_known {
+            self.append(record);
+        }
+    }
+
+    /// Returns true if the history has a recent, completed `action` on the member that `subject` is about.
+    fn has_recent(&self, action: ChangeAction, subject: &ChangeRecord) -> bool {
+        self.history
+            .done()
+            .filter(|record| intent::is_recent(record, self.inputs))
+            .any(|record| record.action == action && is_same_member(record, subject))
     }
 
     /// Records the intended number of voters. With `--voters`, only `voters add` raises it. Without, it follows the
     /// cluster's growth, and only a deliberate removal lowers it.
     pub(super) fn record_size(&mut self) {
-        let (limit, count) = (
-            self.inputs.desired.voters.map(VoterCount::get),
-            self.observation.voters().count(),
-        );
-        let before = self.history.size;
-        let recorded = before.filter(|size| size.limit == limit);
-        let is_new = |it: &&ChangeRecord| {
-            recorded.is_some_and(|size| it.sequence > size.sequence) && self.has_taken_effect(it)
-        };
-        let last = self
-            .history
-            .done()
-            .rfind(|it| it.action != ChangeAction::AddLearner)
-            .filter(is_new);
-        let deliberate = last
-            .filter(|it| it.replaces.is_none() && it.replacement.is_none())
-            .is_some_and(|it| match limit {
-                Some(_) => it.action != ChangeAction::Remove && it.cause == ChangeRecord::REQUESTED,
-                None => {
-                    it.action == ChangeAction::Remove
-                        && (it.is_requested() || it.cause == ChangeRecord::EXTERNAL)
-                }
-            });
-        let wanted = if deliberate {
-            count
+        let limit = self.inputs.desired.voters.map(VoterCount::get);
+        let present = self.observation.voters().count();
+
+        // A size that was recorded under another `--voters` no longer applies.
+        let recorded = self.history.size.filter(|size| size.limit == limit);
+        let is_resized = recorded.is_some_and(|size| self.was_resized_deliberately(size));
+        let wanted = if is_resized {
+            present
         } else {
             recorded.map_or(0, |size| size.voters)
         };
-        let voters = limit.map_or(wanted.max(count), |limit| wanted.min(count).max(limit));
-        if deliberate || recorded.is_none_or(|size| size.voters != voters) {
+        let voters = match limit {
+            Some(limit) => wanted.min(present).max(limit),
+            None => wanted.max(present),
+        };
+
+        let has_changed = recorded.is_none_or(|size| size.voters != voters);
+        if is_resized || has_changed {
             self.history.size = Some(SizeRecord {
                 sequence: self.history.next_sequence(),
                 voters,
@@ -230,19 +244,42 @@ impl Recorder<'_> {
         }
     }
 
+    /// Returns true if the last change came after `size` was recorded, and was meant to change the number of voters.
+    fn was_resized_deliberately(&self, size: SizeRecord) -> bool {
+        let mut done = self.history.done();
+        let Some(last) = done.rfind(|record| record.action != ChangeAction::AddLearner) else {
+            return false;
+        };
+
+        let is_new = last.sequence > size.sequence && self.has_taken_effect(last);
+        let is_replacement = last.replaces.is_some() || last.replacement.is_some();
+        if !is_new || is_replacement {
+            return false;
+        }
+
+        let is_removal = last.action == ChangeAction::Remove;
+        if size.limit.is_some() {
+            !is_removal && last.cause == ChangeRecord::REQUESTED
+        } else {
+            is_removal && (last.is_requested() || last.cause == ChangeRecord::EXTERNAL)
+        }
+    }
+
+    /// Returns true if the member list shows the result of the recorded change.
     fn has_taken_effect(&self, record: &ChangeRecord) -> bool {
+        let observation = self.observation;
         let member =
-            intent::server_id(&record.member).and_then(|id| self.observation.list.members.get(&id));
+            intent::server_id(&record.member).and_then(|id| observation.list.members.get(&id));
+
         match record.action {
             ChangeAction::AddLearner | ChangeAction::AddVoter => record
                 .node
-                .is_some_and(|node| self.observation.member_of(node).is_some()),
+                .is_some_and(|node| observation.member_of(node).is_some()),
             ChangeAction::Promote => member.is_some_and(|member| member.is_voter),
             ChangeAction::Remove => member.is_none(),
-            ChangeAction::UpdateAddress => member.is_some_and(|it| {
-                self.observation
-                    .agent_of(it)
-                    .is_some_and(|agent| agent.address == it.address)
+            ChangeAction::UpdateAddress => member.is_some_and(|member| {
+                let agent = observation.agent_of(member);
+                agent.is_some_and(|agent| agent.address == member.address)
             }),
         }
     }
@@ -266,11 +303,12 @@ impl Recorder<'_> {
             node: member.node,
             member: Some(id.to_string()),
             was_running: member.is_up(),
-            ..self.blank(action, &member.name)
+            ..self.new_record(action, &member.name)
         }
     }
 
-    fn blank(&self, action: ChangeAction, name: &str) -> ChangeRecord {
+    /// Returns a record with only the action and the name. Its cause is external until the caller sets another.
+    fn new_record(&self, action: ChangeAction, name: &str) -> ChangeRecord {
         ChangeRecord {
             sequence: 0,
             author: self.inputs.me,
@@ -290,7 +328,20 @@ impl Recorder<'_> {
 }
 
 fn is_same_change(one: &ChangeRecord, other: &ChangeRecord) -> bool {
-    let members = one.member.as_ref().zip(other.member.as_ref());
-    one.action == other.action
-        && members.map_or(one.node == other.node, |(one, other)| one == other)
+    one.action == other.action && is_same_member(one, other)
+}
+
+/// Compares two records by their members' ids or, if one lacks that id, by their agents.
+fn is_same_member(one: &ChangeRecord, other: &ChangeRecord) -> bool {
+    match (&one.member, &other.member) {
+        (Some(one_id), Some(other_id)) => one_id == other_id,
+        _ => one.node == other.node,
+    }
+}
+
+/// Returns true if two lists have the same voters and the same learners.
+fn have_same_roles(one: &Members, other: &Members) -> bool {
+    let one_roles = one.iter().map(|(id, member)| (id, member.is_voter));
+    let other_roles = other.iter().map(|(id, member)| (id, member.is_voter));
+    one_roles.eq(other_roles)
 }

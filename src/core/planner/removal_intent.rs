@@ -59,65 +59,84 @@ impl RemovalIntent {
         now: Instant,
     ) -> Option<RecordChange> {
         let is_in_service = facts.serves && facts.decision.group().is_some();
-        self.back_since = (is_in_service && is_recorded()).then(|| self.back_since.unwrap_or(now));
+        if is_in_service && is_recorded() {
+            self.back_since.get_or_insert(now);
+        } else {
+            self.back_since = None;
+        }
         if is_layout_removal_planned(facts) {
             self.planned_at = Some(now);
         }
-        // The result of the last poll stays visible for one interval after the server has failed.
-        let timeout = facts
-            .replace_failed
-            .unwrap_or(Duration::MAX)
-            .saturating_sub(POLL_INTERVAL);
-        let window = timeout.clamp(MIN_NOTICE_WINDOW, NOTICE_WINDOW);
+
+        let window = notice_window(facts.replace_failed);
         self.service.tick(now, window);
+
+        // A server that stays in service for longer than the news of a removal takes has been added again.
         if is_in_service {
             self.service.record(now, window);
-            return self
+            let is_back = self
                 .back_since
-                .is_some_and(|since| now - since > NOTICE_WINDOW)
-                .then_some(RecordChange::Clear);
+                .is_some_and(|since| now - since > NOTICE_WINDOW);
+            return is_back.then_some(RecordChange::Clear);
         }
-        if !facts
-            .decision
-            .reasons()
+
+        let reasons = facts.decision.reasons();
+        let is_removed = reasons
             .iter()
-            .any(|reason| matches!(reason, Reason::RemovedVoter { .. }))
-        {
+            .any(|reason| matches!(reason, Reason::RemovedVoter { .. }));
+        if !is_removed {
             return None;
         }
-        let position = facts
-            .membership
-            .members
-            .get(&facts.me)
-            .and_then(Position::of);
-        let is_recovery = position.is_some_and(|it| it == Position::Dropped || it.has_diverged());
-        let seems_requested = std::mem::take(&mut self.service).was_running(now, window)
-            && !is_recovery
-            && self
-                .planned_at
-                .is_none_or(|at| now - at > 2 * NOTICE_WINDOW);
+
+        // The timing is judged only once, when the removal is first seen.
+        let service = std::mem::take(&mut self.service);
+        let was_planned = self
+            .planned_at
+            .is_some_and(|at| now - at <= 2 * NOTICE_WINDOW);
+        let seems_requested =
+            service.was_running(now, window) && !is_removed_by_recovery(facts) && !was_planned;
+
         match facts.shared.history.keeps_out(facts.me) {
-            None => seems_requested.then_some(RecordChange::Write),
-            Some(true) => (!is_recorded()).then_some(RecordChange::Write),
+            None if seems_requested => Some(RecordChange::Write),
+            Some(true) if !is_recorded() => Some(RecordChange::Write),
             // The intent arrived after the removal, and corrects the guess.
-            Some(false) => is_recorded().then_some(RecordChange::Clear),
+            Some(false) if is_recorded() => Some(RecordChange::Clear),
+            None | Some(_) => None,
         }
     }
 }
 
+/// Returns the time after the server's last service within which a removal is too soon to be a repair.
+fn notice_window(replace_failed: Option<Duration>) -> Duration {
+    // The result of the last poll stays visible for one interval after the server has failed.
+    let timeout = replace_failed.unwrap_or(Duration::MAX);
+    timeout
+        .saturating_sub(POLL_INTERVAL)
+        .clamp(MIN_NOTICE_WINDOW, NOTICE_WINDOW)
+}
+
+/// Returns true if a recovery has dropped the local server, or its data has diverged since one.
+fn is_removed_by_recovery(facts: Facts<'_>) -> bool {
+    let me = facts.membership.members.get(&facts.me);
+    let position = me.and_then(Position::of);
+    position.is_some_and(|position| position == Position::Dropped || position.has_diverged())
+}
+
+/// Returns true if the latest verdict plans to remove the local server in a scale-down or a move between zones.
 fn is_layout_removal_planned(facts: Facts<'_>) -> bool {
-    let next = facts
-        .shared
-        .latest
-        .as_ref()
-        .and_then(|(verdict, _)| verdict.next.as_ref());
-    next.zip(facts.membership.members.get(&facts.me))
-        .is_some_and(|(next, me)| {
-            next.member == me.name.as_str()
-                && RepairCause::ALL
-                    .iter()
-                    .any(|it| it.is_layout_change() && it.code() == next.cause)
-        })
+    let Some((verdict, _)) = &facts.shared.latest else {
+        return false;
+    };
+    let Some(next) = &verdict.next else {
+        return false;
+    };
+
+    let me = facts.membership.members.get(&facts.me);
+    let is_about_me = me.is_some_and(|me| next.member == me.name.as_str());
+    let is_layout_change = RepairCause::ALL
+        .iter()
+        .any(|cause| cause.is_layout_change() && cause.code() == next.cause);
+    is_about_me && is_layout_change
 }
 
 /// The times at which the local server appeared to be in service.
@@ -132,23 +151,18 @@ struct ServiceHistory {
 impl ServiceHistory {
     /// Notes that the agent is running. A pause of the agent is an outage even if the server had not been seen yet.
     fn tick(&mut self, now: Instant, window: Duration) {
-        if self
-            .last_tick
-            .replace(now)
-            .is_some_and(|before| now - before >= window)
-        {
+        if self.last_tick.is_some_and(|before| now - before >= window) {
             self.returned_at = Some(now);
         }
+        self.last_tick = Some(now);
     }
 
+    /// Notes that the server is in service.
     fn record(&mut self, now: Instant, window: Duration) {
-        if self
-            .last_seen
-            .replace(now)
-            .is_some_and(|before| now - before >= window)
-        {
+        if self.last_seen.is_some_and(|before| now - before >= window) {
             self.returned_at = Some(now);
         }
+        self.last_seen = Some(now);
     }
 
     /// Returns true if the server was in service within `window`. The first seconds after an outage do not count: when
@@ -172,7 +186,8 @@ mod tests {
 
     /// Returns true if a removal at second `removed` counts as requested, after service in the given seconds.
     fn is_requested(in_service: impl Iterator<Item = u64>, removed: u64) -> bool {
-        let (start, mut history) = (now(), ServiceHistory::default());
+        let start = now();
+        let mut history = ServiceHistory::default();
         in_service
             .for_each(|second| history.record(start + Duration::from_secs(second), NOTICE_WINDOW));
         history.was_running(start + Duration::from_secs(removed), NOTICE_WINDOW)
@@ -200,7 +215,8 @@ mod tests {
 
     #[test]
     fn pause_before_the_first_poll_is_an_outage() {
-        let (start, mut history) = (now(), ServiceHistory::default());
+        let start = now();
+        let mut history = ServiceHistory::default();
         let resumed = start + Duration::from_secs(600);
         history.tick(start, NOTICE_WINDOW);
         history.tick(resumed, NOTICE_WINDOW);

@@ -7,12 +7,11 @@ use super::{
 };
 use crate::{
     admission::{
-        Agent, AgentLiveness, Change, ClusterMemberEntry, ClusterObservation, Decider, Hold,
-        OperatorRequest, Plan, PlannedStep, Removal, RepairCause, RequestEvaluation, takeover,
+        Change, ClusterObservation, Decider, Hold, OperatorRequest, Plan, PlannedStep, Removal,
+        RepairCause, RequestEvaluation, takeover,
     },
     bootstrap::ServerId,
     membership_rpc::{ChangeOperation, ChangeResult, ChangeResultKind, ChangeTarget},
-    node::NodeId,
     shared_state::history::{ChangeAction, ChangeRecord},
 };
 
@@ -23,92 +22,59 @@ pub(super) fn answer(
     inputs: &Inputs<'_>,
     observation: &ClusterObservation,
 ) -> (Option<Intended>, ChangeResult) {
-    let respond = |verdict, text: String| (None, ChangeResult::of(verdict)(text));
-    let is_departure =
-        ChangeTarget::new(&request.node).is_departure(request.operation, request.requester);
     let resolved = after_removal(request, inputs, observation)
         .unwrap_or_else(|| resolve_request(request.operation, &request.node, observation));
-    let (next, replaces) = match resolved {
-        Ok(OperatorRequest::Remove(id)) if is_departure => {
-            let successor = decider.successor(
-                &id,
-                &decider.facts.safeguards.assume_up(observation),
-                inputs.now,
-            );
-            (
-                successor.map_or(OperatorRequest::Remove(id.clone()), OperatorRequest::Add),
-                Some(id),
-            )
-        }
-        Ok(OperatorRequest::Replace(id)) => {
-            let is_succeeded =
-                intent::unfinished(inputs).any(|(voter, it)| voter == id && votes(it, observation));
-            (
-                if is_succeeded {
-                    OperatorRequest::Remove(id.clone())
-                } else {
-                    OperatorRequest::Replace(id.clone())
-                },
-                Some(id),
-            )
-        }
-        Ok(other) => (other, None),
+    let resolved = match resolved {
+        Ok(resolved) => resolved,
         Err(response) => return (None, response),
     };
-    let plan = match decider.request(&next, observation, inputs.now) {
-        // These end without an operator, so the command waits.
-        Err(hold @ (Hold::ReplicationPending(_) | Hold::MaintenanceTurn(_))) => {
-            return respond(ChangeResultKind::Waits, hold.to_string());
-        }
-        Err(hold) => return respond(ChangeResultKind::Refused, hold.to_string()),
-        Ok(Err(refused)) => return respond(ChangeResultKind::Refused, refused.to_string()),
-        Ok(Ok(RequestEvaluation::Done)) => {
-            return respond(
-                ChangeResultKind::Done,
-                "the cluster is already in the requested state".to_owned(),
-            );
-        }
-        Ok(Ok(RequestEvaluation::Waits(wait))) => {
-            return respond(ChangeResultKind::Waits, wait.sentence());
-        }
-        Ok(Ok(RequestEvaluation::Does(plan))) => plan,
+
+    let is_departure =
+        ChangeTarget::new(&request.node).is_departure(request.operation, request.requester);
+    let (next, replaces) = next_stage(decider, resolved, is_departure, inputs, observation);
+    let plan = match plan_request(decider, &next, inputs, observation) {
+        Ok(plan) => plan,
+        Err(response) => return (None, response),
     };
     if takeover(&plan.step.change, observation).is_some() {
         return answer_takeover(decider, plan, request, inputs, observation);
     }
+
+    // The first step may only remove an abandoned learner that holds the slot.
     let frees_slot = matches!(plan.step.change, Change::Remove(_, Removal::NotUp));
     let is_removal = matches!(plan.step.change, Change::Remove(..)) && !frees_slot;
-    let successor =
-        intent::unfinished(inputs).find(|(id, _)| !is_departure && Some(id) == replaces.as_ref());
-    let replacement = replacement(&plan).or(successor.map(|(_, it)| it.name.clone()));
-    let newcomer = replacement
-        .as_ref()
-        .filter(|_| is_removal)
-        .and_then(|name| live_agent(name, observation));
-    // The command continues as `voters add`, or it would go on to replace the server that it has just added.
-    let newcomer = match &next {
-        OperatorRequest::Add(node) if request.operation == ChangeOperation::Replace => {
-            Some(node.to_string())
-        }
-        OperatorRequest::Add(_) | OperatorRequest::Remove(_) | OperatorRequest::Replace(_) => {
-            newcomer
-        }
-    };
-    if !request.execute {
-        let lost = decider.data_given_up(&plan.step.change, observation);
-        let text = lost.map_or_else(
-            || plan.to_string(),
-            |data| format!("{plan}\nThis may lose {data}."),
-        );
-        return (
-            None,
-            ChangeResult {
-                verdict: ChangeResultKind::Plan,
-                text,
-                newcomer,
-            },
-        );
+
+    // If the plan names no successor, an earlier step of the same replacement may have added one.
+    let mut replacement = replacement(&plan);
+    if replacement.is_none() && !is_departure {
+        let begun = intent::unfinished(inputs).find(|(id, _)| Some(id) == replaces.as_ref());
+        replacement = begun.map(|(_, record)| record.name.clone());
     }
+
+    // The command continues as `voters add`, or it would go on to replace the server that it has just added.
+    let newcomer = if let OperatorRequest::Add(node) = &next
+        && request.operation == ChangeOperation::Replace
+    {
+        Some(node.to_string())
+    } else if is_removal && let Some(name) = &replacement {
+        live_agent(name, observation)
+    } else {
+        None
+    };
+
+    if !request.execute {
+        let text = match decider.data_given_up(&plan.step.change, observation) {
+            Some(data) => format!("{plan}\nThis may lose {data}."),
+            None => plan.to_string(),
+        };
+        let response = ChangeResult {
+            verdict: ChangeResultKind::Plan,
+            text,
+            newcomer,
+        };
+        return (None, response);
+    }
+
     // A voter whose successor is added still waits for its own removal.
     let verdict = if is_departure && !is_removal {
         ChangeResultKind::Waits
@@ -120,111 +86,158 @@ pub(super) fn answer(
         text: format!("{}: done", plan.step.change),
         newcomer,
     };
-    let cause = if is_departure {
+
+    let cause = if frees_slot {
+        // The request was not about that learner, so it may return.
+        RepairCause::NotReady.code()
+    } else if is_departure {
         ChangeRecord::LEAVING
     } else {
         ChangeRecord::REQUESTED
     };
-    let requester = inputs
-        .agents
-        .members
-        .get(&request.requester)
-        .map(|agent| agent.name.to_string());
-    // The request was not about that learner, so it may return.
-    let (cause, replaces) = if frees_slot {
-        (RepairCause::NotReady.code(), None)
-    } else {
-        (cause, replaces)
+    let intended = Intended {
+        change: plan.step.change,
+        cause,
+        requester: requester_name(request, inputs),
+        replacement,
+        replaces: if frees_slot { None } else { replaces },
     };
-    (
-        Some(Intended {
-            change: plan.step.change,
-            cause,
-            requester,
-            replacement,
-            replaces,
-        }),
-        response,
-    )
+    (Some(intended), response)
+}
+
+/// Returns the part of a request that is to be done next, and the voter that the request replaces. A departure first adds
+/// a successor, and a replacement whose successor already votes needs only the removal.
+fn next_stage(
+    decider: &mut Decider,
+    request: OperatorRequest,
+    is_departure: bool,
+    inputs: &Inputs<'_>,
+    observation: &ClusterObservation,
+) -> (OperatorRequest, Option<ServerId>) {
+    match request {
+        OperatorRequest::Remove(id) if is_departure => {
+            let optimistic = decider.facts.safeguards.assume_up(observation);
+            let successor = decider.successor(&id, &optimistic, inputs.now);
+            let next = match successor {
+                Some(node) => OperatorRequest::Add(node),
+                None => OperatorRequest::Remove(id.clone()),
+            };
+            (next, Some(id))
+        }
+        OperatorRequest::Replace(id) => {
+            let has_successor = intent::unfinished(inputs)
+                .any(|(voter, record)| voter == id && is_running_voter(record, observation));
+            let next = if has_successor {
+                OperatorRequest::Remove(id.clone())
+            } else {
+                OperatorRequest::Replace(id.clone())
+            };
+            (next, Some(id))
+        }
+        OperatorRequest::Add(_) | OperatorRequest::Remove(_) => (request, None),
+    }
+}
+
+/// Returns the plan for a request or, if no change can be made now, the response that says why.
+fn plan_request(
+    decider: &mut Decider,
+    request: &OperatorRequest,
+    inputs: &Inputs<'_>,
+    observation: &ClusterObservation,
+) -> Result<Plan, ChangeResult> {
+    let (verdict, text) = match decider.request(request, observation, inputs.now) {
+        Ok(Ok(RequestEvaluation::Does(plan))) => return Ok(plan),
+        Ok(Ok(RequestEvaluation::Waits(wait))) => (ChangeResultKind::Waits, wait.sentence()),
+        Ok(Ok(RequestEvaluation::Done)) => {
+            let text = "the cluster is already in the requested state";
+            (ChangeResultKind::Done, text.to_owned())
+        }
+        Ok(Err(refused)) => (ChangeResultKind::Refused, refused.to_string()),
+        // These end without an operator, so the command waits.
+        Err(hold @ (Hold::ReplicationPending(_) | Hold::MaintenanceTurn(_))) => {
+            (ChangeResultKind::Waits, hold.to_string())
+        }
+        Err(hold) => (ChangeResultKind::Refused, hold.to_string()),
+    };
+    Err(ChangeResult::of(verdict)(text))
+}
+
+/// Returns the name of the agent that received the request.
+fn requester_name(request: &Request, inputs: &Inputs<'_>) -> Option<String> {
+    let agent = inputs.agents.members.get(&request.requester)?;
+    Some(agent.name.to_string())
 }
 
 /// Describes or makes a takeover, after which the command only waits for the successor to start.
 fn answer_takeover(
     decider: &Decider,
-    Plan { step, .. }: Plan,
+    plan: Plan,
     request: &Request,
     inputs: &Inputs<'_>,
     observation: &ClusterObservation,
 ) -> (Option<Intended>, ChangeResult) {
-    let (_, voter, joiner) = takeover(&step.change, observation).expect("the caller has checked");
-    let (old, new, newcomer) = (
-        &voter.name,
-        joiner.name.clone(),
-        Some(joiner.node.to_string()),
-    );
-    let mut text = format!(
-        "start {new} empty, under the id {} of {old}",
-        joiner.number.unwrap_or_default()
-    );
-    if !request.execute {
-        text.extend(
-            decider
-                .data_given_up(&step.change, observation)
-                .map(|it| format!("\nThis may lose {it}.")),
-        );
-        if voter.node != Some(joiner.node) {
-            text += "\nThe old server must stay stopped. If it is only cut off, two servers will use that id.";
-        }
-        if let Some(address) = voter
-            .address
-            .as_ref()
-            .filter(|it| Some(*it) != inputs.address_of(joiner.node))
-        {
-            text += &new_address_warning(address, &new, decider.facts.placement.is_replicated);
-        }
-        return (
-            None,
-            ChangeResult {
-                verdict: ChangeResultKind::Plan,
-                text,
-                newcomer,
-            },
-        );
-    }
-    let intended = Intended {
-        change: step.change,
-        cause: ChangeRecord::REQUESTED,
-        requester: inputs
-            .agents
-            .members
-            .get(&request.requester)
-            .map(|agent| agent.name.to_string()),
-        replacement: Some(new),
-        replaces: None,
-    };
-    (
-        Some(intended),
-        ChangeResult {
+    let change = plan.step.change;
+    let (_, voter, joiner) = takeover(&change, observation).expect("the caller has checked");
+    let old = &voter.name;
+    let new = joiner.name.clone();
+    let newcomer = Some(joiner.node.to_string());
+    let number = joiner.number.unwrap_or_default();
+    let mut text = format!("start {new} empty, under the id {number} of {old}");
+
+    if request.execute {
+        let intended = Intended {
+            change,
+            cause: ChangeRecord::REQUESTED,
+            requester: requester_name(request, inputs),
+            replacement: Some(new),
+            replaces: None,
+        };
+        let response = ChangeResult {
             verdict: ChangeResultKind::Made,
             text: text + ": done",
             newcomer,
-        },
-    )
+        };
+        return (Some(intended), response);
+    }
+
+    // A dry run lists the risks.
+    if let Some(data) = decider.data_given_up(&change, observation) {
+        text += &format!("\nThis may lose {data}.");
+    }
+    if voter.node != Some(joiner.node) {
+        text += "\nThe old server must stay stopped. If it is only cut off, two servers will use \
+                 that id.";
+    }
+    if let Some(address) = &voter.address
+        && inputs.address_of(joiner.node) != Some(address)
+    {
+        text += &new_address_warning(address, &new, decider.facts.placement.is_replicated);
+    }
+
+    let response = ChangeResult {
+        verdict: ChangeResultKind::Plan,
+        text,
+        newcomer,
+    };
+    (None, response)
 }
 
 /// Describes what it costs that the successor `new` does not have the `address` of the server that it replaces.
 fn new_address_warning(address: &str, new: &str, is_replicated: bool) -> String {
     let cost = if is_replicated {
         format!(
-            ". Until then, they cannot copy the data that {new} accepts, so restart them one at a time."
+            ". Until then, they cannot copy the data that {new} accepts, so restart them one at a \
+             time."
         )
     } else {
         format!(
-            ", which can make their data unreadable. Until then, {new} serves clients but does not count for their quorum."
+            ", which can make their data unreadable. Until then, {new} serves clients but does \
+             not count for their quorum."
         )
     };
     format!(
-        "\nThe other servers keep sending to {address} until they restart{cost} A host at that address avoids this."
+        "\nThe other servers keep sending to {address} until they restart{cost} A host at that \
+         address avoids this."
     )
 }
 
@@ -234,53 +247,75 @@ pub(super) fn resume(
     inputs: &Inputs<'_>,
     observation: &ClusterObservation,
 ) -> Option<Intended> {
-    intent::unfinished(inputs)
-        .chain(intent::leader_removal(inputs))
-        .find_map(|(id, begun)| {
-            let cause = if begun.cause == ChangeRecord::LEAVING {
-                ChangeRecord::LEAVING
-            } else {
-                ChangeRecord::REQUESTED
-            };
-            let is_removal = begun.action == ChangeAction::Remove;
-            let only_removal_is_left = if is_removal {
-                begun.replacement.is_none()
-            } else {
-                votes(begun, observation)
-            };
-            let request = if only_removal_is_left {
-                OperatorRequest::Remove(id.clone())
-            } else {
-                // A departure that has only added a spare leaves nothing half done.
-                (cause == ChangeRecord::REQUESTED).then(|| OperatorRequest::Replace(id.clone()))?
-            };
-            let RequestEvaluation::Does(plan) = decider
-                .request(&request, observation, inputs.now)
-                .ok()?
-                .ok()?
-            else {
-                return None;
-            };
-            if matches!(plan.step.change, Change::Remove(_, Removal::NotUp)) {
-                return None;
-            }
-            let replacement = replacement(&plan).or((!is_removal).then(|| begun.name.clone()));
-            Some(Intended {
-                change: plan.step.change,
-                cause,
-                requester: begun.requester.clone(),
-                replacement,
-                replaces: Some(id),
-            })
-        })
+    for (voter, begun) in intent::unfinished(inputs) {
+        let intended = resume_request(decider, voter, begun, inputs, observation);
+        if intended.is_some() {
+            return intended;
+        }
+    }
+
+    let (former_leader, begun) = intent::leader_removal(inputs)?;
+    resume_request(decider, former_leader, begun, inputs, observation)
+}
+
+/// Returns the next change of the request to replace or remove `voter`, whose last step `begun` records.
+fn resume_request(
+    decider: &mut Decider,
+    voter: ServerId,
+    begun: &ChangeRecord,
+    inputs: &Inputs<'_>,
+    observation: &ClusterObservation,
+) -> Option<Intended> {
+    let is_departure = begun.cause == ChangeRecord::LEAVING;
+    let began_with_removal = begun.action == ChangeAction::Remove;
+    let only_removal_is_left = if began_with_removal {
+        begun.replacement.is_none()
+    } else {
+        is_running_voter(begun, observation)
+    };
+
+    let request = if only_removal_is_left {
+        OperatorRequest::Remove(voter.clone())
+    } else if is_departure {
+        // A departure that has only added a spare leaves nothing half done.
+        return None;
+    } else {
+        OperatorRequest::Replace(voter.clone())
+    };
+
+    let evaluation = decider.request(&request, observation, inputs.now);
+    let Ok(Ok(RequestEvaluation::Does(plan))) = evaluation else {
+        return None;
+    };
+    let frees_slot = matches!(plan.step.change, Change::Remove(_, Removal::NotUp));
+    if frees_slot {
+        return None;
+    }
+
+    let mut replacement = replacement(&plan);
+    if replacement.is_none() && !began_with_removal {
+        replacement = Some(begun.name.clone());
+    }
+    let cause = if is_departure {
+        ChangeRecord::LEAVING
+    } else {
+        ChangeRecord::REQUESTED
+    };
+    Some(Intended {
+        change: plan.step.change,
+        cause,
+        requester: begun.requester.clone(),
+        replacement,
+        replaces: Some(voter),
+    })
 }
 
 /// Returns true if the server that `record` added is now a running voter.
-fn votes(record: &ChangeRecord, observation: &ClusterObservation) -> bool {
+fn is_running_voter(record: &ChangeRecord, observation: &ClusterObservation) -> bool {
     record
         .node
         .and_then(|node| observation.member_of(node))
-        .is_some_and(|(_, it)| it.is_voter && it.is_up())
+        .is_some_and(|(_, member)| member.is_voter && member.is_up())
 }
 
 /// Resolves a request about a member that has recently been removed: a removal is complete, and a replacement waits for
@@ -291,44 +326,62 @@ fn after_removal(
     observation: &ClusterObservation,
 ) -> Option<Result<OperatorRequest, ChangeResult>> {
     let node = &request.node;
-    let is_named = |it: &ChangeRecord| {
-        it.name == *node
-            || it.node.is_some_and(|id| id.to_string() == *node)
-            || intent::server_id(&it.member).is_some_and(|id| {
-                // After a takeover, the id stands for the successor.
-                id.to_string().ends_with(&format!("/{node}"))
-                    && !observation.list.members.contains_key(&id)
-            })
-    };
-    let removal =
-        intent::recent(inputs).find(|it| it.action == ChangeAction::Remove && is_named(it))?;
-    let again = observation
-        .list
-        .members
-        .values()
-        .find(|member| member.name == removal.name);
+    let removal = intent::recent(inputs).find(|record| {
+        record.action == ChangeAction::Remove && is_record_of(record, node, observation)
+    })?;
+    let mut members = observation.list.members.values();
+    let namesake = members.find(|member| member.name == removal.name);
+
     match request.operation {
-        ChangeOperation::Remove
-            if again.is_none()
-                && removal
-                    .node
-                    .is_none_or(|it| observation.member_of(it).is_none()) =>
-        {
-            Some(Err(ChangeResult::of(ChangeResultKind::Done)(format!(
-                "{node} is not in the cluster configuration"
-            ))))
+        ChangeOperation::Add => None,
+        ChangeOperation::Remove => {
+            let has_rejoined = removal
+                .node
+                .is_some_and(|agent| observation.member_of(agent).is_some());
+            if namesake.is_some() || has_rejoined {
+                return None;
+            }
+
+            let text = format!("{node} is not in the cluster configuration");
+            Some(Err(ChangeResult::of(ChangeResultKind::Done)(text)))
         }
         ChangeOperation::Replace => {
             let replacement = removal.replacement.as_ref()?;
-            let is_rebuilt = |it: &ClusterMemberEntry| {
-                *replacement == it.name && (it.is_up() || it.has_run == Some(false))
-            };
-            again
-                .is_none_or(|it| !it.is_voter || is_rebuilt(it))
-                .then(|| resolve_request(ChangeOperation::Add, replacement, observation))
+
+            // A voter of that name is a later membership, unless it is the successor and has not failed since.
+            if let Some(member) = namesake
+                && member.is_voter
+            {
+                let has_not_failed = member.is_up() || member.has_run == Some(false);
+                let is_successor = *replacement == member.name && has_not_failed;
+                if !is_successor {
+                    return None;
+                }
+            }
+
+            Some(resolve_request(
+                ChangeOperation::Add,
+                replacement,
+                observation,
+            ))
         }
-        ChangeOperation::Add | ChangeOperation::Remove => None,
     }
+}
+
+/// Returns true if `node` is the name, the agent's id or the member's id in `record`.
+fn is_record_of(record: &ChangeRecord, node: &str, observation: &ClusterObservation) -> bool {
+    if record.name == node || record.node.is_some_and(|agent| agent.to_string() == node) {
+        return true;
+    }
+
+    // After a takeover, the id stands for the successor.
+    intent::server_id(&record.member)
+        .is_some_and(|id| has_short_id(&id, node) && !observation.list.members.contains_key(&id))
+}
+
+/// Returns true if `short_id` is the part of a member's id after a `/`, as an operator gives it.
+fn has_short_id(id: &ServerId, short_id: &str) -> bool {
+    id.to_string().ends_with(&format!("/{short_id}"))
 }
 
 /// Returns the name of the server that the plan makes a voter.
@@ -336,23 +389,26 @@ fn replacement(plan: &Plan) -> Option<String> {
     if let Change::RemoveAndPromote { learner, .. } = &plan.step.change {
         return Some(learner.name.clone());
     }
-    let (PlannedStep::Starts(name)
-    | PlannedStep::Votes(name)
-    | PlannedStep::Admitted(name)
-    | PlannedStep::Swapped { learner: name, .. }) = plan.then.first()?;
-    Some(name.clone())
+
+    match plan.then.first()? {
+        PlannedStep::Starts(name)
+        | PlannedStep::Votes(name)
+        | PlannedStep::Admitted(name)
+        | PlannedStep::Swapped { learner: name, .. } => Some(name.clone()),
+    }
 }
 
 /// Returns the id of the only live agent with this name.
 fn live_agent(name: &str, observation: &ClusterObservation) -> Option<String> {
-    let mut named = observation
+    let named: Vec<_> = observation
         .agents
         .iter()
-        .filter(|(_, agent)| agent.name == name && agent.is_alive());
-    named
-        .next()
-        .map(|(node, _)| node.to_string())
-        .filter(|_| named.next().is_none())
+        .filter(|(_, agent)| agent.name == name && agent.is_alive())
+        .collect();
+    match named.as_slice() {
+        [(node, _)] => Some(node.to_string()),
+        _ => None,
+    }
 }
 
 /// Resolves the name or id in an operator's request to an agent or a cluster member.
@@ -361,64 +417,61 @@ fn resolve_request(
     node: &str,
     observation: &ClusterObservation,
 ) -> Result<OperatorRequest, ChangeResult> {
-    let refuse = |text: String| {
-        Err(ChangeResult {
-            verdict: ChangeResultKind::Refused,
-            text,
-            newcomer: None,
-        })
-    };
-    let is_named = |(id, agent): &(&NodeId, &Agent)| agent.name == node || id.to_string() == node;
-    let agents: Vec<(&NodeId, &Agent)> = observation.agents.iter().filter(is_named).collect();
+    let refuse = |text: String| Err(ChangeResult::of(ChangeResultKind::Refused)(text));
+
     // If several agents have this name, the live one is meant; the others are its predecessors.
-    let alive: Vec<_> = agents
-        .iter()
-        .filter(|(_, agent)| agent.life == AgentLiveness::Alive)
-        .collect();
-    let is_of =
-        |member: &ClusterMemberEntry| agents.iter().any(|(id, _)| member.node == Some(**id));
-    let is_member = |(id, member): &(&ServerId, &ClusterMemberEntry)| {
-        is_of(member) || member.name == node || id.to_string().ends_with(&format!("/{node}"))
-    };
-    let members: Vec<(&ServerId, &ClusterMemberEntry)> =
-        observation.list.members.iter().filter(is_member).collect();
-    match (operation, members.as_slice(), alive.as_slice()) {
-        (ChangeOperation::Remove, [(id, _)], _) => Ok(OperatorRequest::Remove((*id).clone())),
-        (ChangeOperation::Replace, [(id, _)], _) => Ok(OperatorRequest::Replace((*id).clone())),
+    let mut agents = Vec::new();
+    let mut live_agents = Vec::new();
+    for (&id, agent) in &observation.agents {
+        if agent.name == node || id.to_string() == node {
+            agents.push(id);
+            if agent.is_alive() {
+                live_agents.push(id);
+            }
+        }
+    }
+
+    let mut members = Vec::new();
+    for (id, member) in &observation.list.members {
+        let has_named_agent = member.node.is_some_and(|agent| agents.contains(&agent));
+        if has_named_agent || member.name == node || has_short_id(id, node) {
+            members.push(id.clone());
+        }
+    }
+
+    let has_all_voters = observation.voters().count() >= observation.max_voters();
+    match (operation, members.as_slice(), live_agents.as_slice()) {
+        (ChangeOperation::Remove, [member], _) => Ok(OperatorRequest::Remove(member.clone())),
+        (ChangeOperation::Replace, [member], _) => Ok(OperatorRequest::Replace(member.clone())),
         (ChangeOperation::Remove | ChangeOperation::Replace, [_, _, ..], _) => {
-            let all: Vec<String> = members.iter().map(|(id, _)| id.to_string()).collect();
-            let all = all.join(", ");
+            let all = Vec::from_iter(members.iter().map(ToString::to_string)).join(", ");
             refuse(format!(
-                "several members are called {node:?}: specify one by the part after the `/` in {all}"
+                "several members are called {node:?}: specify one by the part after the `/` in \
+                 {all}"
             ))
         }
         (ChangeOperation::Remove, [], _) if !agents.is_empty() => {
             let text = format!("{node} is not in the cluster configuration");
-            Err(ChangeResult {
-                verdict: ChangeResultKind::Done,
-                text,
-                newcomer: None,
-            })
+            Err(ChangeResult::of(ChangeResultKind::Done)(text))
         }
-        (ChangeOperation::Replace, [], [_])
-            if observation.voters().count() >= observation.max_voters() =>
-        {
-            refuse(format!(
-                "{node} is not a member, and the cluster has all its voters, so there is nothing to replace"
-            ))
-        }
+        (ChangeOperation::Replace, [], [_]) if has_all_voters => refuse(format!(
+            "{node} is not a member, and the cluster has all its voters, so there is nothing to \
+             replace"
+        )),
         // For a replacement, the old member has already been removed, so only adding remains.
-        (ChangeOperation::Add | ChangeOperation::Replace, _, [(id, _)]) => {
-            Ok(OperatorRequest::Add(**id))
+        (ChangeOperation::Add | ChangeOperation::Replace, _, [agent]) => {
+            Ok(OperatorRequest::Add(*agent))
         }
         (ChangeOperation::Add | ChangeOperation::Replace, _, [_, _, ..]) => refuse(format!(
-            "several agents are called {node:?}: specify one by its id, which `chronik-agent members` lists"
+            "several agents are called {node:?}: specify one by its id, which \
+             `chronik-agent members` lists"
         )),
         (ChangeOperation::Add, _, []) if !agents.is_empty() => {
             refuse(format!("agent {node} is not alive: start it first"))
         }
         _ => refuse(format!(
-            "no agent or member is called {node:?}: `chronik-agent members` and `chronik-agent voters` list them"
+            "no agent or member is called {node:?}: `chronik-agent members` and \
+             `chronik-agent voters` list them"
         )),
     }
 }

@@ -1,8 +1,12 @@
-//! Lets a second voter start although its admission has suspended the quorum.
+//! Tells the second voter of a cluster that it has been added, although the cluster has no quorum until it starts.
 //!
-//! A joining server normally learns of its admission from the leader's next poll. A single voter that adds another
-//! steps down within seconds, so that poll may never come. Its agent therefore records the new voter list at once, and
-//! this module covers the cases in which that is not enough.
+//! A joining server normally starts once the leader's agent has polled the new member list. But when a cluster of one
+//! voter adds another, the quorum becomes two, and the leader steps down within seconds, perhaps before that poll.
+//! The first voter's agent therefore does not wait for a leader:
+//!
+//! - [`NewVoter::applied`] builds the new voter list as soon as the server has accepted the change.
+//! - [`NewVoter::status`] keeps confirming the admission to the joining server's agent until that server runs.
+//! - [`is_admitted`] accepts the list from a poll without a leader, if the agent missed the result of the change.
 
 use super::{Plan, inputs::Abilities};
 use crate::{
@@ -32,23 +36,26 @@ impl NewVoter {
         index: Option<u64>,
         cluster_id: ClusterId,
     ) -> Option<EstablishedReport> {
-        let planned = plan.step.as_ref().filter(|it| !it.is_takeover)?;
+        let planned = plan.step.as_ref()?;
         let Change::AdmitVoter(joiner) = &planned.step.change else {
             return None;
         };
-        let is_second = plan
-            .observation
-            .list
-            .members
-            .values()
-            .filter(|member| member.is_voter)
-            .count()
-            == 1;
-        if abilities.joins_itself || !is_second && (index.is_some() || joiner.number.is_none()) {
+        if planned.is_takeover || abilities.joins_itself {
             return None;
         }
+
+        let is_second_voter = plan.observation.voters().count() == 1;
+        let may_be_listed_by_number = index.is_none() && joiner.number.is_some();
+        if !is_second_voter && !may_be_listed_by_number {
+            return None;
+        }
+
         // A new number already tells a former voter that it has been added again.
-        self.0 = joiner.number.is_none().then_some(joiner.node);
+        self.0 = match joiner.number {
+            Some(_) => None,
+            None => Some(joiner.node),
+        };
+
         // The lowest version that the changed list can have.
         let index = index.map(|index| index.saturating_add(1));
         Some(voter_list_with(
@@ -66,27 +73,27 @@ impl NewVoter {
         bootstrap: &Status,
         membership: &Membership,
     ) -> Option<(NodeId, AdmissionStatus)> {
+        // The joining server is forgotten unless it is still the second of two voters and has yet to start.
         let joiner = self.0.take()?;
-        let cluster = bootstrap
-            .cluster
-            .as_ref()
-            .filter(|it| it.voters.len() == 2 && it.has_voter(joiner))?;
-        if membership.members.get(&joiner)?.founding.server_up == Some(true) {
+        let cluster = bootstrap.cluster.as_ref()?;
+        let agent = membership.members.get(&joiner)?;
+        let is_second_voter = cluster.voters.len() == 2 && cluster.has_voter(joiner);
+        if !is_second_voter || agent.founding.server_up == Some(true) {
             return None;
         }
         self.0 = Some(joiner);
+
+        // Some kinds of server start by following the first member, so the joining one (`true`) sorts last.
         let mut members = cluster.voters.clone();
-        // Some kinds of server start by following the first member.
-        members.sort_by_key(|it| it.id == Some(joiner));
-        Some((
-            joiner,
-            AdmissionStatus {
-                cluster_id: cluster.id,
-                is_listed: true,
-                wait: None,
-                members,
-            },
-        ))
+        members.sort_by_key(|voter| voter.id == Some(joiner));
+
+        let status = AdmissionStatus {
+            cluster_id: cluster.id,
+            is_listed: true,
+            wait: None,
+            members,
+        };
+        Some((joiner, status))
     }
 }
 
@@ -98,15 +105,22 @@ pub fn is_admitted(
     history: &History,
     me: NodeId,
 ) -> bool {
-    let begun = history
-        .changes
-        .last()
-        .filter(|it| it.action == ChangeAction::AddVoter && it.author == me);
-    let lists = |id| report.voters.iter().any(|it| it.voter == VoterRef::Id(id));
-    (cluster.voters.len(), report.voters.len()) == (1, 2)
-        && cluster.has_voter(me)
-        && lists(me)
-        && begun.and_then(|it| it.node).is_some_and(lists)
+    let Some(last) = history.changes.last() else {
+        return false;
+    };
+    let is_own_admission = last.action == ChangeAction::AddVoter && last.author == me;
+    let was_only_voter = cluster.voters.len() == 1 && cluster.has_voter(me);
+
+    let is_reported = |node| {
+        report
+            .voters
+            .iter()
+            .any(|listed| listed.voter == VoterRef::Id(node))
+    };
+    let reports_both =
+        report.voters.len() == 2 && is_reported(me) && last.node.is_some_and(is_reported);
+
+    is_own_admission && was_only_voter && reports_both
 }
 
 /// Returns the observed voters with `joiner`, which displaces any voter that has its number.
@@ -116,18 +130,27 @@ pub fn voter_list_with(
     config_index: Option<u64>,
     observation: &ClusterObservation,
 ) -> EstablishedReport {
-    let voter = |id, number| VoterReport {
-        voter: VoterRef::Id(id),
-        number,
-    };
-    let members = observation.list.members.values();
-    let staying =
-        members.filter(|it| it.is_voter && (it.number.is_none() || it.number != joiner.number));
-    let listed = staying.filter_map(|member| Some(voter(member.node?, member.number)));
+    let mut voters = Vec::new();
+    for (_, voter) in observation.voters() {
+        let is_displaced = voter.number.is_some() && voter.number == joiner.number;
+        if let Some(node) = voter.node
+            && !is_displaced
+        {
+            voters.push(VoterReport {
+                voter: VoterRef::Id(node),
+                number: voter.number,
+            });
+        }
+    }
+    voters.push(VoterReport {
+        voter: VoterRef::Id(joiner.node),
+        number: joiner.number,
+    });
+
     EstablishedReport {
         cluster_id,
         config_index,
-        voters: listed.chain([voter(joiner.node, joiner.number)]).collect(),
+        voters,
         highest_number: joiner.number,
         adopt: false,
     }

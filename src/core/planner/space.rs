@@ -26,22 +26,24 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(30);
 pub(super) struct Defragmenting(BTreeMap<NodeId, Instant>);
 
 impl Defragmenting {
+    /// Adds the agents that announce a defragmentation, and keeps earlier ones for a while if they have yet to catch up.
     pub(super) fn observe(&mut self, inputs: &Inputs<'_>, progress: &Progress) {
-        let spared = inputs.server.members.iter().filter_map(|(id, member)| {
-            let node = member.node?;
-            if inputs
-                .agents
-                .members
-                .get(&node)
-                .is_some_and(is_defragmenting)
+        let mut spared = BTreeMap::new();
+        for (id, member) in &inputs.server.members {
+            let Some(node) = member.node else {
+                continue;
+            };
+
+            if inputs.agent_of(member).is_some_and(is_defragmenting) {
+                spared.insert(node, inputs.now);
+            } else if let Some(&announced_at) = self.0.get(&node)
+                && progress.state(id) != MemberState::Current
+                && inputs.now < announced_at + CATCH_UP_TIME
             {
-                return Some((node, inputs.now));
+                spared.insert(node, announced_at);
             }
-            let at = *self.0.get(&node)?;
-            (progress.state(id) != MemberState::Current && inputs.now < at + CATCH_UP_TIME)
-                .then_some((node, at))
-        });
-        self.0 = spared.collect();
+        }
+        self.0 = spared;
     }
 
     pub(super) fn agents(&self) -> BTreeSet<NodeId> {
@@ -53,15 +55,24 @@ impl Defragmenting {
 pub fn is_defragmenting(agent: &Member) -> bool {
     let code = ReservedTag::Condition
         .of(&agent.tags)
-        .and_then(|it| it.split(' ').next());
+        .and_then(|condition| condition.split(' ').next());
     agent.status.is_active() && code.map(Code::named) == Some(Code::Defragmenting)
 }
 
+/// Returns true if writes are refused although every member reports that it has room.
+///
 /// Any member that is full raises the alarm again at the next write, even a learner.
 pub(super) fn may_clear_alarm(observer: Observer<'_>, disabled: Option<Safeguard>) -> bool {
+    if !matches!(observer.evidence.writes, WriteCheck::Refused { .. }) {
+        return false;
+    }
+
+    let counts_learners = disabled != Some(Safeguard::SpareRoom);
     let members = observer.inputs.server.members.values();
-    matches!(observer.evidence.writes, WriteCheck::Refused { .. })
-        && members
-            .filter(|it| it.is_voter || disabled != Some(Safeguard::SpareRoom))
-            .all(|it| it.node.and_then(|node| observer.host(node)?.has_room) == Some(true))
+    members
+        .filter(|member| member.is_voter || counts_learners)
+        .all(|member| {
+            let host = member.node.and_then(|node| observer.host(node));
+            host.is_some_and(|host| host.has_room == Some(true))
+        })
 }

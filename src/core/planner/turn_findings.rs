@@ -2,116 +2,117 @@
 
 use super::turn_guard::{Obstacle, TurnGuard};
 use crate::{
+    node::NodeId,
     problem_code::Code,
     shared_state::verdict::Finding,
     turn::{Ledger, Purpose, Turn},
 };
 
+/// Returns the findings about overdue turns, the current turn and the waiting hosts, in that order.
 pub(super) fn findings(guard: &TurnGuard<'_>, ledger: &Ledger) -> Vec<Finding> {
-    let overdue = ledger
-        .unfinished
-        .iter()
-        .filter(|it| Some(it.node) != ledger.holder());
-    let waiting =
-        guard.reports().filter(|(node, _)| Some(*node) != ledger.holder()).filter_map(|(node, it)| {
-            let (purpose, name) = (it.waiting?.0.purpose, guard.name(node));
-            let obstacle = guard.check(node, purpose, |_| true).err()?;
-            let (code, verb, fix) = if obstacle == Obstacle::NoRedundancy {
-                let fix =
-                    "run three voters on separate hosts, or do the work without a turn and accept the outage";
-                (Code::TurnRefused, "cannot have", Some(fix))
-            } else {
-                (Code::TurnWaiting, "waits for", None)
-            };
-            let message = format!("{name} {verb} a turn for {}, because {obstacle}", work(purpose));
-            Some(Finding::problem(&code, Some(&name), message, fix).into_remark())
-        });
-    let current = ledger.turn.iter().map(|turn| current(guard, turn));
-    overdue
-        .map(|turn| unfinished(guard, turn))
-        .chain(ledger.turn.as_ref().and_then(|turn| failed(guard, turn)))
-        .chain(current)
-        .chain(waiting)
-        .collect()
+    let mut findings = Vec::new();
+    for turn in &ledger.unfinished {
+        if Some(turn.node) != ledger.holder() {
+            findings.push(unfinished(guard, turn));
+        }
+    }
+
+    if let Some(turn) = &ledger.turn {
+        findings.extend(failed(guard, turn));
+        findings.push(current(guard, turn));
+    }
+
+    for (node, report) in guard.reports() {
+        if let Some((request, _)) = report.waiting
+            && Some(node) != ledger.holder()
+        {
+            findings.extend(waiting(guard, node, request.purpose));
+        }
+    }
+    findings
 }
 
-fn current(
-    guard: &TurnGuard<'_>,
-    Turn {
-        node,
-        name,
-        request,
-        is_granted,
-        ..
-    }: &Turn,
-) -> Finding {
-    let message = match (is_granted, work(request.purpose)) {
-        (true, work) => {
-            format!(
-                "{name} has the turn for {work}, and is not replaced for up to {} s",
-                request.timeout_s
-            )
-        }
-        (false, work)
-            if guard.leads(*node) && guard.observer.inputs.server.abilities.can_hand_over =>
-        {
-            format!("{name} gets the turn for {work} once it has transferred the leadership")
-        }
-        (false, work) => {
-            format!("{name} gets the turn for {work} once the other voters have confirmed")
-        }
+/// Explains why a host that has asked for a turn does not get it. Returns `None` if nothing is in its way.
+fn waiting(guard: &TurnGuard<'_>, node: NodeId, purpose: Purpose) -> Option<Finding> {
+    let obstacle = guard.check(node, purpose, |_| true).err()?;
+    let name = guard.name(node);
+    let work = work(purpose);
+
+    let finding = if obstacle == Obstacle::NoRedundancy {
+        let message = format!("{name} cannot have a turn for {work}, because {obstacle}");
+        let fix = "run three voters on separate hosts, or do the work without a turn and accept \
+                   the outage";
+        Finding::problem(&Code::TurnRefused, Some(&name), message, Some(fix))
+    } else {
+        let message = format!("{name} waits for a turn for {work}, because {obstacle}");
+        Finding::problem(&Code::TurnWaiting, Some(&name), message, None)
+    };
+    Some(finding.into_remark())
+}
+
+/// Describes the turn that is granted or offered.
+fn current(guard: &TurnGuard<'_>, turn: &Turn) -> Finding {
+    let name = &turn.name;
+    let work = work(turn.request.purpose);
+    let can_hand_over = guard.observer.inputs.server.abilities.can_hand_over;
+
+    let message = if turn.is_granted {
+        let timeout_s = turn.request.timeout_s;
+        format!("{name} has the turn for {work}, and is not replaced for up to {timeout_s} s")
+    } else if guard.leads(turn.node) && can_hand_over {
+        format!("{name} gets the turn for {work} once it has transferred the leadership")
+    } else {
+        format!("{name} gets the turn for {work} once the other voters have confirmed")
     };
     Finding::problem(&Code::MaintenanceTurn, Some(name), message, None).into_remark()
 }
 
 /// Finds a server that the work in its turn has broken, without waiting for the timeout.
-fn failed(
-    guard: &TurnGuard<'_>,
-    Turn {
-        node,
-        name,
-        request,
-        ..
-    }: &Turn,
-) -> Option<Finding> {
-    (guard.report(*node)?.failed == Some(request.id)).then(|| {
-        let message =
-            format!("the server of {name} has failed in its turn, so no other host may restart");
-        let fix = format!("unless it works again, repair {name} or roll back its update");
-        Finding::problem(&Code::TurnFailed, Some(name), message, Some(&fix)).into_remark()
-    })
+fn failed(guard: &TurnGuard<'_>, turn: &Turn) -> Option<Finding> {
+    let report = guard.report(turn.node)?;
+    if report.failed != Some(turn.request.id) {
+        return None;
+    }
+
+    let name = &turn.name;
+    let message =
+        format!("the server of {name} has failed in its turn, so no other host may restart");
+    let fix = format!("unless it works again, repair {name} or roll back its update");
+    Some(Finding::problem(&Code::TurnFailed, Some(name), message, Some(&fix)).into_remark())
 }
 
-fn unfinished(
-    guard: &TurnGuard<'_>,
-    Turn {
+/// Describes a turn that has timed out, and so stops further restarts.
+fn unfinished(guard: &TurnGuard<'_>, turn: &Turn) -> Finding {
+    let Turn {
         node,
         name,
         request,
         ..
-    }: &Turn,
-) -> Finding {
-    let (what, fix) = match (
-        guard.report(*node).and_then(|it| it.active),
-        request.purpose,
-    ) {
-        (_, Purpose::Defragment) => (
+    } = turn;
+    let is_in_use = guard
+        .report(*node)
+        .is_some_and(|report| report.active.is_some());
+
+    let (missing_step, fix) = match request.purpose {
+        Purpose::Defragment => (
             "finished",
             format!("check the disk and the server's log on {name}"),
         ),
-        (Some(_), Purpose::Restart) => (
+        Purpose::Restart if is_in_use => (
             "released",
             format!("when the work is done, run `chronik-agent maintenance release` on {name}"),
         ),
-        (None, Purpose::Restart) => (
+        Purpose::Restart => (
             "come back from",
             format!(
-                "bring back its server, or continue without it with `chronik-agent maintenance release --node {name}`"
+                "bring back its server, or continue without it with \
+                 `chronik-agent maintenance release --node {name}`"
             ),
         ),
     };
+
     let message = format!(
-        "{name} has not {what} its turn for {} within {} s, so no other host may restart",
+        "{name} has not {missing_step} its turn for {} within {} s, so no other host may restart",
         work(request.purpose),
         request.timeout_s
     );

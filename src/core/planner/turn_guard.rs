@@ -5,9 +5,7 @@ use super::{
     space::is_defragmenting,
 };
 use crate::{
-    admission::{
-        ClusterMemberEntry, ClusterObservation, ReplicaGroup, Scheduled, VoterCount, summarize,
-    },
+    admission::{ClusterMemberEntry, ClusterObservation, Scheduled, VoterCount, summarize},
     bootstrap::ServerId,
     node::NodeId,
     shared_state::verdict::{MemberState, can_reconnect, host_of},
@@ -55,6 +53,36 @@ pub(super) struct TurnGuard<'a> {
     pub(super) divergence: Option<&'a Divergence<'a>>,
 }
 
+/// The voters that can be counted on during a turn.
+struct RemainingVoters<'a> {
+    voters: Vec<(&'a ServerId, &'a ClusterMemberEntry)>,
+    /// The number of them that the cluster needs.
+    quorum: usize,
+}
+
+impl RemainingVoters<'_> {
+    fn has_quorum(&self) -> bool {
+        self.voters.len() >= self.quorum
+    }
+
+    /// Drops the voters that do not meet `condition`. Fails with their names if the others are no quorum.
+    fn require(
+        &mut self,
+        condition: impl Fn(&ServerId, &ClusterMemberEntry) -> bool,
+    ) -> Result<(), String> {
+        let dropped: Vec<_> = self
+            .voters
+            .extract_if(.., |(id, voter)| !condition(id, voter))
+            .collect();
+        if self.has_quorum() {
+            return Ok(());
+        }
+
+        let names = dropped.iter().map(|(_, voter)| voter.name.as_str());
+        Err(summarize(names).unwrap_or_default())
+    }
+}
+
 impl TurnGuard<'_> {
     pub(super) fn report(&self, node: NodeId) -> Option<&Report> {
         self.observer.host(node)?.turn.as_ref()
@@ -91,105 +119,126 @@ impl TurnGuard<'_> {
         let Observer {
             inputs, evidence, ..
         } = self.observer;
-        let host = host_of(inputs.agents, node).filter(|_| purpose == Purpose::Restart);
-        let stops = |member: &ClusterMemberEntry| {
-            member.node.is_some_and(|it| {
-                it == node || host.is_some() && host_of(inputs.agents, it) == host
-            })
-        };
+        let stops = |member: &ClusterMemberEntry| self.stops_in_turn(member, node, purpose);
+
         let voters = self.observation.voters().count();
-        let others: Vec<_> = self
-            .observation
-            .voters()
-            .filter(|(_, it)| !stops(it))
-            .collect();
-        if others.len() <= voters / 2 {
-            let desired = inputs
-                .desired
-                .voters
-                .map(VoterCount::get)
-                .or(intent::recorded_size(inputs));
-            return Err(if desired > Some(voters) {
-                Obstacle::TooFewVoters
-            } else {
-                Obstacle::NoRedundancy
-            });
+        let mut remaining = RemainingVoters {
+            voters: self
+                .observation
+                .voters()
+                .filter(|(_, voter)| !stops(voter))
+                .collect(),
+            quorum: voters / 2 + 1,
+        };
+        if !remaining.has_quorum() {
+            let limit = inputs.desired.voters.map(VoterCount::get);
+            let desired = limit.or(intent::recorded_size(inputs));
+            if desired.is_some_and(|desired| desired > voters) {
+                return Err(Obstacle::TooFewVoters);
+            }
+            return Err(Obstacle::NoRedundancy);
         }
+
         self.check_other_turns(node, purpose)?;
         if !inputs.has_leader() || evidence.writes == WriteCheck::TimedOut {
             return Err(Obstacle::NoQuorum);
         }
-        let stays = |node| {
-            counts(node)
-                && !inputs
-                    .agents
-                    .members
-                    .get(&node)
-                    .is_some_and(is_defragmenting)
-                && self
-                    .observer
-                    .host(node)
-                    .is_some_and(|it| it.deadline_in_ms.is_none())
-        };
-        let mut working = others;
-        let mut require = |holds: &dyn Fn(&ServerId, &ClusterMemberEntry) -> bool| {
-            let failing = Vec::from_iter(working.extract_if(.., |(id, it)| !holds(id, it)));
-            let names =
-                || summarize(failing.iter().map(|(_, it)| it.name.as_str())).unwrap_or_default();
-            if working.len() > voters / 2 {
-                Ok(())
-            } else {
-                Err(names())
-            }
-        };
-        require(&|_, it| {
-            it.node
-                .is_none_or(|node| can_reconnect(inputs.agents, node))
-        })
-        .map_err(Obstacle::CannotReconnect)?;
-        require(&|id, it| self.works(id, it) && it.node.is_some_and(stays))
+
+        // Each condition rules out more voters, and those that are left must still form a quorum.
+        remaining
+            .require(|_, voter| {
+                voter
+                    .node
+                    .is_none_or(|agent| can_reconnect(inputs.agents, agent))
+            })
+            .map_err(Obstacle::CannotReconnect)?;
+        remaining
+            .require(|id, voter| {
+                let stays = voter
+                    .node
+                    .is_some_and(|agent| counts(agent) && self.keeps_running(agent));
+                self.works(id, voter) && stays
+            })
             .map_err(Obstacle::VotersNeeded)?;
         // As the leader, such a voter could overwrite the returning host's data with a snapshot.
-        require(&|id, _| !self.divergence.is_some_and(|it| it.is_in_doubt(id)))
+        remaining
+            .require(|id, _| {
+                !self
+                    .divergence
+                    .is_some_and(|divergence| divergence.is_in_doubt(id))
+            })
             .map_err(Obstacle::DataDiffers)?;
-        let working: Vec<_> = working
+
+        let working: Vec<_> = remaining
+            .voters
             .into_iter()
-            .filter_map(|(id, it)| Some((id, it.node?)))
+            .filter_map(|(id, voter)| Some((id, voter.node?)))
             .collect();
-        self.check_replicas(
-            |id| self.observation.list.members.get(id).is_some_and(stops),
-            &working,
-        )?;
+        let members = &self.observation.list.members;
+        self.check_replicas(|id| members.get(id).is_some_and(stops), &working)?;
+
         // A spare that restarts would delay the repair of another host.
-        let is_successor = self.next.is_some_and(|Scheduled { candidate, .. }| {
-            let removed = candidate
-                .removes
-                .as_ref()
-                .map(|(member, _)| member.name.clone());
-            candidate.replacement == Some(self.name(node)) && removed != candidate.replacement
-        });
-        if self.is_change_due || is_successor {
-            Err(Obstacle::ChangeDue)
-        } else {
-            Ok(working)
+        if self.is_change_due || self.is_next_successor(node) {
+            return Err(Obstacle::ChangeDue);
         }
+        Ok(working)
+    }
+
+    /// Returns true if `member` may stop during the turn of `holder`. A restart may stop every server on its host.
+    fn stops_in_turn(&self, member: &ClusterMemberEntry, holder: NodeId, purpose: Purpose) -> bool {
+        let Some(node) = member.node else {
+            return false;
+        };
+        if node == holder {
+            return true;
+        }
+        if purpose != Purpose::Restart {
+            return false;
+        }
+
+        let agents = self.observer.inputs.agents;
+        let holders_host = host_of(agents, holder);
+        holders_host.is_some() && host_of(agents, node) == holders_host
+    }
+
+    /// Returns true if an agent has reported, and its host is neither defragmenting nor about to be terminated.
+    fn keeps_running(&self, node: NodeId) -> bool {
+        let agent = self.observer.inputs.agents.members.get(&node);
+        let host = self.observer.host(node);
+        !agent.is_some_and(is_defragmenting)
+            && host.is_some_and(|host| host.deadline_in_ms.is_none())
+    }
+
+    /// Returns true if the next planned change replaces another host's member with this agent's server.
+    fn is_next_successor(&self, node: NodeId) -> bool {
+        let Some(Scheduled { candidate, .. }) = self.next else {
+            return false;
+        };
+
+        let name = self.name(node);
+        let replaces_itself = candidate
+            .removes
+            .as_ref()
+            .is_some_and(|(member, _)| member.name == name);
+        candidate.replacement == Some(name) && !replaces_itself
     }
 
     /// Returns true if the member and all its replicas are current.
     pub(super) fn has_caught_up(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
         let mut groups = self.observer.evidence.placement.groups.iter();
         self.works(id, member)
-            && groups.all(|it| !it.holders.contains(id) || it.current.contains(id))
+            && groups.all(|group| !group.holders.contains(id) || group.current.contains(id))
     }
 
     /// Returns the applied index of a host's server, which may be unknown, if the server has answered its last poll.
     pub(super) fn applied(&self, node: NodeId) -> Option<Option<u64>> {
         let inputs = self.observer.inputs;
-        Some(if node == inputs.me {
-            inputs.server.index
-        } else {
-            self.observer.host(node)?.server?.applied
-        })
+        if node == inputs.me {
+            return Some(inputs.server.index);
+        }
+
+        let server = self.observer.host(node)?.server?;
+        Some(server.applied)
     }
 
     fn works(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
@@ -197,44 +246,52 @@ impl TurnGuard<'_> {
             && self.observer.progress.state(id) == MemberState::Current
     }
 
+    /// Checks that no other host has a turn or is overdue from one, and that every voter's agent knows about turns.
     fn check_other_turns(&self, node: NodeId, purpose: Purpose) -> Result<(), Obstacle> {
-        let Observer {
-            inputs, evidence, ..
-        } = self.observer;
-        let ledger = &inputs.shared.turns;
-        let active = self
-            .reports()
-            .filter(|(_, it)| it.active.is_some())
-            .map(|(node, _)| node);
-        if let Some(other) = active.chain(ledger.holder()).find(|it| *it != node) {
-            return Err(Obstacle::Taken(self.name(other)));
+        let ledger = &self.observer.inputs.shared.turns;
+
+        for (other, report) in self.reports() {
+            if other != node && report.active.is_some() {
+                return Err(Obstacle::Taken(self.name(other)));
+            }
         }
-        if let Some(turn) = ledger
-            .unfinished
-            .iter()
-            .find(|it| it.node != node && purpose == Purpose::Restart)
+        if let Some(holder) = ledger.holder()
+            && holder != node
         {
-            return Err(Obstacle::Stopped(turn.name.clone()));
+            return Err(Obstacle::Taken(self.name(holder)));
         }
+
+        if purpose == Purpose::Restart
+            && let Some(overdue) = ledger.unfinished.iter().find(|turn| turn.node != node)
+        {
+            return Err(Obstacle::Stopped(overdue.name.clone()));
+        }
+
         // As the next leader's agent, it would replace the host in the middle of its turn.
-        let is_old = |node| {
-            let has_polled = evidence
-                .reports
-                .get(&node)
-                .is_some_and(|it| it.applied.is_some())
-                || self
-                    .observer
-                    .host(node)
-                    .is_some_and(|it| it.server.is_some());
-            has_polled && self.report(node).is_none()
-        };
-        let old = self
-            .observation
-            .voters()
-            .find(|(_, it)| it.node.is_some_and(is_old));
-        old.map_or(Ok(()), |(_, it)| Err(Obstacle::OldAgent(it.name.clone())))
+        for (_, voter) in self.observation.voters() {
+            if voter
+                .node
+                .is_some_and(|agent| self.lacks_turn_support(agent))
+            {
+                return Err(Obstacle::OldAgent(voter.name.clone()));
+            }
+        }
+        Ok(())
     }
 
+    /// Returns true if an agent polls its server but reports nothing about turns, as an earlier release does.
+    fn lacks_turn_support(&self, node: NodeId) -> bool {
+        let status = self.observer.evidence.reports.get(&node);
+        let reports_index = status.is_some_and(|status| status.applied.is_some());
+        let reports_server = self
+            .observer
+            .host(node)
+            .is_some_and(|host| host.server.is_some());
+        (reports_index || reports_server) && self.report(node).is_none()
+    }
+
+    /// Checks that every replica group keeps its quorum among the `working` voters, and that replication is complete.
+    ///
     /// A group that tolerates no loss even when it is complete does not count, because no wait would help it.
     fn check_replicas(
         &self,
@@ -242,34 +299,37 @@ impl TurnGuard<'_> {
         working: &[(&ServerId, NodeId)],
     ) -> Result<(), Obstacle> {
         let placement = &self.observer.evidence.placement;
-        let is_endangered = |group: &&ReplicaGroup<ServerId>| {
+
+        let mut endangered = Vec::new();
+        for group in &placement.groups {
+            let Some(quorum) = group.quorum() else {
+                continue;
+            };
+            let assigned = group.holders.iter().filter(|id| !stops(id)).count();
             let current = working
                 .iter()
                 .filter(|(id, _)| group.current.contains(*id))
                 .count();
-            let assigned = group.holders.iter().filter(|id| !stops(id)).count();
-            group.holders.iter().any(&stops)
-                && group
-                    .quorum()
-                    .is_some_and(|it| current < it && it <= assigned)
-        };
-        if let Some(names) = summarize(
-            placement
-                .groups
-                .iter()
-                .filter(is_endangered)
-                .map(|it| it.name.as_str()),
-        ) {
+            let loses_holder = assigned < group.holders.len();
+            if loses_holder && current < quorum && assigned >= quorum {
+                endangered.push(group.name.as_str());
+            }
+        }
+        if let Some(names) = summarize(endangered.into_iter()) {
             return Err(Obstacle::ReplicasNeeded(names));
         }
-        let can_finish = self.observation.voters().all(|(_, it)| it.is_up())
-            || working
-                .iter()
-                .any(|(id, _)| placement.unlisted.contains(*id));
-        placement
-            .pending
-            .clone()
-            .filter(|_| can_finish)
-            .map_or(Ok(()), |it| Err(Obstacle::ReplicationPending(it)))
+
+        // While a voter is down, replication may never complete. It is then awaited only if the groups above may not be
+        // all the data of the working voters.
+        let are_all_up = self.observation.voters().all(|(_, voter)| voter.is_up());
+        let may_have_unlisted_data = working
+            .iter()
+            .any(|(id, _)| placement.unlisted.contains(*id));
+        if let Some(detail) = &placement.pending
+            && (are_all_up || may_have_unlisted_data)
+        {
+            return Err(Obstacle::ReplicationPending(detail.clone()));
+        }
+        Ok(())
     }
 }

@@ -31,10 +31,18 @@ const SURPLUS_TIME: Duration = Duration::from_secs(60);
 /// One planner's timers. Every agent runs them, so a change of leader does not extend a turn.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
-    /// The current turn, with the time and the log index at which it was first seen.
-    seen: Option<(Turn, Instant, Option<u64>)>,
+    current: Option<CurrentTurn>,
+    /// The time since which each host with a turn has seemed to be back in service.
     back_since: BTreeMap<NodeId, Instant>,
     handed_over_at: Option<Instant>,
+}
+
+/// The turn in the ledger, with the time and the local log index at which it was first seen.
+#[derive(Debug, Clone)]
+struct CurrentTurn {
+    turn: Turn,
+    since: Instant,
+    index: Option<u64>,
 }
 
 /// One round's inputs.
@@ -50,223 +58,297 @@ pub(super) struct Round<'a> {
 impl Turns {
     /// Returns the next ledger, and the voter to which the local server must first transfer its leadership.
     pub(super) fn advance(&mut self, round: Round<'_>) -> (Ledger, Option<ServerId>) {
-        let (guard, inputs) = (&round.guard, round.guard.observer.inputs);
+        let inputs = round.guard.observer.inputs;
         let ledger = &inputs.shared.turns;
-        let seen = self
-            .seen
-            .take()
-            .filter(|(turn, ..)| Some(turn) == ledger.turn.as_ref());
-        self.seen = seen.or_else(|| Some((ledger.turn.clone()?, inputs.now, inputs.server.index)));
-        self.back_since
-            .retain(|node, _| round.decides && ledger.turns().any(|it| it.node == *node));
+
+        // The timer restarts whenever the ledger's turn changes, which includes the grant of an offer.
+        let known_turn = self.current.as_ref().map(|current| &current.turn);
+        if known_turn != ledger.turn.as_ref() {
+            self.current = ledger.turn.clone().map(|turn| CurrentTurn {
+                turn,
+                since: inputs.now,
+                index: inputs.server.index,
+            });
+        }
+
         if !round.decides {
+            self.back_since.clear();
             return (ledger.clone(), None);
         }
-        let mut unfinished = ledger.unfinished.clone();
-        unfinished.retain(|turn| !self.is_over(turn, round));
-        let (turn, successor) = match self.seen.clone() {
-            None => (forgotten_turn(guard).or_else(|| offer(round)), None),
-            Some((turn, since, _)) if turn.is_granted => {
-                let is_overdue = (inputs.now - since).as_secs() >= turn.request.timeout_s;
-                let has_new_request =
-                    waiting(guard, turn.node).is_some_and(|it| it != turn.request);
-                let turn = Some(turn).filter(|turn| !self.is_over(turn, round));
-                // A host may take another turn to repair what the last one broke.
-                let again = offer(round)
-                    .filter(|it| has_new_request && !self.back_since.contains_key(&it.node));
-                if is_overdue || again.is_some() {
-                    unfinished.retain(|it| Some(it.node) != ledger.holder());
-                    unfinished.extend(turn);
-                    (again, None)
-                } else {
-                    (turn, None)
-                }
+        self.back_since
+            .retain(|node, _| ledger.turns().any(|turn| turn.node == *node));
+
+        let mut unfinished = Vec::new();
+        for turn in &ledger.unfinished {
+            let is_over = self.track_return(turn, round);
+            if !is_over {
+                unfinished.push(turn.clone());
             }
-            Some((_, since, _)) if inputs.now >= since + OFFER_TIMEOUT => (None, None),
-            Some((turn, _, index)) => self.pursue_offer(turn, index, round),
+        }
+
+        let Some(current) = self.current.clone() else {
+            let turn = forgotten_turn(&round.guard).or_else(|| offer(round));
+            return (ledger.next(turn, unfinished), None);
         };
+        if current.turn.is_granted {
+            let turn = self.pursue_granted(current, &mut unfinished, round);
+            return (ledger.next(turn, unfinished), None);
+        }
+
+        let (turn, successor) = self.pursue_offer(current, round);
         (ledger.next(turn, unfinished), successor)
     }
 
     /// Returns true if the next round should come soon, and read the placement afresh.
     pub(super) fn is_busy(&self) -> bool {
-        self.seen
-            .as_ref()
-            .is_some_and(|(it, ..)| !it.is_granted || self.back_since.contains_key(&it.node))
+        let Some(CurrentTurn { turn, .. }) = &self.current else {
+            return false;
+        };
+        !turn.is_granted || self.back_since.contains_key(&turn.node)
     }
 
+    /// Returns what follows a granted turn: itself, a new offer or none. If it is overdue or gives way to a new offer
+    /// before its host is back, it is added to `unfinished`.
+    fn pursue_granted(
+        &mut self,
+        current: CurrentTurn,
+        unfinished: &mut Vec<Turn>,
+        round: Round<'_>,
+    ) -> Option<Turn> {
+        let CurrentTurn { turn, since, .. } = current;
+        let inputs = round.guard.observer.inputs;
+        let is_overdue = (inputs.now - since).as_secs() >= turn.request.timeout_s;
+        let is_over = self.track_return(&turn, round);
+
+        // A host may take another turn to repair what the last one broke.
+        let has_new_request =
+            waiting(&round.guard, turn.node).is_some_and(|request| request != turn.request);
+        let new_offer = if has_new_request {
+            offer(round).filter(|offered| !self.back_since.contains_key(&offered.node))
+        } else {
+            None
+        };
+
+        if !is_overdue && new_offer.is_none() {
+            return if is_over { None } else { Some(turn) };
+        }
+
+        let holder = inputs.shared.turns.holder();
+        unfinished.retain(|earlier| Some(earlier.node) != holder);
+        if !is_over {
+            unfinished.push(turn);
+        }
+        new_offer
+    }
+
+    /// Withdraws, keeps or grants an offer. Also returns the voter to which the local server must first transfer its
+    /// leadership.
     fn pursue_offer(
         &mut self,
-        turn: Turn,
-        index: Option<u64>,
+        current: CurrentTurn,
         round: Round<'_>,
     ) -> (Option<Turn>, Option<ServerId>) {
+        let CurrentTurn {
+            mut turn,
+            since,
+            index,
+        } = current;
         let guard = &round.guard;
         let Inputs {
-            server,
-            shared,
-            me,
-            now,
-            ..
+            server, me, now, ..
         } = *guard.observer.inputs;
-        if guard.report(turn.node).is_some() && waiting(guard, turn.node) != Some(turn.request) {
+
+        let has_expired = now >= since + OFFER_TIMEOUT;
+        let is_cancelled =
+            guard.report(turn.node).is_some() && waiting(guard, turn.node) != Some(turn.request);
+        if has_expired || is_cancelled {
             return (None, None);
         }
-        // A disk may have hung a moment ago. The write check does not advance the log of every server version.
-        let needed = server
-            .index
-            .min(index.map(|it| it + 1))
-            .filter(|_| server.abilities.has_comparable_index);
-        let confirms = |node| {
-            guard
-                .report(node)
-                .is_some_and(|it| it.confirms(&shared.turns))
-        };
-        let replicates = |node| guard.applied(node) >= Some(needed);
-        let others = match guard.check(turn.node, turn.request.purpose, |it| {
-            confirms(it) && replicates(it)
-        }) {
-            _ if !confirms(turn.node) || !round.is_placement_fresh => return (Some(turn), None),
-            Err(_) if round.disabled != Some(Safeguard::TurnTolerance) => {
-                return (Some(turn), None);
-            }
-            others => others.unwrap_or_default(),
-        };
-        if !guard.leads(turn.node) || !server.abilities.can_hand_over {
-            return (
-                Some(Turn {
-                    is_granted: true,
-                    ..turn
-                }),
-                None,
-            );
+
+        // The host must have confirmed the offer, and so must a quorum of other voters that still replicate.
+        if !has_confirmed(guard, turn.node) || !round.is_placement_fresh {
+            return (Some(turn), None);
         }
-        if turn.node != me
-            || self
-                .handed_over_at
-                .is_some_and(|at| now < at + HANDOVER_INTERVAL)
-        {
+        let counts = |node| has_confirmed(guard, node) && has_replicated_since(guard, node, index);
+        let other_voters = match guard.check(turn.node, turn.request.purpose, counts) {
+            Ok(voters) => voters,
+            Err(_) if round.disabled == Some(Safeguard::TurnTolerance) => Vec::new(),
+            Err(_) => return (Some(turn), None),
+        };
+
+        let must_hand_over = guard.leads(turn.node) && server.abilities.can_hand_over;
+        if !must_hand_over {
+            turn.is_granted = true;
+            return (Some(turn), None);
+        }
+
+        let has_just_tried = self
+            .handed_over_at
+            .is_some_and(|at| now < at + HANDOVER_INTERVAL);
+        if turn.node != me || has_just_tried {
             return (Some(turn), None);
         }
         self.handed_over_at = Some(now);
-        let successor = others
-            .into_iter()
-            .min_by_key(|(_, node)| waiting(guard, *node).is_some());
-        (Some(turn), successor.map(|(id, _)| id.clone()))
+
+        // A voter that waits for a turn would have to pass the leadership on again.
+        let not_waiting = other_voters
+            .iter()
+            .find(|(_, node)| waiting(guard, *node).is_none());
+        let successor = not_waiting.or(other_voters.first());
+        (Some(turn), successor.map(|&(id, _)| id.clone()))
     }
 
-    /// Returns true once the host has been back for long enough, or is not expected back.
-    fn is_over(
-        &mut self,
-        turn: &Turn,
-        Round {
-            guard, disabled, ..
-        }: Round<'_>,
-    ) -> bool {
+    /// Times the return of a turn's host. Returns true once the turn is over, because the host has been back for long
+    /// enough or is not expected back.
+    fn track_return(&mut self, turn: &Turn, round: Round<'_>) -> bool {
+        let guard = &round.guard;
         let inputs = guard.observer.inputs;
-        let is_current_turn = inputs.shared.turns.turn.as_ref() == Some(turn);
-        let is_in_use = guard
+
+        let is_active = guard
             .report(turn.node)
-            .is_some_and(|it| it.active.is_some())
-            || waiting(&guard, turn.node) == Some(turn.request);
-        let last_change = intent::recent(inputs).find(|it| it.node == Some(turn.node));
-        // Only a recovery drops a member without a record.
-        let is_left_behind = turn.was_member
-            && !inputs.is_active(turn.node)
-            && inputs
-                .server
-                .members
-                .values()
-                .all(|it| it.node.is_some_and(|node| node != turn.node))
-            && inputs.shared.history.never_changed(turn.node);
-        let is_retired = is_left_behind
-            || inputs.terminated.contains(&turn.node)
-            || last_change.is_some_and(|it| it.action == ChangeAction::Remove && it.is_requested());
-        // Nobody has changed the software of a host that fails while it defragments, so that is an ordinary failure.
-        let is_failure = match turn.request.purpose {
-            Purpose::Defragment => !is_current_turn || !inputs.is_active(turn.node),
-            Purpose::Restart => !is_current_turn && disabled == Some(Safeguard::StoppedRollout),
-        };
-        let Some(wait) = time_to_settle(turn, &guard).filter(|_| !is_in_use) else {
+            .is_some_and(|report| report.active.is_some());
+        let is_about_to_begin = waiting(guard, turn.node) == Some(turn.request);
+        if is_active || is_about_to_begin {
             self.back_since.remove(&turn.node);
-            return !is_in_use && (is_retired || is_failure);
+            return false;
+        }
+
+        if let Some(settle_time) = time_to_settle(turn, guard) {
+            let back_since = *self.back_since.entry(turn.node).or_insert(inputs.now);
+            return inputs.now >= back_since + settle_time;
+        }
+        self.back_since.remove(&turn.node);
+
+        // Nobody has changed the software of a host that fails while it defragments, so that is an ordinary failure.
+        let is_current_turn = inputs.shared.turns.turn.as_ref() == Some(turn);
+        let is_ordinary_failure = match turn.request.purpose {
+            Purpose::Defragment => !is_current_turn || !inputs.is_active(turn.node),
+            Purpose::Restart => {
+                !is_current_turn && round.disabled == Some(Safeguard::StoppedRollout)
+            }
         };
-        inputs.now >= *self.back_since.entry(turn.node).or_insert(inputs.now) + wait
+        is_retired(turn, inputs) || is_ordinary_failure
     }
+}
+
+/// Returns true if a host's report shows that it has seen the present ledger.
+fn has_confirmed(guard: &TurnGuard<'_>, node: NodeId) -> bool {
+    let ledger = &guard.observer.inputs.shared.turns;
+    guard
+        .report(node)
+        .is_some_and(|report| report.confirms(ledger))
+}
+
+/// Returns true if a host's server has answered its last poll and, where indexes can be compared, has applied an entry
+/// from after the offer. Being current is not enough, because a disk may have hung a moment ago.
+fn has_replicated_since(guard: &TurnGuard<'_>, node: NodeId, index_at_offer: Option<u64>) -> bool {
+    let server = guard.observer.inputs.server;
+    let Some(applied) = guard.applied(node) else {
+        return false;
+    };
+
+    if server.abilities.has_comparable_index
+        && let Some(index_at_offer) = index_at_offer
+        && let Some(index_now) = server.index
+    {
+        // The write check does not advance the log of every server version.
+        let needed = index_now.min(index_at_offer + 1);
+        return applied.is_some_and(|applied| applied >= needed);
+    }
+    true
+}
+
+/// Returns true if a turn's host has been terminated, removed on request or dropped by a recovery.
+fn is_retired(turn: &Turn, inputs: &Inputs<'_>) -> bool {
+    let last_change = intent::recent(inputs).find(|record| record.node == Some(turn.node));
+    let is_removed_on_request = last_change
+        .is_some_and(|record| record.action == ChangeAction::Remove && record.is_requested());
+
+    // Only a recovery drops a member without a record.
+    let mut members = inputs.server.members.values();
+    let may_be_listed = members.any(|member| member.node.is_none_or(|node| node == turn.node));
+    let is_dropped = turn.was_member
+        && !inputs.is_active(turn.node)
+        && !may_be_listed
+        && inputs.shared.history.never_changed(turn.node);
+
+    inputs.terminated.contains(&turn.node) || is_removed_on_request || is_dropped
 }
 
 /// Returns for how long a host that seems to be back must stay so, or `None` if it is not back. A reinstalled host
 /// has another node id, but the same name.
 fn time_to_settle(turn: &Turn, guard: &TurnGuard<'_>) -> Option<Duration> {
-    let (observation, inputs) = (guard.observation, guard.observer.inputs);
-    let is_host = |node: NodeId| {
-        node == turn.node
-            || observation.member_of(turn.node).is_none() && guard.name(node) == turn.name
-    };
-    let mut agents = observation
+    let observation = guard.observation;
+    let may_be_reinstalled = observation.member_of(turn.node).is_none();
+    let is_same_host =
+        |node: NodeId| node == turn.node || (may_be_reinstalled && guard.name(node) == turn.name);
+    let (node, agent) = observation
         .agents
         .iter()
-        .filter(|(node, _)| guard.observer.host(**node).is_some());
-    let (node, agent) = agents.find(|(node, _)| is_host(**node))?;
-    match observation.member_of(*node) {
-        Some((id, member)) if !guard.has_caught_up(id, member) => None,
-        Some(_) if turn.request.purpose == Purpose::Defragment => Some(Duration::ZERO),
-        None if turn.was_member => {
-            let is_ready = agent.server == AgentServerState::Waiting;
-            (is_ready && !intent::failed_joins(inputs).contains_key(node)).then_some(SURPLUS_TIME)
+        .find(|(node, _)| guard.observer.host(**node).is_some() && is_same_host(**node))?;
+
+    if let Some((id, member)) = observation.member_of(*node) {
+        if !guard.has_caught_up(id, member) {
+            return None;
         }
-        Some(_) | None => Some(SETTLE_TIME),
+        return match turn.request.purpose {
+            Purpose::Defragment => Some(Duration::ZERO),
+            Purpose::Restart => Some(SETTLE_TIME),
+        };
     }
+    if !turn.was_member {
+        return Some(SETTLE_TIME);
+    }
+
+    // The host has been replaced. It is back if it waits to join, and has not failed to.
+    let is_waiting = agent.server == AgentServerState::Waiting;
+    let has_failed = intent::failed_joins(guard.observer.inputs).contains_key(node);
+    (is_waiting && !has_failed).then_some(SURPLUS_TIME)
 }
 
+/// Returns the request for a turn that a host is waiting on.
 fn waiting(guard: &TurnGuard<'_>, node: NodeId) -> Option<Request> {
     guard.report(node)?.waiting.map(|(request, _)| request)
 }
 
 /// Returns a turn that is in use although the ledger lacks it, as after a restart of all agents.
 fn forgotten_turn(guard: &TurnGuard<'_>) -> Option<Turn> {
-    let is_listed = |node| {
-        guard
-            .observer
-            .inputs
-            .shared
-            .turns
-            .turns()
-            .any(|it| it.node == node)
-    };
-    let mut unlisted = guard.reports().filter(|(node, _)| !is_listed(*node));
-    unlisted.find_map(|(node, report)| {
-        Some(Turn {
-            is_granted: true,
-            ..new_turn(guard, node, report.active?)
-        })
-    })
+    let ledger = &guard.observer.inputs.shared.turns;
+    for (node, report) in guard.reports() {
+        let is_in_ledger = ledger.turns().any(|turn| turn.node == node);
+        if let Some(request) = report.active
+            && !is_in_ledger
+        {
+            return Some(Turn {
+                is_granted: true,
+                ..new_turn(guard, node, request)
+            });
+        }
+    }
+    None
 }
 
 /// Returns an offer for the most urgent and then oldest request that the cluster can grant.
-fn offer(
-    Round {
-        guard, disabled, ..
-    }: Round<'_>,
-) -> Option<Turn> {
-    let requests = guard
-        .reports()
-        .filter_map(|(node, report)| Some((node, report.waiting?)));
-    let allowed = requests.filter(|(node, (request, _))| {
-        guard.check(*node, request.purpose, |_| true).is_ok()
-            || disabled == Some(Safeguard::TurnTolerance)
-    });
-    let (node, (request, _)) = allowed.max_by_key(|(node, (request, age))| {
-        (
-            request.purpose,
-            age.saturating_add(if guard.leads(*node) {
-                0
-            } else {
-                LEADER_DELAY_S
-            }),
-        )
-    })?;
-    Some(new_turn(&guard, node, request))
+fn offer(round: Round<'_>) -> Option<Turn> {
+    let guard = &round.guard;
+
+    let mut allowed = Vec::new();
+    for (node, report) in guard.reports() {
+        let Some((request, age_s)) = report.waiting else {
+            continue;
+        };
+        let is_safe = guard.check(node, request.purpose, |_| true).is_ok();
+        if is_safe || round.disabled == Some(Safeguard::TurnTolerance) {
+            let head_start_s = if guard.leads(node) { 0 } else { LEADER_DELAY_S };
+            allowed.push((node, request, age_s.saturating_add(head_start_s)));
+        }
+    }
+
+    // `Purpose` is ordered by priority, and the age decides between equal purposes.
+    let (node, request, _) = allowed
+        .into_iter()
+        .max_by_key(|(_, request, age_s)| (request.purpose, *age_s))?;
+    Some(new_turn(guard, node, request))
 }
 
 fn new_turn(guard: &TurnGuard<'_>, node: NodeId, request: Request) -> Turn {

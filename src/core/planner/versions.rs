@@ -29,61 +29,72 @@ enum Version {
 
 /// Returns the part of a reported version that is safe in a message and in a metric's label.
 pub(super) fn sanitize(version: &str) -> Option<String> {
-    let safe = version
+    let safe: String = version
         .chars()
-        .take_while(|it| it.is_ascii_alphanumeric() || ".-+_~".contains(*it));
-    Some(String::from_iter(safe.take(MAX_VERSION_CHARS))).filter(|it| !it.is_empty())
+        .take_while(|c| c.is_ascii_alphanumeric() || ".-+_~".contains(*c))
+        .take(MAX_VERSION_CHARS)
+        .collect();
+    if safe.is_empty() { None } else { Some(safe) }
 }
 
 impl Versions {
+    /// Notes the version that each server runs or, if it does not run, has installed.
     pub(super) fn observe(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         self.cluster = evidence.cluster_version;
         self.servers
             .retain(|node, _| inputs.agents.members.contains_key(node));
+
         for (node, report) in &evidence.reports {
-            let running = report
-                .host()
-                .and_then(|it| sanitize(it.running_version.as_ref()?));
-            let installed = Version::Installed(report.host().and_then(|it| it.installed_version));
-            self.servers
-                .insert(*node, running.map_or(installed, Version::Running));
+            let host = report.host();
+            let running = host.and_then(|host| sanitize(host.running_version.as_ref()?));
+            let version = match running {
+                Some(running) => Version::Running(running),
+                None => Version::Installed(host.and_then(|host| host.installed_version)),
+            };
+            self.servers.insert(*node, version);
         }
-        let own = inputs.server.software_version.as_deref().and_then(sanitize);
-        self.servers
-            .extend(own.map(|it| (inputs.me, Version::Running(it))));
+
+        if let Some(own) = inputs.server.software_version.as_deref().and_then(sanitize) {
+            self.servers.insert(inputs.me, Version::Running(own));
+        }
     }
 
     /// Returns the servers that must be neither added nor promoted.
-    pub(super) fn holds(
-        &self,
-        observation: &ClusterObservation,
-    ) -> impl Iterator<Item = (NodeId, Hold)> {
-        // A server that still has data must first hear that it was removed.
-        let agents = observation.agents.iter().filter(|(node, it)| {
-            it.server != AgentServerState::Begun || observation.member_of(**node).is_some()
-        });
-        agents
-            .filter_map(|(node, _)| Some((*node, Hold::IncompatibleVersion(self.mismatch(*node)?))))
+    pub(super) fn holds(&self, observation: &ClusterObservation) -> BTreeMap<NodeId, Hold> {
+        let mut holds = BTreeMap::new();
+        for (&node, agent) in &observation.agents {
+            // A server that still has data must first hear that it was removed.
+            let is_removed =
+                agent.server == AgentServerState::Begun && observation.member_of(node).is_none();
+            if !is_removed && let Some(mismatch) = self.mismatch(node) {
+                holds.insert(node, Hold::IncompatibleVersion(mismatch));
+            }
+        }
+        holds
     }
 
     /// Adds the versions and their findings. A server that does not run is reported by its own agent, which needs no leader.
     pub(super) fn describe(&self, mut verdict: Verdict) -> Verdict {
         verdict.cluster_version = self.cluster;
+
+        let mut findings = Vec::new();
         for member in &mut verdict.members {
             if let Some(node) = member.node
                 && let Some(Version::Running(version)) = self.servers.get(&node)
             {
                 member.version = Some(version.clone());
-                verdict
-                    .findings
-                    .extend(self.mismatch(node).map(|it| unsupported(&member.name, it)));
+                if let Some(mismatch) = self.mismatch(node) {
+                    findings.push(unsupported(&member.name, mismatch));
+                }
             }
         }
-        let spares = verdict
-            .members
-            .iter()
-            .filter_map(|it| holding_back(it, &verdict));
-        let findings = Vec::from_iter(spares.chain(mixed(&verdict)));
+
+        // These compare the members' versions, so all must have been filled in.
+        for member in &verdict.members {
+            findings.extend(holding_back(member, &verdict));
+        }
+        findings.extend(mixed(&verdict));
+
         verdict.findings.extend(findings);
         verdict
     }
@@ -91,10 +102,11 @@ impl Versions {
     fn mismatch(&self, node: NodeId) -> Option<Mismatch> {
         match self.servers.get(&node)? {
             // An older server runs only if the operator has allowed a downgrade.
-            Version::Running(it) => {
-                Mismatch::of(MinorVersion::parse(it), self.cluster).filter(|it| it.is_too_new())
+            Version::Running(version) => {
+                let mismatch = Mismatch::of(MinorVersion::parse(version), self.cluster)?;
+                mismatch.is_too_new().then_some(mismatch)
             }
-            Version::Installed(it) => Mismatch::of(*it, self.cluster),
+            Version::Installed(version) => Mismatch::of(*version, self.cluster),
         }
     }
 }
@@ -102,43 +114,55 @@ impl Versions {
 fn unsupported(name: &str, mismatch: Mismatch) -> Finding {
     let message = format!("the server of {name} is incompatible: {mismatch}");
     let fix = format!(
-        "install an accepted version on {name}, or upgrade the others by one minor version at a time"
+        "install an accepted version on {name}, or upgrade the others by one minor version at a \
+         time"
     );
     Finding::problem(&Code::IncompatibleVersion, Some(name), message, Some(&fix)).into_remark()
 }
 
 /// Names a spare that keeps the cluster version from rising although every voter has been upgraded.
 fn holding_back(spare: &MemberVerdict, verdict: &Verdict) -> Option<Finding> {
-    let (cluster, name) = (
-        verdict.cluster_version.filter(|_| !spare.is_voter)?,
-        &spare.name,
-    );
-    let minor = |it: &MemberVerdict| MinorVersion::parse(it.version.as_ref()?);
-    let target = verdict
-        .voters()
-        .map(minor)
-        .min()?
-        .filter(|it| *it > cluster)?;
+    if spare.is_voter {
+        return None;
+    }
+    let cluster = verdict.cluster_version?;
+
+    // Every voter's version must be known, and higher than the cluster's.
+    let minor_version = |member: &MemberVerdict| MinorVersion::parse(member.version.as_ref()?);
+    let voter_versions: Option<Vec<_>> = verdict.voters().map(minor_version).collect();
+    let target = voter_versions?.into_iter().min()?;
+    if target <= cluster {
+        return None;
+    }
+
     let why = if spare.state == MemberState::Down {
         "is down".to_owned()
     } else {
-        format!("runs {}", minor(spare).filter(|it| *it <= cluster)?)
+        let version = minor_version(spare)?;
+        if version > cluster {
+            return None;
+        }
+        format!("runs {version}")
     };
+
+    let name = &spare.name;
     let message = format!("the cluster version stays at {cluster}, because the spare {name} {why}");
     let fix = format!("run version {target} on {name} too");
     Some(Finding::problem(&Code::UpgradeHeldBack, Some(name), message, Some(&fix)).into_remark())
 }
 
+/// Lists the members by version, if they run more than one.
 fn mixed(verdict: &Verdict) -> Option<Finding> {
-    let versions = verdict.members_by_version();
-    let groups = Vec::from_iter(
-        versions
-            .iter()
-            .map(|(version, names)| format!("{version} ({})", names.join(", "))),
-    );
-    (groups.len() > 1).then(|| {
-        let message = format!("the servers run different versions: {}", groups.join(", "));
-        let fix = "unless an upgrade is under way, install the same version on every host";
-        Finding::problem(&Code::MixedVersions, None, message, Some(fix)).into_remark()
-    })
+    let groups: Vec<_> = verdict
+        .members_by_version()
+        .iter()
+        .map(|(version, names)| format!("{version} ({})", names.join(", ")))
+        .collect();
+    if groups.len() < 2 {
+        return None;
+    }
+
+    let message = format!("the servers run different versions: {}", groups.join(", "));
+    let fix = "unless an upgrade is under way, install the same version on every host";
+    Some(Finding::problem(&Code::MixedVersions, None, message, Some(fix)).into_remark())
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::observation::Observer;
+use super::{inputs::Inputs, observation::Observer};
 use crate::{
     admission::{
-        Agent, AgentServerState, ClusterMemberEntry, ClusterObservation, Hold,
-        MembershipWaitReason, PolicyOutcome,
+        AgentServerState, ClusterMemberEntry, ClusterObservation, Hold, MembershipWaitReason,
+        PolicyOutcome,
     },
     bootstrap::{AdmissionDelay, AdmissionStatus, Voter, VoterName},
     node::{EndpointName, NodeId},
@@ -30,66 +30,83 @@ pub struct WaitingServer {
 /// Builds the messages in which the leader's agent tells other agents whether their server has been added to the
 /// cluster, or why it must wait. There is one for each surveyed agent whose server is not yet a running voter.
 pub(super) fn statuses(
-    Observer {
-        inputs, evidence, ..
-    }: Observer<'_>,
+    observer: Observer<'_>,
     observation: &ClusterObservation,
-    (outcome, holds): &Waits,
+    waits: &Waits,
     successor: Option<NodeId>,
 ) -> Vec<(NodeId, AdmissionStatus)> {
-    let (id, me, endpoint) = (
-        inputs.cluster.id,
-        inputs.me,
-        inputs.server.peer_endpoints.first(),
-    );
+    let Observer {
+        inputs, evidence, ..
+    } = observer;
+    let cluster_id = inputs.cluster.id;
+    let members = members_to_join(inputs, observation);
+
+    let mut statuses = Vec::new();
+    for (&node, agent) in &observation.agents {
+        let member = observation.member_of(node).map(|(_, member)| member);
+
+        // After a takeover of its own ordinal, a server that has lost its data may start without it.
+        if successor == Some(node) && member.is_some() && agent.server == AgentServerState::Lost {
+            statuses.push((
+                node,
+                AdmissionStatus::readmission(cluster_id, members.clone()),
+            ));
+            continue;
+        }
+
+        let is_surveyed = node != inputs.me && evidence.reports.contains_key(&node);
+        let is_started_voter =
+            member.is_some_and(|member| member.is_voter && member.has_run != Some(false));
+        if !is_surveyed || is_started_voter {
+            continue;
+        }
+
+        // A member that has run before but now has no data has lost state that the others rely on.
+        let has_data = agent.server == AgentServerState::Begun;
+        let is_listed = member.is_some_and(|member| has_data || member.has_run != Some(true));
+        let wait = delay_of(node, waits);
+        if !is_listed && wait.is_none() {
+            continue;
+        }
+
+        let status = AdmissionStatus {
+            cluster_id,
+            is_listed,
+            wait,
+            members: if is_listed {
+                members.clone()
+            } else {
+                Vec::new()
+            },
+        };
+        statuses.push((node, status));
+    }
+    statuses
+}
+
+/// Returns the member list that a joining server starts with.
+fn members_to_join(inputs: &Inputs<'_>, observation: &ClusterObservation) -> Vec<Voter> {
     // List the leader first, because some kinds of server start by following the first member.
-    let (first, others): (Vec<&ClusterMemberEntry>, _) = observation
+    let (local, others): (Vec<&ClusterMemberEntry>, _) = observation
         .list
         .members
         .values()
-        .partition(|member| member.node == Some(me));
-    let members: Vec<Voter> = first
+        .partition(|member| member.node == Some(inputs.me));
+
+    let endpoint = inputs.server.peer_endpoints.first();
+    local
         .into_iter()
         .chain(others)
         .map(|member| voter(member, endpoint))
-        .collect();
-    let status = |(node, agent): (&NodeId, &Agent)| {
-        let listed = observation
-            .list
-            .members
-            .values()
-            .find(|member| member.node == Some(*node));
-        if successor == Some(*node) && listed.is_some() && agent.server == AgentServerState::Lost {
-            return Some((*node, AdmissionStatus::readmission(id, members.clone())));
-        }
-        let hold = holds
-            .get(node)
-            .map(|hold| delay_from_error(&hold.problem(), hold.remedy()));
-        let wait = hold.or_else(|| outcome.waits.get(node).map(to_wire_reason));
-        // A member that has run before but now has no data has lost state that the others rely on.
-        let has_begun = agent.server == AgentServerState::Begun;
-        let is_listed = listed.is_some_and(|it| has_begun || it.has_run != Some(true));
-        let runs = listed.is_some_and(|it| it.is_voter && it.has_run != Some(false));
-        let should_notify = *node != me
-            && evidence.reports.contains_key(node)
-            && !runs
-            && (is_listed || wait.is_some());
-        let members = if is_listed {
-            members.clone()
-        } else {
-            Vec::new()
-        };
-        should_notify.then_some((
-            *node,
-            AdmissionStatus {
-                cluster_id: id,
-                is_listed,
-                wait,
-                members,
-            },
-        ))
-    };
-    observation.agents.iter().filter_map(status).collect()
+        .collect()
+}
+
+/// Returns why an agent's server must wait, in the form that is sent to that agent.
+fn delay_of(node: NodeId, (outcome, holds): &Waits) -> Option<AdmissionDelay> {
+    match holds.get(&node) {
+        Some(hold) => Some(delay_from_error(&hold.problem(), hold.remedy())),
+        None => outcome.waits.get(&node).map(to_wire_reason),
+    }
 }
 
 fn voter(member: &ClusterMemberEntry, endpoint: Option<&EndpointName>) -> Voter {
@@ -133,19 +150,9 @@ pub(super) fn servers(
     observation: &ClusterObservation,
     (outcome, holds): &Waits,
 ) -> Vec<WaitingServer> {
-    let waits = outcome
-        .waits
-        .iter()
-        .map(|(id, wait)| (*id, wait.code(), wait.clone().without_times().to_string()));
-    let holds = holds
-        .iter()
-        .map(|(id, hold)| (*id, hold.code(), hold.to_string()));
-    let named = |(id, code, message)| {
-        let name = observation
-            .agents
-            .get(&id)
-            .map(|agent| agent.name.clone())
-            .unwrap_or_default();
+    let waiting_server = |id: NodeId, code, message| {
+        let agent = observation.agents.get(&id);
+        let name = agent.map(|agent| agent.name.clone()).unwrap_or_default();
         WaitingServer {
             id,
             name,
@@ -153,5 +160,14 @@ pub(super) fn servers(
             message,
         }
     };
-    waits.chain(holds).map(named).collect()
+
+    let mut servers = Vec::new();
+    for (id, wait) in &outcome.waits {
+        let message = wait.clone().without_times().to_string();
+        servers.push(waiting_server(*id, wait.code(), message));
+    }
+    for (id, hold) in holds {
+        servers.push(waiting_server(*id, hold.code(), hold.to_string()));
+    }
+    servers
 }
