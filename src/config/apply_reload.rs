@@ -13,67 +13,78 @@ impl Config {
     /// # Errors
     /// Fails if the new values conflict with settings that cannot change until a restart.
     pub fn follow(&self, next: &Self) -> Result<(Self, Vec<Change>), ConfigError> {
-        let mut draft = self.flags.clone();
-        draft.retry_join.clone_from(&next.flags.retry_join);
-        draft.join.clone_from(&next.flags.join);
-        draft.tags.clone_from(&next.flags.tags);
-        draft
-            .http_allow_hosts
-            .clone_from(&next.flags.http_allow_hosts);
-        draft
-            .http_token_file
-            .clone_from(&next.flags.http_token_file);
-        draft.log_level.clone_from(&next.flags.log_level);
-        // A policy that was written for another kind of server waits for the restart that switches to it.
-        if draft.server.as_ref().map(ServerFlag::kind)
-            == next.flags.server.as_ref().map(ServerFlag::kind)
-        {
-            draft.voters = next.flags.voters;
-            draft.replace_failed = next.flags.replace_failed;
-            draft.auto_defrag = next.flags.auto_defrag;
-        }
-        // A driver identifies the local server by its endpoints, so they are reloadable only without `--server`.
-        if draft.server.is_none() && next.flags.server.is_none() {
-            draft.endpoints.clone_from(&next.flags.endpoints);
-        }
-        validate::check(&draft)?;
-        validate::check_endpoint_checks(&draft)?;
+        let flags = merge_reloadable(&self.flags, &next.flags);
+        validate::check(&flags)?;
+        validate::check_endpoint_checks(&flags)?;
+
         let mut origins = self.origins.clone();
         let mut changes = Vec::new();
         for flag in FLAGS {
-            let [was, used, now] =
-                [&self.flags, &draft, &next.flags].map(|draft| flag.show_parsed(draft));
-            let waits = used != now || differs_including_secrets(flag.name, &draft, &next.flags);
-            if !waits {
-                origins.remove(flag.name);
-                origins.extend(
-                    next.origins
-                        .get_key_value(flag.name)
-                        .map(|(flag, from)| (*flag, from.clone())),
-                );
+            let was = flag.show_parsed(&self.flags);
+            let applied = flag.show_parsed(&flags);
+            let now = flag.show_parsed(&next.flags);
+
+            // A value that waits for a restart keeps its old origin too.
+            let needs_restart =
+                applied != now || differs_including_secrets(flag.name, &flags, &next.flags);
+            if !needs_restart {
+                match next.origins.get(flag.name) {
+                    Some(origin) => origins.insert(flag.name, origin.clone()),
+                    None => origins.remove(flag.name),
+                };
             }
-            if was != now || differs_including_secrets(flag.name, &self.flags, &next.flags) {
+
+            let has_changed =
+                was != now || differs_including_secrets(flag.name, &self.flags, &next.flags);
+            if has_changed {
                 changes.push(Change {
                     flag: flag.name,
                     was,
                     now,
-                    waits,
+                    waits: needs_restart,
                 });
             }
         }
-        let followed = Self {
+
+        let reloaded = Self {
             skips_store: false,
             node_name: self.node_name.clone(),
             state_dir: self.state_dir.clone(),
-            retry_join: retry_join(&draft)?,
-            replace_failed: replace_failed(&draft),
-            admission: admission(&draft, &self.node_name),
+            retry_join: retry_join(&flags)?,
+            replace_failed: replace_failed(&flags),
+            admission: admission(&flags, &self.node_name),
             ignored_variables: self.ignored_variables.clone(),
             origins,
-            draft,
+            flags,
         };
-        Ok((followed, changes))
+        Ok((reloaded, changes))
     }
+}
+
+/// Returns the `current` flags, with those that can change at run time taken from `next`.
+fn merge_reloadable(current: &ParsedFlags, next: &ParsedFlags) -> ParsedFlags {
+    let mut merged = current.clone();
+    merged.retry_join.clone_from(&next.retry_join);
+    merged.join.clone_from(&next.join);
+    merged.tags.clone_from(&next.tags);
+    merged.http_allow_hosts.clone_from(&next.http_allow_hosts);
+    merged.http_token_file.clone_from(&next.http_token_file);
+    merged.log_level.clone_from(&next.log_level);
+
+    // A policy that was written for another kind of server waits for the restart that switches to it.
+    let current_kind = current.server.as_ref().map(ServerFlag::kind);
+    let next_kind = next.server.as_ref().map(ServerFlag::kind);
+    if current_kind == next_kind {
+        merged.voters = next.voters;
+        merged.replace_failed = next.replace_failed;
+        merged.auto_defrag = next.auto_defrag;
+    }
+
+    // A driver identifies the local server by its endpoints, so they are reloadable only without `--server`.
+    if current.server.is_none() && next.server.is_none() {
+        merged.endpoints.clone_from(&next.endpoints);
+    }
+    merged
 }
 
 /// Returns true if `flag` is one that can contain secrets (`retry-join` or `on`) and its value differs between the two
