@@ -23,10 +23,6 @@ const TOO_MANY_JOINS: &str =
 
 impl EventLoop {
     /// Handles one command.
-    #[expect(
-        clippy::too_many_lines,
-        reason = "a dispatch table with a few lines per command"
-    )]
     pub(super) fn handle_command(&mut self, command: Command, now: Instant) {
         match command {
             Command::Leave { reply } => {

@@ -264,7 +264,6 @@ impl Case {
     }
 }
 
-#[expect(clippy::too_many_lines, reason = "one table")]
 fn cases() -> Vec<(&'static str, Case)> {
     let new = Case::new;
     let condition = |case: Case, nodes: &[u8], text| {
