@@ -184,13 +184,14 @@ impl Admission {
         now: Instant,
     ) -> (PolicyOutcome, BTreeMap<NodeId, Hold>) {
         self.decider.facts.safeguards.clone_from(safeguards);
-        let due = self
-            .decider
-            .schedule(observation, now)
+
+        // The changes that have a wait are left to `plan_repair`.
+        let schedule = self.decider.schedule(observation, now);
+        let due = schedule
             .into_iter()
-            .find(|it| it.candidate.wait == Timeout::None);
-        let step = due.map(|it| Step {
-            change: it.candidate.change,
+            .find(|scheduled| scheduled.candidate.wait == Timeout::None);
+        let step = due.map(|scheduled| Step {
+            change: scheduled.candidate.change,
             on_version: observation.list.version,
         });
         self.decider.waits(step, observation, now)
@@ -208,27 +209,29 @@ impl Admission {
     ) -> Option<Repair> {
         self.decider.facts.safeguards.clone_from(safeguards);
         self.decider.facts.repair.clone_from(inputs);
-        let is_repair = |it: &Scheduled| {
-            it.candidate
-                .cause()
-                .is_some_and(|cause| cause != RepairCause::NotReady)
+
+        // `reconcile` already removes a new member that is not ready.
+        let is_repair = |scheduled: &Scheduled| {
+            let cause = scheduled.candidate.cause();
+            cause.is_some_and(|cause| cause != RepairCause::NotReady)
         };
+        let schedule = self.decider.schedule(observation, now);
         let Scheduled {
             candidate,
             since,
             due,
-        } = self
-            .decider
-            .schedule(observation, now)
-            .into_iter()
-            .find(is_repair)?;
+        } = schedule.into_iter().find(is_repair)?;
         let (voter, cause) = candidate.removes?;
+
+        // A move between zones begins with a promotion. Its second step must know which voter to remove.
         if let Change::Promote(learner) = &candidate.change {
-            self.decider.facts.handover = (due <= now).then(|| Handover {
+            let handover = Handover {
                 voter: voter.id.clone(),
                 learner: learner.id.clone(),
-            });
+            };
+            self.decider.facts.handover = if due <= now { Some(handover) } else { None };
         }
+
         let step = Step {
             change: candidate.change,
             on_version: observation.list.version,

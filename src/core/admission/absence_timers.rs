@@ -32,44 +32,43 @@ impl AbsenceTimers {
     /// Updates the timers from a new observation of the cluster. A member's timer keeps running while that member is
     /// still dead or has still not started, and is cleared otherwise.
     pub(super) fn observe(&mut self, observation: &ClusterObservation, now: Instant) {
-        let is_fresh = self
+        let is_continuous = self
             .last_observed
             .is_some_and(|last| now.saturating_duration_since(last) <= MAX_OBSERVATION_GAP);
-        if !is_fresh {
+        if !is_continuous {
             self.dead.clear();
             self.not_up.clear();
         }
         self.last_observed = Some(now);
-        let not_up = std::mem::take(&mut self.not_up);
-        let is_gone = |_: &ServerId, member: &ClusterMemberEntry| {
+
+        self.not_up = carry_over_timers(&self.not_up, observation, now, |id, member| {
+            // A voter that was seen as never started keeps that status until it is up, even if its agent reports a
+            // start in the meantime.
+            let was_unstarted = self.not_up.contains_key(id) && member.has_run != Some(true);
+            let is_unstarted = was_unstarted || observation.has_never_run(member);
+            !member.is_up() && (!member.is_voter || is_unstarted)
+        });
+        self.dead = carry_over_timers(&self.dead, observation, now, |_, member| {
             member.is_voter && observation.is_dead(member)
-        };
-        // A voter that was seen as never started keeps that status until it is up, even if its agent reports a start in
-        // the meantime.
-        let is_not_up = |id: &ServerId, member: &ClusterMemberEntry| {
-            let is_noted = not_up.contains_key(id) && member.has_run != Some(true);
-            !member.is_up() && (!member.is_voter || is_noted || observation.has_never_run(member))
-        };
-        self.not_up = carry_over_timers(&not_up, observation, now, is_not_up);
-        self.dead = carry_over_timers(&self.dead, observation, now, is_gone);
+        });
         self.extend_learner_outages(observation, now);
     }
 
     /// Continues the timer of a learner that was up only briefly, so that one in a crash loop is removed too.
     fn extend_learner_outages(&mut self, observation: &ClusterObservation, now: Instant) {
-        self.learner_outages.retain(|id, (_, seen)| {
-            observation.list.members.contains_key(id)
-                && now.saturating_duration_since(*seen) < STABILISATION_TIME
+        self.learner_outages.retain(|id, (_, last_seen_down)| {
+            let is_recent = now.saturating_duration_since(*last_seen_down) < STABILISATION_TIME;
+            is_recent && observation.list.members.contains_key(id)
         });
+
         for (id, _) in observation.learners() {
-            let Some(since) = self.not_up.get_mut(id) else {
+            let Some(down_since) = self.not_up.get_mut(id) else {
                 continue;
             };
-            *since = self
-                .learner_outages
-                .get(id)
-                .map_or(*since, |(first, _)| *first);
-            self.learner_outages.insert(id.clone(), (*since, now));
+            if let Some((outage_start, _)) = self.learner_outages.get(id) {
+                *down_since = *outage_start;
+            }
+            self.learner_outages.insert(id.clone(), (*down_since, now));
         }
     }
 
@@ -84,20 +83,20 @@ impl AbsenceTimers {
     }
 }
 
-/// Returns, for each member that satisfies the predicate `is`, the time since which it has done so. Members that
+/// Returns, for each member that satisfies `condition`, the time since which it has done so. Members that
 /// already have a time in `before` keep it, and the others get `now`.
 fn carry_over_timers(
     before: &BTreeMap<ServerId, Instant>,
     observation: &ClusterObservation,
     now: Instant,
-    is: impl Fn(&ServerId, &ClusterMemberEntry) -> bool,
+    condition: impl Fn(&ServerId, &ClusterMemberEntry) -> bool,
 ) -> BTreeMap<ServerId, Instant> {
-    let members = observation
-        .list
-        .members
-        .iter()
-        .filter(|(id, member)| is(id, member));
-    members
-        .map(|(id, _)| (id.clone(), before.get(id).copied().unwrap_or(now)))
-        .collect()
+    let mut timers = BTreeMap::new();
+    for (id, member) in &observation.list.members {
+        if condition(id, member) {
+            let since = before.get(id).copied().unwrap_or(now);
+            timers.insert(id.clone(), since);
+        }
+    }
+    timers
 }

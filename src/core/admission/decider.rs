@@ -11,7 +11,6 @@ use super::{
     facts::Facts,
     guard,
     layout::LayoutRules,
-    member_list::ClusterMemberEntry,
     membership_change::{Change, Removal, Step},
     operator_request::{OperatorRequest, OperatorRequestRefused, RequestEvaluation},
     pinned,
@@ -48,28 +47,44 @@ impl Decider {
         // No failure timer runs for a member that may be up.
         let optimistic = self.facts.safeguards.assume_up(observation);
         self.timers.observe(&optimistic, now);
-        let if_up = PolicyEvaluator::with_facts(&optimistic, &self.timers, &self.facts, now);
-        self.schedule.observe(if_up);
-        let [if_up, if_down] = [if_up, self.policy(observation, now)].map(|policy| {
-            policy
-                .candidates()
-                .into_iter()
-                .filter_map(|it| self.schedule.time(&policy, it))
-                .collect::<Vec<_>>()
-        });
-        let in_both = |one: Scheduled| {
-            let other = if_up
+        let optimistic_policy =
+            PolicyEvaluator::with_facts(&optimistic, &self.timers, &self.facts, now);
+        self.schedule.observe(optimistic_policy);
+
+        // A change must be allowed whether the unknown members are up or down, and is due at the later of the two times.
+        let changes_if_up = self.timed_candidates(&optimistic_policy);
+        let changes_if_down = self.timed_candidates(&self.policy(observation, now));
+        let mut allowed = Vec::new();
+        for if_down in changes_if_down {
+            let change = &if_down.candidate.change;
+            let Some(if_up) = changes_if_up
                 .iter()
-                .find(|other| other.candidate.change == one.candidate.change)?;
-            Some(if other.due > one.due {
-                other.clone()
+                .find(|if_up| if_up.candidate.change == *change)
+            else {
+                continue;
+            };
+            if if_up.due > if_down.due {
+                allowed.push(if_up.clone());
             } else {
-                one
-            })
-        };
-        let mut allowed: Vec<_> = if_down.into_iter().filter_map(in_both).collect();
-        allowed.sort_by_key(|it| (it.candidate.wait != Timeout::None, it.due));
+                allowed.push(if_down);
+            }
+        }
+
+        // `false` sorts first, so the changes without a wait lead.
+        allowed.sort_by_key(|scheduled| {
+            let has_wait = scheduled.candidate.wait != Timeout::None;
+            (has_wait, scheduled.due)
+        });
         allowed
+    }
+
+    /// Returns the changes that `policy` allows, each with the time at which it is due.
+    fn timed_candidates(&self, policy: &PolicyEvaluator<'_>) -> Vec<Scheduled> {
+        policy
+            .candidates()
+            .into_iter()
+            .filter_map(|candidate| self.schedule.time(policy, candidate))
+            .collect()
     }
 
     /// Returns why each agent's join, promotion or removal must wait while `step` is made.
@@ -79,25 +94,33 @@ impl Decider {
         observation: &ClusterObservation,
         now: Instant,
     ) -> (PolicyOutcome, BTreeMap<NodeId, Hold>) {
-        let (mut outcome, mut holds) = (
-            self.policy(observation, now).outcome_for(step.clone()),
-            BTreeMap::new(),
-        );
+        let policy = self.policy(observation, now);
+        let mut outcome = policy.outcome_for(step.clone());
+        let mut holds = BTreeMap::new();
+
+        // A reason that depends on a member of unknown health gives way to a hold that names that member.
         if let Some(hold) = self.facts.safeguards.unknown_hold(observation) {
             let optimistic = self.facts.safeguards.assume_up(observation);
             let waits_if_up = self.policy(&optimistic, now).outcome_for(step).waits;
             let uncertain = outcome
                 .waits
                 .extract_if(.., |node, wait| waits_if_up.get(node) != Some(wait));
-            holds.extend(uncertain.map(|(node, _)| (node, hold.clone())));
+            for (node, _) in uncertain {
+                holds.insert(node, hold.clone());
+            }
         }
-        for (node, hold) in self.facts.unfit.iter().filter(|(node, _)| {
-            observation.member_of(**node).is_none()
-                || self.facts.promotion_hold(Some(**node)).is_some()
-        }) {
-            holds.extend(outcome.waits.remove(node).map(|_| (*node, hold.clone())));
+
+        // So does the reason of a server that is unfit to join or to be promoted.
+        for (&node, hold) in &self.facts.unfit {
+            let is_member = observation.member_of(node).is_some();
+            let applies = !is_member || self.facts.promotion_hold(Some(node)).is_some();
+            if applies && outcome.waits.contains_key(&node) {
+                outcome.waits.remove(&node);
+                holds.insert(node, hold.clone());
+            }
         }
-        let policy = self.policy(observation, now);
+
+        // With a pinned placement, a joining server may really be waiting for an operator's consent.
         for (node, agent) in policy.joiners() {
             let hold = match outcome.waits.get(&node) {
                 Some(MembershipWaitReason::InLine) => {
@@ -124,19 +147,22 @@ impl Decider {
         observation: &ClusterObservation,
         now: Instant,
     ) -> Option<String> {
+        // A new voter that has yet to start has its own timeout.
         let policy = self.policy(observation, now);
-        if !policy.is_repair_enabled()
-            || !policy.tally.has_quorum()
-            || self.timers.not_up_since(id).is_some()
-        {
+        let is_starting = self.timers.not_up_since(id).is_some();
+        if !policy.is_repair_enabled() || !policy.tally.has_quorum() || is_starting {
             return None;
         }
-        match (RepairRules { policy }).repair(id, observation.list.members.get(id)?) {
-            Ok(candidate) => guard::check(&policy, &candidate.change)
-                .err()
-                .map(|wait| wait.sentence()),
-            Err(why) => Some(why.to_owned()),
-        }
+
+        // Either the rules propose no repair, or the guard rejects the one that they propose.
+        let voter = observation.list.members.get(id)?;
+        let rules = RepairRules { policy };
+        let candidate = match rules.repair(id, voter) {
+            Ok(candidate) => candidate,
+            Err(why) => return Some(why.to_owned()),
+        };
+        let wait = guard::check(&policy, &candidate.change).err()?;
+        Some(wait.sentence())
     }
 
     /// Returns why the data keeps a member in the cluster.
@@ -155,20 +181,20 @@ impl Decider {
         change: &Change,
         observation: &ClusterObservation,
     ) -> Option<String> {
-        if let Some((id, ..)) = pinned::takeover(change, observation) {
-            return self.facts.placement.at_risk_in_takeover(id);
+        let placement = &self.facts.placement;
+        if let Some((displaced, ..)) = pinned::takeover(change, observation) {
+            return placement.at_risk_in_takeover(displaced);
         }
-        if self.facts.placement.is_pinned {
-            return self.facts.placement.all_data();
+        if placement.is_pinned {
+            return placement.all_data();
         }
+
         let (Change::Remove(removed, _) | Change::RemoveAndPromote { voter: removed, .. }) = change
         else {
             return None;
         };
-        self.facts.placement.at_risk(
-            &removed.id,
-            observation.list.members.get(&removed.id)?.is_up(),
-        )
+        let is_running = observation.list.members.get(&removed.id)?.is_up();
+        placement.at_risk(&removed.id, is_running)
     }
 
     /// Returns the running voter that a layout change would remove, and why its data prevents that.
@@ -189,37 +215,23 @@ impl Decider {
         observation: &ClusterObservation,
         now: Instant,
     ) -> Result<Result<RequestEvaluation, OperatorRequestRefused>, Hold> {
-        let safeguards = &self.facts.safeguards;
-        let optimistic = safeguards.assume_up(observation);
+        let optimistic = self.facts.safeguards.assume_up(observation);
         self.timers.observe(&optimistic, now);
+
+        let policy = self.policy(observation, now);
         if let OperatorRequest::Replace(id) = request
-            && let Some(hold) = pinned::replacement_hold(&self.policy(observation, now), id)
+            && let Some(hold) = pinned::replacement_hold(&policy, id)
         {
             return Err(hold);
         }
-        let [if_up, if_down] = [&optimistic, observation]
-            .map(|it| RequestPlanner::new(self.policy(it, now)).evaluate(request));
-        let added = if let OperatorRequest::Add(node) = request {
-            Some(*node)
-        } else {
-            None
-        };
-        let incompatible = self.facts.promotion_hold(added);
-        let hold = match (&if_up, &if_down) {
-            // With two unknown members, the request could remove the one that is up and keep the one that is down.
-            (_, Ok(RequestEvaluation::Does(_))) if safeguards.unknown.len() > 1 => {
-                safeguards.unknown_hold(observation)
-            }
-            (Ok(RequestEvaluation::Does(one)), Ok(RequestEvaluation::Does(other)))
-                if one.step == other.step =>
-            {
-                guard::hold(&self.policy(observation, now), &one.step.change)
-            }
-            (_, Ok(RequestEvaluation::Waits(_))) if incompatible.is_some() => incompatible.cloned(),
-            _ if if_up == if_down => None,
-            _ => safeguards.unknown_hold(observation),
-        };
-        hold.map_or(Ok(if_down), Err)
+
+        // The request is evaluated with the members of unknown health up, and with them down.
+        let if_up = RequestPlanner::new(self.policy(&optimistic, now)).evaluate(request);
+        let if_down = RequestPlanner::new(policy).evaluate(request);
+        match request_hold(&policy, request, &if_up, &if_down) {
+            Some(hold) => Err(hold),
+            None => Ok(if_down),
+        }
     }
 
     /// Returns the server that must become a voter before `leaver` is removed, if one is worth waiting for.
@@ -231,7 +243,10 @@ impl Decider {
     ) -> Option<NodeId> {
         let policy = PolicyEvaluator::with_facts(observation, &self.timers, &self.facts, now);
         let should_wait = self.succession.should_wait(&policy);
-        succession::successor(&policy, leaver).filter(|_| should_wait)
+        if !should_wait {
+            return None;
+        }
+        succession::successor(&policy, leaver)
     }
 
     /// Returns the dead voters that may be removed along with `change`.
@@ -243,16 +258,22 @@ impl Decider {
     ) -> BTreeSet<ServerId> {
         let policy = self.policy(observation, now);
         let is_requested = matches!(change, Change::Remove(_, Removal::Asked));
-        let may_go = |id: &ServerId, voter: &ClusterMemberEntry| {
-            (policy.is_due_for_replacement(id, voter) || is_requested && observation.is_dead(voter))
-                && !self.facts.is_in_maintenance(voter)
-                && self.facts.placement.at_risk(id, false).is_none()
-        };
-        observation
-            .voters()
-            .filter(|(id, voter)| may_go(id, voter))
-            .map(|(id, _)| id.clone())
-            .collect()
+
+        let mut gone = BTreeSet::new();
+        for (id, voter) in observation.voters() {
+            // A requested removal does not wait for `--replace-failed`.
+            let is_due = policy.is_due_for_replacement(id, voter)
+                || (is_requested && observation.is_dead(voter));
+            if !is_due || self.facts.is_in_maintenance(voter) {
+                continue;
+            }
+
+            let holds_needed_data = self.facts.placement.at_risk(id, false).is_some();
+            if !holds_needed_data {
+                gone.insert(id.clone());
+            }
+        }
+        gone
     }
 
     /// Counts a repair that has been applied towards the rate limit.
@@ -266,5 +287,41 @@ impl Decider {
         now: Instant,
     ) -> PolicyEvaluator<'a> {
         PolicyEvaluator::with_facts(observation, &self.timers, &self.facts, now)
+    }
+}
+
+/// Returns why a request must be delayed, given its results if the members of unknown health are up and if they are down.
+fn request_hold(
+    policy: &PolicyEvaluator<'_>,
+    request: &OperatorRequest,
+    if_up: &Result<RequestEvaluation, OperatorRequestRefused>,
+    if_down: &Result<RequestEvaluation, OperatorRequestRefused>,
+) -> Option<Hold> {
+    let safeguards = &policy.facts.safeguards;
+
+    if let Ok(RequestEvaluation::Does(plan)) = if_down {
+        // With two unknown members, the request could remove the one that is up and keep the one that is down.
+        if safeguards.unknown.len() > 1 {
+            return safeguards.unknown_hold(policy.observation);
+        }
+        if let Ok(RequestEvaluation::Does(plan_if_up)) = if_up
+            && plan_if_up.step == plan.step
+        {
+            return guard::hold(policy, &plan.step.change);
+        }
+    }
+
+    // A learner with the wrong version or data would otherwise wait for its promotion without being told why.
+    if let Ok(RequestEvaluation::Waits(_)) = if_down
+        && let OperatorRequest::Add(node) = request
+        && let Some(hold) = policy.facts.promotion_hold(Some(*node))
+    {
+        return Some(hold.clone());
+    }
+
+    if if_up == if_down {
+        None
+    } else {
+        safeguards.unknown_hold(policy.observation)
     }
 }

@@ -71,7 +71,7 @@ impl Facts {
     pub(super) fn promotion_hold(&self, node: Option<NodeId>) -> Option<&Hold> {
         self.unfit
             .get(&node?)
-            .filter(|it| matches!(it, Hold::IncompatibleVersion(_) | Hold::DataDiffers))
+            .filter(|hold| matches!(hold, Hold::IncompatibleVersion(_) | Hold::DataDiffers))
     }
 }
 

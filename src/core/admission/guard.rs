@@ -4,7 +4,7 @@ use super::{
     candidate::{Candidate, RepairCause},
     majority::{VoterTally, majority},
     member_list::ClusterMemberEntry,
-    membership_change::{Change, Removal},
+    membership_change::{Change, NamedMember, Removal},
     mutants::Rule,
     pinned,
     placement::Holder,
@@ -30,183 +30,208 @@ pub(super) fn check(
     policy: &PolicyEvaluator<'_>,
     change: &Change,
 ) -> Result<(), MembershipWaitReason> {
-    let (members, tally) = (&policy.observation.list.members, policy.tally);
     policy.check_quorum()?;
+
+    let members = &policy.observation.list.members;
     match change {
         Change::AdmitLearner(_) => policy.check_can_add_learner(),
+        // A takeover leaves the member list as it is.
         Change::AdmitVoter(_) if pinned::takeover(change, policy.observation).is_some() => Ok(()),
-        Change::AdmitVoter(_) => {
-            if let Some((id, late)) = policy
-                .first_not_started()
-                .filter(|_| policy.rules.has(Rule::OneAtATime))
-            {
-                return Err(policy.not_started_reason(id, late));
-            }
-            policy.check_no_future_voter()?;
-            check_growth(policy)?;
-            // Only an operator adds a second voter, after a warning that the quorum is suspended until it starts.
-            let is_safe = tally.with_voter(false).has_quorum()
-                || tally.voters == 1
-                || !policy.rules.has(Rule::NewMajority);
-            is_safe
-                .then_some(())
-                .ok_or(MembershipWaitReason::QuorumLost {
-                    up: tally.up,
-                    voters: tally.voters,
-                })
-        }
+        Change::AdmitVoter(_) => check_new_voter(policy),
         Change::Promote(_) => check_growth(policy),
         Change::Remove(removed, why) => check_removal(policy, &removed.id, *why),
         Change::RemoveAndPromote { voter, .. } => {
             check_ordinal_persisted(policy, &voter.id)?;
-            check_quorum(
-                policy,
-                tally
-                    .without_voter(members[&voter.id].is_up())
-                    .with_voter(true),
-            )
+            let is_up = members[&voter.id].is_up();
+            let after = policy.tally.without_voter(is_up).with_voter(true);
+            check_quorum(policy, after)
         }
         // The other voters must form a quorum, so that a wrong address cannot make the cluster unavailable.
         Change::UpdateAddress { member, .. } => {
-            let counts = members[&member.id].is_voter && members[&member.id].is_up();
-            check_quorum(
-                policy,
-                VoterTally {
-                    up: tally.up - usize::from(counts),
-                    ..tally
-                },
-            )
+            let moved = &members[&member.id];
+            let mut if_unreachable = policy.tally;
+            if moved.is_voter && moved.is_up() {
+                if_unreachable.up -= 1;
+            }
+            check_quorum(policy, if_unreachable)
         }
     }
+}
+
+/// Checks that a server that has yet to start can be added as a voter.
+fn check_new_voter(policy: &PolicyEvaluator<'_>) -> Result<(), MembershipWaitReason> {
+    policy.check_all_started()?;
+    policy.check_no_future_voter()?;
+    check_growth(policy)?;
+
+    // Only an operator adds a second voter, after a warning that the quorum is suspended until it starts.
+    let VoterTally { up, voters } = policy.tally;
+    let keeps_quorum = policy.tally.with_voter(false).has_quorum();
+    if keeps_quorum || voters == 1 || !policy.rules.has(Rule::NewMajority) {
+        return Ok(());
+    }
+    Err(MembershipWaitReason::QuorumLost { up, voters })
 }
 
 /// Returns the reason why the data does not allow `change` yet: it would give up a copy that is needed, or add a server
 /// that has no room for one or has an incompatible version.
 pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold> {
-    let facts = policy.facts;
-    if pinned::takeover(change, policy.observation).is_some() {
-        return pinned::hold(policy, change);
-    }
-    if let Some(hold) = pinned::hold(policy, change).or_else(|| turn_hold(policy, change)) {
+    if let Some(hold) = pinned::hold(policy, change) {
         return Some(hold);
     }
-    if let Change::Promote(learner) | Change::RemoveAndPromote { learner, .. } = change
-        && let Some(hold) = facts.promotion_hold(policy.observation.list.members[&learner.id].node)
-    {
-        return Some(hold.clone());
+    // Nothing else applies to a takeover, which leaves the member list as it is.
+    if pinned::takeover(change, policy.observation).is_some() {
+        return None;
     }
-    let (removed, promoted) = match change {
-        Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner) => {
-            return facts
-                .unfit
-                .get(&joiner.node)
-                .filter(|it| {
-                    matches!(
-                        it,
-                        Hold::NoDiskSpace { .. } | Hold::IncompatibleVersion(_) | Hold::DataDiffers
-                    )
-                })
-                .cloned();
-        }
-        Change::Promote(_) | Change::UpdateAddress { .. } => return None,
-        Change::Remove(removed, _) => (&removed.id, 0),
-        Change::RemoveAndPromote { voter, .. } => (&voter.id, 1),
+    if let Some(hold) = turn_hold(policy, change) {
+        return Some(hold);
+    }
+
+    let promotion_hold = |learner: &NamedMember| {
+        let node = policy.observation.list.members[&learner.id].node;
+        policy.facts.promotion_hold(node).cloned()
     };
+    match change {
+        Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner) => {
+            // The other reasons for being unfit keep a server only from being chosen automatically.
+            let hold = policy.facts.unfit.get(&joiner.node)?;
+            let is_binding = matches!(
+                hold,
+                Hold::NoDiskSpace { .. } | Hold::IncompatibleVersion(_) | Hold::DataDiffers
+            );
+            is_binding.then(|| hold.clone())
+        }
+        Change::Promote(learner) => promotion_hold(learner),
+        Change::Remove(removed, _) => removal_hold(policy, &removed.id, 0),
+        Change::RemoveAndPromote { voter, learner } => {
+            promotion_hold(learner).or_else(|| removal_hold(policy, &voter.id, 1))
+        }
+        Change::UpdateAddress { .. } => None,
+    }
+}
+
+/// Returns why a member must stay for the sake of the data. `promoted` counts the learners that become voters in the
+/// same change.
+fn removal_hold(policy: &PolicyEvaluator<'_>, removed: &ServerId, promoted: usize) -> Option<Hold> {
+    let PolicyEvaluator {
+        observation,
+        facts,
+        tally,
+        ..
+    } = *policy;
+
     // The removal of a voter that is down commits only if a majority of the others is current.
-    let member = &policy.observation.list.members[removed];
-    if !member.is_voter || !member.is_up() && !facts.safeguards.unknown.contains_key(removed) {
+    let member = &observation.list.members[removed];
+    let may_be_running = member.is_up() || facts.safeguards.unknown.contains_key(removed);
+    if !member.is_voter || !may_be_running {
         return data_hold(policy, removed);
     }
-    let others = policy
-        .observation
+
+    if let Some(detail) = &facts.safeguards.replication_pending {
+        return Some(Hold::ReplicationPending(detail.clone()));
+    }
+
+    // The new quorum must not depend on a voter that lags.
+    let (lagging, current): (Vec<_>, Vec<_>) = observation
         .voters()
-        .filter(|(id, voter)| *id != removed && voter.is_up());
-    let (lagging, current): (Vec<_>, Vec<_>) =
-        others.partition(|(id, _)| facts.lagging.contains(id));
-    let is_needed = current.len() + promoted < majority(policy.tally.voters - 1 + promoted);
-    let lag = lagging
-        .first()
-        .filter(|_| is_needed)
-        .map(|(_, it)| format!("{} is not known to have caught up", it.name));
-    facts
-        .safeguards
-        .replication_pending
-        .clone()
-        .or(lag)
-        .map(Hold::ReplicationPending)
-        .or_else(|| data_hold(policy, removed))
+        .filter(|(id, voter)| *id != removed && voter.is_up())
+        .partition(|(id, _)| facts.lagging.contains(id));
+    let new_quorum = majority(tally.voters - 1 + promoted);
+    if current.len() + promoted < new_quorum
+        && let Some((_, voter)) = lagging.first()
+    {
+        let detail = format!("{} is not known to have caught up", voter.name);
+        return Some(Hold::ReplicationPending(detail));
+    }
+
+    data_hold(policy, removed)
 }
 
 /// Holds back a change that counts on a host which may stop at any moment, because it has the maintenance turn.
 fn turn_hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold> {
-    let (observation, node) = (policy.observation, policy.facts.turn?);
-    let member = observation.member_of(node);
-    let is_holder = |id| member.is_some_and(|(own, _)| own == id);
-    let is_counted = member.is_some_and(|(_, it)| it.is_voter && it.is_up());
-    let counts_on_it = match change {
+    let observation = policy.observation;
+    let holder = policy.facts.turn?;
+    let holders_member = observation.member_of(holder);
+    let is_holder = |id| holders_member.is_some_and(|(holders_id, _)| holders_id == id);
+    let is_holder_in_quorum =
+        holders_member.is_some_and(|(_, member)| member.is_voter && member.is_up());
+
+    let counts_on_holder = match change {
         Change::AdmitLearner(_) | Change::UpdateAddress { .. } => false,
-        Change::AdmitVoter(joiner) => is_counted || joiner.node == node,
+        Change::AdmitVoter(joiner) => is_holder_in_quorum || joiner.node == holder,
         Change::Promote(learner) | Change::RemoveAndPromote { learner, .. } => {
             is_holder(&learner.id)
         }
         Change::Remove(removed, _) => {
-            let is_running = observation
+            let removes_running_voter = observation
                 .voters()
-                .any(|(id, it)| *id == removed.id && it.is_up());
-            is_counted && is_running && !is_holder(&removed.id)
+                .any(|(id, voter)| *id == removed.id && voter.is_up());
+            is_holder_in_quorum && removes_running_voter && !is_holder(&removed.id)
         }
     };
-    counts_on_it.then_some(Hold::MaintenanceTurn(
-        observation.agents.get(&node)?.name.clone(),
-    ))
+    if !counts_on_holder {
+        return None;
+    }
+
+    let name = observation.agents.get(&holder)?.name.clone();
+    Some(Hold::MaintenanceTurn(name))
 }
 
 /// Returns true if `candidate` would replace a member during its maintenance turn, although it may yet come back.
 pub(super) fn interrupts_turn(policy: &PolicyEvaluator<'_>, candidate: &Candidate) -> bool {
-    candidate.removes.as_ref().is_some_and(|(member, cause)| {
-        policy
-            .facts
-            .is_in_maintenance(&policy.observation.list.members[&member.id])
-            && !matches!(
-                cause,
-                RepairCause::DataLost | RepairCause::InstanceTerminated
-            )
-    })
+    let Some((removed, cause)) = &candidate.removes else {
+        return false;
+    };
+
+    let member = &policy.observation.list.members[&removed.id];
+    let cannot_return = matches!(
+        cause,
+        RepairCause::DataLost | RepairCause::InstanceTerminated
+    );
+    policy.facts.is_in_maintenance(member) && !cannot_return
 }
 
 /// Returns the reason to keep a member whose removal could lose data that is not on a majority of the voters.
 pub(super) fn data_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option<Hold> {
-    if policy.facts.placement.is_pinned {
+    let facts = policy.facts;
+    if facts.placement.is_pinned {
         return pinned::member_hold(policy, id);
     }
-    if policy.facts.safeguards.disputed.contains(id) && !policy.facts.accepts_data_loss {
+    if facts.accepts_data_loss {
+        return None;
+    }
+    if facts.safeguards.disputed.contains(id) {
         return Some(Hold::DataDiffers);
     }
-    let members = &policy.observation.list.members;
-    let state = |id: &ServerId| match members.get(id) {
-        Some(member) if member.is_up() => Holder::Running,
-        Some(member) if emptied_host(policy, member).is_none() => Holder::Away,
-        Some(_) | None => Holder::Gone,
-    };
-    let data = policy
-        .facts
+
+    let data = facts
         .placement
-        .blocking(id, state)
-        .filter(|_| !policy.facts.accepts_data_loss)?;
-    let member = named_member(id, members.get(id)?);
-    Some(match state(id) {
-        Holder::Running => Hold::OnlyCopy {
-            member,
-            data,
-            is_running: true,
-        },
-        Holder::Away => Hold::OnlyCopy {
-            member,
-            data,
-            is_running: false,
-        },
-        Holder::Gone => Hold::ReplicasUnavailable { member, data },
+        .blocking(id, |holder| holder_state(policy, holder))?;
+    let member = named_member(id, policy.observation.list.members.get(id)?);
+    let state = holder_state(policy, id);
+    if state == Holder::Gone {
+        return Some(Hold::ReplicasUnavailable { member, data });
+    }
+    Some(Hold::OnlyCopy {
+        member,
+        data,
+        is_running: state == Holder::Running,
     })
+}
+
+/// Returns whether a member's copies of the data are in service, may come back or are lost.
+fn holder_state(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Holder {
+    let Some(member) = policy.observation.list.members.get(id) else {
+        return Holder::Gone;
+    };
+
+    if member.is_up() {
+        Holder::Running
+    } else if emptied_host(policy, member).is_some() {
+        Holder::Gone
+    } else {
+        Holder::Away
+    }
 }
 
 /// Returns the live agent that has an empty server in place of `voter`: the voter's own agent, or a new one at its
@@ -216,25 +241,28 @@ pub(super) fn emptied_host<'a>(
     voter: &ClusterMemberEntry,
 ) -> Option<&'a Agent> {
     let observation = policy.observation;
-    let is_emptied = |(node, agent): &(&NodeId, &Agent)| {
+    for (node, agent) in &observation.agents {
+        let is_credible = agent.is_alive() && agent.is_proven && agent.role == Role::Server;
+        if !is_credible {
+            continue;
+        }
+
         let is_empty = agent.server == AgentServerState::Waiting
             && policy.facts.repair.empty_servers.contains(node);
-        let has_lost_data = if voter.node == Some(**node) {
-            agent.server == AgentServerState::Lost || is_empty && voter.has_run == Some(true)
+        let has_lost_data = if voter.node == Some(*node) {
+            agent.server == AgentServerState::Lost || (is_empty && voter.has_run == Some(true))
         } else {
             let is_at_address = voter.address.is_some() && voter.address == agent.address;
             is_empty
                 && is_at_address
                 && observation.is_dead(voter)
-                && observation.member_of(**node).is_none()
+                && observation.member_of(*node).is_none()
         };
-        has_lost_data && agent.is_alive() && agent.is_proven && agent.role == Role::Server
-    };
-    observation
-        .agents
-        .iter()
-        .find(is_emptied)
-        .map(|(_, agent)| agent)
+        if has_lost_data {
+            return Some(agent);
+        }
+    }
+    None
 }
 
 /// Returns true if moving a vote between two agents would concentrate the voters on a host, in a zone or in a
@@ -244,60 +272,86 @@ pub(super) fn worsens_spread(
     from: Option<NodeId>,
     to: Option<NodeId>,
 ) -> bool {
-    policy.facts.failure_domains.iter().any(|domains| {
-        let domain = |node: Option<NodeId>| domains.get(&node?);
-        let voters_in = |name| {
-            policy
-                .observation
-                .voters()
-                .filter(|(_, it)| domain(it.node) == Some(name))
+    for domains in &policy.facts.failure_domains {
+        let domain_of = |node: Option<NodeId>| domains.get(&node?);
+        let Some(source) = domain_of(from) else {
+            continue;
+        };
+        let Some(target) = domain_of(to) else {
+            continue;
+        };
+
+        let voters_in = |domain| {
+            let voters = policy.observation.voters();
+            voters
+                .filter(|(_, voter)| domain_of(voter.node) == Some(domain))
                 .count()
         };
-        domain(from)
-            .zip(domain(to))
-            .is_some_and(|(from, to)| from != to && voters_in(to) >= voters_in(from))
-    })
+        if source != target && voters_in(target) >= voters_in(source) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Checks that no unreachable voter blocks adding another voter.
 pub(super) fn check_growth(policy: &PolicyEvaluator<'_>) -> Result<(), MembershipWaitReason> {
-    let down = policy.first_down(None).filter(|_| !policy.may_grow());
-    down.map_or(Ok(()), |(id, voter)| Err(policy.absence_reason(id, voter)))
+    if !policy.may_grow()
+        && let Some((id, voter)) = policy.first_down(None)
+    {
+        return Err(policy.absence_reason(id, voter));
+    }
+    Ok(())
 }
 
+/// Checks that the cluster keeps its quorum, and remembers its highest ordinal, without the member `id`.
 fn check_removal(
     policy: &PolicyEvaluator<'_>,
     id: &ServerId,
     why: Removal,
 ) -> Result<(), MembershipWaitReason> {
-    let (member, tally) = (&policy.observation.list.members[id], policy.tally);
-    if member.is_voter && (member.is_up() || why == Removal::Leaves) {
-        if tally.voters <= 1 && policy.rules.has(Rule::Majority) {
-            return Err(MembershipWaitReason::LastVoter);
-        }
-        if let Some((id, late)) = policy.first_not_started().filter(|(late, _)| *late != id) {
-            return Err(policy.not_started_reason(id, late));
-        }
-        if let Some((down, voter)) = policy.first_down(Some(id))
-            && !tally.is_even()
-            && policy.rules.has(Rule::NoLeaveWhileVoterDown)
-        {
-            return Err(MembershipWaitReason::VoterDown {
-                voter: named_member(down, voter),
-            });
-        }
+    let member = &policy.observation.list.members[id];
+    let is_voluntary = member.is_up() || why == Removal::Leaves;
+    if member.is_voter && is_voluntary {
+        check_can_spare_voter(policy, id)?;
     }
-    check_quorum(
-        policy,
-        if member.is_voter {
-            tally.without_voter(member.is_up())
-        } else {
-            tally
-        },
-    )?;
+
+    let after = if member.is_voter {
+        policy.tally.without_voter(member.is_up())
+    } else {
+        policy.tally
+    };
+    check_quorum(policy, after)?;
     check_ordinal_persisted(policy, id)
 }
 
+/// Checks that the other voters are fit enough to let a running or leaving voter go.
+fn check_can_spare_voter(
+    policy: &PolicyEvaluator<'_>,
+    id: &ServerId,
+) -> Result<(), MembershipWaitReason> {
+    if policy.tally.voters <= 1 && policy.rules.has(Rule::Majority) {
+        return Err(MembershipWaitReason::LastVoter);
+    }
+
+    if let Some((starting_id, starting)) = policy.first_not_started()
+        && starting_id != id
+    {
+        return Err(policy.not_started_reason(starting_id, starting));
+    }
+
+    // From an odd number of voters, the quorum does not shrink with the removal.
+    if let Some((down_id, down)) = policy.first_down(Some(id))
+        && !policy.tally.is_even()
+        && policy.rules.has(Rule::NoLeaveWhileVoterDown)
+    {
+        let voter = named_member(down_id, down);
+        return Err(MembershipWaitReason::VoterDown { voter });
+    }
+    Ok(())
+}
+
+/// Checks that the cluster would have a quorum with the voters in `tally`.
 fn check_quorum(
     policy: &PolicyEvaluator<'_>,
     tally: VoterTally,
@@ -311,7 +365,8 @@ fn check_ordinal_persisted(
     removed: &ServerId,
 ) -> Result<(), MembershipWaitReason> {
     let observation = policy.observation;
-    observation.numbers.as_ref().map_or(Ok(()), |numbers| {
-        numbers.may_remove(&observation.list, removed)
-    })
+    match &observation.numbers {
+        Some(numbers) => numbers.may_remove(&observation.list, removed),
+        None => Ok(()),
+    }
 }

@@ -34,95 +34,92 @@ impl<'a> LayoutRules<'a> {
         let is_healthy = self.policy.first_down(None).is_none() || !self.has(LayoutRule::AllUp);
         let is_replicated =
             facts.lagging.is_empty() && facts.safeguards.replication_pending.is_none();
-        if !self.policy.is_repair_enabled()
-            || !is_healthy
-            || !is_replicated
-            || !facts.deadlines.is_empty()
+        let expects_termination = !facts.deadlines.is_empty();
+        if !self.policy.is_repair_enabled() || !is_healthy || !is_replicated || expects_termination
         {
             return None;
         }
+
         if !self.policy.is_above_target() {
             return self.rebalance();
         }
-        let votes = |id: &ServerId| {
-            observation
-                .list
-                .members
-                .get(id)
-                .is_some_and(|member| member.is_voter)
-        };
-        let handover = facts
-            .handover
-            .as_ref()
-            .filter(|it| votes(&it.voter) && votes(&it.learner));
-        handover
-            .map(|handover| self.finish_handover(handover))
-            .or_else(|| self.shrink())
+
+        // The surplus voter may come from the first step of a move between zones.
+        let members = &observation.list.members;
+        let is_voter = |id: &ServerId| members.get(id).is_some_and(|member| member.is_voter);
+        if let Some(handover) = &facts.handover
+            && is_voter(&handover.voter)
+            && is_voter(&handover.learner)
+        {
+            return Some(self.finish_handover(handover));
+        }
+        self.shrink()
     }
 
     /// Returns true if the layout could be improved once all members are healthy.
     pub(super) fn is_uneven(&self) -> bool {
+        if self.policy.is_above_target() {
+            return true;
+        }
+
         let observation = self.policy.observation;
-        let is_spare = |node: &NodeId| {
-            observation
-                .member_of(*node)
-                .is_none_or(|(_, it)| !it.is_voter)
-        };
-        let mut spares = observation
-            .agents
-            .iter()
-            .filter(|(node, agent)| agent.is_alive() && is_spare(node));
-        self.policy.is_above_target()
-            || spares.any(|(node, _)| self.voter_to_move_to(*node).is_some())
+        observation.agents.iter().any(|(&node, agent)| {
+            let is_voter = observation
+                .member_of(node)
+                .is_some_and(|(_, member)| member.is_voter);
+            agent.is_alive() && !is_voter && self.voter_to_move_to(node).is_some()
+        })
     }
 
     fn has(&self, rule: LayoutRule) -> bool {
         self.policy.rules.disabled_layout != Some(rule)
     }
 
+    /// Proposes the removal of a surplus voter, once the agents of all voters ask for fewer.
     fn shrink(&self) -> Option<Candidate> {
-        let asks_for_fewer = |voter: &ClusterMemberEntry| {
+        let PolicyEvaluator {
+            observation,
+            facts,
+            tally,
+            ..
+        } = self.policy;
+        let is_unanimous = observation.voters().all(|(_, voter)| {
             let target = voter
                 .node
-                .and_then(|node| self.policy.facts.layout.shrink_targets.get(&node));
-            target.is_some_and(|target| *target < self.policy.tally.voters)
-        };
-        let is_agreed = self
-            .policy
-            .observation
-            .voters()
-            .all(|(_, voter)| asks_for_fewer(voter));
-        if !is_agreed && self.has(LayoutRule::Unanimous) {
+                .and_then(|node| facts.layout.shrink_targets.get(&node));
+            target.is_some_and(|target| *target < tally.voters)
+        });
+        if !is_unanimous && self.has(LayoutRule::Unanimous) {
             return None;
         }
+
         let (id, voter) = self.most_redundant_voter(None)?;
         let mut candidate = removal(id, voter, RepairCause::ScaleDown, None);
-        if self.policy.tally.voters <= 3 {
+        if tally.voters <= 3 {
             candidate.wait = Timeout::Long("the cluster will then tolerate no failure");
         }
         Some(candidate)
     }
 
+    /// Proposes the first step of moving a vote to a less crowded zone, if the cluster has all its voters.
     fn rebalance(&self) -> Option<Candidate> {
-        let observation = self.policy.observation;
         if self.policy.is_below_voter_limit() {
             return None;
         }
-        let mut moves = self
-            .policy
-            .promotable_learners()
-            .filter_map(|(learner_id, learner)| {
-                Some((learner_id, learner, self.voter_to_move_to(learner.node?)?))
-            });
-        if let Some((learner_id, learner, (id, voter))) = moves.next() {
-            let mut candidate = removal(
-                id,
-                voter,
-                RepairCause::ZoneImbalance,
-                Some(learner.name.clone()),
-            );
+
+        for (learner_id, learner) in self.policy.promotable_learners() {
+            let Some((voter_id, voter)) = learner.node.and_then(|node| self.voter_to_move_to(node))
+            else {
+                continue;
+            };
+            let replacement = Some(learner.name.clone());
+            let mut candidate = removal(voter_id, voter, RepairCause::ZoneImbalance, replacement);
+
             // The move begins only if it can finish.
-            guard::check(&self.policy, &candidate.change).ok()?;
+            if guard::check(&self.policy, &candidate.change).is_err() {
+                return None;
+            }
+
             if self.has(LayoutRule::PromoteFirst) {
                 candidate.change = Change::Promote(named_member(learner_id, learner));
             }
@@ -131,29 +128,40 @@ impl<'a> LayoutRules<'a> {
             }
             return Some(candidate);
         }
-        // A learner in a crowded zone must give up its place if the server accepts no further one.
-        let helps =
-            |node: Option<NodeId>| node.and_then(|node| self.voter_to_move_to(node)).is_some();
-        if observation.learners().count() < observation.list.kind.learner_room
-            || observation
-                .learners()
-                .any(|(_, learner)| helps(learner.node))
-        {
+
+        self.free_learner_slot()
+    }
+
+    /// Proposes to remove a learner in a crowded zone, if the server accepts no further one and a server in a better zone
+    /// is waiting.
+    fn free_learner_slot(&self) -> Option<Candidate> {
+        let observation = self.policy.observation;
+        let improves_spread = |node: NodeId| self.voter_to_move_to(node).is_some();
+
+        let has_free_slot = observation.learners().count() < observation.list.kind.learner_room;
+        let has_useful_learner = observation
+            .learners()
+            .any(|(_, learner)| learner.node.is_some_and(improves_spread));
+        if has_free_slot || has_useful_learner {
             return None;
         }
-        let (_, joiner) = self
-            .policy
-            .reliable_joiner()
-            .filter(|(node, _)| helps(Some(*node)))?;
+
+        let (node, joiner) = self.policy.reliable_joiner()?;
+        if !improves_spread(node) {
+            return None;
+        }
+
         let (id, learner) = observation.learners().next()?;
+        let replacement = Some(joiner.name.clone());
         Some(removal(
             id,
             learner,
             RepairCause::ZoneImbalance,
-            Some(joiner.name.clone()),
+            replacement,
         ))
     }
 
+    /// Proposes the second step of a move between zones: the removal of the old voter, without a further wait.
     fn finish_handover(&self, Handover { voter, learner }: &Handover) -> Candidate {
         let members = &self.policy.observation.list.members;
         let replacement = Some(members[learner].name.clone());
@@ -170,43 +178,47 @@ impl<'a> LayoutRules<'a> {
 
     /// Returns the voter whose vote should move to the zone of `spare`, if that would spread the voters more evenly.
     fn voter_to_move_to(&self, spare: NodeId) -> Option<(&'a ServerId, &'a ClusterMemberEntry)> {
-        let has_zone = |node: Option<NodeId>| {
-            node.is_some_and(|node| self.policy.facts.layout.zones.contains_key(&node))
-        };
-        let observation = self.policy.observation;
-        let are_zones_known =
-            has_zone(Some(spare)) && observation.voters().all(|(_, it)| has_zone(it.node));
+        let PolicyEvaluator {
+            observation, facts, ..
+        } = self.policy;
+        let has_zone = |node: NodeId| facts.layout.zones.contains_key(&node);
+        let are_zones_known = has_zone(spare)
+            && observation
+                .voters()
+                .all(|(_, voter)| voter.node.is_some_and(has_zone));
         if !are_zones_known || !observation.list.kind.has_learners() {
             return None;
         }
+
         // A crowded zone always has a voter other than the leader, so no election is needed.
-        let (id, voter) = self.most_redundant_voter(self.policy.facts.layout.leader)?;
-        let gap = if self.has(LayoutRule::ZoneGap) { 2 } else { 1 };
-        let is_better = self.policy.voters_in_zone_of(voter.node)
-            >= self.policy.voters_in_zone_of(Some(spare)) + gap;
-        is_better.then_some((id, voter))
+        let (id, voter) = self.most_redundant_voter(facts.layout.leader)?;
+
+        // With a difference of one, the move would only swap the roles of the two zones.
+        let min_difference = if self.has(LayoutRule::ZoneGap) { 2 } else { 1 };
+        let in_old_zone = self.policy.voters_in_zone_of(voter.node);
+        let in_new_zone = self.policy.voters_in_zone_of(Some(spare));
+        (in_old_zone >= in_new_zone + min_difference).then_some((id, voter))
     }
 
     /// Returns the last voter by name in the most crowded zone, so that an operator can predict which hosts remain.
+    /// Within that zone, a voter whose removal puts no data at risk is preferred.
     fn most_redundant_voter(
         &self,
         except: Option<NodeId>,
     ) -> Option<(&'a ServerId, &'a ClusterMemberEntry)> {
-        let voters = self
-            .policy
-            .observation
-            .voters()
-            .filter(|(_, it)| except.is_none() || it.node != except);
-        voters.max_by_key(|(id, voter)| {
-            (
-                self.policy.voters_in_zone_of(voter.node),
-                self.policy.facts.placement.at_risk(id, true).is_none(),
-                name_order(&voter.name),
-            )
-        })
+        let voters = self.policy.observation.voters();
+        voters
+            .filter(|(_, voter)| except.is_none() || voter.node != except)
+            .max_by_key(|(id, voter)| {
+                // The earlier criteria take precedence, and `true` is greater than `false`.
+                let voters_in_zone = self.policy.voters_in_zone_of(voter.node);
+                let is_safe_to_remove = self.policy.facts.placement.at_risk(id, true).is_none();
+                (voters_in_zone, is_safe_to_remove, name_order(&voter.name))
+            })
     }
 }
 
+/// Proposes the removal of a running member, after the usual wait for a layout change.
 fn removal(
     id: &ServerId,
     member: &ClusterMemberEntry,
@@ -225,11 +237,8 @@ fn removal(
 
 /// Returns a sort key under which `node-10` comes after `node-9`.
 fn name_order(name: &str) -> (&str, usize, &str) {
-    (
-        name.trim_end_matches(|it: char| it.is_ascii_digit()),
-        name.len(),
-        name,
-    )
+    let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
+    (stem, name.len(), name)
 }
 
 #[cfg(test)]

@@ -110,11 +110,15 @@ pub enum OperatorRequestRefused {
     NotListed(ServerId),
     /// The member to replace is not a voter.
     #[error(
-        "{0} is not a voter, so it cannot be replaced: remove it with `chronik-agent voters remove {0}`"
+        "{0} is not a voter, so it cannot be replaced: remove it with \
+         `chronik-agent voters remove {0}`"
     )]
     NoVoter(NamedMember),
     /// No empty server is waiting to replace the voter.
-    #[error("no new server without data is waiting to replace {0}: start one with its agent, {hint}", hint = next_step_hint(.1))]
+    #[error(
+        "no new server without data is waiting to replace {0}: start one with its agent, {hint}",
+        hint = next_step_hint(.1)
+    )]
     NoNewcomer(NamedMember, HasGroupKey),
     /// The change would cost the quorum, or is blocked, for the given reason.
     #[error("{0}")]
@@ -169,7 +173,8 @@ impl fmt::Display for Note {
             Self::NoQuorumUntilUp(name) => {
                 write!(
                     f,
-                    "after this step, the cluster has no quorum until the server of {name} is running"
+                    "after this step, the cluster has no quorum until the server of {name} is \
+                     running"
                 )
             }
             Self::VoteAfter(wait) => {
@@ -182,8 +187,8 @@ impl fmt::Display for Note {
             Self::AddAfterwards(name) => {
                 write!(
                     f,
-                    "without a gossip key no server is admitted automatically, so run `chronik-agent voters add \
-                     {name}` after this step"
+                    "without a gossip key no server is admitted automatically, so run \
+                     `chronik-agent voters add {name}` after this step"
                 )
             }
         }

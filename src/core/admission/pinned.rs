@@ -10,29 +10,20 @@ use super::{
     policy_input::{Agent, AgentServerState, ClusterObservation},
     safeguards::Hold,
 };
-use crate::{
-    bootstrap::ServerId,
-    node::{NodeId, Role},
-};
+use crate::{bootstrap::ServerId, node::NodeId};
 
 /// Returns the member whose ordinal `change` gives to another server, and that server, if the change is a takeover.
 pub(crate) fn takeover<'a>(
     change: &'a Change,
     observation: &'a ClusterObservation,
 ) -> Option<(&'a ServerId, &'a ClusterMemberEntry, &'a JoiningServer)> {
-    let Change::AdmitVoter(
-        joiner @ JoiningServer {
-            number: Some(_), ..
-        },
-    ) = change
-    else {
+    let Change::AdmitVoter(joiner) = change else {
         return None;
     };
-    let (id, member) = observation
-        .list
-        .members
-        .iter()
-        .find(|(_, it)| it.number == joiner.number)?;
+
+    let ordinal = joiner.number?;
+    let mut members = observation.list.members.iter();
+    let (id, member) = members.find(|(_, member)| member.number == Some(ordinal))?;
     Some((id, member, joiner))
 }
 
@@ -42,67 +33,82 @@ pub(super) fn successor<'a>(
     policy: &PolicyEvaluator<'a>,
     voter: &ClusterMemberEntry,
 ) -> Option<(NodeId, &'a Agent)> {
+    let observation = policy.observation;
+    let candidates: Vec<_> = observation
+        .agents
+        .iter()
+        .map(|(node, agent)| (*node, agent))
+        .filter(|(node, agent)| can_take_over(policy, voter, *node, agent))
+        .collect();
+
+    if let Some(own) = candidates
+        .iter()
+        .find(|(node, _)| voter.node == Some(*node))
+    {
+        return Some(*own);
+    }
+
+    let is_at_address = |agent: &Agent| agent.address.is_some() && agent.address == voter.address;
+    if let Some(at_address) = candidates.iter().find(|(_, agent)| is_at_address(agent)) {
+        return Some(*at_address);
+    }
+
+    let is_ambiguous = candidates.len() > 1 && !observation.settings.has_group_key;
+    if is_ambiguous {
+        return None;
+    }
+    candidates.first().copied()
+}
+
+/// Returns true if an agent is fit to join, and its server has no data and no other place in the cluster than `voter`'s.
+fn can_take_over(
+    policy: &PolicyEvaluator<'_>,
+    voter: &ClusterMemberEntry,
+    node: NodeId,
+    agent: &Agent,
+) -> bool {
     let PolicyEvaluator {
         observation, facts, ..
     } = *policy;
-    let has_key = observation.settings.has_group_key;
-    let is_ready = |(node, agent): &(NodeId, &Agent)| {
-        let is_free = if voter.node == Some(*node) {
-            agent.server == AgentServerState::Lost
-        } else {
-            agent.server == AgentServerState::Waiting
-                && facts.repair.empty_servers.contains(node)
-                && observation.member_of(*node).is_none()
-                && (agent.address == voter.address || policy.check_address_unused(agent).is_ok())
-        };
-        is_free
-            && agent.is_alive()
-            && agent.role == Role::Server
-            && !agent.is_leaving
-            && (agent.is_proven || !has_key)
-            && !facts.unfit.contains_key(node)
-    };
-    let ready = Vec::from_iter(
-        observation
-            .agents
-            .iter()
-            .map(|(node, it)| (*node, it))
-            .filter(is_ready),
-    );
-    let own = ready.iter().find(|(node, _)| voter.node == Some(*node));
-    let at_address = || {
-        ready
-            .iter()
-            .find(|(_, it)| it.address.is_some() && it.address == voter.address)
-    };
-    own.or_else(at_address)
-        .or(ready.first().filter(|_| has_key || ready.len() == 1))
-        .copied()
+    let is_trusted = agent.is_proven || !observation.settings.has_group_key;
+    if !agent.is_eligible() || !is_trusted || facts.unfit.contains_key(&node) {
+        return false;
+    }
+
+    if voter.node == Some(node) {
+        return agent.server == AgentServerState::Lost;
+    }
+
+    let is_empty =
+        agent.server == AgentServerState::Waiting && facts.repair.empty_servers.contains(&node);
+    let has_usable_address =
+        agent.address == voter.address || policy.check_address_unused(agent).is_ok();
+    is_empty && observation.member_of(node).is_none() && has_usable_address
 }
 
 /// Returns true if the voter's server cannot start by itself while the agents hand its ordinal over.
 fn is_stopped(observation: &ClusterObservation, voter: &ClusterMemberEntry) -> bool {
-    let is_empty = |it: &Agent| matches!(it.server, AgentServerState::Lost);
-    observation.is_dead(voter)
-        || !voter.is_up() && observation.agent_of(voter).is_some_and(is_empty)
+    let agent = observation.agent_of(voter);
+    let has_lost_data = agent.is_some_and(|agent| agent.server == AgentServerState::Lost);
+    observation.is_dead(voter) || (!voter.is_up() && has_lost_data)
 }
 
 /// Returns why no consent lets a request replace this member yet. A running one is replaced as usual if there is no data.
 pub(super) fn replacement_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option<Hold> {
     let placement = &policy.facts.placement;
-    let voter = policy
-        .observation
-        .list
-        .members
-        .get(id)
-        .filter(|it| placement.is_pinned && it.is_voter)?;
+    let member = policy.observation.list.members.get(id)?;
+    if !placement.is_pinned || !member.is_voter {
+        return None;
+    }
     if let Some(hold) = version_hold(policy) {
         return Some(hold);
     }
 
-    let is_harmless = voter.is_up() && placement.all_data().is_none();
-    (!is_harmless && !is_stopped(policy.observation, voter))
-        .then(|| Hold::MayRun(named_member(id, voter)))
+    let runs_without_data = member.is_up() && placement.all_data().is_none();
+    if runs_without_data || is_stopped(policy.observation, member) {
+        return None;
+    }
+    Some(Hold::MayRun(named_member(id, member)))
 }
 
 /// Returns why the server's version allows no change, whatever an operator accepts.

@@ -154,18 +154,17 @@ impl<M: Ord> Placement<M> {
 
     /// Converts the members' identifiers, and drops the members for which `convert` returns `None`.
     pub fn map<N: Ord>(&self, convert: impl Fn(&M) -> Option<N>) -> Placement<N> {
-        let all = |members: &BTreeSet<M>| members.iter().filter_map(&convert).collect();
-        let group = |it: &ReplicaGroup<M>| {
-            ReplicaGroup::new(
-                it.name.clone(),
-                it.redundancy,
-                all(&it.holders),
-                all(&it.current),
-            )
+        let convert_all = |members: &BTreeSet<M>| members.iter().filter_map(&convert).collect();
+        let convert_group = |group: &ReplicaGroup<M>| ReplicaGroup {
+            name: group.name.clone(),
+            redundancy: group.redundancy,
+            holders: convert_all(&group.holders),
+            current: convert_all(&group.current),
         };
+
         Placement {
-            groups: self.groups.iter().map(group).collect(),
-            unlisted: all(&self.unlisted),
+            groups: self.groups.iter().map(convert_group).collect(),
+            unlisted: convert_all(&self.unlisted),
             pending: self.pending.clone(),
             is_pinned: self.is_pinned,
             is_replicated: self.is_replicated,
@@ -176,13 +175,7 @@ impl<M: Ord> Placement<M> {
 
     /// Names all data. Returns `None` only if there is known to be none.
     pub(super) fn all_data(&self) -> Option<String> {
-        let unlisted = (!self.unlisted.is_empty()).then_some(UNLISTED);
-        summarize(
-            self.groups
-                .iter()
-                .map(|group| group.name.as_str())
-                .chain(unlisted),
-        )
+        name_data(self.groups.iter(), !self.unlisted.is_empty())
     }
 
     /// Names the data that the cluster may lose if `member` is removed.
@@ -191,8 +184,7 @@ impl<M: Ord> Placement<M> {
             .groups
             .iter()
             .filter(|group| group.needs(member, is_running));
-        let unlisted = self.unlisted.contains(member).then_some(UNLISTED);
-        summarize(groups.map(|group| group.name.as_str()).chain(unlisted))
+        name_data(groups, self.unlisted.contains(member))
     }
 
     /// Names the data that the cluster may lose if an empty server takes the ordinal of `member`. A replicating server
@@ -207,21 +199,23 @@ impl<M: Ord> Placement<M> {
 
     /// Names the data that would be safer if `member` stayed.
     pub(super) fn blocking(&self, member: &M, state: impl Fn(&M) -> Holder) -> Option<String> {
-        if state(member) != Holder::Gone {
-            return self.at_risk(member, state(member) == Holder::Running);
+        match state(member) {
+            Holder::Running => return self.at_risk(member, true),
+            Holder::Away => return self.at_risk(member, false),
+            Holder::Gone => {}
         }
+
         // The lost copy is no reason to wait. But its empty successor could vote for a replica that is behind.
         let groups = self
             .groups
             .iter()
             .filter(|group| group.needs(member, false) && group.may_recover(&state));
-        let unlisted = self.unlisted.contains(member)
-            && self.unlisted.iter().any(|it| state(it) != Holder::Gone);
-        summarize(
-            groups
-                .map(|group| group.name.as_str())
-                .chain(unlisted.then_some(UNLISTED)),
-        )
+        let may_recover_unlisted = self.unlisted.contains(member)
+            && self
+                .unlisted
+                .iter()
+                .any(|holder| state(holder) != Holder::Gone);
+        name_data(groups, may_recover_unlisted)
     }
 }
 
@@ -249,34 +243,67 @@ impl<M: Ord> ReplicaGroup<M> {
         }
     }
 
+    /// Returns true if the group may lose data when `member` is removed.
     fn needs(&self, member: &M, is_running: bool) -> bool {
-        let others = self.current.iter().filter(|it| *it != member).count();
+        if !self.holders.contains(member) {
+            return false;
+        }
+
         let can_hand_over = is_running && self.current.contains(member);
-        self.holders.contains(member)
-            && match self.redundancy {
-                Redundancy::Replicated(quorum) => {
-                    others == 0 || others + usize::from(can_hand_over) < quorum
-                }
-                Redundancy::Movable => !can_hand_over,
-                Redundancy::Fixed => true,
-                Redundancy::Failover(_) => false,
+        match self.redundancy {
+            Redundancy::Replicated(quorum) => {
+                // A member that is running and current counts for the quorum until it has been removed.
+                let current_others = self
+                    .current
+                    .iter()
+                    .filter(|holder| *holder != member)
+                    .count();
+                let available = current_others + usize::from(can_hand_over);
+                current_others == 0 || available < quorum
             }
+            Redundancy::Movable => !can_hand_over,
+            Redundancy::Fixed => true,
+            Redundancy::Failover(_) => false,
+        }
     }
 
     /// Returns true if a holder may yet return, or enough are running to elect a leader.
     fn may_recover(&self, state: impl Fn(&M) -> Holder) -> bool {
-        let count = |wanted| self.holders.iter().filter(|it| state(it) == wanted).count();
-        self.quorum()
-            .is_some_and(|quorum| count(Holder::Away) > 0 || count(Holder::Running) >= quorum)
+        let Some(quorum) = self.quorum() else {
+            return false;
+        };
+
+        let count = |wanted| {
+            self.holders
+                .iter()
+                .filter(|holder| state(holder) == wanted)
+                .count()
+        };
+        count(Holder::Away) > 0 || count(Holder::Running) >= quorum
     }
 }
 
 /// Lists the first few names and counts the rest. Returns `None` if there are none.
 pub(crate) fn summarize<'a>(mut names: impl Iterator<Item = &'a str>) -> Option<String> {
     let first = Vec::from_iter(names.by_ref().take(MAX_NAMES));
+    if first.is_empty() {
+        return None;
+    }
+
     match names.count() {
-        _ if first.is_empty() => None,
         0 => Some(first.join(", ")),
         more => Some(format!("{} and {more} more", first.join(", "))),
     }
+}
+
+/// Summarizes the names of `groups`, followed by a mention of unlisted data if there is any.
+fn name_data<'a, M: 'a>(
+    groups: impl Iterator<Item = &'a ReplicaGroup<M>>,
+    has_unlisted: bool,
+) -> Option<String> {
+    let mut names: Vec<_> = groups.map(|group| group.name.as_str()).collect();
+    if has_unlisted {
+        names.push(UNLISTED);
+    }
+    summarize(names.into_iter())
 }

@@ -13,10 +13,7 @@ use super::{
     safeguards::Hold,
     wait_reason::MembershipWaitReason,
 };
-use crate::{
-    bootstrap::ServerId,
-    node::{NodeId, Role},
-};
+use crate::{bootstrap::ServerId, node::NodeId};
 
 /// Time allowed for a newly added server to start, or for an unreachable learner to recover, before it is removed. This
 /// is an order of magnitude longer than a server takes to start, and short compared with `--replace-failed`.
@@ -77,24 +74,22 @@ impl<'a> PolicyEvaluator<'a> {
     /// last.
     fn zone_order(&self, node: Option<NodeId>) -> (usize, Option<NodeId>) {
         let has_zone = node.is_some_and(|node| self.facts.layout.zones.contains_key(&node));
-        (
-            if has_zone {
-                self.voters_in_zone_of(node)
-            } else {
-                usize::MAX
-            },
-            node,
-        )
+        let voters_in_zone = if has_zone {
+            self.voters_in_zone_of(node)
+        } else {
+            usize::MAX
+        };
+        (voters_in_zone, node)
     }
 
     /// Attaches a precondition to a membership change: the server must apply it only if the cluster's configuration
     /// version is still the one that was observed.
     pub(super) fn conditional_step(&self, change: Change) -> Step {
-        let on_version = self
-            .observation
-            .list
-            .version
-            .filter(|_| self.rules.has(Rule::Version));
+        let on_version = if self.rules.has(Rule::Version) {
+            self.observation.list.version
+        } else {
+            None
+        };
         Step { change, on_version }
     }
 
@@ -108,7 +103,7 @@ impl<'a> PolicyEvaluator<'a> {
     /// # Errors
     /// Fails if fewer than a majority of the voters are up.
     pub(super) fn check_quorum(&self) -> Result<(), MembershipWaitReason> {
-        let (up, voters) = (self.tally.up, self.tally.voters);
+        let VoterTally { up, voters } = self.tally;
         if self.has_quorum(self.tally) {
             Ok(())
         } else {
@@ -124,14 +119,9 @@ impl<'a> PolicyEvaluator<'a> {
         voter: &ClusterMemberEntry,
     ) -> MembershipWaitReason {
         if self.timers.not_up_since(id).is_some() {
-            return self.not_started_reason(id, voter);
-        }
-        if self.observation.is_dead(voter) {
-            self.voter_down_reason(id, voter)
+            self.not_started_reason(id, voter)
         } else {
-            MembershipWaitReason::VoterDown {
-                voter: named_member(id, voter),
-            }
+            self.voter_down_reason(id, voter)
         }
     }
 
@@ -141,20 +131,14 @@ impl<'a> PolicyEvaluator<'a> {
         &self,
         except: Option<&ServerId>,
     ) -> Option<(&'a ServerId, &'a ClusterMemberEntry)> {
-        let is_down = |voter: &ClusterMemberEntry| {
-            if self.rules.has(Rule::UnreachableIsDown) {
-                !voter.is_up()
-            } else {
-                self.observation.is_dead(voter)
-            }
-        };
-        let down = || {
-            self.observation
-                .voters()
-                .filter(|(id, voter)| Some(*id) != except && is_down(voter))
-        };
-        let gone = down().find(|(_, voter)| self.observation.is_dead(voter));
-        gone.or_else(|| down().next())
+        let observation = self.observation;
+        let others = || observation.voters().filter(|(id, _)| Some(*id) != except);
+
+        let dead = others().find(|(_, voter)| observation.is_dead(voter));
+        if dead.is_some() || !self.rules.has(Rule::UnreachableIsDown) {
+            return dead;
+        }
+        others().find(|(_, voter)| !voter.is_up())
     }
 
     /// Returns the first voter that has been added but has not yet started.
@@ -195,39 +179,49 @@ impl<'a> PolicyEvaluator<'a> {
     pub(super) fn deadline(&self) -> Option<Instant> {
         let running = self.observation.voters().filter(|(_, voter)| voter.is_up());
         let deadlines: Vec<_> = running
-            .filter_map(|(_, it)| self.facts.deadlines.get(&it.node?).copied())
+            .filter_map(|(_, voter)| self.facts.deadlines.get(&voter.node?).copied())
             .collect();
-        deadlines
-            .iter()
-            .copied()
-            .min()
-            .filter(|_| deadlines.len() < self.tally.up)
+
+        let will_another_remain = deadlines.len() < self.tally.up;
+        if !will_another_remain {
+            return None;
+        }
+        deadlines.into_iter().min()
     }
 
     /// Returns a change for each member whose agent now advertises a different peer address.
     pub(super) fn address_updates(&self) -> Vec<Change> {
-        let wanted = |(id, member): (&ServerId, &ClusterMemberEntry)| {
-            let agent = self
-                .observation
-                .agent_of(member)
-                .filter(|agent| agent.is_alive() && agent.is_proven)?;
-            let (listed, address) = (member.address.as_ref()?, agent.address.as_ref()?);
-            let change = if !member.is_voter && self.facts.learners.is_address_fixed {
-                Change::Remove(named_member(id, member), Removal::Asked)
-            } else {
-                Change::UpdateAddress {
-                    member: named_member(id, member),
-                    address: address.clone(),
-                }
+        if !self.observation.settings.has_group_key {
+            return Vec::new();
+        }
+
+        let mut changes = Vec::new();
+        for (id, entry) in &self.observation.list.members {
+            let Some(address) = self.new_address(entry) else {
+                continue;
             };
-            (listed != address && self.observation.settings.has_group_key).then_some(change)
-        };
-        self.observation
-            .list
-            .members
-            .iter()
-            .filter_map(wanted)
-            .collect()
+
+            // A learner that cannot be moved is removed, so that it can join again at its new address.
+            let member = named_member(id, entry);
+            if !entry.is_voter && self.facts.learners.is_address_fixed {
+                changes.push(Change::Remove(member, Removal::Asked));
+            } else {
+                changes.push(Change::UpdateAddress { member, address });
+            }
+        }
+        changes
+    }
+
+    /// Returns the address that a member's live and proven agent advertises, if it differs from the listed one.
+    fn new_address(&self, member: &ClusterMemberEntry) -> Option<String> {
+        let agent = self.observation.agent_of(member)?;
+        if !agent.is_alive() || !agent.is_proven {
+            return None;
+        }
+
+        let listed = member.address.as_ref()?;
+        let advertised = agent.address.as_ref()?;
+        (listed != advertised).then(|| advertised.clone())
     }
 
     /// Returns true if the voter has been dead for at least `--replace-failed`.
@@ -235,31 +229,29 @@ impl<'a> PolicyEvaluator<'a> {
         let Some(timeout) = self.observation.settings.replace_failed else {
             return false;
         };
-        let timeout = if self.rules.has(Rule::ReplaceTimeout) {
-            timeout
-        } else {
-            Duration::ZERO
-        };
         if !self.rules.has(Rule::DeadConfirmedByAll) {
             return !voter.is_up();
         }
-        let since = self
-            .timers
-            .dead_since(id)
-            .filter(|_| self.observation.is_dead(voter));
-        since.is_some_and(|since| self.now.saturating_duration_since(since) >= timeout)
+
+        let Some(dead_since) = self.timers.dead_since(id) else {
+            return false;
+        };
+        let has_timed_out = self.now.saturating_duration_since(dead_since) >= timeout
+            || !self.rules.has(Rule::ReplaceTimeout);
+        self.observation.is_dead(voter) && has_timed_out
     }
 
     /// Returns an atomic change that removes the voter and promotes a learner, if the server supports that and a
     /// learner is ready.
     pub(super) fn swap(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Change> {
-        let (learner, member) = self
-            .promotable_learners()
-            .next()
-            .filter(|_| self.observation.list.kind.can_swap)?;
+        if !self.observation.list.kind.can_swap {
+            return None;
+        }
+
+        let (learner_id, learner) = self.promotable_learners().next()?;
         Some(Change::RemoveAndPromote {
             voter: named_member(id, voter),
-            learner: named_member(learner, member),
+            learner: named_member(learner_id, learner),
         })
     }
 
@@ -306,27 +298,30 @@ impl<'a> PolicyEvaluator<'a> {
 
     /// Returns true if this learner is ready for promotion. Cluster-wide conditions are not checked.
     pub(super) fn is_promotable(&self, learner: &ClusterMemberEntry) -> bool {
-        let is_eligible =
-            |agent: &Agent| agent.is_alive() && agent.role == Role::Server && !agent.is_leaving;
         let has_caught_up =
             learner.seen == ObservedHealth::CaughtUp || !self.rules.has(Rule::CaughtUp);
         has_caught_up
             && self.facts.promotion_hold(learner.node).is_none()
-            && self.observation.agent_of(learner).is_some_and(is_eligible)
+            && self
+                .observation
+                .agent_of(learner)
+                .is_some_and(Agent::is_eligible)
     }
 
     /// Returns true if a learner cannot be promoted even if it runs, because of its version or because its agent is gone.
     fn is_abandoned(&self, learner: &ClusterMemberEntry) -> bool {
-        matches!(
-            self.facts.promotion_hold(learner.node),
-            Some(Hold::IncompatibleVersion(_))
-        ) || learner
+        let hold = self.facts.promotion_hold(learner.node);
+        if matches!(hold, Some(Hold::IncompatibleVersion(_))) {
+            return true;
+        }
+
+        let is_long_absent = learner
             .node
-            .is_some_and(|node| self.facts.learners.absent.contains(&node))
-            && self
-                .observation
-                .agent_of(learner)
-                .is_some_and(|it| matches!(it.life, AgentLiveness::AwayForAll(_)))
+            .is_some_and(|node| self.facts.learners.absent.contains(&node));
+        let agent = self.observation.agent_of(learner);
+        let is_confirmed_absent =
+            agent.is_some_and(|agent| matches!(agent.life, AgentLiveness::AwayForAll(_)));
+        is_long_absent && is_confirmed_absent
     }
 
     /// Returns the learners that may yet be promoted.
@@ -341,36 +336,30 @@ impl<'a> PolicyEvaluator<'a> {
     /// Returns an abandoned learner if only the lack of its slot keeps another from being added. Until then it stays,
     /// because it is the quickest replacement if it returns.
     pub(super) fn blocking_learner(&self) -> Option<NamedMember> {
+        let mut learners = self.observation.learners();
+        let (id, learner) = learners.find(|(_, learner)| self.is_abandoned(learner))?;
+
         let kind = self.observation.list.kind;
-        let (id, learner) = self
-            .observation
-            .learners()
-            .find(|(_, learner)| self.is_abandoned(learner))?;
-        let is_blocking = self.observation.learners().count() >= kind.learner_room
-            && (kind.admits_beside_the_dead || self.first_down(None).is_none());
-        is_blocking.then(|| named_member(id, learner))
+        let are_slots_full = self.observation.learners().count() >= kind.learner_room;
+        let would_accept_learner = kind.admits_beside_the_dead || self.first_down(None).is_none();
+        (are_slots_full && would_accept_learner).then(|| named_member(id, learner))
     }
 
     /// Returns the changes that add waiting servers, as learners or as voters.
     pub(super) fn admissions(&self) -> Vec<Change> {
         let has_learners = self.observation.list.kind.has_learners();
+        let joins_as_voter = !has_learners || !self.rules.has(Rule::LearnerFirst);
+
         let mut changes = Vec::new();
         for (node, agent) in self.joiners() {
-            if (!has_learners || !self.rules.has(Rule::LearnerFirst))
-                && self.check_can_add_voter().is_ok()
-            {
-                changes.extend(
-                    self.joining_server(node, agent)
-                        .ok()
-                        .map(Change::AdmitVoter),
-                );
+            let Ok(joiner) = self.joining_server(node, agent) else {
+                continue;
+            };
+            if joins_as_voter && self.check_can_add_voter().is_ok() {
+                changes.push(Change::AdmitVoter(joiner.clone()));
             }
             if has_learners {
-                changes.extend(
-                    self.joining_server(node, agent)
-                        .ok()
-                        .map(Change::AdmitLearner),
-                );
+                changes.push(Change::AdmitLearner(joiner));
             }
         }
         changes
@@ -385,10 +374,10 @@ impl<'a> PolicyEvaluator<'a> {
         node: NodeId,
         agent: &Agent,
     ) -> Result<JoiningServer, MembershipWaitReason> {
-        let numbers = self.observation.numbers.as_ref();
-        let number = numbers
-            .map(|numbers| numbers.next(&self.observation.list))
-            .transpose()?;
+        let number = match &self.observation.numbers {
+            Some(numbers) => Some(numbers.next(&self.observation.list)?),
+            None => None,
+        };
         Ok(JoiningServer {
             node,
             name: agent.name.clone(),
@@ -401,51 +390,74 @@ impl<'a> PolicyEvaluator<'a> {
     /// # Errors
     /// Returns the reason why the server must wait.
     pub(super) fn check_can_add_voter(&self) -> Result<(), MembershipWaitReason> {
-        if let Some((down, voter)) = self
-            .first_down(None)
-            .filter(|(_, voter)| self.observation.is_dead(voter))
-            && !(self.may_grow() && self.is_below_voter_limit())
-        {
-            return Err(self.voter_down_reason(down, voter));
+        self.check_room_for_voter()?;
+        self.check_all_started()?;
+        self.check_no_future_voter()?;
+        self.check_may_grow()?;
+
+        // The new voter counts as down until its server has started.
+        let keeps_quorum = self.tally.with_voter(false).has_quorum();
+        if keeps_quorum || !self.rules.has(Rule::NewMajority) {
+            return Ok(());
         }
+
+        let VoterTally { up, voters } = self.tally;
+        if voters == 1 {
+            return Err(MembershipWaitReason::SingleVoter);
+        }
+        Err(MembershipWaitReason::QuorumLost { up, voters })
+    }
+
+    /// Checks that the voter limit allows another voter, and that no dead voter must be replaced first. A dead voter is
+    /// named in preference to the limit, because its removal makes room.
+    pub(super) fn check_room_for_voter(&self) -> Result<(), MembershipWaitReason> {
+        let can_add = self.is_below_voter_limit() && self.may_grow();
+        if !can_add
+            && let Some((id, voter)) = self.first_down(None)
+            && self.observation.is_dead(voter)
+        {
+            return Err(self.voter_down_reason(id, voter));
+        }
+
         if !self.is_below_voter_limit() {
             return Err(self.voter_limit_reason());
         }
-        if let Some((id, late)) = self
-            .first_not_started()
-            .filter(|_| self.rules.has(Rule::OneAtATime))
+        Ok(())
+    }
+
+    /// Checks that no voter that was added earlier has yet to start.
+    pub(super) fn check_all_started(&self) -> Result<(), MembershipWaitReason> {
+        if self.rules.has(Rule::OneAtATime)
+            && let Some((id, voter)) = self.first_not_started()
         {
-            return Err(self.not_started_reason(id, late));
+            return Err(self.not_started_reason(id, voter));
         }
-        self.check_no_future_voter()?;
-        if let Some((down, voter)) = self.first_down(None).filter(|_| !self.may_grow()) {
-            return Err(self.voter_down_reason(down, voter));
+        Ok(())
+    }
+
+    /// Checks [`Self::may_grow`], and names the voter that is down otherwise.
+    pub(super) fn check_may_grow(&self) -> Result<(), MembershipWaitReason> {
+        if !self.may_grow()
+            && let Some((id, voter)) = self.first_down(None)
+        {
+            return Err(self.voter_down_reason(id, voter));
         }
-        let new = self.tally.with_voter(false);
-        let has_quorum = new.has_quorum() || !self.rules.has(Rule::NewMajority);
-        match self.tally.voters {
-            _ if has_quorum => Ok(()),
-            1 => Err(MembershipWaitReason::SingleVoter),
-            voters => Err(MembershipWaitReason::QuorumLost {
-                up: self.tally.up,
-                voters,
-            }),
-        }
+        Ok(())
     }
 
     /// Checks that the server is not about to promote a learner by itself. One without an agent is a read replica.
     pub(super) fn check_no_future_voter(&self) -> Result<(), MembershipWaitReason> {
-        let mut learners = self
-            .observation
-            .learners()
-            .filter(|_| self.facts.learners.promote_themselves);
-        learners
-            .find(|(_, it)| it.node.is_some())
-            .map_or(Ok(()), |(id, it)| {
-                Err(MembershipWaitReason::LearnerFirst {
-                    learner: named_member(id, it),
-                })
-            })
+        if !self.facts.learners.promote_themselves {
+            return Ok(());
+        }
+
+        let mut learners = self.observation.learners();
+        match learners.find(|(_, learner)| learner.node.is_some()) {
+            Some((id, learner)) => Err(MembershipWaitReason::LearnerFirst {
+                learner: named_member(id, learner),
+            }),
+            None => Ok(()),
+        }
     }
 
     /// Checks whether another learner can be added.
@@ -453,35 +465,32 @@ impl<'a> PolicyEvaluator<'a> {
     /// # Errors
     /// Returns the reason why the joining server must wait.
     pub(super) fn check_can_add_learner(&self) -> Result<(), MembershipWaitReason> {
-        let enough = || {
-            if self.is_below_voter_limit() {
-                None
-            } else {
-                Some(self.voter_limit_reason())
-            }
-        };
-        if let Some(enough) = enough().filter(|_| !self.rules.has(Rule::SurplusRunsAsLearner)) {
-            return Err(enough);
+        let kind = self.observation.list.kind;
+        let has_all_voters = !self.is_below_voter_limit();
+        if has_all_voters && !self.rules.has(Rule::SurplusRunsAsLearner) {
+            return Err(self.voter_limit_reason());
         }
-        if let Some((id, down)) = self
-            .first_down(None)
-            .filter(|_| !self.observation.list.kind.admits_beside_the_dead)
+
+        if !kind.admits_beside_the_dead
+            && let Some((id, voter)) = self.first_down(None)
         {
-            return Err(self.absence_reason(id, down));
+            return Err(self.absence_reason(id, voter));
         }
-        let mut learners = self.observation.learners();
-        match learners.next() {
-            Some((id, learner))
-                if 1 + learners.count() >= self.observation.list.kind.learner_room =>
-            {
-                Err(
-                    enough().unwrap_or_else(|| MembershipWaitReason::LearnerFirst {
-                        learner: named_member(id, learner),
-                    }),
-                )
-            }
-            _ => Ok(()),
+
+        let Some((id, learner)) = self.observation.learners().next() else {
+            return Ok(());
+        };
+        if self.observation.learners().count() < kind.learner_room {
+            return Ok(());
         }
+
+        // Every slot is taken. Only a promotion frees one, and the voter limit may prevent that.
+        if has_all_voters {
+            return Err(self.voter_limit_reason());
+        }
+        Err(MembershipWaitReason::LearnerFirst {
+            learner: named_member(id, learner),
+        })
     }
 
     /// Builds the explanation that a membership change is blocked by an unreachable voter. If that voter is confirmed
@@ -491,21 +500,17 @@ impl<'a> PolicyEvaluator<'a> {
         id: &ServerId,
         voter: &ClusterMemberEntry,
     ) -> MembershipWaitReason {
-        let voter_named = named_member(id, voter);
+        let named = named_member(id, voter);
         if !self.observation.is_dead(voter) {
-            return MembershipWaitReason::VoterDown { voter: voter_named };
+            return MembershipWaitReason::VoterDown { voter: named };
         }
-        let gone_for = self.timers.dead_since(id).map_or(Duration::ZERO, |since| {
-            self.now.saturating_duration_since(since)
-        });
-        let left = self
-            .observation
-            .settings
-            .replace_failed
-            .map(|timeout| timeout.saturating_sub(gone_for));
+
+        let dead_since = self.timers.dead_since(id).unwrap_or(self.now);
+        let dead_for = self.now.saturating_duration_since(dead_since);
+        let timeout = self.observation.settings.replace_failed;
         MembershipWaitReason::VoterToReplace {
-            voter: voter_named,
-            left,
+            voter: named,
+            left: timeout.map(|timeout| timeout.saturating_sub(dead_for)),
         }
     }
 
@@ -519,22 +524,18 @@ impl<'a> PolicyEvaluator<'a> {
     /// Returns the agents whose servers may be added without an operator's request, in order: those that have failed
     /// least, then by zone, then by node id.
     pub(super) fn joiners(&self) -> impl Iterator<Item = (NodeId, &'a Agent)> + use<'a> {
-        let agents = self
-            .observation
-            .agents
-            .iter()
-            .map(|(node, agent)| (*node, agent));
-        let mut joiners: Vec<_> = agents
-            .filter(|(node, agent)| {
-                self.is_candidate(*node, agent) && self.check_can_join(agent).is_ok()
-            })
-            .filter(|(node, _)| !self.facts.unfit.contains_key(node))
-            .collect();
+        let mut joiners = Vec::new();
+        for (&node, agent) in &self.observation.agents {
+            let may_join = self.is_candidate(node, agent) && self.check_can_join(agent).is_ok();
+            if may_join && !self.facts.unfit.contains_key(&node) {
+                joiners.push((node, agent));
+            }
+        }
+
         joiners.sort_by_key(|(node, _)| {
-            (
-                self.facts.failed_joins.get(node),
-                self.zone_order(Some(*node)),
-            )
+            // A server that has not failed has no count, and `None` sorts first.
+            let failures = self.facts.failed_joins.get(node);
+            (failures, self.zone_order(Some(*node)))
         });
         joiners.into_iter()
     }
@@ -548,8 +549,7 @@ impl<'a> PolicyEvaluator<'a> {
 
     /// Returns true if the agent is alive, has the server role and is not leaving, and its server is not yet a member.
     pub(super) fn is_candidate(&self, node: NodeId, agent: &Agent) -> bool {
-        let is_eligible = agent.is_alive() && agent.role == Role::Server && !agent.is_leaving;
-        is_eligible && self.observation.member_of(node).is_none()
+        agent.is_eligible() && self.observation.member_of(node).is_none()
     }
 
     /// Checks whether an agent's server may be added without an operator's request.
@@ -589,24 +589,19 @@ impl<'a> PolicyEvaluator<'a> {
     /// # Errors
     /// Names the member with that address, which must be removed first.
     pub(super) fn check_address_unused(&self, agent: &Agent) -> Result<(), MembershipWaitReason> {
-        let same = |member: &ClusterMemberEntry| {
-            member.address.is_some() && member.address == agent.address
+        let mut members = self.observation.list.members.iter();
+        let at_address =
+            members.find(|(_, member)| member.address.is_some() && member.address == agent.address);
+        let Some((id, member)) = at_address else {
+            return Ok(());
         };
-        match self
-            .observation
-            .list
-            .members
-            .iter()
-            .find(|(_, member)| same(member))
-        {
-            Some((id, member)) if member.is_voter && self.observation.is_dead(member) => {
-                Err(self.voter_down_reason(id, member))
-            }
-            Some((id, member)) => Err(MembershipWaitReason::AddressListed {
-                member: named_member(id, member),
-            }),
-            None => Ok(()),
+
+        if member.is_voter && self.observation.is_dead(member) {
+            return Err(self.voter_down_reason(id, member));
         }
+        Err(MembershipWaitReason::AddressListed {
+            member: named_member(id, member),
+        })
     }
 }
 

@@ -165,11 +165,16 @@ impl ClusterObservation {
     /// Returns true if the member was added but has never run. Uses the member list if it records this, and otherwise
     /// the status reported by the member's agent.
     pub(crate) fn has_never_run(&self, member: &ClusterMemberEntry) -> bool {
-        let is_waiting = || {
-            self.agent_of(member)
-                .is_some_and(|agent| agent.server == AgentServerState::Waiting)
-        };
-        !member.is_up() && member.has_run.map_or_else(is_waiting, |has_run| !has_run)
+        if member.is_up() {
+            return false;
+        }
+
+        match member.has_run {
+            Some(has_run) => !has_run,
+            None => self
+                .agent_of(member)
+                .is_some_and(|agent| agent.server == AgentServerState::Waiting),
+        }
     }
 }
 
@@ -177,5 +182,10 @@ impl Agent {
     /// Returns true if the local agent sees this agent as alive or suspect.
     pub(crate) fn is_alive(&self) -> bool {
         self.life == AgentLiveness::Alive
+    }
+
+    /// Returns true if the agent is alive, has the server role and is not leaving, so that its server may get a vote.
+    pub(super) fn is_eligible(&self) -> bool {
+        self.is_alive() && self.role == Role::Server && !self.is_leaving
     }
 }

@@ -30,28 +30,31 @@ impl PolicyEvaluator<'_> {
     /// Returns every automatic change that passes the guard, due or not, in order of preference. The order does not
     /// affect safety: the model check explores all orders.
     pub(super) fn candidates(&self) -> Vec<Candidate> {
-        let mut candidates: Vec<_> = self
-            .address_updates()
-            .into_iter()
-            .map(Candidate::from)
-            .collect();
+        let mut candidates = Vec::new();
+        candidates.extend(self.address_updates().into_iter().map(Candidate::from));
         candidates.extend(RepairRules { policy: *self }.candidates());
-        candidates.extend(
-            self.promotions()
-                .into_iter()
-                .chain(self.admissions())
-                .map(Candidate::from),
-        );
+        candidates.extend(self.promotions().into_iter().map(Candidate::from));
+        candidates.extend(self.admissions().into_iter().map(Candidate::from));
         candidates.extend(LayoutRules { policy: *self }.candidate());
-        candidates.retain(|it| {
-            self.tally.voters > 0
-                && guard::check(self, &it.change).is_ok()
-                && guard::hold(self, &it.change).is_none()
-                && !guard::interrupts_turn(self, it)
-                // A move between zones must not begin if it cannot finish.
-                && it.removes.as_ref().is_none_or(|(member, _)| guard::data_hold(self, &member.id).is_none())
-        });
+
+        candidates.retain(|candidate| self.passes_guard(candidate));
         candidates
+    }
+
+    /// Returns true if an automatic change is safe for the quorum, for the data and for the maintenance turn.
+    fn passes_guard(&self, candidate: &Candidate) -> bool {
+        let is_safe = self.tally.voters > 0
+            && guard::check(self, &candidate.change).is_ok()
+            && guard::hold(self, &candidate.change).is_none();
+        if !is_safe || guard::interrupts_turn(self, candidate) {
+            return false;
+        }
+
+        // A move between zones must not begin if it cannot finish.
+        match &candidate.removes {
+            Some((member, _)) => guard::data_hold(self, &member.id).is_none(),
+            None => true,
+        }
     }
 
     /// Returns the changes that need no further wait.
@@ -60,42 +63,41 @@ impl PolicyEvaluator<'_> {
         let due = self
             .candidates()
             .into_iter()
-            .filter(|it| it.wait == super::candidate::Timeout::None);
-        due.map(|it| self.conditional_step(it.change)).collect()
+            .filter(|candidate| candidate.wait == super::candidate::Timeout::None);
+        due.map(|candidate| self.conditional_step(candidate.change))
+            .collect()
     }
 
     /// Builds the result in which `step` is the membership change to apply now. For every other agent whose server is
     /// waiting to be added, promoted or removed, the result says why it must wait.
     pub(super) fn outcome_for(&self, step: Option<Step>) -> PolicyOutcome {
-        let agents = self
-            .observation
-            .agents
-            .iter()
-            .map(|(node, agent)| (*node, agent));
-        let waits = agents
-            .filter(|(node, _)| {
-                !step
-                    .as_ref()
-                    .is_some_and(|step| self.affects(&step.change, *node))
-            })
-            .filter_map(|(node, agent)| Some((node, self.wait_reason(node, agent)?)))
-            .collect();
+        let mut waits = BTreeMap::new();
+        for (&node, agent) in &self.observation.agents {
+            let is_served_now = step
+                .as_ref()
+                .is_some_and(|step| self.affects(&step.change, node));
+            if !is_served_now && let Some(reason) = self.wait_reason(node, agent) {
+                waits.insert(node, reason);
+            }
+        }
         PolicyOutcome { step, waits }
     }
 
     /// Returns true if the change adds, promotes or removes this agent's server.
     fn affects(&self, change: &Change, node: NodeId) -> bool {
-        let is_of = |id: &ServerId| {
-            self.observation
-                .list
-                .members
+        let members = &self.observation.list.members;
+        let is_agents_member = |id: &ServerId| {
+            members
                 .get(id)
-                .is_some_and(|it| it.node == Some(node))
+                .is_some_and(|member| member.node == Some(node))
         };
+
         match change {
             Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner) => joiner.node == node,
-            Change::Promote(member) | Change::Remove(member, _) => is_of(&member.id),
-            Change::RemoveAndPromote { voter, learner } => is_of(&voter.id) || is_of(&learner.id),
+            Change::Promote(member) | Change::Remove(member, _) => is_agents_member(&member.id),
+            Change::RemoveAndPromote { voter, learner } => {
+                is_agents_member(&voter.id) || is_agents_member(&learner.id)
+            }
             Change::UpdateAddress { .. } => false,
         }
     }
@@ -105,38 +107,37 @@ impl PolicyEvaluator<'_> {
         if !agent.is_alive() {
             return None;
         }
-        match self.observation.member_of(node) {
-            Some((id, member)) if agent.is_leaving => Some(
-                guard::check(
-                    self,
-                    &Change::Remove(named_member(id, member), Removal::Leaves),
-                )
-                .err()
-                .unwrap_or(MembershipWaitReason::InLine),
-            ),
-            Some((id, learner)) if !learner.is_voter => Some(self.learner_wait_reason(id, learner)),
-            Some(_) => None,
-            None if !self.is_candidate(node, agent) => None,
-            None => Some(self.joiner_wait_reason(node, agent)),
+
+        let Some((id, member)) = self.observation.member_of(node) else {
+            if !self.is_candidate(node, agent) {
+                return None;
+            }
+            return Some(reason_or_in_line(self.check_admission(node, agent)));
+        };
+
+        if agent.is_leaving {
+            let departure = Change::Remove(named_member(id, member), Removal::Leaves);
+            return Some(reason_or_in_line(guard::check(self, &departure)));
         }
+        if member.is_voter {
+            return None;
+        }
+        Some(self.learner_wait_reason(id, member))
     }
 
-    fn joiner_wait_reason(&self, node: NodeId, agent: &Agent) -> MembershipWaitReason {
-        let has_learners = self.observation.list.kind.has_learners();
-        let check_capacity = || {
-            if has_learners {
-                self.check_can_add_learner()
-            } else {
-                self.check_can_add_voter()
-            }
-        };
-        let all = self
-            .check_can_join(agent)
-            .and_then(|()| self.check_quorum())
-            .and_then(|()| check_capacity());
-        all.and_then(|()| self.joining_server(node, agent))
-            .err()
-            .unwrap_or(MembershipWaitReason::InLine)
+    /// Checks everything that the automatic addition of an agent's server needs.
+    fn check_admission(&self, node: NodeId, agent: &Agent) -> Result<(), MembershipWaitReason> {
+        self.check_can_join(agent)?;
+        self.check_quorum()?;
+        if self.observation.list.kind.has_learners() {
+            self.check_can_add_learner()?;
+        } else {
+            self.check_can_add_voter()?;
+        }
+
+        // This fails if the server needs an ordinal and none can be assigned.
+        self.joining_server(node, agent)?;
+        Ok(())
     }
 
     /// Returns the reason why a learner has not been promoted.
@@ -148,11 +149,9 @@ impl PolicyEvaluator<'_> {
         match learner.seen {
             ObservedHealth::Down => self.not_started_reason(id, learner),
             ObservedHealth::Up => MembershipWaitReason::CatchingUp,
-            ObservedHealth::CaughtUp => self
-                .check_quorum()
-                .and_then(|()| self.check_can_promote())
-                .err()
-                .unwrap_or(MembershipWaitReason::InLine),
+            ObservedHealth::CaughtUp => {
+                reason_or_in_line(self.check_quorum().and_then(|()| self.check_can_promote()))
+            }
         }
     }
 
@@ -161,16 +160,12 @@ impl PolicyEvaluator<'_> {
     /// # Errors
     /// Returns the reason why the promotion must wait.
     pub(super) fn check_can_promote(&self) -> Result<(), MembershipWaitReason> {
-        match self.first_down(None) {
-            Some((id, voter))
-                if self.observation.is_dead(voter)
-                    && !(self.is_below_voter_limit() && self.may_grow()) =>
-            {
-                Err(self.voter_down_reason(id, voter))
-            }
-            _ if !self.is_below_voter_limit() => Err(self.voter_limit_reason()),
-            Some((id, voter)) if !self.may_grow() => Err(self.voter_down_reason(id, voter)),
-            _ => Ok(()),
-        }
+        self.check_room_for_voter()?;
+        self.check_may_grow()
     }
+}
+
+/// Returns the reason why a check has failed. A change that passes its checks waits only for another that comes first.
+fn reason_or_in_line(check: Result<(), MembershipWaitReason>) -> MembershipWaitReason {
+    check.err().unwrap_or(MembershipWaitReason::InLine)
 }

@@ -13,7 +13,7 @@ use super::{
     policy_input::{AbsenceReason, Agent, AgentLiveness},
     wait_reason::MembershipWaitReason,
 };
-use crate::{bootstrap::ServerId, node::NodeId};
+use crate::bootstrap::ServerId;
 
 /// Default wait before a running spare replaces a failed host. It outlasts a brief network fault, and leaves time for
 /// failure detection and an election within a total of 20 s.
@@ -42,69 +42,73 @@ impl RepairRules<'_> {
     /// Returns the proposed removals: newcomers that failed, voters that are down, longest dead first, and leavers.
     pub(super) fn candidates(&self) -> Vec<Candidate> {
         let observation = self.policy.observation;
-        let members = || observation.list.members.iter();
-        let failed = members()
-            .filter(|(id, member)| self.is_failed_newcomer(id, member))
-            .map(|(id, member)| Candidate {
-                removes: Some((named_member(id, member), RepairCause::NotReady)),
-                ..Change::Remove(named_member(id, member), Removal::NotUp).into()
-            });
+        let mut candidates = Vec::new();
+
+        for (id, member) in &observation.list.members {
+            if self.is_failed_newcomer(id, member) {
+                let newcomer = named_member(id, member);
+                candidates.push(Candidate {
+                    removes: Some((newcomer.clone(), RepairCause::NotReady)),
+                    ..Candidate::from(Change::Remove(newcomer, Removal::NotUp))
+                });
+            }
+        }
+
+        // Voters that are down but not confirmed dead have no time, and `None` sorts first.
         let mut down: Vec<_> = observation
             .voters()
             .filter(|(_, voter)| !voter.is_up())
             .collect();
         down.sort_by_key(|(id, _)| self.policy.timers.dead_since(id));
-        let leavers = members().filter(|(_, it)| {
-            observation
-                .agent_of(it)
-                .is_some_and(|it| it.is_leaving && it.is_alive())
-        });
-        failed
-            .chain(
-                down.into_iter()
-                    .filter_map(|(id, voter)| self.repair(id, voter).ok()),
-            )
-            .chain(
-                leavers
-                    .map(|(id, it)| Change::Remove(named_member(id, it), Removal::Leaves).into()),
-            )
-            .collect()
+        for (id, voter) in down {
+            if let Ok(repair) = self.repair(id, voter) {
+                candidates.push(repair);
+            }
+        }
+
+        for (id, member) in &observation.list.members {
+            let agent = observation.agent_of(member);
+            if agent.is_some_and(|agent| agent.is_leaving && agent.is_alive()) {
+                let departure = Change::Remove(named_member(id, member), Removal::Leaves);
+                candidates.push(Candidate::from(departure));
+            }
+        }
+        candidates
     }
 
     /// Returns true for a learner or a new voter that has been down for too long, and for a slow or abandoned learner
     /// that keeps another server from trying.
     fn is_failed_newcomer(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
-        let PolicyEvaluator {
-            observation,
-            timers,
-            rules,
-            facts,
-            now,
-            ..
-        } = self.policy;
-        if self
-            .policy
+        let policy = &self.policy;
+        let observation = policy.observation;
+
+        // An abandoned learner gives up its slot only if the cluster is short of a working voter.
+        let is_blocking = policy
             .blocking_learner()
-            .is_some_and(|learner| learner.id == *id)
-            && self.policy.reliable_joiner().is_some()
-            && (self.policy.is_below_voter_limit() || self.policy.first_down(None).is_some())
-        {
-            return true;
+            .is_some_and(|learner| learner.id == *id);
+        if is_blocking && policy.reliable_joiner().is_some() {
+            let lacks_voter = policy.is_below_voter_limit() || policy.first_down(None).is_some();
+            if lacks_voter {
+                return true;
+            }
         }
+
         if member.is_up() {
-            return facts.learners.slow.contains(id)
-                && observation.learners().count() >= observation.list.kind.learner_room
-                && self.policy.reliable_joiner().is_some();
+            let is_slow = policy.facts.learners.slow.contains(id);
+            let are_slots_full =
+                observation.learners().count() >= observation.list.kind.learner_room;
+            return is_slow && are_slots_full && policy.reliable_joiner().is_some();
         }
-        let timeout = if rules.has(Rule::StartupGrace) {
+
+        let Some(down_since) = policy.timers.not_up_since(id) else {
+            return false;
+        };
+        let timeout = if policy.rules.has(Rule::StartupGrace) {
             STARTUP_TIMEOUT
         } else {
             Duration::ZERO
         };
-        timers
-            .not_up_since(id)
-            .is_some_and(|since| now >= since + timeout)
-            && rules.has(Rule::RemoveNeverStarted)
+        policy.now >= down_since + timeout && policy.rules.has(Rule::RemoveNeverStarted)
     }
 
     /// Returns why a voter needs repair, or `None` if it does not or the evidence is incomplete.
@@ -120,25 +124,32 @@ impl RepairRules<'_> {
         if policy.timers.not_up_since(id).is_some() {
             return None;
         }
+
+        // The leader's host may be the only one that cannot reach it, so only a ready spare justifies a repair.
         let agent = policy.observation.agent_of(voter)?;
+        let is_alive_but_unresponsive = agent.is_alive() && !agent.is_proven;
+        if is_alive_but_unresponsive && policy.promotable_learners().next().is_none() {
+            return None;
+        }
+
         let is_terminated = voter
             .node
             .is_some_and(|node| policy.facts.repair.terminated.contains(&node));
-        Some(match agent.life {
-            // The leader's host may be the only one that cannot reach it, so only a ready spare justifies a repair.
-            AgentLiveness::Alive
-                if !agent.is_proven && policy.promotable_learners().next().is_none() =>
-            {
-                return None;
-            }
+        let fault = match agent.life {
             AgentLiveness::AwayForSome(_) => return None,
-            _ if policy.is_above_target() => RepairCause::AboveTarget,
-            _ if policy.facts.stalled.contains(id) => RepairCause::Stalled,
             AgentLiveness::Alive => RepairCause::ServerDown,
             AgentLiveness::AwayForAll(_) if is_terminated => RepairCause::InstanceTerminated,
             AgentLiveness::AwayForAll(AbsenceReason::Failed) => RepairCause::HostFailed,
             AgentLiveness::AwayForAll(_) => RepairCause::HostStopped,
-        })
+        };
+
+        if policy.is_above_target() {
+            Some(RepairCause::AboveTarget)
+        } else if policy.facts.stalled.contains(id) {
+            Some(RepairCause::Stalled)
+        } else {
+            Some(fault)
+        }
     }
 
     /// Proposes the repair of a voter that is down.
@@ -151,62 +162,94 @@ impl RepairRules<'_> {
         voter: &ClusterMemberEntry,
     ) -> Result<Candidate, &'static str> {
         let policy = &self.policy;
-        let cause = self.cause(id, voter).ok_or("its agent neither answers the leader's nor is down for all others, as in a partial network partition")?;
+        let Some(cause) = self.cause(id, voter) else {
+            return Err(
+                "its agent neither answers the leader's nor is down for all others, as in a \
+                 partial network partition",
+            );
+        };
         if policy
             .first_not_started()
             .is_some_and(|(other, _)| other != id)
         {
             return Err("another voter has yet to start");
         }
-        let spare = policy
-            .promotable_learners()
-            .next()
-            .map(|(_, learner)| learner);
-        let (replacement, wait) = match spare {
-            _ if cause == RepairCause::AboveTarget && self.gains_by_shrinking() => {
-                (None, Timeout::Short(RESTART_TIMEOUT))
-            }
-            _ if cause == RepairCause::AboveTarget => (
-                None,
-                Timeout::Long("the cluster would tolerate no more failures without it"),
-            ),
-            Some(spare) => (
-                Some(spare.name.clone()),
-                self.wait_with_spare(voter, spare, cause),
-            ),
-            None => self.repair_without_spare(id, voter, cause)?,
+
+        let is_surplus = cause == RepairCause::AboveTarget;
+        let (replacement, usual_wait) = if is_surplus {
+            (None, self.wait_for_surplus_voter())
+        } else if let Some((_, spare)) = policy.promotable_learners().next() {
+            let wait = self.wait_with_spare(voter, spare, cause);
+            (Some(spare.name.clone()), wait)
+        } else {
+            self.repair_without_spare(id, voter, cause)?
         };
-        let is_only_copy =
-            cause == RepairCause::DataLost && policy.facts.placement.at_risk(id, false).is_some();
-        let wait = match wait {
-            // The record of the server's volumes was lost too, so nothing shows whether one is missing.
-            Timeout::Short(_) if is_only_copy && policy.observation.is_dead(voter) => {
-                Timeout::Long("its old disk may hold the only copy of some data")
-            }
-            Timeout::Short(_) if is_only_copy => Timeout::Short(ONLY_COPY_TIMEOUT),
-            Timeout::Long(_)
-                if !is_only_copy && replacement.is_some() && self.is_given_up(id, voter) =>
-            {
-                Timeout::Short(UNHEALTHY_TIMEOUT)
-            }
-            Timeout::None | Timeout::Short(_) | Timeout::Long(_) | Timeout::Extended => wait,
-        };
+
+        // The removal of a surplus voter from an odd number is never exempt from the rate limit.
         let is_overdue = policy.is_due_for_replacement(id, voter);
-        let shrinks = cause == RepairCause::AboveTarget || is_overdue && policy.tally.is_even();
-        let swap = policy
-            .swap(id, voter)
-            .filter(|_| !shrinks && policy.rules.has(Rule::LearnerBeforeRemoval));
+        let is_even = policy.tally.is_even();
+        let is_due_now = is_overdue && (!is_surplus || is_even);
+        let wait = if is_due_now {
+            Timeout::None
+        } else {
+            self.adjust_wait(usual_wait, id, voter, cause, replacement.is_some())
+        };
+
+        // Unless the cluster is to shrink, the spare is promoted in the same change if the server can do that.
+        let shrinks = is_surplus || (is_overdue && is_even);
+        let swap = if !shrinks && policy.rules.has(Rule::LearnerBeforeRemoval) {
+            policy.swap(id, voter)
+        } else {
+            None
+        };
+
         Ok(Candidate {
             change: swap.unwrap_or_else(|| Change::Remove(named_member(id, voter), Removal::Gone)),
             removes: Some((named_member(id, voter), cause)),
             replacement,
-            // The removal of a surplus voter from an odd number is never exempt from the rate limit.
-            wait: if is_overdue && (cause != RepairCause::AboveTarget || policy.tally.is_even()) {
-                Timeout::None
-            } else {
-                wait
-            },
+            wait,
         })
+    }
+
+    fn wait_for_surplus_voter(&self) -> Timeout {
+        if self.gains_by_shrinking() {
+            Timeout::Short(RESTART_TIMEOUT)
+        } else {
+            Timeout::Long("the cluster would tolerate no more failures without it")
+        }
+    }
+
+    /// Lengthens a short wait if the voter's lost data had no other copy. Otherwise, shortens a long wait if the voter's
+    /// instance is being replaced anyway.
+    fn adjust_wait(
+        &self,
+        wait: Timeout,
+        id: &ServerId,
+        voter: &ClusterMemberEntry,
+        cause: RepairCause,
+        has_replacement: bool,
+    ) -> Timeout {
+        let PolicyEvaluator {
+            observation, facts, ..
+        } = self.policy;
+
+        let is_only_copy =
+            cause == RepairCause::DataLost && facts.placement.at_risk(id, false).is_some();
+        if is_only_copy {
+            if !matches!(wait, Timeout::Short(_)) {
+                return wait;
+            }
+            // The record of the server's volumes was lost too, so nothing shows whether one is missing.
+            if observation.is_dead(voter) {
+                return Timeout::Long("its old disk may hold the only copy of some data");
+            }
+            return Timeout::Short(ONLY_COPY_TIMEOUT);
+        }
+
+        if matches!(wait, Timeout::Long(_)) && has_replacement && self.is_given_up(id, voter) {
+            return Timeout::Short(UNHEALTHY_TIMEOUT);
+        }
+        wait
     }
 
     /// Returns true if the voter's group is replacing its instance, and nothing suggests a wider outage.
@@ -217,48 +260,52 @@ impl RepairRules<'_> {
         }) && self.is_otherwise_complete(id)
     }
 
+    /// Returns how long to wait before a spare that is ready replaces the voter.
     fn wait_with_spare(
         &self,
         voter: &ClusterMemberEntry,
         spare: &ClusterMemberEntry,
         cause: RepairCause,
     ) -> Timeout {
-        let cut_off = &self.policy.facts.repair.in_unreachable_datacenter;
-        let life = self
-            .policy
-            .observation
-            .agent_of(voter)
-            .map(|agent| agent.life);
-        match cause {
-            RepairCause::DataLost => Timeout::Short(DATA_LOST_TIMEOUT),
-            RepairCause::InstanceTerminated => Timeout::Short(TERMINATED_TIMEOUT),
-            // A datacenter usually returns with its data, and replacing its voters would copy that data between sites.
-            _ if voter.node.is_some_and(|node| cut_off.contains(&node)) => {
-                Timeout::Long("its whole datacenter is unreachable")
-            }
-            _ if guard::worsens_spread(&self.policy, voter.node, spare.node) => {
-                Timeout::Long(guard::WORSE_SPREAD)
-            }
-            _ if self.policy.facts.learners.is_progress_unknown => Timeout::Long(
-                "its data may be intact, and the server does not report the spare's progress",
-            ),
-            RepairCause::HostFailed => Timeout::Short(HOST_FAILED_TIMEOUT),
-            RepairCause::ServerDown | RepairCause::Stalled => Timeout::Short(RESTART_TIMEOUT),
-            RepairCause::HostStopped
-                if life == Some(AgentLiveness::AwayForAll(AbsenceReason::Forgotten)) =>
-            {
-                Timeout::Long(
-                    "the running agents have no record of its host, which may still be starting",
-                )
-            }
-            RepairCause::HostStopped
-            | RepairCause::AboveTarget
-            | RepairCause::ScaleDown
-            | RepairCause::ZoneImbalance
-            | RepairCause::NotReady => {
-                Timeout::Long("its host was shut down, and may be restarting")
-            }
+        let PolicyEvaluator {
+            observation, facts, ..
+        } = self.policy;
+        if cause == RepairCause::DataLost {
+            return Timeout::Short(DATA_LOST_TIMEOUT);
         }
+        if cause == RepairCause::InstanceTerminated {
+            return Timeout::Short(TERMINATED_TIMEOUT);
+        }
+
+        // A datacenter usually returns with its data, and replacing its voters would copy that data between sites.
+        let cut_off = &facts.repair.in_unreachable_datacenter;
+        if voter.node.is_some_and(|node| cut_off.contains(&node)) {
+            return Timeout::Long("its whole datacenter is unreachable");
+        }
+        if guard::worsens_spread(&self.policy, voter.node, spare.node) {
+            return Timeout::Long(guard::WORSE_SPREAD);
+        }
+        if facts.learners.is_progress_unknown {
+            return Timeout::Long(
+                "its data may be intact, and the server does not report the spare's progress",
+            );
+        }
+
+        if cause == RepairCause::HostFailed {
+            return Timeout::Short(HOST_FAILED_TIMEOUT);
+        }
+        if matches!(cause, RepairCause::ServerDown | RepairCause::Stalled) {
+            return Timeout::Short(RESTART_TIMEOUT);
+        }
+
+        let life = observation.agent_of(voter).map(|agent| agent.life);
+        let is_forgotten = life == Some(AgentLiveness::AwayForAll(AbsenceReason::Forgotten));
+        if cause == RepairCause::HostStopped && is_forgotten {
+            return Timeout::Long(
+                "the running agents have no record of its host, which may still be starting",
+            );
+        }
+        Timeout::Long("its host was shut down, and may be restarting")
     }
 
     /// Returns the expected replacement and the wait if no spare is ready, so that the removal leaves a vacancy.
@@ -271,66 +318,73 @@ impl RepairRules<'_> {
         let PolicyEvaluator {
             observation,
             rules,
-            facts,
             tally,
             ..
         } = self.policy;
-        let kind = observation.list.kind;
-        let has_slot = !kind.has_learners()
-            || self
-                .policy
-                .viable_learners()
-                .filter(|(_, it)| !it.is_up())
-                .count()
-                < kind.learner_room;
-        let has_room = |agent: &&Agent| {
-            !facts
-                .unfit
-                .keys()
-                .any(|node| observation.agents.get(node) == Some(*agent))
-        };
-        if let Some(emptied) = guard::emptied_host(&self.policy, voter).filter(|_| has_slot)
-            && let Some(agent) = Some(emptied)
-                .filter(has_room)
-                .or(self.policy.reliable_joiner().map(|(_, it)| it))
-        {
+        if let Some(agent) = self.successor_of_emptied(voter) {
             return Ok((Some(agent.name.clone()), Timeout::Short(DATA_LOST_TIMEOUT)));
         }
-        let (is_dead, is_terminated) = (
-            observation.is_dead(voter),
-            cause == RepairCause::InstanceTerminated,
-        );
-        let successor = self.successor(voter).map(|agent| agent.name.clone());
-        let is_complete = self.is_otherwise_complete(id)
-            || rules.disabled_repair == Some(RepairRule::FullStrength);
+
         // Without this voter the quorum is smaller, or a voter that is about to be terminated can leave in time.
-        let helps = is_dead && tally.is_even() && rules.has(Rule::ShrinkEvenCount)
-            || self.policy.deadline().is_some();
-        let is_mutant = rules.disabled_repair == Some(RepairRule::Replacement)
+        let is_dead = observation.is_dead(voter);
+        let lowers_quorum = is_dead && tally.is_even() && rules.has(Rule::ShrinkEvenCount);
+        let helps_by_itself = lowers_quorum || self.policy.deadline().is_some();
+
+        let is_rule_disabled = rules.disabled_repair == Some(RepairRule::Replacement)
             || !rules.has(Rule::JoinerBeforeRemoval);
-        if !(successor.is_some() || helps || is_mutant && self.must_remove_first()) {
+        let may_lack_successor = helps_by_itself || (is_rule_disabled && self.must_remove_first());
+        let successor = self.successor(voter).map(|agent| agent.name.clone());
+        if successor.is_none() && !may_lack_successor {
             return Err(self.explain_missing_successor());
         }
-        let wait = match is_complete || helps {
-            true if is_terminated => Timeout::Short(TERMINATED_TIMEOUT),
-            false if !is_dead => Timeout::Extended,
-            true | false => NO_GAIN,
+
+        // With several faults at once, a server that is down on a live host may be the victim of a bad rollout.
+        let is_only_fault = self.is_otherwise_complete(id)
+            || rules.disabled_repair == Some(RepairRule::FullStrength);
+        let needs_caution = !is_only_fault && !helps_by_itself;
+        let wait = if !needs_caution && cause == RepairCause::InstanceTerminated {
+            Timeout::Short(TERMINATED_TIMEOUT)
+        } else if needs_caution && !is_dead {
+            Timeout::Extended
+        } else {
+            NO_GAIN
         };
         Ok((successor, wait))
     }
 
+    /// If the voter has lost its data, returns the server that can join in its place: the one on its host unless that is
+    /// unfit, and otherwise a waiting one.
+    fn successor_of_emptied(&self, voter: &ClusterMemberEntry) -> Option<&Agent> {
+        let policy = &self.policy;
+        let observation = policy.observation;
+        let emptied = guard::emptied_host(policy, voter)?;
+
+        let kind = observation.list.kind;
+        let learners_down = policy
+            .viable_learners()
+            .filter(|(_, learner)| !learner.is_up());
+        if kind.has_learners() && learners_down.count() >= kind.learner_room {
+            return None;
+        }
+
+        let mut unfit = policy.facts.unfit.keys();
+        let is_unfit = unfit.any(|node| observation.agents.get(node) == Some(emptied));
+        if is_unfit {
+            return policy.reliable_joiner().map(|(_, joiner)| joiner);
+        }
+        Some(emptied)
+    }
+
     fn explain_missing_successor(&self) -> &'static str {
         let policy = &self.policy;
+        let mut agents = policy.observation.agents.iter();
+        let has_candidate = agents.any(|(node, agent)| policy.is_candidate(*node, agent));
+
         if policy.viable_learners().next().is_some() {
             "the spare must first catch up, or be removed for failing to"
         } else if policy.reliable_joiner().is_some() {
             "a waiting host must first join and catch up"
-        } else if policy
-            .observation
-            .agents
-            .iter()
-            .any(|(node, agent)| policy.is_candidate(*node, agent))
-        {
+        } else if has_candidate {
             "no spare has caught up, and none of the waiting hosts can join yet"
         } else {
             "no spare has caught up, and no working host is waiting to take its place"
@@ -339,36 +393,35 @@ impl RepairRules<'_> {
 
     /// Returns a server that can join only after `voter` is removed: a waiting one, or the voter's own without its data.
     fn successor(&self, voter: &ClusterMemberEntry) -> Option<&Agent> {
+        let policy = &self.policy;
         let PolicyEvaluator {
             observation, facts, ..
-        } = self.policy;
-        let waits_for_address = |(node, agent): &(&NodeId, &Agent)| {
-            agent.address == voter.address
-                && self.policy.is_candidate(**node, agent)
-                && !facts.unfit.contains_key(node)
-                && matches!(
-                    self.policy.check_can_join(agent),
-                    Err(MembershipWaitReason::VoterToReplace { .. })
-                )
-        };
-        let joiner = self
-            .policy
-            .reliable_joiner()
-            .map(|(_, agent)| agent)
-            .filter(|_| self.must_remove_first());
-        let can_rebuild = voter
+        } = *policy;
+
+        if self.must_remove_first()
+            && let Some((_, joiner)) = policy.reliable_joiner()
+        {
+            return Some(joiner);
+        }
+
+        // A new server at the voter's address cannot join while the voter is listed.
+        for (&node, agent) in &observation.agents {
+            let is_fit = policy.is_candidate(node, agent) && !facts.unfit.contains_key(&node);
+            if !is_fit || agent.address != voter.address {
+                continue;
+            }
+            if let Err(MembershipWaitReason::VoterToReplace { .. }) = policy.check_can_join(agent) {
+                return Some(agent);
+            }
+        }
+
+        let is_rebuildable = voter
             .node
-            .is_some_and(|node| facts.rebuildable.contains(&node))
-            && self.policy.viable_learners().next().is_none();
-        joiner
-            .or_else(|| {
-                observation
-                    .agents
-                    .iter()
-                    .find(waits_for_address)
-                    .map(|(_, agent)| agent)
-            })
-            .or(observation.agent_of(voter).filter(|_| can_rebuild))
+            .is_some_and(|node| facts.rebuildable.contains(&node));
+        if is_rebuildable && policy.viable_learners().next().is_none() {
+            return observation.agent_of(voter);
+        }
+        None
     }
 
     /// Returns true if the cluster would tolerate more failures without its surplus voters that are down.
@@ -381,22 +434,21 @@ impl RepairRules<'_> {
     /// Returns true if a waiting server cannot run as a learner while the voter is down, and none is catching up.
     fn must_remove_first(&self) -> bool {
         let kind = self.policy.observation.list.kind;
-        !kind.has_learners()
-            || !kind.admits_beside_the_dead && self.policy.viable_learners().next().is_none()
-            || !self.policy.rules.has(Rule::LearnerBeforeRemoval)
+        if !kind.has_learners() || !self.policy.rules.has(Rule::LearnerBeforeRemoval) {
+            return true;
+        }
+        !kind.admits_beside_the_dead && self.policy.viable_learners().next().is_none()
     }
 
     /// Returns true if all other voters are up and the cluster has its full size. This stops a bad rollout from removing
     /// voters one after another. Without a voter limit, an odd number counts as the full size.
     fn is_otherwise_complete(&self, id: &ServerId) -> bool {
-        let (voters, max) = (
-            self.policy.tally.voters,
-            self.policy.observation.max_voters(),
-        );
-        let has_full_size = if max == usize::MAX {
-            !self.policy.tally.is_even()
+        let tally = self.policy.tally;
+        let limit = self.policy.observation.max_voters();
+        let has_full_size = if limit == usize::MAX {
+            !tally.is_even()
         } else {
-            voters >= max
+            tally.voters >= limit
         };
         has_full_size && self.policy.first_down(Some(id)).is_none()
     }

@@ -49,195 +49,183 @@ impl<'a> RequestPlanner<'a> {
         }
     }
 
+    /// Plans the next step that makes an agent's server a running voter.
     fn add(&self, node: NodeId) -> PlannerResult {
-        let agent = self
-            .policy
-            .observation
-            .agents
-            .get(&node)
-            .ok_or(OperatorRequestRefused::UnknownAgent(node))?;
-        match self.policy.observation.member_of(node) {
-            Some((_, member)) if member.is_voter && member.is_up() => Ok(RequestEvaluation::Done),
-            Some((id, member)) if member.is_voter => Ok(RequestEvaluation::Waits(
-                self.policy.absence_reason(id, member),
-            )),
-            Some((id, learner)) => self.promote_learner(id, learner),
-            None => self.add_joining_server(node, agent),
+        let observation = self.policy.observation;
+        let Some(agent) = observation.agents.get(&node) else {
+            return Err(OperatorRequestRefused::UnknownAgent(node));
+        };
+        let Some((id, member)) = observation.member_of(node) else {
+            return self.add_joining_server(node, agent);
+        };
+
+        if !member.is_voter {
+            return self.promote_learner(id, member);
         }
+        if !member.is_up() {
+            let reason = self.policy.absence_reason(id, member);
+            return Ok(RequestEvaluation::Waits(reason));
+        }
+        Ok(RequestEvaluation::Done)
     }
 
     /// Plans the promotion of an existing learner.
     fn promote_learner(&self, id: &ServerId, learner: &ClusterMemberEntry) -> PlannerResult {
-        self.policy
-            .check_quorum()
-            .map_err(OperatorRequestRefused::For)?;
-        self.check_member_eligible(learner)?;
-        if !self.policy.is_promotable(learner) {
-            return Ok(RequestEvaluation::Waits(
-                self.policy.learner_wait_reason(id, learner),
-            ));
+        let policy = &self.policy;
+        policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+        if let Some(agent) = policy.observation.agent_of(learner) {
+            check_agent_eligible(agent)?;
         }
-        let notes = self.growth_notes(true);
-        self.build_plan(
-            Change::Promote(named_member(id, learner)),
-            Vec::new(),
-            notes,
-        )
+
+        if !policy.is_promotable(learner) {
+            let reason = policy.learner_wait_reason(id, learner);
+            return Ok(RequestEvaluation::Waits(reason));
+        }
+
+        let change = Change::Promote(named_member(id, learner));
+        self.build_plan(change, Vec::new(), self.growth_notes(true))
     }
 
     /// Plans the addition of a server that is not yet a member.
     fn add_joining_server(&self, node: NodeId, agent: &Agent) -> PlannerResult {
+        let policy = &self.policy;
         check_agent_eligible(agent)?;
-        self.policy
-            .check_quorum()
+        self.check_can_join(agent)
             .map_err(OperatorRequestRefused::For)?;
-        self.policy
-            .check_has_no_data(agent)
-            .and_then(|()| self.policy.check_address_unused(agent))
-            .map_err(OperatorRequestRefused::For)?;
-        if self.policy.observation.settings.has_group_key && !agent.is_proven {
-            return Err(OperatorRequestRefused::For(MembershipWaitReason::NotProven));
-        }
-        let joiner = self
-            .policy
+        let joiner = policy
             .joining_server(node, agent)
             .map_err(OperatorRequestRefused::For)?;
         let name = agent.name.clone();
-        if self.policy.observation.list.kind.has_learners() {
+
+        if policy.observation.list.kind.has_learners() {
+            // Adding a learner does not yet change the number of failures tolerated.
             let mut notes = self.growth_notes(true);
             notes.retain(|note| !matches!(note, Note::Spare { .. }));
-            notes.extend(guard::check_growth(&self.policy).err().map(Note::VoteAfter));
+            if let Err(reason) = guard::check_growth(policy) {
+                notes.push(Note::VoteAfter(reason));
+            }
+
             let then = vec![PlannedStep::Starts(name.clone()), PlannedStep::Votes(name)];
             return self.admit_learner(joiner, then, notes);
         }
+
         let mut notes = self.growth_notes(false);
-        if self.policy.tally.voters == 1 {
+        if policy.tally.voters == 1 {
             notes.push(Note::NoQuorumUntilUp(name.clone()));
         }
-        self.build_plan(
-            Change::AdmitVoter(joiner),
-            vec![PlannedStep::Starts(name)],
-            notes,
-        )
+        let then = vec![PlannedStep::Starts(name)];
+        self.build_plan(Change::AdmitVoter(joiner), then, notes)
+    }
+
+    /// Checks that an agent's server may be added on request. Unlike an automatic addition, that needs no gossip key.
+    fn check_can_join(&self, agent: &Agent) -> Result<(), MembershipWaitReason> {
+        self.policy.check_quorum()?;
+        self.policy.check_has_no_data(agent)?;
+        self.policy.check_address_unused(agent)?;
+        if self.policy.observation.settings.has_group_key && !agent.is_proven {
+            return Err(MembershipWaitReason::NotProven);
+        }
+        Ok(())
     }
 
     fn remove(&self, id: &ServerId) -> PlannerResult {
         let Some(member) = self.policy.observation.list.members.get(id) else {
             return Ok(RequestEvaluation::Done);
         };
+
         let notes = if member.is_voter {
             self.notes(self.policy.tally.without_voter(member.is_up()))
         } else {
             Vec::new()
         };
-        self.build_plan(
-            Change::Remove(named_member(id, member), Removal::Asked),
-            Vec::new(),
-            notes,
-        )
+        let change = Change::Remove(named_member(id, member), Removal::Asked);
+        self.build_plan(change, Vec::new(), notes)
     }
 
+    /// Plans the replacement of a voter, with the successor that is closest to voting.
     fn replace(&self, id: &ServerId) -> PlannerResult {
-        let voter = self
-            .policy
-            .observation
-            .list
-            .members
-            .get(id)
-            .ok_or_else(|| OperatorRequestRefused::NotListed(id.clone()))?;
+        let policy = &self.policy;
+        let Some(voter) = policy.observation.list.members.get(id) else {
+            return Err(OperatorRequestRefused::NotListed(id.clone()));
+        };
         if !voter.is_voter {
             return Err(OperatorRequestRefused::NoVoter(named_member(id, voter)));
         }
-        self.policy
-            .check_quorum()
-            .map_err(OperatorRequestRefused::For)?;
-        if self.policy.facts.placement.is_pinned && !voter.is_up() {
+        policy.check_quorum().map_err(OperatorRequestRefused::For)?;
+
+        if policy.facts.placement.is_pinned && !voter.is_up() {
             return self.take_over(id, voter);
         }
-        if let Some(change) = self.policy.swap(id, voter) {
-            let rest = self
-                .policy
-                .tally
-                .without_voter(voter.is_up())
-                .with_voter(true);
-            return self.build_plan(change, Vec::new(), self.notes(rest));
+
+        // A learner that has caught up takes the vote, in one change if the server can do that.
+        if let Some(change) = policy.swap(id, voter) {
+            let after = policy.tally.without_voter(voter.is_up()).with_voter(true);
+            return self.build_plan(change, Vec::new(), self.notes(after));
         }
-        if let Some((_, learner)) = self.policy.promotable_learners().next() {
-            return self.replace_by_removing_first(
-                id,
-                voter,
-                vec![PlannedStep::Votes(learner.name.clone())],
-                None,
-            );
+        if let Some((_, learner)) = policy.promotable_learners().next() {
+            let then = vec![PlannedStep::Votes(learner.name.clone())];
+            return self.replace_by_removing_first(id, voter, then, None);
         }
+
+        // Otherwise a server must join: preferably the one on the voter's own host.
         if let Some(agent) = self.in_place_replacement(voter) {
-            return self.replace_by_removing_first(
-                id,
-                voter,
-                self.join_steps(agent),
-                Some(&agent.name),
-            );
+            let then = self.join_steps(agent);
+            return self.replace_by_removing_first(id, voter, then, Some(&agent.name));
         }
-        if self.policy.observation.list.kind.has_learners() {
+        if policy.observation.list.kind.has_learners() {
             return self.replace_with_learner(id, voter);
         }
-        match self.policy.joiners().next() {
-            Some((_, agent)) => {
-                self.replace_by_removing_first(id, voter, self.join_steps(agent), None)
-            }
-            None => Err(self.no_replacement_error(id, voter)),
-        }
+        let Some((_, agent)) = policy.joiners().next() else {
+            return Err(self.no_replacement_error(id, voter));
+        };
+        self.replace_by_removing_first(id, voter, self.join_steps(agent), None)
     }
 
     /// Plans to give the ordinal of a voter that is down to an empty server.
     fn take_over(&self, id: &ServerId, voter: &ClusterMemberEntry) -> PlannerResult {
-        let (node, agent) = pinned::successor(&self.policy, voter)
-            .ok_or_else(|| self.no_replacement_error(id, voter))?;
+        let policy = &self.policy;
+        let Some((node, agent)) = pinned::successor(policy, voter) else {
+            return Err(self.no_replacement_error(id, voter));
+        };
+
         // Only the agents record the takeover, so it needs the same majority of them as a new ordinal.
-        let joiner = self
-            .policy
+        let mut joiner = policy
             .joining_server(node, agent)
             .map_err(OperatorRequestRefused::For)?;
-        let change = Change::AdmitVoter(JoiningServer {
-            number: voter.number,
-            ..joiner
-        });
-        self.build_plan(
-            change,
-            vec![PlannedStep::Starts(agent.name.clone())],
-            Vec::new(),
-        )
+        joiner.number = voter.number;
+
+        let then = vec![PlannedStep::Starts(agent.name.clone())];
+        self.build_plan(Change::AdmitVoter(joiner), then, Vec::new())
     }
 
     /// Plans how to replace a voter with a new server that first joins as a learner. Normally the learner is added
     /// before the old voter is removed. The order is reversed if the old voter is down and the cluster accepts no
     /// learners while a voter is down, as with etcd.
     fn replace_with_learner(&self, id: &ServerId, voter: &ClusterMemberEntry) -> PlannerResult {
-        if let Some((learner_id, learner)) = self.policy.viable_learners().next() {
-            return Ok(RequestEvaluation::Waits(
-                self.policy.learner_wait_reason(learner_id, learner),
-            ));
+        let policy = &self.policy;
+        if let Some((learner_id, learner)) = policy.viable_learners().next() {
+            let reason = policy.learner_wait_reason(learner_id, learner);
+            return Ok(RequestEvaluation::Waits(reason));
         }
-        let (node, agent) = self
-            .policy
-            .joiners()
-            .next()
-            .ok_or_else(|| self.no_replacement_error(id, voter))?;
-        if !voter.is_up() && !self.policy.observation.list.kind.admits_beside_the_dead {
+
+        let Some((node, agent)) = policy.joiners().next() else {
+            return Err(self.no_replacement_error(id, voter));
+        };
+        if !voter.is_up() && !policy.observation.list.kind.admits_beside_the_dead {
             return self.replace_by_removing_first(id, voter, self.join_steps(agent), None);
         }
-        // The replacement begins only if it can finish.
+
+        // The replacement begins only if it can finish, so the removal is planned now and that plan discarded.
         self.remove(id)?;
-        let joiner = self
-            .policy
+
+        let joiner = policy
             .joining_server(node, agent)
             .map_err(OperatorRequestRefused::For)?;
-        let learner = agent.name.clone();
         let then = vec![
-            PlannedStep::Starts(learner.clone()),
+            PlannedStep::Starts(agent.name.clone()),
             PlannedStep::Swapped {
                 voter: named_member(id, voter),
-                learner,
+                learner: agent.name.clone(),
             },
         ];
         self.admit_learner(joiner, then, Vec::new())
@@ -250,62 +238,58 @@ impl<'a> RequestPlanner<'a> {
         then: Vec<PlannedStep>,
         notes: Vec<Note>,
     ) -> PlannerResult {
-        let blocking = self.policy.blocking_learner();
-        let change = blocking.map_or(Change::AdmitLearner(joiner), |it| {
-            Change::Remove(it, Removal::NotUp)
-        });
+        let change = match self.policy.blocking_learner() {
+            Some(abandoned) => Change::Remove(abandoned, Removal::NotUp),
+            None => Change::AdmitLearner(joiner),
+        };
         self.build_plan(change, then, notes)
     }
 
-    /// Plans a replacement that starts by removing the old voter.
+    /// Plans a replacement that starts by removing the old voter. `in_place` names a successor on that voter's own host.
     fn replace_by_removing_first(
         &self,
         id: &ServerId,
         voter: &ClusterMemberEntry,
         then: Vec<PlannedStep>,
-        own: Option<&str>,
+        in_place: Option<&str>,
     ) -> PlannerResult {
         let mut notes = self.notes(self.policy.tally.without_voter(voter.is_up()));
-        let needs_manual_add = own.filter(|_| !self.policy.observation.settings.has_group_key);
-        notes.extend(needs_manual_add.map(|name| Note::AddAfterwards(name.to_owned())));
-        self.build_plan(
-            Change::Remove(named_member(id, voter), Removal::Asked),
-            then,
-            notes,
-        )
+        if let Some(name) = in_place
+            && !self.policy.observation.settings.has_group_key
+        {
+            notes.push(Note::AddAfterwards(name.to_owned()));
+        }
+
+        let change = Change::Remove(named_member(id, voter), Removal::Asked);
+        self.build_plan(change, then, notes)
     }
 
     /// Returns an agent whose server can replace this voter only after the voter is removed: either the voter's own
     /// agent, if its server has lost its data or keeps failing on it, or a new agent at the same address.
     fn in_place_replacement(&self, voter: &ClusterMemberEntry) -> Option<&Agent> {
+        let PolicyEvaluator {
+            observation, facts, ..
+        } = self.policy;
         if voter.is_up() {
             return None;
         }
-        let is_empty = |agent: &&Agent| {
-            let is_empty = matches!(
-                agent.server,
-                AgentServerState::Blank | AgentServerState::Waiting | AgentServerState::Lost
-            );
-            is_empty && check_agent_eligible(agent).is_ok()
-        };
-        let same_address = |(node, agent): (&NodeId, &Agent)| {
-            let is_free = self.policy.observation.member_of(*node).is_none();
-            is_free && voter.address.is_some() && voter.address == agent.address
-        };
-        let can_rebuild = voter
+
+        let is_rebuildable = voter
             .node
-            .is_some_and(|node| self.policy.facts.rebuildable.contains(&node));
-        let mut agents = self.policy.observation.agents.iter();
-        let own = self
-            .policy
-            .observation
-            .agent_of(voter)
-            .filter(|agent| is_empty(agent) || can_rebuild);
-        own.or_else(|| {
-            agents
-                .find(|(node, agent)| same_address((node, agent)) && is_empty(agent))
-                .map(|it| it.1)
-        })
+            .is_some_and(|node| facts.rebuildable.contains(&node));
+        if let Some(own) = observation.agent_of(voter)
+            && (has_empty_server(own) || is_rebuildable)
+        {
+            return Some(own);
+        }
+
+        for (&node, agent) in &observation.agents {
+            let is_at_address = voter.address.is_some() && voter.address == agent.address;
+            if is_at_address && observation.member_of(node).is_none() && has_empty_server(agent) {
+                return Some(agent);
+            }
+        }
+        None
     }
 
     /// Returns the steps by which a joining server becomes a running voter.
@@ -331,16 +315,7 @@ impl<'a> RequestPlanner<'a> {
         )
     }
 
-    fn check_member_eligible(
-        &self,
-        member: &ClusterMemberEntry,
-    ) -> Result<(), OperatorRequestRefused> {
-        self.policy
-            .observation
-            .agent_of(member)
-            .map_or(Ok(()), check_agent_eligible)
-    }
-
+    /// Returns a plan that begins with `change`, unless the guard rejects that.
     fn build_plan(
         &self,
         change: Change,
@@ -360,21 +335,37 @@ impl<'a> RequestPlanner<'a> {
         let new = self.policy.tally.with_voter(is_up);
         let mut notes = self.notes(new);
         let max = self.policy.observation.max_voters();
-        notes.extend((new.voters > max).then_some(Note::Beyond { most: max }));
+        if new.voters > max {
+            notes.push(Note::Beyond { most: max });
+        }
         notes
     }
 
     /// Returns the notes for the operator about the new voter count: a change in fault tolerance, or an even number of
     /// voters.
     fn notes(&self, new: VoterTally) -> Vec<Note> {
-        let (before, after) = (
-            self.policy.tally.failures_tolerated(),
-            new.failures_tolerated(),
-        );
-        let spare = (before != after).then_some(Note::Spare { before, after });
-        let even = (new.is_even() && new.voters > 0).then_some(Note::Even { voters: new.voters });
-        spare.into_iter().chain(even).collect()
+        let mut notes = Vec::new();
+
+        let before = self.policy.tally.failures_tolerated();
+        let after = new.failures_tolerated();
+        if before != after {
+            notes.push(Note::Spare { before, after });
+        }
+
+        if new.is_even() && new.voters > 0 {
+            notes.push(Note::Even { voters: new.voters });
+        }
+        notes
     }
+}
+
+/// Returns true if an agent is eligible, and its server is known to have no data.
+fn has_empty_server(agent: &Agent) -> bool {
+    let is_empty = matches!(
+        agent.server,
+        AgentServerState::Blank | AgentServerState::Waiting | AgentServerState::Lost
+    );
+    is_empty && check_agent_eligible(agent).is_ok()
 }
 
 /// Checks that an agent is eligible to have its server added: it is alive, is not an observer and is not leaving.

@@ -105,13 +105,10 @@ impl Safeguards {
     /// caught up.
     pub fn assume_up(&self, observation: &ClusterObservation) -> ClusterObservation {
         let mut observation = observation.clone();
-        for (_, member) in observation
-            .list
-            .members
-            .iter_mut()
-            .filter(|(id, _)| self.unknown.contains_key(id))
-        {
-            member.seen = ObservedHealth::CaughtUp;
+        for (id, member) in &mut observation.list.members {
+            if self.unknown.contains_key(id) {
+                member.seen = ObservedHealth::CaughtUp;
+            }
         }
         observation
     }
@@ -169,7 +166,8 @@ impl Hold {
                 is_replicated: true,
                 ..
             } => format!(
-                "replacing {member} can make the servers reassign their data without regard to its copies, which can lose {data}"
+                "replacing {member} can make the servers reassign their data without regard to \
+                 its copies, which can lose {data}"
             ),
             Self::UnsupportedVersion(reason) => reason.clone(),
             Self::Takeover { member, data, .. } => {
@@ -177,11 +175,13 @@ impl Hold {
             }
             Self::MayRun(member) => {
                 format!(
-                    "the replacement of {member} gets its id but not its data, and {member} may still use that id"
+                    "the replacement of {member} gets its id but not its data, and {member} may \
+                     still use that id"
                 )
             }
             Self::Reassignment { data, .. } => format!(
-                "a change in the number of voters reassigns the data of all servers without copying it, which can lose {data}"
+                "a change in the number of voters reassigns the data of all servers without \
+                 copying it, which can lose {data}"
             ),
             Self::ReplicasUnavailable { data, .. } => {
                 format!("too few other replicas of {data} are current")
@@ -200,53 +200,62 @@ impl Hold {
 
     /// Describes what an operator can do to unblock the membership change.
     pub fn remedy(&self) -> String {
-        let or_accept = |safe: &str, member: &NamedMember| {
-            format!(
-                "{safe}, or accept the loss with `chronik-agent voters remove {member} --i-will-lose-data`"
-            )
-        };
         match self {
-            Self::OnlyCopy { member, is_running: true, .. } => or_accept("copy that data elsewhere and delete it", member),
-            Self::OnlyCopy { member, .. } => or_accept(&format!("start {member} with its data"), member),
-            Self::Takeover { member, successor, is_stopped, .. } => {
-                let step = match (successor, is_stopped) {
-                    (Some(successor), true) => format!(
-                        "accept the loss with `chronik-agent voters replace {member} --i-will-lose-data` on a running \
-                         voter, which starts {successor} empty in its place"
-                    ),
-                    (Some(successor), false) => format!("shut its host down, so that {successor} can take its place"),
-                    (None, true) => "start a new host, at the same address if you can".to_owned(),
-                    (None, false) => "shut its host down and start a new one, at the same address if you can".to_owned(),
-                };
+            Self::OnlyCopy {
+                member,
+                is_running: true,
+                ..
+            } => or_accept_loss("copy that data elsewhere and delete it", member),
+            Self::OnlyCopy { member, .. } => {
+                or_accept_loss(&format!("start {member} with its data"), member)
+            }
+            Self::Takeover {
+                member,
+                successor,
+                is_stopped,
+                ..
+            } => {
+                let step = next_takeover_step(member, successor.as_deref(), *is_stopped);
                 format!("start {member} with its data; if that data is permanently gone, {step}")
             }
             Self::MayRun(member) => format!(
-                "move its disk to the new host, which keeps the data; or stop the server and the agent on {member}, and retry"
+                "move its disk to the new host, which keeps the data; or stop the server and the \
+                 agent on {member}, and retry"
             ),
-            Self::Reassignment { name, is_removal: true, .. } => format!(
-                "use `chronik-agent voters replace {name}`, which keeps the number of voters, or accept the loss with \
-                 `chronik-agent voters remove {name} --i-will-lose-data`"
+            Self::Reassignment {
+                name,
+                is_removal: true,
+                ..
+            } => format!(
+                "use `chronik-agent voters replace {name}`, which keeps the number of voters, or \
+                 accept the loss with `chronik-agent voters remove {name} --i-will-lose-data`"
             ),
             Self::Reassignment { name, .. } => format!(
-                "copy the data to a larger cluster, or accept the loss with `chronik-agent voters add {name} \
-                 --i-will-lose-data` on a running voter"
+                "copy the data to a larger cluster, or accept the loss with \
+                 `chronik-agent voters add {name} --i-will-lose-data` on a running voter"
             ),
-            Self::ReplicasUnavailable { member, .. } => or_accept("start their servers", member),
-            Self::MemberUnknown { member, .. } => {
-                format!(
-                    "make sure that the agent on {member} is running, and fix what `chronik-agent voters` reports there"
-                )
+            Self::ReplicasUnavailable { member, .. } => {
+                or_accept_loss("start their servers", member)
             }
+            Self::MemberUnknown { member, .. } => format!(
+                "make sure that the agent on {member} is running, and fix what \
+                 `chronik-agent voters` reports there"
+            ),
             Self::ReplicationPending(_) => {
-                "a running voter can be removed once replication has caught up; check the server's log if this persists"
+                "a running voter can be removed once replication has caught up; check the server's \
+                 log if this persists"
                     .to_owned()
             }
-            Self::NoDiskSpace { .. } => "free some space on its data volume, or enlarge the volume".to_owned(),
+            Self::NoDiskSpace { .. } => {
+                "free some space on its data volume, or enlarge the volume".to_owned()
+            }
             Self::MaintenanceTurn(_) => "the change is made when that turn has ended".to_owned(),
             Self::IncompatibleVersion(_) => "install an accepted version on its host".to_owned(),
             Self::UnsupportedVersion(_) => "see \"Versions\" in chronik.md".to_owned(),
             Self::DataDiffers => "see \"Voters with different data\" in runbook.md".to_owned(),
-            Self::BackingOff => "fix the error in the server's log; it is added again within ten minutes".to_owned(),
+            Self::BackingOff => {
+                "fix the error in the server's log; it is added again within ten minutes".to_owned()
+            }
         }
     }
 }
@@ -254,5 +263,29 @@ impl Hold {
 impl fmt::Display for Hold {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}; {}", self.problem(), self.remedy())
+    }
+}
+
+/// Adds to a remedy that keeps the data the alternative of removing the member and losing it.
+fn or_accept_loss(safe: &str, member: &NamedMember) -> String {
+    format!(
+        "{safe}, or accept the loss with `chronik-agent voters remove {member} --i-will-lose-data`"
+    )
+}
+
+/// Returns what an operator must do next so that an empty server can take over from `member`.
+fn next_takeover_step(member: &NamedMember, successor: Option<&str>, is_stopped: bool) -> String {
+    match (successor, is_stopped) {
+        (Some(successor), true) => format!(
+            "accept the loss with `chronik-agent voters replace {member} --i-will-lose-data` on a \
+             running voter, which starts {successor} empty in its place"
+        ),
+        (Some(successor), false) => {
+            format!("shut its host down, so that {successor} can take its place")
+        }
+        (None, true) => "start a new host, at the same address if you can".to_owned(),
+        (None, false) => {
+            "shut its host down and start a new one, at the same address if you can".to_owned()
+        }
     }
 }

@@ -38,9 +38,18 @@ pub(crate) struct Scheduled {
 /// How long each cause has held, and when this agent last made repairs.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Schedule {
-    /// The first and the latest observation of each cause. The causes of layout changes name no voter.
-    causes: BTreeMap<(Option<ServerId>, RepairCause), (Instant, Instant)>,
+    causes: BTreeMap<CauseKey, CauseTimer>,
     recent_repairs: VecDeque<Instant>,
+}
+
+/// A cause, and the voter that it is about. The causes of layout changes name no voter.
+type CauseKey = (Option<ServerId>, RepairCause);
+
+/// The first and the latest observation of a cause.
+#[derive(Debug, Clone, Copy)]
+struct CauseTimer {
+    since: Instant,
+    last_seen: Instant,
 }
 
 /// Returns the cause whose timer counts. A server with a hung disk answers at some times and not at others.
@@ -52,42 +61,78 @@ fn timer_of(cause: RepairCause) -> RepairCause {
     }
 }
 
+/// Returns the cause of each voter's fault, and that of the next layout change.
+fn current_causes(policy: PolicyEvaluator<'_>) -> Vec<CauseKey> {
+    let mut causes = Vec::new();
+
+    let repair = RepairRules { policy };
+    for (id, voter) in policy.observation.voters() {
+        if let Some(cause) = repair.cause(id, voter) {
+            causes.push((Some(id.clone()), timer_of(cause)));
+        }
+    }
+
+    let layout_change = LayoutRules { policy }.candidate();
+    if let Some(cause) = layout_change.and_then(|candidate| candidate.cause()) {
+        causes.push((None, cause));
+    }
+    causes
+}
+
+/// Returns true if a cause that this observation does not show may only be hidden for a moment.
+fn may_still_hold(key: &CauseKey, policy: &PolicyEvaluator<'_>) -> bool {
+    match key {
+        (Some(_), RepairCause::ServerDown) => true,
+        (Some(id), _) => {
+            let voter = policy.observation.list.members.get(id);
+            voter.is_some_and(|voter| !voter.is_up())
+        }
+        (None, _) => policy.first_down(None).is_none(),
+    }
+}
+
+/// Returns how long the cause of a change must have lasted, or `None` if the wait needs `--replace-failed` and that is
+/// `never`.
+fn timeout_of(candidate: &Candidate, policy: &PolicyEvaluator<'_>) -> Option<Duration> {
+    let is_layout = candidate.cause().is_some_and(RepairCause::is_layout_change);
+    let long_timeout = policy.observation.settings.replace_failed;
+
+    // An explicit `--replace-failed` replaces the short timeouts of repairs, but not those of layout changes.
+    let keeps_short_timeout = is_layout || !policy.facts.repair.is_timeout_explicit;
+    match candidate.wait {
+        Timeout::None => Some(Duration::ZERO),
+        Timeout::Short(timeout) if keeps_short_timeout => Some(timeout),
+        Timeout::Long(_) if is_layout => Some(long_timeout?.max(LAYOUT_TIMEOUT)),
+        Timeout::Short(_) | Timeout::Long(_) => long_timeout,
+        Timeout::Extended => Some(long_timeout?.saturating_mul(EXTENSION)),
+    }
+}
+
 impl Schedule {
     /// Updates the timers. Each cause has its own, so a host that returns from a long reboot has time to start its server.
     pub(super) fn observe(&mut self, policy: PolicyEvaluator<'_>) {
-        let PolicyEvaluator {
-            observation, now, ..
-        } = policy;
-        let faults = observation.voters().filter_map(|(id, it)| {
-            Some((
-                Some(id.clone()),
-                timer_of(RepairRules { policy }.cause(id, it)?),
-            ))
-        });
-        let layout = LayoutRules { policy }
-            .candidate()
-            .and_then(|it| Some((None, it.cause()?)));
-        let current: Vec<_> = faults.chain(layout).collect();
-        self.causes.retain(|key, (_, seen)| {
-            let age = now.saturating_duration_since(*seen);
-            // Neither a missed status report nor a server that runs briefly in a crash loop restarts the timer.
-            let may_persist = match key {
-                (Some(_), RepairCause::ServerDown) => true,
-                (Some(id), _) => observation
-                    .list
-                    .members
-                    .get(id)
-                    .is_some_and(|voter| !voter.is_up()),
-                (None, _) => policy.first_down(None).is_none(),
-            };
+        let now = policy.now;
+        let current = current_causes(policy);
+
+        // Neither a missed status report nor a server that runs briefly in a crash loop restarts the timer.
+        self.causes.retain(|key, timer| {
+            let age = now.saturating_duration_since(timer.last_seen);
             if current.contains(key) {
                 age <= MAX_OBSERVATION_GAP
             } else {
-                may_persist && age < STABILISATION_TIME
+                may_still_hold(key, &policy) && age < STABILISATION_TIME
             }
         });
+
         for key in current {
-            self.causes.entry(key).or_insert((now, now)).1 = now;
+            let since = self.causes.get(&key).map_or(now, |timer| timer.since);
+            self.causes.insert(
+                key,
+                CauseTimer {
+                    since,
+                    last_seen: now,
+                },
+            );
         }
     }
 
@@ -97,43 +142,48 @@ impl Schedule {
         policy: &PolicyEvaluator<'_>,
         candidate: Candidate,
     ) -> Option<Scheduled> {
-        let is_layout = candidate.cause().is_some_and(RepairCause::is_layout_change);
-        let key = candidate
-            .removes
-            .as_ref()
-            .map(|(it, cause)| ((!is_layout).then(|| it.id.clone()), timer_of(*cause)));
-        let since = key
-            .and_then(|key| self.causes.get(&key))
-            .map_or(policy.now, |(since, _)| *since);
-        let long = policy.observation.settings.replace_failed;
-        let timeout = match candidate.wait {
-            Timeout::None | Timeout::Short(Duration::ZERO) => {
-                return Some(Scheduled {
-                    candidate,
-                    since,
-                    due: policy.now,
-                });
-            }
-            Timeout::Short(timeout) if is_layout || !policy.facts.repair.is_timeout_explicit => {
-                timeout
-            }
-            Timeout::Long(_) if is_layout => long?.max(LAYOUT_TIMEOUT),
-            Timeout::Short(_) | Timeout::Long(_) => long?,
-            Timeout::Extended => long?.saturating_mul(EXTENSION),
-        };
-        let usual = since
-            .checked_add(timeout)?
-            .max(self.rate_limited_until().unwrap_or(since));
-        let latest = policy.deadline().map(|at| {
-            at.checked_sub(DEADLINE_MARGIN)
-                .unwrap_or(since)
-                .max(since + MIN_WAIT)
-        });
+        let since = self.cause_since(&candidate).unwrap_or(policy.now);
+        if matches!(
+            candidate.wait,
+            Timeout::None | Timeout::Short(Duration::ZERO)
+        ) {
+            return Some(Scheduled {
+                candidate,
+                since,
+                due: policy.now,
+            });
+        }
+
+        let mut due = since.checked_add(timeout_of(&candidate, policy)?)?;
+        if let Some(rate_limited_until) = self.rate_limited_until() {
+            due = due.max(rate_limited_until);
+        }
+
+        // A voter's termination overrides both the timeout and the rate limit.
+        if let Some(deadline) = policy.deadline() {
+            let with_margin = deadline.checked_sub(DEADLINE_MARGIN).unwrap_or(since);
+            let latest = with_margin.max(since + MIN_WAIT);
+            due = due.min(latest);
+        }
+
         Some(Scheduled {
             candidate,
             since,
-            due: latest.map_or(usual, |latest| usual.min(latest)),
+            due,
         })
+    }
+
+    /// Returns the time since which the cause of a removal has held.
+    fn cause_since(&self, candidate: &Candidate) -> Option<Instant> {
+        let (member, cause) = candidate.removes.as_ref()?;
+        let voter = if cause.is_layout_change() {
+            None
+        } else {
+            Some(member.id.clone())
+        };
+
+        let timer = self.causes.get(&(voter, timer_of(*cause)))?;
+        Some(timer.since)
     }
 
     /// Counts a repair towards the rate limit.
@@ -146,14 +196,12 @@ impl Schedule {
 
     /// Returns the earliest time at which the rate limit allows another repair.
     fn rate_limited_until(&self) -> Option<Instant> {
-        let after_last = self
-            .recent_repairs
-            .back()
-            .map(|last| *last + MIN_REPAIR_INTERVAL);
-        let oldest = self
-            .recent_repairs
-            .front()
-            .filter(|_| self.recent_repairs.len() == MAX_REPAIRS);
-        after_last.max(oldest.map(|oldest| *oldest + RATE_WINDOW))
+        let after_last = *self.recent_repairs.back()? + MIN_REPAIR_INTERVAL;
+        if self.recent_repairs.len() < MAX_REPAIRS {
+            return Some(after_last);
+        }
+
+        let after_window = *self.recent_repairs.front()? + RATE_WINDOW;
+        Some(after_last.max(after_window))
     }
 }

@@ -10,7 +10,7 @@
 //! in use. Even then, an ordinal can be reused by an agent that was paused across two changes, or after a manual
 //! removal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::{
     majority::majority,
@@ -62,33 +62,28 @@ impl PersistedOrdinals {
         removed: &ServerId,
     ) -> Result<(), MembershipWaitReason> {
         self.check_majority_responded(list)?;
-        let number = self.highest(list);
-        let stay: Vec<_> = list
+        let highest = self.highest(list);
+
+        let remaining_voters = list
             .members
             .iter()
-            .filter(|(id, member)| member.is_voter && *id != removed)
-            .collect();
-        let need = majority(stay.len());
-        let has = |member: &ClusterMemberEntry| {
-            self.reported_by(member)
-                .is_some_and(|on_disk| on_disk >= number)
-        };
-        let have = stay.iter().filter(|(_, member)| has(member)).count();
-        let without: BTreeSet<NodeId> = stay
-            .iter()
-            .filter(|(_, member)| !has(member))
-            .filter_map(|(_, member)| member.node)
-            .collect();
-        if have >= need {
-            Ok(())
-        } else {
-            Err(MembershipWaitReason::NumberNotKept {
-                number,
-                have,
-                need,
-                without,
-            })
+            .filter(|(id, member)| member.is_voter && *id != removed);
+        let (persisted, lacking): (Vec<_>, Vec<_>) =
+            remaining_voters.map(|(_, voter)| voter).partition(|voter| {
+                self.reported_by(voter)
+                    .is_some_and(|on_disk| on_disk >= highest)
+            });
+
+        let need = majority(persisted.len() + lacking.len());
+        if persisted.len() >= need {
+            return Ok(());
         }
+        Err(MembershipWaitReason::NumberNotKept {
+            number: highest,
+            have: persisted.len(),
+            need,
+            without: lacking.iter().filter_map(|voter| voter.node).collect(),
+        })
     }
 
     /// Checks that a majority of the voters' agents responded, which guarantees that one of them knows the highest
@@ -106,6 +101,7 @@ impl PersistedOrdinals {
             .iter()
             .filter(|voter| self.reported_by(voter).is_some())
             .count();
+
         let need = majority(voters.len());
         if answered >= need {
             Ok(())

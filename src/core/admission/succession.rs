@@ -12,44 +12,62 @@ use crate::{bootstrap::ServerId, node::NodeId};
 
 /// Returns the server that must become a voter before the running voter `leaver` is removed, if there is one.
 pub(super) fn successor(policy: &PolicyEvaluator<'_>, leaver: &ServerId) -> Option<NodeId> {
-    let observation = policy.observation;
-    let is_running_voter = observation
-        .list
-        .members
-        .get(leaver)
-        .is_some_and(|it| it.is_voter && it.is_up());
-    // Adding a second voter that has yet to start would suspend the quorum.
-    let can_grow = observation.list.kind.has_learners() || policy.tally.voters > 1;
-    if !is_running_voter || !can_grow || policy.tally.voters > observation.max_voters() {
+    let PolicyEvaluator {
+        observation,
+        facts,
+        tally,
+        now,
+        ..
+    } = *policy;
+    let leaver = observation.list.members.get(leaver)?;
+    if !leaver.is_voter || !leaver.is_up() {
         return None;
     }
-    let ready = policy
-        .promotable_learners()
-        .find_map(|(_, learner)| learner.node);
-    let deadline = observation.list.members[leaver]
-        .node
-        .and_then(|node| policy.facts.deadlines.get(&node));
-    // The last voter cannot leave without a successor, however late it is.
-    if policy.tally.voters > 1 && deadline.is_some_and(|at| *at <= policy.now + DEADLINE_MARGIN) {
-        return ready;
+
+    // Adding a second voter that has yet to start would suspend the quorum.
+    let can_grow = observation.list.kind.has_learners() || tally.voters > 1;
+    let has_surplus_voter = tally.voters > observation.max_voters();
+    if !can_grow || has_surplus_voter {
+        return None;
     }
-    let may_succeed = |node: &NodeId| {
-        observation
-            .agents
-            .get(node)
-            .is_some_and(|agent| agent.is_alive() && !agent.is_leaving)
-            && !policy.facts.failed_joins.contains_key(node)
-            && policy.facts.promotion_hold(Some(*node)).is_none()
-    };
-    let learners = observation
-        .learners()
-        .filter(|(id, _)| !policy.facts.learners.slow.contains(id));
-    let learner = learners
-        .filter_map(|(_, learner)| learner.node)
-        .find(may_succeed);
-    ready
-        .or(learner)
-        .or_else(|| policy.reliable_joiner().map(|(node, _)| node))
+
+    if let Some(spare) = policy
+        .promotable_learners()
+        .find_map(|(_, learner)| learner.node)
+    {
+        return Some(spare);
+    }
+
+    // The last voter cannot leave without a successor, however late it is.
+    let deadline = leaver.node.and_then(|node| facts.deadlines.get(&node));
+    let is_out_of_time = deadline.is_some_and(|at| *at <= now + DEADLINE_MARGIN);
+    if is_out_of_time && tally.voters > 1 {
+        return None;
+    }
+
+    promising_learner(policy).or_else(|| policy.reliable_joiner().map(|(node, _)| node))
+}
+
+/// Returns the agent of a learner that has not caught up yet, but that nothing is known to keep from it.
+fn promising_learner(policy: &PolicyEvaluator<'_>) -> Option<NodeId> {
+    let PolicyEvaluator {
+        observation, facts, ..
+    } = *policy;
+    for (id, learner) in observation.learners() {
+        let Some(node) = learner.node else {
+            continue;
+        };
+
+        let agent = observation.agents.get(&node);
+        let is_staying = agent.is_some_and(|agent| agent.is_alive() && !agent.is_leaving);
+        let has_trouble = facts.learners.slow.contains(id)
+            || facts.failed_joins.contains_key(&node)
+            || facts.promotion_hold(Some(node)).is_some();
+        if is_staying && !has_trouble {
+            return Some(node);
+        }
+    }
+    None
 }
 
 /// Limits how long departures wait for a successor whose server does not start.
@@ -62,15 +80,27 @@ pub(super) struct SuccessionTimer {
 impl SuccessionTimer {
     /// Records a departure request, and returns true if it should still wait for a successor.
     pub(super) fn should_wait(&mut self, policy: &PolicyEvaluator<'_>) -> bool {
-        let (observation, now) = (policy.observation, policy.now);
-        let is_progressing = observation.learners().any(|(_, learner)| learner.is_up())
-            || policy.tally.up > observation.max_voters();
+        let PolicyEvaluator {
+            observation,
+            tally,
+            now,
+            ..
+        } = *policy;
         let age = |at: Instant| -> Duration { now.saturating_duration_since(at) };
-        let stalled = self
-            .stalled
-            .filter(|(_, last)| !is_progressing && age(*last) <= MAX_OBSERVATION_GAP);
-        let since = stalled.map_or(now, |(since, _)| since);
-        self.stalled = Some((since, now));
-        age(since) < STARTUP_TIMEOUT
+
+        let has_running_learner = observation.learners().any(|(_, learner)| learner.is_up());
+        let has_running_successor = has_running_learner || tally.up > observation.max_voters();
+
+        // The timer restarts while a successor runs, and after a pause in the requests.
+        let mut stalled_since = now;
+        if let Some((since, last_request)) = self.stalled
+            && !has_running_successor
+            && age(last_request) <= MAX_OBSERVATION_GAP
+        {
+            stalled_since = since;
+        }
+        self.stalled = Some((stalled_since, now));
+
+        age(stalled_since) < STARTUP_TIMEOUT
     }
 }

@@ -19,12 +19,15 @@ impl VoterCount {
 
     /// Returns a warning if the count is high enough to slow down writes needlessly.
     pub fn warning(self) -> Option<String> {
-        (self.0 > MAX_RECOMMENDED).then(|| {
-            format!(
-                "--voters {self}: each voter slows down every write, and {MAX_RECOMMENDED} voters already tolerate \
-                 three failures; with --voters {MAX_RECOMMENDED}, the other servers run as non-voters"
-            )
-        })
+        if self.0 <= MAX_RECOMMENDED {
+            return None;
+        }
+
+        Some(format!(
+            "--voters {self}: each voter slows down every write, and {MAX_RECOMMENDED} voters \
+             already tolerate three failures; with --voters {MAX_RECOMMENDED}, the other servers \
+             run as non-voters"
+        ))
     }
 }
 

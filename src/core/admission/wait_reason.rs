@@ -121,40 +121,61 @@ impl MembershipWaitReason {
     /// Describes why the membership change must wait.
     pub fn sentence(&self) -> String {
         match self {
-            Self::VoterToReplace { voter, .. } => format!("voter {voter} is gone and not replaced yet"),
-            Self::VoterDown { voter } => {
-                format!("voter {voter} is down, and no voter can be safely added or removed while it is down and \
-                    the number of voters is odd")
+            Self::VoterToReplace { voter, .. } => {
+                format!("voter {voter} is gone and not replaced yet")
             }
-            Self::EnoughVoters { voters, most: max } => format!("the cluster already has {voters} voters, and the target \
-                is {max}"),
-            Self::RemovedVoter => "the server holds data but is not in the cluster's member list".to_owned(),
-            Self::ServerUnknown => "the server has not told its agent whether it holds data".to_owned(),
-            Self::NoGroupKey => "without --encrypt-key-file no server is admitted automatically".to_owned(),
-            Self::NotProven => "the joining server's agent has not proven that it has the gossip key".to_owned(),
+            Self::VoterDown { voter } => format!(
+                "voter {voter} is down, and no voter can be safely added or removed while it is \
+                 down and the number of voters is odd"
+            ),
+            Self::EnoughVoters { voters, most: max } => {
+                format!("the cluster already has {voters} voters, and the target is {max}")
+            }
+            Self::RemovedVoter => {
+                "the server holds data but is not in the cluster's member list".to_owned()
+            }
+            Self::ServerUnknown => {
+                "the server has not told its agent whether it holds data".to_owned()
+            }
+            Self::NoGroupKey => {
+                "without --encrypt-key-file no server is admitted automatically".to_owned()
+            }
+            Self::NotProven => {
+                "the joining server's agent has not proven that it has the gossip key".to_owned()
+            }
             Self::QuorumLost { up, voters } => {
                 format!("{up} of {voters} voters are up, too few to change the membership")
             }
-            Self::LearnerFirst { learner } => format!("{learner} is catching up as a learner, and no other learner \
-                can be added meanwhile"),
-            Self::AddressListed { member } => format!("existing member {member} has the same address"),
+            Self::LearnerFirst { learner } => format!(
+                "{learner} is catching up as a learner, and no other learner can be added meanwhile"
+            ),
+            Self::AddressListed { member } => {
+                format!("existing member {member} has the same address")
+            }
             Self::CatchingUp => "the joining server is a learner and has not caught up".to_owned(),
-            Self::NotUpYet { member, .. } => format!("{member} was added to the cluster but is not running"),
+            Self::NotUpYet { member, .. } => {
+                format!("{member} was added to the cluster but is not running")
+            }
             Self::SingleVoter => {
-                "the cluster has one voter, so admitting a second would leave it without quorum until that server \
-                 runs".to_owned()
+                "the cluster has one voter, so admitting a second would leave it without quorum \
+                 until that server runs"
+                    .to_owned()
             }
             Self::LastVoter => "it is the last voter".to_owned(),
             Self::InLine => "another membership change must finish first".to_owned(),
-            Self::NumberUnknown { answered, need } => {
-                format!("only {answered} of {need} voters' agents have reported which numeric server ids are in use \
-                    or were used before")
+            Self::NumberUnknown { answered, need } => format!(
+                "only {answered} of {need} voters' agents have reported which numeric server ids \
+                 are in use or were used before"
+            ),
+            Self::NumberNotKept {
+                number, have, need, ..
+            } => format!(
+                "only {have} of {need} remaining voters have recorded that numeric server id \
+                 {number} must never be reused"
+            ),
+            Self::NumbersSpent => {
+                "no numeric server id is left for a new member: all have been used".to_owned()
             }
-            Self::NumberNotKept { number, have, need, .. } => {
-                format!("only {have} of {need} remaining voters have recorded that numeric server id {number} must \
-                never be reused")
-            }
-            Self::NumbersSpent => "no numeric server id is left for a new member: all have been used".to_owned(),
         }
     }
 
@@ -175,28 +196,45 @@ impl MembershipWaitReason {
     /// Describes what an operator can do to unblock the membership change.
     pub fn remedy(&self) -> String {
         match self {
-            Self::VoterToReplace { voter, left: Some(left) } if left.is_zero() => format!(
-                "the voter is replaced as soon as a majority of the others is up and a new server is ready; \
-                 if the old {voter} still has its data, start it"
+            Self::VoterToReplace {
+                voter,
+                left: Some(left),
+            } if left.is_zero() => format!(
+                "the voter is replaced as soon as a majority of the others is up and a new server \
+                 is ready; if the old {voter} still has its data, start it"
             ),
-            Self::VoterToReplace { voter, left: Some(left) } => {
-                format!("if the old {voter} still has its data, start it; otherwise it is replaced within {} s", left.as_secs())
+            Self::VoterToReplace {
+                voter,
+                left: Some(left),
+            } => {
+                format!(
+                    "if the old {voter} still has its data, start it; otherwise it is replaced \
+                     within {} s",
+                    left.as_secs()
+                )
             }
             Self::VoterToReplace { voter, left: None } | Self::VoterDown { voter } => {
                 format!("start {voter}, or replace it with `chronik-agent voters replace {voter}`")
             }
-            Self::EnoughVoters { .. } => "nothing to do; --voters sets the target number of voters".to_owned(),
-            Self::RemovedVoter => "move its data directory aside, unless `exec` does so automatically; it then joins \
-                 as a new member".to_owned(),
-            Self::ServerUnknown => {
-                "start it through `chronik-agent exec`, or send its data status with PUT /v1/server before requesting \
-                 a bootstrap decision"
+            Self::EnoughVoters { .. } => {
+                "nothing to do; --voters sets the target number of voters".to_owned()
+            }
+            Self::RemovedVoter => {
+                "move its data directory aside, unless `exec` does so automatically; it then joins \
+                 as a new member"
                     .to_owned()
             }
-            Self::NoGroupKey => {
-                "set a gossip key on every agent, or admit this server with `chronik-agent voters add NODE`".to_owned()
+            Self::ServerUnknown => {
+                "start it through `chronik-agent exec`, or send its data status with PUT \
+                 /v1/server before requesting a bootstrap decision"
+                    .to_owned()
             }
-            Self::NotProven => "give it the cluster's gossip key with --encrypt-key-file".to_owned(),
+            Self::NoGroupKey => "set a gossip key on every agent, or admit this server with \
+                 `chronik-agent voters add NODE`"
+                .to_owned(),
+            Self::NotProven => {
+                "give it the cluster's gossip key with --encrypt-key-file".to_owned()
+            }
             Self::QuorumLost { .. } => {
                 "first restore the quorum as `chronik-agent status` advises".to_owned()
             }
@@ -205,11 +243,18 @@ impl MembershipWaitReason {
             }
             Self::AddressListed { member } => {
                 format!(
-                    "replace that member with `chronik-agent voters replace {member}`, or advertise another address"
+                    "replace that member with `chronik-agent voters replace {member}`, or \
+                     advertise another address"
                 )
             }
-            Self::NotUpYet { member, left: Some(left) } => {
-                format!("start {member}; otherwise it will be removed in {} s", left.as_secs())
+            Self::NotUpYet {
+                member,
+                left: Some(left),
+            } => {
+                format!(
+                    "start {member}; otherwise it will be removed in {} s",
+                    left.as_secs()
+                )
             }
             Self::NotUpYet { member, left: None } => {
                 format!("start {member}, or remove it with `chronik-agent voters remove {member}`")
@@ -221,9 +266,13 @@ impl MembershipWaitReason {
             Self::InLine => "nothing to do".to_owned(),
             Self::NumberUnknown { .. } => "start the agents of the other voters".to_owned(),
             Self::NumberNotKept { .. } => {
-                "nothing to do while the voters' agents record the id; start those that are not alive".to_owned()
+                "nothing to do while the voters' agents record the id; start those that are not \
+                 alive"
+                    .to_owned()
             }
-            Self::NumbersSpent => "bootstrap a new cluster: no server can be added to this one".to_owned(),
+            Self::NumbersSpent => {
+                "bootstrap a new cluster: no server can be added to this one".to_owned()
+            }
         }
     }
 }
