@@ -25,10 +25,14 @@ impl Validity {
     /// Returns the validity of a certificate from this CA. It begins with the CA's, so that a host whose clock is behind
     /// the issuer's accepts it. There is none if the clock is clearly wrong or the CA has expired.
     pub fn for_issue(self, now: u64, lifetime: Option<u64>) -> Option<Self> {
-        let end = lifetime.map_or(u64::MAX, |it| now.saturating_add(it));
-        self.contains(now).then_some(Self {
+        if !self.contains(now) {
+            return None;
+        }
+
+        let end = lifetime.map_or(u64::MAX, |lifetime| now.saturating_add(lifetime));
+        Some(Self {
+            not_before: self.not_before,
             not_after: end.min(self.not_after),
-            ..self
         })
     }
 
@@ -42,10 +46,11 @@ impl Validity {
     /// of the time left, and a long-lived CA takes months to replace.
     pub fn expiry(self, lifetime: Option<u64>) -> Expiry {
         let total = self.not_after.saturating_sub(self.not_before);
-        let notice = lifetime.map_or(
-            (total / 20).clamp(30 * DAY, 180 * DAY).min(total / 4),
-            |it| it / 2,
-        );
+        let notice = match lifetime {
+            Some(lifetime) => lifetime / 2,
+            None => (total / 20).clamp(30 * DAY, 180 * DAY).min(total / 4),
+        };
+
         Expiry {
             warn_at: self.not_after.saturating_sub(notice),
             at: self.not_after,
@@ -71,11 +76,13 @@ pub fn check_peer_switch(
     is_learner: bool,
     others: &[(String, bool)],
 ) -> Result<(), PlainPeerCause> {
-    match others.iter().find(|(_, serves_tls)| !serves_tls) {
-        Some((name, _)) => Err(PlainPeerCause::Unprepared(name.clone())),
-        None if is_learner => Err(PlainPeerCause::Learner),
-        None => Ok(()),
+    if let Some((name, _)) = others.iter().find(|(_, serves_tls)| !serves_tls) {
+        return Err(PlainPeerCause::Unprepared(name.clone()));
     }
+    if is_learner {
+        return Err(PlainPeerCause::Learner);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -33,14 +33,16 @@ pub fn shown(text: &str) -> Cow<'_, str> {
     if text.chars().all(is_plain) {
         return text.into();
     }
-    let escape = |char: char| {
+
+    let mut escaped = String::new();
+    for char in text.chars() {
         if is_plain(char) {
-            char.to_string()
+            escaped.push(char);
         } else {
-            char.escape_unicode().to_string()
+            escaped.extend(char.escape_unicode());
         }
-    };
-    text.chars().map(escape).collect::<String>().into()
+    }
+    escaped.into()
 }
 
 #[cfg(test)]

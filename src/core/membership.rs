@@ -176,6 +176,7 @@ impl Membership {
             .members
             .values()
             .filter(|member| voter.is(member.id, &member.endpoints));
+        // `false` sorts first, so this is the first active agent if there is one.
         agents.min_by_key(|member| !member.status.is_active())
     }
 

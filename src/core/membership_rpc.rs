@@ -105,15 +105,12 @@ impl Survey {
         let (members, others): (Vec<&NodeId>, Vec<_>) =
             self.missing.iter().partition(|to| self.about.contains(to));
         members.into_iter().chain(others).map(move |to| {
-            let (about, attachment) = (self.about.clone(), Some(replica.attachment_for(*to, now)));
-            (
-                *to,
-                MembershipRpcMessage::SurveyRequest(SurveyRequest {
-                    request_id,
-                    about,
-                    attachment,
-                }),
-            )
+            let request = SurveyRequest {
+                request_id,
+                about: self.about.clone(),
+                attachment: Some(replica.attachment_for(*to, now)),
+            };
+            (*to, MembershipRpcMessage::SurveyRequest(request))
         })
     }
 }
@@ -187,7 +184,9 @@ impl MembershipRpc {
         {
             self.end_survey(*oldest);
         }
-        let (number, is_over) = (self.rng.random(), asked.is_empty());
+
+        let request_id = self.rng.random();
+        let has_recipients = !asked.is_empty();
         let survey = Survey {
             about: about.iter().take(MOST).copied().collect(),
             missing: asked.into_iter().take(MOST).collect(),
@@ -196,12 +195,13 @@ impl MembershipRpc {
             deadline: now + SURVEY_TIMEOUT,
         };
         self.outbox
-            .extend(survey.requests(number, &self.replica, now));
-        self.surveys.insert(number, survey);
-        if is_over {
-            self.end_survey(number);
+            .extend(survey.requests(request_id, &self.replica, now));
+        self.surveys.insert(request_id, survey);
+
+        if !has_recipients {
+            self.end_survey(request_id);
         }
-        number
+        request_id
     }
 
     /// Sends an agent the membership status of its server.
@@ -219,21 +219,21 @@ impl MembershipRpc {
         node: String,
         ticket: Option<u64>,
     ) -> u64 {
-        let number = self.rng.random();
+        let request_id = self.rng.random();
         if self.forwarded_requests.len() >= MOST {
             self.forwarded_requests.pop_first();
         }
-        self.forwarded_requests.insert(number, to);
-        self.outbox.push_back((
-            to,
-            MembershipRpcMessage::ChangeRequest(ChangeRequest {
-                request_id: number,
-                verb: operation,
-                node,
-                ticket,
-            }),
-        ));
-        number
+        self.forwarded_requests.insert(request_id, to);
+
+        let request = ChangeRequest {
+            request_id,
+            verb: operation,
+            node,
+            ticket,
+        };
+        self.outbox
+            .push_back((to, MembershipRpcMessage::ChangeRequest(request)));
+        request_id
     }
 
     /// Responds to a membership change request that another agent forwarded. If the response is a plan, issues a
@@ -245,34 +245,34 @@ impl MembershipRpc {
         result: ChangeResult,
         now: Instant,
     ) {
-        let ChangeResult {
-            verdict,
-            text,
-            newcomer: joiner,
-        } = result;
-        let ticket = (verdict == ChangeResultKind::Plan).then(|| self.rng.random());
-        if let Some(ticket) = ticket {
-            self.tickets.retain(|_, ticket| ticket.expires_at > now);
-            if self.tickets.len() >= MOST {
-                self.tickets.pop_first();
-            }
-            self.tickets.insert(
-                ticket,
-                Ticket {
-                    holder: to,
-                    expires_at: now + TICKET_LIFETIME,
-                },
-            );
-        }
-        let outcome = ChangeResponse {
+        let ticket = if result.verdict == ChangeResultKind::Plan {
+            Some(self.issue_ticket(to, now))
+        } else {
+            None
+        };
+
+        let response = ChangeResponse {
             request_id: request.request_id,
-            verdict,
-            text,
+            verdict: result.verdict,
+            text: result.text,
             ticket,
-            newcomer: joiner,
+            newcomer: result.newcomer,
         };
         self.outbox
-            .push_back((to, MembershipRpcMessage::ChangeResponse(outcome)));
+            .push_back((to, MembershipRpcMessage::ChangeResponse(response)));
+    }
+
+    /// Creates a ticket with which `holder` can have a plan applied, and returns its id.
+    fn issue_ticket(&mut self, holder: NodeId, now: Instant) -> u64 {
+        self.tickets.retain(|_, ticket| ticket.expires_at > now);
+        if self.tickets.len() >= MOST {
+            self.tickets.pop_first();
+        }
+
+        let id = self.rng.random();
+        let expires_at = now + TICKET_LIFETIME;
+        self.tickets.insert(id, Ticket { holder, expires_at });
+        id
     }
 
     /// Decodes and handles an incoming message.
@@ -286,57 +286,58 @@ impl MembershipRpc {
         let Some(message) = MembershipRpcMessage::from_bytes(bytes) else {
             return RpcDispatch::Foreign;
         };
+
         match message {
             MembershipRpcMessage::SurveyRequest(request) => {
-                self.replica.receive(
-                    from,
-                    request.attachment.as_deref(),
-                    (view.may_wish)(from),
-                    now,
-                );
-                let report = self.status_report(from, &request, view, now);
-                self.record_reported_state(from, report.server);
-                let response = SurveyResponse {
-                    request_id: request.request_id,
-                    report,
-                };
-                self.outbox
-                    .push_back((from, MembershipRpcMessage::SurveyResponse(response)));
+                self.answer_survey(from, &request, view, now)
             }
-            MembershipRpcMessage::SurveyResponse(SurveyResponse {
-                request_id: number,
-                report,
-            }) => self.handle_status_report(from, number, report, (view.may_wish)(from), now),
+            MembershipRpcMessage::SurveyResponse(SurveyResponse { request_id, report }) => {
+                let is_trusted = (view.may_wish)(from);
+                self.handle_status_report(from, request_id, report, is_trusted, now);
+            }
             MembershipRpcMessage::AdmissionStatus(status) => {
-                if !(status.is_listed && self.take_outdated_report(from, view.server)) {
+                if !status.is_listed {
+                    return RpcDispatch::Word(status);
+                }
+
+                // Permission to start is dropped if it rests on a report of data that may be gone.
+                let is_outdated = self.take_outdated_report(from, view.server);
+                if !is_outdated {
                     return RpcDispatch::Word(status);
                 }
             }
-            MembershipRpcMessage::ChangeRequest(change_request) => {
-                self.handle_change_request(from, change_request, view, now)
+            MembershipRpcMessage::ChangeRequest(request) => {
+                self.handle_change_request(from, request, view, now)
             }
-            MembershipRpcMessage::ChangeResponse(outcome) => {
-                if self.forwarded_requests.get(&outcome.request_id) == Some(&from) {
-                    self.forwarded_requests.remove(&outcome.request_id);
-                    self.events
-                        .push_back(Event::Outcome(outcome.request_id, outcome));
+            MembershipRpcMessage::ChangeResponse(response) => {
+                let request_id = response.request_id;
+                let is_expected = self.forwarded_requests.get(&request_id) == Some(&from);
+                if is_expected {
+                    self.forwarded_requests.remove(&request_id);
+                    self.events.push_back(Event::Outcome(request_id, response));
                 }
             }
         }
+
         RpcDispatch::Here
     }
 
     /// Ends the surveys that have timed out, and resends the others' requests to agents that have not answered.
     pub fn handle_timeout(&mut self, now: Instant) {
-        let ended = self
+        let timed_out = self
             .surveys
             .extract_if(.., |_, survey| survey.deadline <= now);
-        self.events
-            .extend(ended.map(|(number, survey)| Event::Surveyed(number, survey.reports)));
-        for (number, survey) in &mut self.surveys {
-            if survey.resend_at.take_if(|at| *at <= now).is_some() {
+        for (request_id, survey) in timed_out {
+            self.events
+                .push_back(Event::Surveyed(request_id, survey.reports));
+        }
+
+        // Each survey is resent only once.
+        for (request_id, survey) in &mut self.surveys {
+            if survey.resend_at.is_some_and(|at| at <= now) {
+                survey.resend_at = None;
                 self.outbox
-                    .extend(survey.requests(*number, &self.replica, now));
+                    .extend(survey.requests(*request_id, &self.replica, now));
             }
         }
     }
@@ -361,6 +362,30 @@ impl MembershipRpc {
         self.events.pop_front()
     }
 
+    /// Takes in the shared state that came with a survey, and responds with this agent's status report.
+    fn answer_survey(
+        &mut self,
+        from: NodeId,
+        request: &SurveyRequest,
+        view: &RpcContext<'_>,
+        now: Instant,
+    ) {
+        let is_trusted = (view.may_wish)(from);
+        self.replica
+            .receive(from, request.attachment.as_deref(), is_trusted, now);
+
+        let report = self.status_report(from, request, view, now);
+        self.record_reported_state(from, report.server);
+
+        let response = SurveyResponse {
+            request_id: request.request_id,
+            report,
+        };
+        self.outbox
+            .push_back((from, MembershipRpcMessage::SurveyResponse(response)));
+    }
+
+    /// Builds the report on the local server, and on the nodes that `request` asks about.
     fn status_report(
         &self,
         to: NodeId,
@@ -369,17 +394,23 @@ impl MembershipRpc {
         now: Instant,
     ) -> AgentStatusReport {
         let about = || request.about.iter().take(MOST).copied();
-        let is_earlier_release = request.attachment.is_none();
-        AgentStatusReport {
+        let mut report = AgentStatusReport {
             server: view.server,
-            applied: self
-                .applied
-                .filter(|_| !(is_earlier_release && self.replica.withholds_index())),
+            applied: self.applied,
             number: view.number,
             inactive: about().filter(|node| !(view.is_active)(*node)).collect(),
             ways: about().filter_map(view.way).collect(),
-            attachment: (!is_earlier_release).then(|| self.replica.attachment_for(to, now)),
+            attachment: None,
+        };
+
+        // An agent of an earlier release neither sends nor reads the shared state.
+        let has_shared_state = request.attachment.is_some();
+        if has_shared_state {
+            report.attachment = Some(self.replica.attachment_for(to, now));
+        } else if self.replica.withholds_index() {
+            report.applied = None;
         }
+        report
     }
 
     /// Records whether the response to a survey from `to` says that the local server has data.
@@ -399,36 +430,40 @@ impl MembershipRpc {
     /// that are down, so the data can be lost before that permission arrives. An empty etcd would then start as the old
     /// member and crash in a loop. The next survey leads to a current status.
     fn take_outdated_report(&mut self, leader: NodeId, server: ReportedServerState) -> bool {
-        self.reported_data_to.remove(&leader) && server != ReportedServerState::Begun
+        let had_reported_data = self.reported_data_to.remove(&leader);
+        had_reported_data && server != ReportedServerState::Begun
     }
 
+    /// Adds an agent's first response to its survey, and ends the survey once all agents have responded.
     fn handle_status_report(
         &mut self,
         from: NodeId,
-        number: u64,
+        request_id: u64,
         report: AgentStatusReport,
         is_trusted: bool,
         now: Instant,
     ) {
-        let Some(survey) = self.surveys.get_mut(&number) else {
+        let Some(survey) = self.surveys.get_mut(&request_id) else {
             return;
         };
-        if survey.missing.remove(&from) {
+
+        let was_awaited = survey.missing.remove(&from);
+        if was_awaited {
             self.replica
                 .receive(from, report.attachment.as_deref(), is_trusted, now);
             survey.reports.insert(from, report);
         }
+
         if survey.missing.is_empty() {
-            self.end_survey(number);
+            self.end_survey(request_id);
         }
     }
 
-    fn end_survey(&mut self, number: u64) {
-        self.events.extend(
-            self.surveys
-                .remove(&number)
-                .map(|survey| Event::Surveyed(number, survey.reports)),
-        );
+    fn end_survey(&mut self, request_id: u64) {
+        if let Some(survey) = self.surveys.remove(&request_id) {
+            self.events
+                .push_back(Event::Surveyed(request_id, survey.reports));
+        }
     }
 
     /// Validates a forwarded membership change request, and emits an event or a refusal. Any authorised agent may ask
@@ -440,34 +475,52 @@ impl MembershipRpc {
         view: &RpcContext<'_>,
         now: Instant,
     ) {
-        let refuse = |text: &str| ChangeResponse {
-            request_id: request.request_id,
-            verdict: ChangeResultKind::Refused,
-            text: text.to_owned(),
-            ticket: None,
-            newcomer: None,
-        };
-        let refused = if !(view.may_wish)(from) {
-            Some(refuse(
-                "without --encrypt-key-file membership change requests are only accepted from the agents of voters: \
-                 run the command on one of them",
-            ))
-        } else if request.node.len() > MAX_NAME_LEN {
-            Some(refuse(
-                "the name is too long for a node name: use the name that `chronik-agent members` shows",
-            ))
-        } else {
-            let ticket = request.ticket.map(|id| self.tickets.remove(&id));
-            let is_valid = |ticket: &Ticket| ticket.holder == from && ticket.expires_at > now;
-            let is_void = ticket.is_some_and(|ticket| !ticket.as_ref().is_some_and(is_valid));
-            is_void.then(|| refuse("the membership change plan has expired: ask for a new one"))
-        };
-        match refused {
-            Some(outcome) => self
-                .outbox
-                .push_back((from, MembershipRpcMessage::ChangeResponse(outcome))),
-            None => self.events.push_back(Event::Wished(from, request)),
+        match self.authorise(from, &request, view, now) {
+            Ok(()) => self.events.push_back(Event::Wished(from, request)),
+            Err(reason) => {
+                let refusal = ChangeResponse {
+                    request_id: request.request_id,
+                    verdict: ChangeResultKind::Refused,
+                    text: reason.to_owned(),
+                    ticket: None,
+                    newcomer: None,
+                };
+                self.outbox
+                    .push_back((from, MembershipRpcMessage::ChangeResponse(refusal)));
+            }
         }
+    }
+
+    /// Checks a forwarded request, and uses up its ticket. The error is the text of the refusal.
+    fn authorise(
+        &mut self,
+        from: NodeId,
+        request: &ChangeRequest,
+        view: &RpcContext<'_>,
+        now: Instant,
+    ) -> Result<(), &'static str> {
+        if !(view.may_wish)(from) {
+            return Err(
+                "without --encrypt-key-file membership change requests are only accepted from the \
+                 agents of voters: run the command on one of them",
+            );
+        }
+        if request.node.len() > MAX_NAME_LEN {
+            return Err("the name is too long for a node name: \
+                 use the name that `chronik-agent members` shows");
+        }
+
+        // A request without a ticket only asks for a plan.
+        let Some(ticket_id) = request.ticket else {
+            return Ok(());
+        };
+        let ticket = self.tickets.remove(&ticket_id);
+        let is_valid =
+            ticket.is_some_and(|ticket| ticket.holder == from && ticket.expires_at > now);
+        if !is_valid {
+            return Err("the membership change plan has expired: ask for a new one");
+        }
+        Ok(())
     }
 }
 

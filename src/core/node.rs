@@ -1,6 +1,6 @@
 //! Validated newtypes for a node's id, names and role, used by all other modules.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{collections::BTreeMap, fmt, net::Ipv6Addr, str::FromStr};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -259,36 +259,38 @@ pub const MAX_TAGS: usize = 64;
 /// # Errors
 /// Fails if the address is not a valid `HOST:PORT`.
 pub fn check_endpoint(addr: &str) -> Result<(), InvalidName> {
-    let is_name = |host: &str| {
-        let mut bytes = host.bytes();
-        (1..=253).contains(&host.len())
-            && bytes.all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
-    };
-    let is_ipv6 = |ip: &str| ip.parse::<std::net::Ipv6Addr>().is_ok();
-    let is_host = |host: &str| match host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'))
+    if let Some((host, port)) = addr.rsplit_once(':')
+        && is_host(host)
+        && is_port(port)
     {
-        Some(ip) => {
-            is_ipv6(ip)
-                || ip
-                    .split_once('%')
-                    .is_some_and(|(ip, zone)| is_ipv6(ip) && is_shell_safe_name(zone, 15))
-        }
-        None => is_name(host),
-    };
-    let is_port = |port: &str| {
-        port.bytes().all(|byte| byte.is_ascii_digit())
-            && port.parse::<u16>().is_ok_and(|port| port > 0)
-    };
-    match addr.rsplit_once(':') {
-        Some((host, port)) if is_host(host) && is_port(port) => Ok(()),
-        _ => Err(InvalidName {
-            what: "endpoint address",
-            value: addr.to_owned(),
-            rule: "HOST:PORT, such as db1.example.com:5001, 10.0.0.1:5001 or [fd00::1]:5001",
-        }),
+        return Ok(());
     }
+
+    Err(InvalidName {
+        what: "endpoint address",
+        value: addr.to_owned(),
+        rule: "HOST:PORT, such as db1.example.com:5001, 10.0.0.1:5001 or [fd00::1]:5001",
+    })
+}
+
+/// Returns true for a DNS name, an IPv4 address, or an IPv6 address in brackets with an optional `%zone`.
+fn is_host(host: &str) -> bool {
+    let bracketed = host
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    let Some(bracketed) = bracketed else {
+        return is_shell_safe_name(host, 253);
+    };
+
+    match bracketed.split_once('%') {
+        Some((ip, zone)) => ip.parse::<Ipv6Addr>().is_ok() && is_shell_safe_name(zone, 15),
+        None => bracketed.parse::<Ipv6Addr>().is_ok(),
+    }
+}
+
+/// Returns true for a port from 1 to 65535, written with digits only.
+fn is_port(port: &str) -> bool {
+    port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
 /// Validates a tag value, whether configured locally or received from a peer.

@@ -138,6 +138,7 @@ impl PollSchedule {
             return;
         };
 
+        // A change of duty moves the planned poll. Only going on standby may delay it.
         let next = match (previous_duty, duty) {
             (Duty::Polling | Duty::Standby { .. }, Duty::Searching) => {
                 self.attempts = 0;
@@ -205,9 +206,9 @@ impl PollSchedule {
     /// Returns the interval at which any backoff ends.
     fn longest_interval(&mut self, last: &Poll) -> Duration {
         let PollIntervals {
-            floor,
             settled,
             is_rationed,
+            ..
         } = last.intervals;
 
         if !is_rationed {
@@ -226,18 +227,28 @@ impl PollSchedule {
         match self.duty {
             Duty::Searching => self.random(SEARCH_INTERVAL),
             Duty::Polling => self.random(DUTY_INTERVAL),
-            Duty::Standby { group_size } if last.has_succeeded() && !self.has_settled_result => {
-                self.random((floor, floor + FIRST_POLL_SPREAD * group_size))
-            }
-            Duty::Standby { group_size } if last.has_succeeded() => {
-                // Each of N members polls once per N intervals, so together they poll about once per interval.
-                let mean = settled.saturating_mul(group_size);
-                self.random((mean / 2, mean * 3 / 2))
-            }
-            Duty::Standby { group_size } => {
-                self.random(SEARCH_INTERVAL) * group_size.max(RETRYING_AGENTS) / RETRYING_AGENTS
-            }
+            Duty::Standby { group_size } => self.standby_interval(last, group_size),
         }
+    }
+
+    /// Returns the interval of an agent for which others in its group of `group_size` poll.
+    fn standby_interval(&mut self, last: &Poll, group_size: u32) -> Duration {
+        let PollIntervals { floor, settled, .. } = last.intervals;
+
+        if !last.has_succeeded() {
+            // The interval grows with the group once that has more than `RETRYING_AGENTS` members.
+            return self.random(SEARCH_INTERVAL) * group_size.max(RETRYING_AGENTS)
+                / RETRYING_AGENTS;
+        }
+
+        if !self.has_settled_result {
+            // The last result may not list this host yet, so poll again soon.
+            return self.random((floor, floor + FIRST_POLL_SPREAD * group_size));
+        }
+
+        // Each of N members polls once per N intervals, so together they poll about once per interval.
+        let mean = settled.saturating_mul(group_size);
+        self.random((mean / 2, mean * 3 / 2))
     }
 
     fn random(&mut self, (shortest, longest): (Duration, Duration)) -> Duration {

@@ -62,8 +62,14 @@ impl MinorVersion {
 impl Mismatch {
     /// Returns `None` if the cluster accepts the server, or if either version is unknown.
     pub fn of(server: Option<MinorVersion>, cluster: Option<MinorVersion>) -> Option<Self> {
-        let (server, cluster) = server.zip(cluster)?;
-        (server != cluster && server != cluster.next()).then_some(Self { server, cluster })
+        let server = server?;
+        let cluster = cluster?;
+
+        let is_accepted = server == cluster || server == cluster.next();
+        if is_accepted {
+            return None;
+        }
+        Some(Self { server, cluster })
     }
 
     pub(crate) fn is_too_new(self) -> bool {
@@ -79,7 +85,8 @@ impl fmt::Display for MinorVersion {
 
 impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self { server, cluster }, age) = (self, if self.is_too_new() { "new" } else { "old" });
+        let Self { server, cluster } = self;
+        let age = if self.is_too_new() { "new" } else { "old" };
         write!(
             f,
             "version {server} is too {age} for the cluster, which accepts {cluster} and {}",

@@ -64,7 +64,8 @@ impl Domain {
     /// Returns the bytes to sign: the statement kind and cluster name, each length-prefixed so that the encoding is
     /// unambiguous, followed by the content.
     fn bytes(self, cluster: &ClusterName, content: &[u8]) -> Vec<u8> {
-        let (kind, name) = (self.text(), cluster.as_str());
+        let kind = self.text();
+        let name = cluster.as_str();
         let length = |text: &str| u8::try_from(text.len()).unwrap_or(u8::MAX);
         [
             &[length(kind)],
@@ -234,7 +235,8 @@ impl SignatureWithKey {
 
     /// Decodes a public key followed by a signature, without verifying either.
     pub(crate) fn from_bytes(bytes: &[u8; Self::LEN]) -> Self {
-        let (mut key, mut signature) = ([0; KEY_LEN], [0; SIGNATURE_LEN]);
+        let mut key = [0; KEY_LEN];
+        let mut signature = [0; SIGNATURE_LEN];
         key.copy_from_slice(&bytes[..KEY_LEN]);
         signature.copy_from_slice(&bytes[KEY_LEN..]);
         Self { key, signature }
@@ -321,12 +323,12 @@ impl<T: Statement> Signed<T> {
         }
     }
 
+    /// Verifies the signature of an encoded statement, and then decodes its content.
     fn verify(sealed: SignedEncoding) -> Result<Self, SignedDecodeError> {
-        let (cluster, bytes, seal) = (
-            sealed.cluster.parse()?,
-            Vec::from(sealed.bytes),
-            sealed.seal,
-        );
+        let cluster = sealed.cluster.parse()?;
+        let bytes = Vec::from(sealed.bytes);
+        let seal = sealed.seal;
+
         let signer = seal.signer(T::DOMAIN, &cluster, &bytes)?;
         let content = minicbor::decode(&bytes)?;
         Ok(Self {

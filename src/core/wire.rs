@@ -107,9 +107,13 @@ impl Wire {
 
     /// Records which key the agent at `addr` has just used, so that packets to it use a key that it can decrypt.
     pub(crate) fn record_key(&mut self, addr: SocketAddr, origin: Option<PacketOrigin>) {
-        let (Some(sealer), Some(PacketOrigin { key, .. })) = (&self.sealer, origin) else {
+        let Some(sealer) = &self.sealer else {
             return;
         };
+        let Some(PacketOrigin { key, .. }) = origin else {
+            return;
+        };
+
         if key == sealer.keyring().sending().id() {
             self.other_keys.remove(&addr);
         } else if self.other_keys.len() < replay_window::MAX_SENDERS {
@@ -129,11 +133,9 @@ impl Wire {
         payload: &[u8],
         request: Option<PacketOrigin>,
     ) -> Bytes {
-        let (key, packet) = (
-            request.map(|origin| origin.key),
-            request.map(|origin| origin.packet),
-        );
-        self.wrap(key, kind, payload, packet)
+        let key = request.map(|origin| origin.key);
+        let request_id = request.map(|origin| origin.packet);
+        self.wrap(key, kind, payload, request_id)
     }
 
     fn wrap(
@@ -164,6 +166,8 @@ impl Wire {
         let Some(sealer) = &mut self.sealer else {
             return (seal(&self.cluster, Kind::Request, payload), None);
         };
+
+        // The request begins with the id of the peer's last response, which proves that it is not a replay.
         let proof = self.proofs.get(&to).copied().unwrap_or_default().to_bytes();
         let SealedPacket { packet, id } =
             sealer.seal(&self.cluster, key, Kind::Request, &[&proof, payload], None);
@@ -197,13 +201,15 @@ impl Wire {
         if opened.kind != Kind::Refusal {
             return Ok(opened);
         }
+
+        // The payload of a refusal is the responder's cluster name.
         let name = str::from_utf8(&opened.payload)
             .ok()
             .and_then(|name| name.parse::<ClusterName>().ok());
-        let other = name.filter(|name| *name != self.cluster);
-        Err(other.map_or(WireError::Foreign, |name| {
-            WireError::OtherCluster(name.into())
-        }))
+        match name {
+            Some(name) if name != self.cluster => Err(WireError::OtherCluster(name.into())),
+            Some(_) | None => Err(WireError::Foreign),
+        }
     }
 
     /// Unwraps a datagram.
@@ -211,6 +217,8 @@ impl Wire {
         if self.sealer.is_none() {
             return self.open_plain(packet);
         }
+
+        // Decryption works in place, so it needs a copy.
         let mut copy = packet.to_vec();
         let OpenedPacket {
             kind,
@@ -276,7 +284,9 @@ impl Wire {
     /// Starts replay protection for the sender of a packet that is known not to be a replay. All packets that it sent
     /// before this one count as replays from now on.
     pub(crate) fn admit(&mut self, origin: Option<PacketOrigin>) {
-        if let (Some(sealer), Some(origin)) = (&mut self.sealer, origin) {
+        if let Some(sealer) = &mut self.sealer
+            && let Some(origin) = origin
+        {
             sealer.admit(origin.packet);
         }
     }

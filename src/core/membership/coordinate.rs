@@ -48,15 +48,17 @@ impl Coordinate {
     ) -> Result<Self, ImpossibleCoordinate> {
         let position_us = position.map(|seconds| seconds * US_PER_SECOND);
         let height_units = height * US_PER_SECOND / f64::from(HEIGHT_UNIT_US);
+
         // NaN fails every range check.
-        let possible = position_us
+        let is_position_valid = position_us
             .iter()
-            .all(|us| us.abs() <= f64::from(MAX_DISTANCE_US))
-            && (0.0..=f64::from(u16::MAX)).contains(&height_units)
-            && (0.0..=1.0).contains(&error);
-        if !possible {
+            .all(|us| us.abs() <= f64::from(MAX_DISTANCE_US));
+        let is_height_valid = (0.0..=f64::from(u16::MAX)).contains(&height_units);
+        let is_error_valid = (0.0..=1.0).contains(&error);
+        if !is_position_valid || !is_height_valid || !is_error_valid {
             return Err(ImpossibleCoordinate);
         }
+
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
@@ -88,8 +90,8 @@ impl Coordinate {
 
     /// Returns the estimated round-trip time between the two nodes.
     pub fn round_trip(&self, other: &Self) -> Duration {
-        let (ours, theirs) = (self.position(), other.position());
-        Duration::from_secs_f64(distance(&ours, &theirs) + self.height() + other.height())
+        let separation = distance(&self.position(), &other.position());
+        Duration::from_secs_f64(separation + self.height() + other.height())
     }
 
     /// Encodes the coordinate compactly: three bytes per dimension, two for the height and one for the error.

@@ -19,16 +19,16 @@ pub fn of(tags: &Tags) -> Option<&str> {
 
 /// Returns true if the servers run in more than one datacenter. Voters are then spread over datacenters instead of zones.
 pub fn spans_several(membership: &Membership) -> bool {
-    let servers = membership
+    let mut names = membership
         .members
         .values()
-        .filter(|member| member.role == Role::Server);
-    let mut names = servers
-        .filter(|it| it.status != MemberStatus::Left)
-        .filter_map(|it| of(&it.tags));
-    names
-        .next()
-        .is_some_and(|first| names.any(|name| name != first))
+        .filter(|member| member.role == Role::Server && member.status != MemberStatus::Left)
+        .filter_map(|server| of(&server.tags));
+
+    let Some(first) = names.next() else {
+        return false;
+    };
+    names.any(|name| name != first)
 }
 
 /// Returns the unreachable datacenters, each with the members that were lost in its outage.
@@ -37,23 +37,38 @@ pub fn spans_several(membership: &Membership) -> bool {
 /// same time. The failure of a datacenter's only member is an ordinary host failure.
 pub fn unreachable(membership: &Membership) -> BTreeMap<&str, Vec<&Member>> {
     let mut datacenters: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
-    for member in membership
-        .members
-        .values()
-        .filter(|member| member.status != MemberStatus::Left)
-    {
-        if let Some(name) = of(&member.tags) {
+    for member in membership.members.values() {
+        if member.status != MemberStatus::Left
+            && let Some(name) = of(&member.tags)
+        {
             datacenters.entry(name).or_default().push(member);
         }
     }
-    datacenters.retain(|_, members| {
-        let has = |status| members.iter().any(|member| member.status == status);
-        let is_down = has(MemberStatus::Failed) && !has(MemberStatus::Alive);
-        let latest = members.iter().map(|member| member.since).max();
-        members.retain(|member| Some(member.since + OUTAGE_WINDOW) >= latest);
-        is_down && members.len() >= 2
-    });
-    datacenters
+
+    let mut outages = BTreeMap::new();
+    for (name, members) in datacenters {
+        if let Some(lost) = lost_in_outage(members) {
+            outages.insert(name, lost);
+        }
+    }
+    outages
+}
+
+/// Returns those of a datacenter's `members` that were lost together, or `None` if it has no outage.
+fn lost_in_outage(mut members: Vec<&Member>) -> Option<Vec<&Member>> {
+    let has_failed_member = members
+        .iter()
+        .any(|member| member.status == MemberStatus::Failed);
+    let has_alive_member = members
+        .iter()
+        .any(|member| member.status == MemberStatus::Alive);
+    if !has_failed_member || has_alive_member {
+        return None;
+    }
+
+    let latest_change = members.iter().map(|member| member.since).max()?;
+    members.retain(|member| member.since + OUTAGE_WINDOW >= latest_change);
+    (members.len() >= 2).then_some(members)
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ pub fn resolve_among<'a>(
     if found.len() > 1 {
         found.retain(|(.., is_active)| *is_active);
     }
+
     if let [(only, ..)] = found[..] {
         only
     } else {
@@ -41,7 +42,7 @@ pub fn resolve(membership: &Membership, id: NodeId) -> NodeId {
         membership
             .members
             .values()
-            .map(|it| (it.id, &it.tags, it.status.is_active())),
+            .map(|member| (member.id, &member.tags, member.status.is_active())),
         id,
     )
 }
@@ -49,10 +50,10 @@ pub fn resolve(membership: &Membership, id: NodeId) -> NodeId {
 /// Translates an old node id, given as text, into the member's current id with [`resolve`]. Any other text, such as a
 /// node name, is returned unchanged.
 pub fn resolve_text(membership: &Membership, text: &str) -> String {
-    text.parse().map_or_else(
-        |_| text.to_owned(),
-        |id| resolve(membership, id).to_string(),
-    )
+    match text.parse() {
+        Ok(id) => resolve(membership, id).to_string(),
+        Err(_) => text.to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -55,12 +55,12 @@ impl HeldBack {
 
     /// Returns the fault that a voter's agent announces, or a new agent that has the endpoints of a departed one.
     pub fn of_voter(voter: &Voter, membership: &Membership) -> Option<Self> {
-        if let Some(agent) = membership
-            .agent_of(voter)
-            .filter(|agent| agent.status.is_active())
+        if let Some(agent) = membership.agent_of(voter)
+            && agent.status.is_active()
         {
             return Self::of_member(agent);
         }
+
         let successors = membership
             .active()
             .filter(|agent| agent.endpoints == voter.endpoints);
@@ -69,10 +69,13 @@ impl HeldBack {
             .find(|held| *held == Self::REINSTALLED)
     }
 
+    /// Returns the fault that an agent announces, provided that it also reports its server as down.
     fn of_member(member: &Member) -> Option<Self> {
+        if member.founding.server_up != Some(false) {
+            return None;
+        }
+
         let code = ReservedTag::Held.of(&member.tags)?;
-        Self::ALL
-            .into_iter()
-            .find(|held| held.code == code && member.founding.server_up == Some(false))
+        Self::ALL.into_iter().find(|held| held.code == code)
     }
 }

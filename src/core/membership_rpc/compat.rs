@@ -36,14 +36,13 @@ impl<'a> ChangeTarget<'a> {
         }
     }
 
-    /// A name cannot pass for consent.
+    /// Encodes the target. The consent suffix is first stripped from the name, so that a name cannot pass for consent.
     pub fn to_wire(self) -> String {
-        Self::from_wire(self.node).node.to_owned()
-            + if self.accepts_data_loss {
-                ACCEPTS_DATA_LOSS
-            } else {
-                ""
-            }
+        let mut text = self.node.trim_end_matches(ACCEPTS_DATA_LOSS).to_owned();
+        if self.accepts_data_loss {
+            text.push_str(ACCEPTS_DATA_LOSS);
+        }
+        text
     }
 
     /// Returns true if the `requester` is leaving permanently, which it says by naming its own id.

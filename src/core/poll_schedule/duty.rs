@@ -54,7 +54,10 @@ pub fn announcement<'a>(providers: impl Iterator<Item = (&'a str, bool)>) -> Opt
         entries.push(entry);
     }
 
-    (!entries.is_empty()).then(|| entries.join(","))
+    if entries.is_empty() {
+        return None;
+    }
+    Some(entries.join(","))
 }
 
 /// An agent's part in polling a provider.

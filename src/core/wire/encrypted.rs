@@ -123,12 +123,15 @@ impl Sealer {
         self.keyring = keyring;
     }
 
+    /// Returns the id of the next packet. If the numbers run out, a new boot id keeps nonces unique.
     fn next(&mut self) -> PacketId {
         if self.sent == MAX_NUMBER {
             let digest = Sha256::digest(self.boot.0);
             self.boot = BootId(digest.first_chunk().copied().unwrap_or_default());
-            (self.sent, self.min_fresh_number) = (0, 1);
+            self.sent = 0;
+            self.min_fresh_number = 1;
         }
+
         self.sent += 1;
         PacketId {
             boot: self.boot,
@@ -150,39 +153,43 @@ impl Sealer {
         let key = key
             .and_then(|id| self.keyring.get(id))
             .unwrap_or_else(|| self.keyring.sending());
-        let length: usize = payload.iter().map(|part| part.len()).sum();
-        let mut packet = BytesMut::with_capacity(OVERHEAD + TAG_LEN + length);
-        let is_long = OVERHEAD + length >= LONG_FRAME;
-        packet.put_slice(&[
-            MAGIC,
-            if is_long {
-                LONG_VERSION
-            } else {
-                SEALED_VERSION
-            },
-            kind as u8,
-        ]);
+
+        let payload_len: usize = payload.iter().map(|part| part.len()).sum();
+        let long_frame_len = OVERHEAD + TAG_LEN + payload_len;
+        let is_long = OVERHEAD + payload_len >= LONG_FRAME;
+        let version = if is_long {
+            LONG_VERSION
+        } else {
+            SEALED_VERSION
+        };
+
+        let mut packet = BytesMut::with_capacity(long_frame_len);
+        packet.put_slice(&[MAGIC, version, kind as u8]);
         packet.put_slice(&key.id().0);
         packet.put_slice(&packet_id.to_bytes());
+
+        // A long frame has an extra tag over its header and length, which the receiver checks before reading on.
         if is_long {
-            let (nonce, aad) = header_tag_input(
-                packet_id,
-                &associated_data(&packet, cluster, request),
-                OVERHEAD + TAG_LEN + length,
-            );
-            let tag = cipher(key).encrypt_inout_detached(&nonce, &aad, InOutBuf::from(&mut [][..]));
-            packet.put_slice(&tag.expect("an empty message is within the cipher's length limit"));
+            let associated = associated_data(&packet, cluster, request);
+            let (nonce, aad) = header_tag_input(packet_id, &associated, long_frame_len);
+            let header_tag = cipher(key)
+                .encrypt_inout_detached(&nonce, &aad, InOutBuf::from(&mut [][..]))
+                .expect("an empty message is within the cipher's length limit");
+            packet.put_slice(&header_tag);
         }
-        let (aad, start) = (associated_data(&packet, cluster, request), packet.len());
-        payload.iter().for_each(|part| packet.put_slice(part));
+
+        // Everything so far is authenticated, and the payload is encrypted in place.
+        let aad = associated_data(&packet, cluster, request);
+        let payload_start = packet.len();
+        for part in payload {
+            packet.put_slice(part);
+        }
+        let plaintext = InOutBuf::from(&mut packet[payload_start..]);
         let tag = cipher(key)
-            .encrypt_inout_detached(
-                &packet_id.nonce(),
-                &aad,
-                InOutBuf::from(&mut packet[start..]),
-            )
+            .encrypt_inout_detached(&packet_id.nonce(), &aad, plaintext)
             .expect("a packet is shorter than 256 GiB");
         packet.put_slice(&tag);
+
         SealedPacket {
             packet: packet.freeze(),
             id: packet_id,
@@ -204,29 +211,33 @@ impl Sealer {
         let [MAGIC, version, kind, rest @ ..] = &*packet else {
             return Err(WireError::Foreign);
         };
-        let start = match *version {
+        let payload_start = match *version {
             SEALED_VERSION if packet.len() < LONG_FRAME => HEADER_LEN,
             LONG_VERSION => HEADER_LEN + TAG_LEN,
             PLAIN_VERSION => return Err(WireError::Plain),
             // A long frame with version 2 comes from an older agent, which authenticates frames only at their end.
             other => return Err(WireError::Version(other)),
         };
-        let (id, rest) = rest.split_first_chunk::<4>().ok_or(WireError::Foreign)?;
+
+        let kind = Kind::from_byte(*kind);
+        let (key_id, rest) = rest.split_first_chunk::<4>().ok_or(WireError::Foreign)?;
+        let key_id = KeyId(*key_id);
         let packet_id = rest
             .first_chunk::<{ PacketId::LEN }>()
             .ok_or(WireError::Foreign)?;
-        let (kind, id, packet_id) = (
-            Kind::from_byte(*kind),
-            KeyId(*id),
-            PacketId::from_bytes(packet_id),
-        );
+        let packet_id = PacketId::from_bytes(packet_id);
+
         let (head, rest) = packet
-            .split_at_mut_checked(start)
+            .split_at_mut_checked(payload_start)
             .ok_or(WireError::Foreign)?;
         let (payload, tag) = rest
             .split_last_chunk_mut::<TAG_LEN>()
             .ok_or(WireError::Foreign)?;
-        let key = self.keyring.get(id).ok_or(WireError::UnknownKey(id))?;
+
+        let key = self
+            .keyring
+            .get(key_id)
+            .ok_or(WireError::UnknownKey(key_id))?;
         cipher(key)
             .decrypt_inout_detached(
                 &packet_id.nonce(),
@@ -234,14 +245,15 @@ impl Sealer {
                 InOutBuf::from(&mut *payload),
                 &Tag::from(*tag),
             )
-            .map_err(|_| WireError::Forged(id))?;
+            .map_err(|_| WireError::Forged(key_id))?;
+
         let kind = kind.ok_or(WireError::Foreign)?;
         Ok(OpenedPacket {
             kind,
             payload: (&*payload).into(),
             origin: Some(PacketOrigin {
                 packet: packet_id,
-                key: id,
+                key: key_id,
             }),
         })
     }
@@ -255,7 +267,8 @@ impl Sealer {
     /// from the table, requests from unknown senders must from then on include a newer packet id of this process, so
     /// that the evicted sender's requests cannot be replayed.
     pub(super) fn admit(&mut self, packet: PacketId) {
-        if self.replay_windows.admit(packet).is_some() {
+        let evicted = self.replay_windows.admit(packet);
+        if evicted.is_some() {
             self.min_fresh_number = self.sent + 1;
         }
     }
@@ -271,15 +284,17 @@ impl Sealer {
             return ReplayCheck::PossibleReplay;
         };
         let proof = PacketId::from_bytes(proof);
+
         // Without this check, a recorded request to one member could be sent to another.
         if proof.boot != self.boot {
             return ReplayCheck::PossibleReplay;
         }
+
+        // An unknown sender must quote a packet that this process has sent since it last evicted a sender.
+        let is_proof_recent = (self.min_fresh_number..=self.sent).contains(&proof.number);
         match self.check_and_mark(packet) {
             Freshness::New => ReplayCheck::Fresh(request_payload),
-            Freshness::UnknownSender
-                if (self.min_fresh_number..=self.sent).contains(&proof.number) =>
-            {
+            Freshness::UnknownSender if is_proof_recent => {
                 self.admit(packet);
                 ReplayCheck::Fresh(request_payload)
             }
@@ -309,6 +324,8 @@ impl Gate {
                 .unwrap_or(false)
     }
 
+    /// Returns whether the header tag of a long frame is valid, or `None` if its header is malformed or names an unknown
+    /// key.
     fn is_proven(
         &self,
         keyring: &Keyring,
@@ -317,25 +334,20 @@ impl Gate {
         request: Option<PacketId>,
     ) -> Option<bool> {
         let (head, rest) = begin.split_at_checked(HEADER_LEN)?;
-        let [MAGIC, LONG_VERSION, _, fields @ ..] = head else {
+        let [MAGIC, LONG_VERSION, _kind, fields @ ..] = head else {
             return None;
         };
-        let (id, fields) = fields.split_first_chunk::<4>()?;
+        let (key_id, fields) = fields.split_first_chunk::<4>()?;
         let packet_id = PacketId::from_bytes(fields.first_chunk()?);
-        let (nonce, aad) = header_tag_input(
-            packet_id,
-            &associated_data(head, &self.cluster, request),
-            length,
-        );
-        let (cipher, tag) = (
-            cipher(keyring.get(KeyId(*id))?),
-            Tag::from(*rest.first_chunk()?),
-        );
-        Some(
-            cipher
-                .decrypt_inout_detached(&nonce, &aad, InOutBuf::from(&mut [][..]), &tag)
-                .is_ok(),
-        )
+        let key = keyring.get(KeyId(*key_id))?;
+        let tag = Tag::from(*rest.first_chunk()?);
+
+        // The tag authenticates an empty message, with the header and the length as its associated data.
+        let associated = associated_data(head, &self.cluster, request);
+        let (nonce, aad) = header_tag_input(packet_id, &associated, length);
+        let empty = InOutBuf::from(&mut [][..]);
+        let verified = cipher(key).decrypt_inout_detached(&nonce, &aad, empty, &tag);
+        Some(verified.is_ok())
     }
 }
 
@@ -361,6 +373,7 @@ fn associated_data(head: &[u8], cluster: &ClusterName, request: Option<PacketId>
         cluster.as_str().as_bytes()
     };
     let length = u8::try_from(name.len()).expect("a cluster name has at most 32 bytes");
+
     let mut all = Vec::with_capacity(HEADER_LEN + 1 + name.len() + PacketId::LEN);
     all.extend_from_slice(head);
     all.push(length);

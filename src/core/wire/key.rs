@@ -45,11 +45,13 @@ impl std::str::FromStr for KeyId {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
-        let digits = text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let number = u32::from_str_radix(text, 16).ok().filter(|_| digits);
-        number
-            .map(|number| Self(number.to_be_bytes()))
-            .ok_or(KeyError::NoId)
+        let is_eight_digits = text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if !is_eight_digits {
+            return Err(KeyError::NoId);
+        }
+
+        let number = u32::from_str_radix(text, 16).map_err(|_| KeyError::NoId)?;
+        Ok(Self(number.to_be_bytes()))
     }
 }
 
@@ -114,8 +116,12 @@ impl Key {
     /// Parses the format written by [`Self::to_text`]. Returns `None` if the text is not a valid key.
     pub fn parse(text: &str) -> Option<Self> {
         let decoded = Zeroizing::new(STANDARD.decode(text).ok()?);
+        if decoded.len() != Self::LEN {
+            return None;
+        }
+
         let mut bytes = Zeroizing::new([0; Self::LEN]);
-        (decoded.len() == Self::LEN).then(|| bytes.copy_from_slice(&decoded))?;
+        bytes.copy_from_slice(&decoded);
         Some(Self::new(bytes))
     }
 
@@ -157,17 +163,20 @@ impl Keyring {
     /// # Errors
     /// Fails if a line is not a valid key, a key appears twice, or there are no keys or too many.
     pub fn parse(text: &str) -> Result<Self, KeyError> {
-        let lines = text.lines().map(str::trim).zip(1..);
-        let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-        let keys = lines.map(|(line, number)| Key::parse(line).ok_or(KeyError::Line(number)));
         let mut keyring = Self(Vec::new());
-        for key in keys {
-            let key = key?;
+        for (index, line) in text.lines().enumerate() {
+            let line = line.trim();
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+
+            let key = Key::parse(line).ok_or(KeyError::Line(index + 1))?;
             if keyring.get(key.id).is_some() {
                 return Err(KeyError::Twice(key.id));
             }
             keyring.push(key)?;
         }
+
         if keyring.0.is_empty() {
             Err(KeyError::Empty)
         } else {

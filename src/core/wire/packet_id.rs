@@ -32,9 +32,12 @@ impl PacketId {
     }
 
     pub(super) fn from_bytes(bytes: &[u8; Self::LEN]) -> Self {
-        let (mut boot, mut number) = ([0; BOOT_ID_LEN], [0; 8]);
+        let mut boot = [0; BOOT_ID_LEN];
         boot.copy_from_slice(&bytes[..BOOT_ID_LEN]);
+
+        let mut number = [0; 8];
         number[8 - NUMBER_LEN..].copy_from_slice(&bytes[BOOT_ID_LEN..]);
+
         Self {
             boot: BootId(boot),
             number: u64::from_be_bytes(number),

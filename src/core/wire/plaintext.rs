@@ -43,15 +43,20 @@ pub fn open<'a>(cluster: &ClusterName, packet: &'a [u8]) -> Result<(Kind, &'a [u
     if *version != PLAIN_VERSION {
         return Err(WireError::Version(*version));
     }
+
     let (name, rest) = rest
         .split_at_checked(usize::from(*name_length))
         .ok_or(WireError::Foreign)?;
     let (sum, payload) = rest
         .split_first_chunk::<CHECKSUM_LEN>()
         .ok_or(WireError::Foreign)?;
-    if u32::from_be_bytes(*sum) != checksum(&packet[..4 + name.len()], payload) {
+
+    // Check the sum first, so that a corrupted name is not taken for another cluster's.
+    let head = &packet[..4 + name.len()];
+    if u32::from_be_bytes(*sum) != checksum(head, payload) {
         return Err(WireError::Damaged);
     }
+
     let name: ClusterName = std::str::from_utf8(name)
         .ok()
         .and_then(|name| name.parse().ok())

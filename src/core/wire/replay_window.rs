@@ -108,31 +108,29 @@ impl ReplayWindows {
     /// Starts tracking a sender from this packet on. If the table is full, evicts the least recently active sender and
     /// returns its boot id.
     pub(super) fn admit(&mut self, packet: PacketId) -> Option<BootId> {
-        if self.check_and_mark(packet) != Freshness::UnknownSender {
+        let freshness = self.check_and_mark(packet);
+        if freshness != Freshness::UnknownSender {
             return None;
         }
-        let longest_silent = || {
-            self.windows
-                .iter()
-                .min_by_key(|(_, window)| window.used)
-                .map(|(boot, _)| *boot)
+
+        let evicted = self.evict_if_full();
+        let window = ReplayWindow {
+            used: self.uses,
+            ..ReplayWindow::after(packet.number)
         };
-        let forgotten = if self.windows.len() < MAX_SENDERS {
-            None
-        } else {
-            longest_silent()
-        };
-        if let Some(boot) = forgotten {
-            self.windows.remove(&boot);
+        self.windows.insert(packet.boot, window);
+        evicted
+    }
+
+    /// Removes the least recently active sender if the table is full, and returns its boot id.
+    fn evict_if_full(&mut self) -> Option<BootId> {
+        if self.windows.len() < MAX_SENDERS {
+            return None;
         }
-        self.windows.insert(
-            packet.boot,
-            ReplayWindow {
-                used: self.uses,
-                ..ReplayWindow::after(packet.number)
-            },
-        );
-        forgotten
+
+        let (&boot, _) = self.windows.iter().min_by_key(|(_, window)| window.used)?;
+        self.windows.remove(&boot);
+        Some(boot)
     }
 }
 
