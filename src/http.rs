@@ -57,8 +57,11 @@ pub async fn serve(
         handle: handle.into(),
         shared,
     }));
-    let permits = || Arc::new(Semaphore::new(limits.connections));
-    let (local, exposed) = (permits(), permits());
+
+    // Separate pools, so that remote clients cannot lock out the local server.
+    let local_permits = Arc::new(Semaphore::new(limits.connections));
+    let exposed_permits = Arc::new(Semaphore::new(limits.connections));
+
     let mut loops = JoinSet::new();
     for listener in listeners {
         if listener.exposure() == ListenerExposure::MetricsOnly {
@@ -66,9 +69,10 @@ pub async fn serve(
         } else {
             tracing::info!(at = %listener.addr(), "the API is listening");
         }
+
         let permits = match listener.exposure() {
-            ListenerExposure::Local => &local,
-            ListenerExposure::Exposed | ListenerExposure::MetricsOnly => &exposed,
+            ListenerExposure::Local => &local_permits,
+            ListenerExposure::Exposed | ListenerExposure::MetricsOnly => &exposed_permits,
         };
         loops.spawn(server::accept(
             listener,
@@ -77,6 +81,7 @@ pub async fn serve(
             stopping.clone(),
         ));
     }
+
     tokio::select! {
         () = shutdown => {}
         Some(ended) = loops.join_next() => tracing::error!(
@@ -84,6 +89,7 @@ pub async fn serve(
             "an API listener stopped unexpectedly: restart the agent, and please report this bug"
         ),
     }
+
     stop.send_replace(true);
     while loops.join_next().await.is_some() {}
 }

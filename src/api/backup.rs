@@ -132,16 +132,21 @@ impl From<&Backup> for BackupEntry {
             is_corrupt,
             ..
         } = backup.clone();
-        let (cluster_id, taken) = (origin.cluster_id, Time(timestamp(origin.unix_ms)));
+        let compressed_bytes = if backup.encoding.is_plain() {
+            None
+        } else {
+            Some(backup.stored_bytes)
+        };
+
         Self {
             id,
-            cluster_id,
+            cluster_id: origin.cluster_id,
             node: origin.node,
-            taken,
+            taken: Time(timestamp(origin.unix_ms)),
             index: origin.index,
             bytes,
             sha256,
-            compressed_bytes: (!backup.encoding.is_plain()).then_some(backup.stored_bytes),
+            compressed_bytes,
             key: backup.encoding.key().map(str::to_owned),
             corrupt: is_corrupt,
             requested: origin.is_requested,

@@ -50,11 +50,8 @@ impl FailureDomain {
 pub(crate) fn of(snapshot: &Snapshot) -> Vec<FailureDomain> {
     let quorum = &snapshot.quorum;
     let is_alive = |id: NodeId| quorum.missing.iter().all(|missing| missing.id != Some(id));
-    with_liveness(
-        snapshot,
-        is_alive,
-        quorum.voters_alive.checked_sub(quorum.required),
-    )
+    let tolerated = quorum.voters_alive.checked_sub(quorum.required);
+    with_liveness(snapshot, is_alive, tolerated)
 }
 
 /// Like [`of`], for a caller that knows better than gossip which voters are alive, and how many of them can fail.
@@ -63,21 +60,14 @@ pub(crate) fn with_liveness(
     is_alive: impl Fn(NodeId) -> bool,
     tolerated: Option<usize>,
 ) -> Vec<FailureDomain> {
-    let Snapshot {
-        membership,
-        founding: bootstrap,
-        ..
-    } = snapshot;
-    let voters = Quorum::known_voters(membership, bootstrap)
-        .into_iter()
-        .filter_map(|id| {
-            let tags = &membership.members.get(&id)?.tags;
-            Some((
-                datacenter::of(tags).map(str::to_owned),
-                zone_of(tags),
-                is_alive(id),
-            ))
-        });
+    let membership = &snapshot.membership;
+    let voter_ids = Quorum::known_voters(membership, &snapshot.founding);
+
+    let voters = voter_ids.into_iter().filter_map(|id| {
+        let tags = &membership.members.get(&id)?.tags;
+        let datacenter = datacenter::of(tags).map(str::to_owned);
+        Some((datacenter, zone_of(tags), is_alive(id)))
+    });
     count(voters, tolerated)
 }
 
@@ -87,28 +77,50 @@ fn count(
     voters: impl Iterator<Item = (Option<String>, Option<String>, bool)>,
     tolerated: Option<usize>,
 ) -> Vec<FailureDomain> {
-    let mut counts: BTreeMap<_, (usize, usize)> = BTreeMap::new();
+    // `None` sorts first, so a whole datacenter precedes its zones.
+    let mut counts: BTreeMap<_, VoterCount> = BTreeMap::new();
     for (datacenter, zone, is_alive) in voters {
-        let whole = datacenter.is_some().then(|| (datacenter.clone(), None));
-        for domain in whole
-            .into_iter()
-            .chain(zone.is_some().then_some((datacenter, zone)))
-        {
-            let (voters, alive) = counts.entry(domain).or_default();
-            (*voters, *alive) = (*voters + 1, *alive + usize::from(is_alive));
+        if datacenter.is_some() {
+            counts
+                .entry((datacenter.clone(), None))
+                .or_default()
+                .record(is_alive);
+        }
+        if zone.is_some() {
+            counts
+                .entry((datacenter, zone))
+                .or_default()
+                .record(is_alive);
         }
     }
-    let domains =
-        counts.into_iter().map(
-            |((datacenter, zone), (voters, voters_alive))| FailureDomain {
-                datacenter,
-                zone,
-                voters,
-                voters_alive,
-                survives_loss: tolerated.is_some_and(|tolerated| voters_alive <= tolerated),
-            },
-        );
-    domains.collect()
+
+    let mut domains = Vec::new();
+    for ((datacenter, zone), count) in counts {
+        domains.push(FailureDomain {
+            datacenter,
+            zone,
+            voters: count.total,
+            voters_alive: count.alive,
+            survives_loss: tolerated.is_some_and(|tolerated| count.alive <= tolerated),
+        });
+    }
+    domains
+}
+
+/// The voters in one datacenter or zone.
+#[derive(Default)]
+struct VoterCount {
+    total: usize,
+    alive: usize,
+}
+
+impl VoterCount {
+    fn record(&mut self, is_alive: bool) {
+        self.total += 1;
+        if is_alive {
+            self.alive += 1;
+        }
+    }
 }
 
 #[cfg(test)]

@@ -21,11 +21,9 @@ pub(crate) struct SelfResponse {
 /// Translates an outdated node id to the current one. Migrating an agent's state file from an earlier format can change
 /// its id. If `id` is such a former id of a member, returns that member's current id; otherwise returns `id`.
 pub(crate) fn resolve(members: &Members, id: NodeId) -> NodeId {
-    former_id::resolve_among(
-        members
-            .members
-            .iter()
-            .map(|it| (it.id, &it.tags, it.status.is_active())),
-        id,
-    )
+    let candidates = members
+        .members
+        .iter()
+        .map(|member| (member.id, &member.tags, member.status.is_active()));
+    former_id::resolve_among(candidates, id)
 }

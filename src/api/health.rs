@@ -37,14 +37,17 @@ impl StringEnum for HealthCheck {
     fn meaning(self) -> &'static str {
         match self {
             Self::Vote => {
-                "The local server is a voter in the expected cluster, has a leader and has not stalled"
+                "The local server is a voter in the expected cluster, \
+                 has a leader and has not stalled"
             }
             Self::Replicated => {
-                "In addition, all replicas have caught up and writes commit, so the next host may be stopped"
+                "In addition, all replicas have caught up and writes commit, \
+                 so the next host may be stopped"
             }
             Self::CaughtUp => {
-                "The local server has caught up, or waits because the cluster needs no further member, and all voters \
-                 are up and have a leader, so an instance refresh may terminate an old host"
+                "The local server has caught up, or waits because the cluster needs no \
+                 further member, and all voters are up and have a leader, \
+                 so an instance refresh may terminate an old host"
             }
             Self::Leader => "The local server passes `vote` and is the leader",
         }
@@ -88,96 +91,132 @@ impl HealthEvidence {
         } else {
             self.member_problems(what)
         };
-        problems.extend(
-            self.status
-                .iter()
-                .flat_map(|status| progress_problems(status, what)),
-        );
-        if what == HealthCheck::CaughtUp {
-            let voters = self.status.iter().flat_map(|status| &status.voters);
-            let down = voters
-                .filter(|voter| !voter.available && voter.progress != Some(Progress::Stalled));
-            problems.extend(down.map(|voter| format!("voter {} is not up", shown(&voter.name))));
+
+        if let Some(status) = &self.status {
+            problems.extend(progress_problems(status, what));
+            if what == HealthCheck::CaughtUp {
+                problems.extend(down_voter_problems(status));
+            }
+        }
+
+        if !problems.is_empty() {
+            return Err(problems);
+        }
+        if is_surplus {
+            return Ok("the cluster needs no further member, and all voters are up");
         }
         match what {
-            _ if !problems.is_empty() => Err(problems),
-            _ if is_surplus => Ok("the cluster needs no further member, and all voters are up"),
             HealthCheck::Vote | HealthCheck::Replicated => Ok("the local server is a voter"),
             HealthCheck::CaughtUp => Ok("the local server has caught up, and all voters are up"),
             HealthCheck::Leader => Ok("the local server is the leader"),
         }
     }
 
+    /// Returns the reasons why the local server fails the check as a member of the cluster.
     fn member_problems(&self, what: HealthCheck) -> Vec<String> {
-        let mut members = self
-            .voters
-            .iter()
-            .flat_map(|response| &response.voters.members);
-        let is_learner =
-            what == HealthCheck::CaughtUp && members.any(|it| it.id == Some(self.id) && !it.votes);
-        let problems = self
-            .role_problem(what, is_learner)
-            .into_iter()
-            .chain(self.reported_problem());
-        let mut causes = self
-            .status
-            .iter()
-            .flat_map(|it| &it.problems)
-            .filter_map(|it| it.cause.as_deref());
+        // Only `caught-up` accepts a learner.
+        let is_learner = what == HealthCheck::CaughtUp && self.is_listed_as_learner();
+
+        let mut problems = Vec::new();
+        if let Some(problem) = self.role_problem(what, is_learner) {
+            problems.push(problem.to_owned());
+        }
+        if let Some(problem) = self.reported_problem() {
+            problems.push(problem.to_owned());
+        }
+
         // Every pod would become unready at once, and cut off the clients that can log in.
-        let is_excused = what == HealthCheck::Vote
-            && kubernetes::is_in_pod()
-            && causes.any(|it| it == Code::LoginRefused.as_str());
-        let of_server = if is_excused {
-            None
-        } else {
-            self.voters
-                .as_ref()
-                .and_then(|it| server_problem(it, what, is_learner))
+        let is_excused =
+            what == HealthCheck::Vote && kubernetes::is_in_pod() && self.is_login_refused();
+        if !is_excused
+            && let Some(response) = &self.voters
+            && let Some(problem) = server_problem(response, what, is_learner)
+        {
+            problems.push(problem);
+        }
+        problems
+    }
+
+    fn is_listed_as_learner(&self) -> bool {
+        let Some(response) = &self.voters else {
+            return false;
         };
-        problems.map(str::to_owned).chain(of_server).collect()
+        let mut members = response.voters.members.iter();
+        members.any(|member| member.id == Some(self.id) && !member.votes)
+    }
+
+    /// Returns true if the status says that a server refuses the agent's login.
+    fn is_login_refused(&self) -> bool {
+        let Some(status) = &self.status else {
+            return false;
+        };
+        let mut problems = status.problems.iter();
+        problems.any(|problem| problem.cause.as_deref() == Some(Code::LoginRefused.as_str()))
     }
 
     /// A server that has never run proves nothing, so the cluster and its spare must be healthy. A refresh to a broken
     /// image therefore stops once the first new host is the spare.
     fn surplus_problems(&self) -> Vec<String> {
         let problems = self.status.iter().flat_map(|status| &status.problems);
-        let blocking = problems.filter(|it| it.degrades || it.code == Code::SpareNotReady.as_str());
-        blocking.map(|it| shown(&it.message).into_owned()).collect()
+        problems
+            .filter(|problem| problem.degrades || problem.code == Code::SpareNotReady.as_str())
+            .map(|problem| shown(&problem.message).into_owned())
+            .collect()
     }
 
+    /// Returns a problem if the local server lacks the role that the check requires: learner, voter or leader.
     fn role_problem(&self, what: HealthCheck, is_learner: bool) -> Option<&'static str> {
-        match (what, &self.voters) {
-            (HealthCheck::CaughtUp, _) => (!self.is_voter && !is_learner).then_some(
+        if what == HealthCheck::CaughtUp {
+            if self.is_voter || is_learner {
+                return None;
+            }
+            return Some(
                 "the local server is neither a voter nor a learner: see `chronik-agent status`",
-            ),
-            _ if !self.is_voter => Some(
-                "the local server is not a voter: \
-                see `chronik-agent bootstrap` and `chronik-agent voters`",
-            ),
-            (HealthCheck::Leader, None) => {
-                Some("only an agent with --server knows whether its server leads")
-            }
-            (HealthCheck::Leader, Some(response)) => {
-                let leader = response.voters.leader.as_ref().and_then(|leader| leader.id);
-                (leader != Some(self.id)).then_some("the local server is not the leader")
-            }
-            (HealthCheck::Vote | HealthCheck::Replicated, _) => None,
+            );
         }
+
+        if !self.is_voter {
+            return Some(
+                "the local server is not a voter: \
+                 see `chronik-agent bootstrap` and `chronik-agent voters`",
+            );
+        }
+
+        if what == HealthCheck::Leader {
+            let Some(response) = &self.voters else {
+                return Some("only an agent with --server knows whether its server leads");
+            };
+            let leader = response.voters.leader.as_ref().and_then(|leader| leader.id);
+            if leader != Some(self.id) {
+                return Some("the local server is not the leader");
+            }
+        }
+        None
     }
 
     /// Returns the problem that the server's own reports show. A driver's poll is more recent than they are.
     fn reported_problem(&self) -> Option<&'static str> {
         let mut voters = self.status.iter().flat_map(|status| &status.voters);
-        if voters.any(|it| it.id == Some(self.id) && it.server == ServerStatus::DataLost) {
+        let has_lost_data =
+            voters.any(|voter| voter.id == Some(self.id) && voter.server == ServerStatus::DataLost);
+        if has_lost_data {
             return Some("the local server has lost its data");
         }
-        let report = self.report.as_ref().filter(|_| self.voters.is_none())?;
-        if report.up? {
-            (!report.has_state).then_some("the local server has no data")
-        } else {
-            Some("the local server has stopped reporting to its agent")
+
+        let has_driver = self.voters.is_some();
+        if has_driver {
+            return None;
         }
+
+        let report = self.report.as_ref()?;
+        let is_up = report.up?;
+        if !is_up {
+            return Some("the local server has stopped reporting to its agent");
+        }
+        if !report.has_state {
+            return Some("the local server has no data");
+        }
+        None
     }
 }
 
@@ -187,37 +226,55 @@ impl HealthEvidence {
 /// the readers, and the operator who must free the space.
 fn progress_problems(status: &ClusterStatus, what: HealthCheck) -> Vec<String> {
     let is_readiness = what.is_readiness();
-    let others = status
-        .voters
-        .iter()
-        .filter(|voter| !is_readiness && voter.name != status.node);
-    let servers = others
-        .map(|voter| (&voter.name, voter.progress))
-        .chain([(&status.node, status.local_progress)]);
-    let lagging = servers.filter_map(|(name, progress)| match progress {
-        Some(Progress::Stalled) => Some(format!(
-            "the server of {} responds, but does not replicate",
-            shown(name)
-        )),
-        Some(Progress::Behind) if !is_readiness => Some(format!(
-            "the server of {} lags behind the leader",
-            shown(name)
-        )),
-        Some(_) | None => None,
-    });
-    let mut problems: Vec<_> = lagging.collect();
+
+    // A readiness probe judges only the local server.
+    let mut servers = Vec::new();
     if !is_readiness {
-        problems.extend(
-            (status.writable == Some(false))
-                .then(|| "the cluster does not accept writes".to_owned()),
-        );
-        let unconfirmed = status
-            .problems
+        let others = status
+            .voters
             .iter()
-            .filter(|problem| problem.code == Code::HealthUnconfirmed.as_str());
-        problems.extend(unconfirmed.map(|problem| shown(&problem.message).into_owned()));
+            .filter(|voter| voter.name != status.node);
+        servers.extend(others.map(|voter| (&voter.name, voter.progress)));
+    }
+    servers.push((&status.node, status.local_progress));
+
+    let mut problems = Vec::new();
+    for (name, progress) in servers {
+        if progress == Some(Progress::Stalled) {
+            problems.push(format!(
+                "the server of {} responds, but does not replicate",
+                shown(name)
+            ));
+        } else if progress == Some(Progress::Behind) && !is_readiness {
+            problems.push(format!(
+                "the server of {} lags behind the leader",
+                shown(name)
+            ));
+        }
+    }
+    if is_readiness {
+        return problems;
+    }
+
+    if status.writable == Some(false) {
+        problems.push("the cluster does not accept writes".to_owned());
+    }
+    for problem in &status.problems {
+        if problem.code == Code::HealthUnconfirmed.as_str() {
+            problems.push(shown(&problem.message).into_owned());
+        }
     }
     problems
+}
+
+/// Names the voters that are not up, except for stalled ones, which `progress_problems` reports.
+fn down_voter_problems(status: &ClusterStatus) -> Vec<String> {
+    status
+        .voters
+        .iter()
+        .filter(|voter| !voter.available && voter.progress != Some(Progress::Stalled))
+        .map(|voter| format!("voter {} is not up", shown(&voter.name)))
+        .collect()
 }
 
 /// Returns the reason why the local server is not a healthy member, if there is one.
@@ -229,24 +286,32 @@ fn server_problem(
     let voters = &response.voters;
     if !voters.answers || response.state == Some(LocalServerState::WrongCluster) {
         let cause = response.troubles.join("; ");
-        return Some(if cause.is_empty() {
-            "the server does not respond: see `chronik-agent self`".to_owned()
-        } else {
-            cause
-        });
+        if cause.is_empty() {
+            return Some("the server does not respond: see `chronik-agent self`".to_owned());
+        }
+        return Some(cause);
     }
-    let is_leader_optional =
-        |server: ServerFlag| !server.is_api() && server.kind().properties().is_status_optional;
+
     // An etcd learner that requires a login cannot name the leader, but it reports a problem if there is none.
-    let has_leader = voters.leader.is_some() || is_learner && response.troubles.is_empty();
-    if !has_leader && !voters.server.parse().is_ok_and(is_leader_optional) {
+    let is_healthy_learner = is_learner && response.troubles.is_empty();
+    let has_leader = voters.leader.is_some() || is_healthy_learner;
+    if !has_leader && !is_leader_optional(&voters.server) {
         return Some(
             "the server has no leader: check that it can reach a majority of the voters".to_owned(),
         );
     }
-    response
-        .replication_pending
-        .as_ref()
-        .filter(|_| !what.is_readiness())
-        .map(|detail| format!("replication is not complete: {detail}"))
+
+    if what.is_readiness() {
+        return None;
+    }
+    let detail = response.replication_pending.as_ref()?;
+    Some(format!("replication is not complete: {detail}"))
+}
+
+/// Returns true if the server with this `--server` value need not report a status, and so may name no leader.
+fn is_leader_optional(server: &str) -> bool {
+    let Ok(server) = server.parse::<ServerFlag>() else {
+        return false;
+    };
+    !server.is_api() && server.kind().properties().is_status_optional
 }

@@ -113,6 +113,7 @@ impl Event {
             ChangeAction::Remove => "remove",
             ChangeAction::UpdateAddress => "update_address",
         });
+
         Self {
             notice: Notice::of_event(event, about),
             cause: event.cause.clone(),
@@ -139,6 +140,7 @@ impl Notice {
             addr: subject.addr,
             status: subject.status,
         });
+
         Self {
             number: notice.number,
             event: notice.kind.word().to_owned(),

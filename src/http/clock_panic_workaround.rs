@@ -49,12 +49,14 @@ pub(super) async fn serve(
         Ok(request) => middleware.handle_request(request, info).await,
         Err(status) => status.into_response(),
     };
+
     let mut head = format!("HTTP/1.1 {}\r\n", response.status()).into_bytes();
     for (name, value) in response.headers() {
         head.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
     }
     head.extend(b"connection: close\r\n\r\n");
     stream.write_all(&head).await?;
+
     let mut body = response.into_body().into_data_stream();
     while let Some(chunk) = body.next().await {
         stream.write_all(&chunk.map_err(io::Error::other)?).await?;
@@ -62,72 +64,69 @@ pub(super) async fn serve(
     stream.shutdown().await
 }
 
+/// Reads one request, or returns the status with which to reject it. A chunked body is not supported.
 async fn read_request(stream: impl AsyncRead + Unpin) -> Result<Request<Body>, StatusCode> {
     const INVALID: StatusCode = StatusCode::BAD_REQUEST;
+
+    // The head ends with an empty line. At the size limit, the stream appears to end.
     let mut stream = BufReader::new(stream).take(MAX_HEAD_BYTES as u64);
     let mut head = Vec::new();
     while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
-        if stream
+        let bytes_read = stream
             .read_until(b'\n', &mut head)
             .await
-            .map_err(|_| INVALID)?
-            == 0
-        {
+            .map_err(|_| INVALID)?;
+        if bytes_read == 0 {
             return Err(INVALID);
         }
     }
     let request = parse_head(&head).ok_or(INVALID)?;
+
     if request.headers().contains_key(TRANSFER_ENCODING) {
         return Err(StatusCode::LENGTH_REQUIRED);
     }
-    let length = match request
-        .headers()
-        .get_all(CONTENT_LENGTH)
-        .iter()
-        .collect::<Vec<_>>()[..]
-    {
-        [] => 0,
-        [length] => length
-            .to_str()
-            .ok()
-            .and_then(|length| length.parse().ok())
-            .ok_or(INVALID)?,
-        _ => return Err(INVALID),
-    };
+    let length = content_length(&request).ok_or(INVALID)?;
     if length > MAX_BODY_BYTES {
         return Err(StatusCode::PAYLOAD_TOO_LARGE);
     }
+
     let mut body = vec![0; length];
-    stream
-        .into_inner()
-        .read_exact(&mut body)
-        .await
-        .map_err(|_| INVALID)?;
+    let mut stream = stream.into_inner();
+    stream.read_exact(&mut body).await.map_err(|_| INVALID)?;
     Ok(request.map(|()| body.into()))
+}
+
+/// Returns the declared length of the body: 0 without the header, and `None` if it is malformed or repeated.
+fn content_length(request: &Request<()>) -> Option<usize> {
+    let values: Vec<_> = request.headers().get_all(CONTENT_LENGTH).iter().collect();
+    match values[..] {
+        [] => Some(0),
+        [length] => length.to_str().ok()?.parse().ok(),
+        _ => None,
+    }
 }
 
 fn parse_head(head: &[u8]) -> Option<Request<()>> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut headers);
-    parsed
-        .parse(head)
-        .ok()
-        .filter(httparse::Status::is_complete)?;
+    let status = parsed.parse(head).ok()?;
+    if !status.is_complete() {
+        return None;
+    }
+
     let version = if parsed.version? == 0 {
         Version::HTTP_10
     } else {
         Version::HTTP_11
     };
-    let request = Request::builder()
+    let mut request = Request::builder()
         .method(parsed.method?)
         .uri(parsed.path?)
         .version(version);
-    parsed
-        .headers
-        .iter()
-        .fold(request, |request, it| request.header(it.name, it.value))
-        .body(())
-        .ok()
+    for header in parsed.headers.iter() {
+        request = request.header(header.name, header.value);
+    }
+    request.body(()).ok()
 }
 
 #[cfg(test)]

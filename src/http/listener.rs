@@ -80,20 +80,16 @@ impl Listener {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
                 let local = Some(stream.local_addr()?.ip());
-                Ok((
-                    AcceptedApiStream::Tcp(stream),
-                    ApiConnectionInfo { local, exposure },
-                ))
+                let info = ApiConnectionInfo { local, exposure };
+                Ok((AcceptedApiStream::Tcp(stream), info))
             }
             ListenerSocket::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
-                Ok((
-                    AcceptedApiStream::Unix(stream),
-                    ApiConnectionInfo {
-                        local: None,
-                        exposure,
-                    },
-                ))
+                let info = ApiConnectionInfo {
+                    local: None,
+                    exposure,
+                };
+                Ok((AcceptedApiStream::Unix(stream), info))
             }
         }
     }
@@ -128,21 +124,23 @@ pub struct BindError {
 pub async fn bind(addrs: &[HttpAddr]) -> Result<Vec<Listener>, BindError> {
     let mut listeners = Vec::with_capacity(addrs.len());
     for addr in addrs {
-        let bound = match addr {
-            HttpAddr::Tcp(addr) => bind_tcp(*addr)
-                .await
-                .map_err(|problem| (addr.to_string(), problem)),
-            HttpAddr::Unix(path) => bind_unix(path)
-                .await
-                .map_err(|problem| (format!("unix:{}", path.display()), problem)),
+        let socket = match addr {
+            HttpAddr::Tcp(addr) => bind_tcp(*addr).await.map_err(|problem| BindError {
+                addr: addr.to_string(),
+                problem,
+            })?,
+            HttpAddr::Unix(path) => bind_unix(path).await.map_err(|problem| BindError {
+                addr: format!("unix:{}", path.display()),
+                problem,
+            })?,
         };
-        let kind = bound.map_err(|(addr, problem)| BindError { addr, problem })?;
+
         let exposure = if addr.is_exposed() {
             ListenerExposure::Exposed
         } else {
             ListenerExposure::Local
         };
-        listeners.push(Listener(kind, exposure));
+        listeners.push(Listener(socket, exposure));
     }
     Ok(listeners)
 }
@@ -186,23 +184,21 @@ pub fn try_bind(addrs: &[HttpAddr]) -> Result<(), BindError> {
 }
 
 fn describe_bind_error(error: io::Error) -> String {
-    message_for_error_kind(
-        &error,
-        [
-            (
-                io::ErrorKind::AddrInUse,
-                "address in use, possibly by another agent: choose another --http",
-            ),
-            (
-                io::ErrorKind::AddrNotAvailable,
-                "this host has no such address: choose another --http",
-            ),
-            (
-                io::ErrorKind::PermissionDenied,
-                "not permitted: choose a port above 1023",
-            ),
-        ],
-    )
+    let known = [
+        (
+            io::ErrorKind::AddrInUse,
+            "address in use, possibly by another agent: choose another --http",
+        ),
+        (
+            io::ErrorKind::AddrNotAvailable,
+            "this host has no such address: choose another --http",
+        ),
+        (
+            io::ErrorKind::PermissionDenied,
+            "not permitted: choose a port above 1023",
+        ),
+    ];
+    message_for_error_kind(&error, known)
 }
 
 async fn bind_tcp(addr: SocketAddr) -> Result<ListenerSocket, String> {
@@ -218,25 +214,27 @@ async fn bind_tcp(addr: SocketAddr) -> Result<ListenerSocket, String> {
 /// replaces a stale socket file.
 async fn bind_unix(path: &Path) -> Result<ListenerSocket, String> {
     require_free(path).await?;
-    let fresh = atomic_file::temporary_path(path);
-    let bound = bind_and_rename(&fresh, path);
-    bound.map_err(|error| {
-        // Remove the temporary socket file, if it was created.
-        fs::remove_file(&fresh).ok();
-        message_for_error_kind(
-            &error,
-            [
-                (
-                    io::ErrorKind::NotFound,
-                    "no such directory: create it, or choose another --http",
-                ),
-                (
-                    io::ErrorKind::PermissionDenied,
-                    "not permitted to create a socket there: choose another --http",
-                ),
-            ],
-        )
-    })
+
+    let temporary = atomic_file::temporary_path(path);
+    let error = match bind_and_rename(&temporary, path) {
+        Ok(socket) => return Ok(socket),
+        Err(error) => error,
+    };
+
+    // Remove the temporary socket file, if it was created.
+    fs::remove_file(&temporary).ok();
+
+    let known = [
+        (
+            io::ErrorKind::NotFound,
+            "no such directory: create it, or choose another --http",
+        ),
+        (
+            io::ErrorKind::PermissionDenied,
+            "not permitted to create a socket there: choose another --http",
+        ),
+    ];
+    Err(message_for_error_kind(&error, known))
 }
 
 /// Returns the message in `known` for this kind of error, or else the operating system's message.
@@ -248,14 +246,17 @@ fn message_for_error_kind<const N: usize>(
     found.map_or_else(|| error.to_string(), |(_, text)| (*text).to_owned())
 }
 
-fn bind_and_rename(fresh: &Path, path: &Path) -> io::Result<ListenerSocket> {
-    match fs::remove_file(fresh) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
+fn bind_and_rename(temporary: &Path, path: &Path) -> io::Result<ListenerSocket> {
+    let removed = fs::remove_file(temporary);
+    if let Err(error) = removed
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        return Err(error);
     }
-    let listener = UnixListener::bind(fresh)?;
-    fs::set_permissions(fresh, fs::Permissions::from_mode(SOCKET_MODE))?;
-    fs::rename(fresh, path)?;
+
+    let listener = UnixListener::bind(temporary)?;
+    fs::set_permissions(temporary, fs::Permissions::from_mode(SOCKET_MODE))?;
+    fs::rename(temporary, path)?;
     Ok(ListenerSocket::Unix {
         listener,
         file: SocketFile(path.to_owned()),
@@ -270,6 +271,7 @@ async fn require_free(path: &Path) -> Result<(), String> {
     if !found.file_type().is_socket() {
         return Err("the path exists and is not a socket: choose another --http".to_owned());
     }
+
     match UnixStream::connect(path).await {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
         Err(error) => Err(format!(

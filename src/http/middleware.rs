@@ -51,7 +51,8 @@ impl ApiMiddleware {
             .uri()
             .query()
             .is_some_and(|query| query.contains("index="));
-        let began = (!is_long_poll).then(now);
+        let began = if is_long_poll { None } else { Some(now()) };
+
         let response = if info.exposure == ListenerExposure::MetricsOnly {
             self.route_public(request).await.into_response()
         } else if let Some(refusal) = self.check_access(&request, info) {
@@ -61,10 +62,9 @@ impl ApiMiddleware {
         } else {
             self.route(request).await
         };
-        self.api
-            .shared
-            .requests
-            .record(response.status(), began.map(|began| began.elapsed()));
+
+        let latency = began.map(|began| began.elapsed());
+        self.api.shared.requests.record(response.status(), latency);
         response
     }
 
@@ -76,25 +76,31 @@ impl ApiMiddleware {
     /// Routes a request to the `--metrics` listener, whose clients are not authenticated.
     async fn route_public(&self, request: Request<Body>) -> Result<Response, Problem> {
         let unavailable = |detail| Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail);
+
         match request.uri().path() {
             "/metrics" | "/livez" => Ok(self.route(request).await),
             "/v1/servers" | "/v1/servers/prometheus" => {
-                let mut query =
-                    form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
-                let permit = query
-                    .any(|(key, _)| key == "index")
-                    .then(|| self.public_polls.try_acquire());
-                let _permit = permit
-                    .transpose()
-                    .map_err(|_| unavailable("too many requests are waiting for a change"))?;
+                let query = request.uri().query().unwrap_or_default();
+                let is_long_poll =
+                    form_urlencoded::parse(query.as_bytes()).any(|(key, _)| key == "index");
+                if !is_long_poll {
+                    return Ok(self.route(request).await);
+                }
+
+                let Ok(_permit) = self.public_polls.try_acquire() else {
+                    return Err(unavailable("too many requests are waiting for a change"));
+                };
                 Ok(self.route(request).await)
             }
-            // The reasons can quote the server's errors and the output of hooks.
-            "/v1/health" => Some(self.route(request).await)
-                .filter(|response| response.status() != StatusCode::SERVICE_UNAVAILABLE)
-                .ok_or_else(|| {
-                    unavailable("the check failed; the same path on the agent's API says why")
-                }),
+            "/v1/health" => {
+                let response = self.route(request).await;
+                if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+                    // Withhold the reasons, which can quote the server's errors and the output of hooks.
+                    let detail = "the check failed; the same path on the agent's API says why";
+                    return Err(unavailable(detail));
+                }
+                Ok(response)
+            }
             _ => {
                 let detail =
                     "this address serves only /metrics, /livez, /v1/health and /v1/servers";
@@ -103,28 +109,25 @@ impl ApiMiddleware {
         }
     }
 
+    /// Returns the response that rejects the request, or `None` if it may proceed.
     fn check_access(&self, request: &Request<Body>, info: ApiConnectionInfo) -> Option<Response> {
         let configuration = self.api.shared.configuration.now();
-        match host_check::check(request, info, &configuration.config.http_allow_hosts) {
-            Err(problem) => Some(problem.into_response()),
-            Ok(())
-                if FLEET_LOCK_PATHS.contains(&request.uri().path())
-                    && info
-                        .local
-                        .is_some_and(|ip| !ip.to_canonical().is_loopback()) =>
-            {
-                let detail = "the lock is for the agent's own host, so each client must call its local agent on loopback";
-                Some(
-                    Problem::new(StatusCode::FORBIDDEN, detail)
-                        .for_fleet_lock("invalid_request")
-                        .into_response(),
-                )
-            }
-            Ok(()) => token_check::reject_if_unauthorized(
-                request,
-                info.exposure,
-                configuration.token.as_ref(),
-            ),
+        let allowed_hosts = &configuration.config.http_allow_hosts;
+        if let Err(problem) = host_check::check(request, info, allowed_hosts) {
+            return Some(problem.into_response());
         }
+
+        let is_fleet_lock = FLEET_LOCK_PATHS.contains(&request.uri().path());
+        let is_over_network = info
+            .local
+            .is_some_and(|ip| !ip.to_canonical().is_loopback());
+        if is_fleet_lock && is_over_network {
+            let detail = "the lock is for the agent's own host, \
+                          so each client must call its local agent on loopback";
+            let problem = Problem::new(StatusCode::FORBIDDEN, detail);
+            return Some(problem.for_fleet_lock("invalid_request").into_response());
+        }
+
+        token_check::reject_if_unauthorized(request, info.exposure, configuration.token.as_ref())
     }
 }

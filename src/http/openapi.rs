@@ -111,6 +111,7 @@ impl Route {
         )
     }
 
+    /// Returns the OpenAPI operation object for this endpoint.
     fn describe(&self, requests: &mut SchemaGenerator, responses: &mut SchemaGenerator) -> Value {
         let content = match self.response_body {
             RouteResponseBody::Json(schema) => {
@@ -121,6 +122,7 @@ impl Route {
             }
         };
         let problem = responses.subschema_for::<api::Problem>();
+
         let parameters = self.parameters.iter().map(|parameter| {
             let is_in_path = self.path.contains(&format!("{{{}}}", parameter.name));
             json!({
@@ -131,8 +133,11 @@ impl Route {
                 "schema": inline_schema(parameter.schema, requests),
             })
         });
+
+        let method = self.method.as_str().to_lowercase();
+        let path = self.path.replace(['/', '{', '}', '.'], "_");
         let mut operation = json!({
-            "operationId": format!("{}{}", self.method.as_str().to_lowercase(), self.path.replace(['/', '{', '}', '.'], "_")),
+            "operationId": format!("{method}{path}"),
             "summary": self.summary,
             "parameters": parameters.collect::<Vec<_>>(),
             "responses": {
@@ -143,11 +148,13 @@ impl Route {
                 },
             },
         });
+
         if let Some(schema) = self.request_body {
             let content = json!({"application/json": {"schema": inline_schema(schema, requests)}});
             operation["requestBody"] = json!({"required": true, "content": content});
         } else if self.takes_upload {
-            let content = json!({"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}});
+            let schema = json!({"type": "string", "format": "binary"});
+            let content = json!({"application/octet-stream": {"schema": schema}});
             operation["requestBody"] = json!({"required": true, "content": content});
         }
         operation
@@ -159,12 +166,14 @@ pub(super) fn document(routes: &[Route]) -> Value {
     let settings = schema_settings();
     let mut requests = settings.clone().for_deserialize().into_generator();
     let mut responses = settings.for_serialize().into_generator();
+
     let mut paths = Map::new();
     for route in routes {
         let described = route.describe(&mut requests, &mut responses);
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
         path[route.method.as_str().to_lowercase()] = described;
     }
+
     let mut schemas = responses.take_definitions(true);
     for (name, schema) in requests.take_definitions(true) {
         let is_unambiguous = schemas
@@ -176,13 +185,14 @@ pub(super) fn document(routes: &[Route]) -> Value {
         );
         schemas.insert(name, schema);
     }
+
     json!({
         "openapi": "3.1.0",
         "info": {
             "title": "chronik-agent",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "The local API of an agent. Fields may be added to responses at any time; \
-                            ignore unknown fields.",
+            "description": "The local API of an agent. Fields may be added to responses \
+                            at any time; ignore unknown fields.",
         },
         "paths": paths,
         // The empty alternative makes the token optional.
@@ -192,8 +202,9 @@ pub(super) fn document(routes: &[Route]) -> Value {
             "securitySchemes": {"bearer": {
                 "type": "http",
                 "scheme": "bearer",
-                "description": "The token in --http-token-file, if the agent has one. Writes require it. If --http is \
-                                not a loopback address, so do reads, except health probes.",
+                "description": "The token in --http-token-file, if the agent has one. \
+                    Writes require it. If --http is not a loopback address, \
+                    so do reads, except health probes.",
             }},
         },
     })
@@ -227,19 +238,16 @@ fn merge_string_alternatives(schema: &mut Schema) {
     let Some(alternatives) = schema.get("oneOf").and_then(Value::as_array) else {
         return;
     };
-    let mut description = format!(
-        "{}\n",
-        schema
-            .get("description")
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-    );
+
+    let own_description = schema.get("description").and_then(Value::as_str);
+    let mut description = format!("{}\n", own_description.unwrap_or_default());
     let mut values = Vec::new();
     for alternative in alternatives {
         if let Some(value) = alternative["const"].as_str() {
             values.push(json!(value));
-            let meaning = alternative["description"].as_str();
-            description.extend(meaning.map(|meaning| format!("\n- `{value}`: {meaning}")));
+            if let Some(meaning) = alternative["description"].as_str() {
+                description.push_str(&format!("\n- `{value}`: {meaning}"));
+            }
         } else if let Some(undocumented) = alternative["enum"].as_array()
             && alternative["type"] == "string"
         {
@@ -248,6 +256,7 @@ fn merge_string_alternatives(schema: &mut Schema) {
             return;
         }
     }
+
     schema.remove("oneOf");
     schema.insert("type".into(), "string".into());
     schema.insert("enum".into(), values.into());

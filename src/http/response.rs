@@ -71,13 +71,14 @@ impl IndexedResponse {
     /// Builds the HTTP response, which is 304 Not Modified if the request's `If-None-Match` matches the ETag.
     pub(crate) fn to_response(&self, request: &HeaderMap) -> Response {
         let etag = ["W/\"", &self.etag, "\""].concat();
-        let known = request
+        let is_unchanged = request
             .get_all(IF_NONE_MATCH)
             .iter()
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(','))
             .any(|tag| tag.trim() == "*" || strip_weak_prefix(tag) == strip_weak_prefix(&etag));
-        let mut response = if known {
+
+        let mut response = if is_unchanged {
             StatusCode::NOT_MODIFIED.into_response()
         } else {
             let mut response = Response::new(Body::from(self.body.clone()));
@@ -85,6 +86,7 @@ impl IndexedResponse {
             response.headers_mut().insert(CONTENT_TYPE, kind);
             response
         };
+
         let headers = response.headers_mut();
         headers.insert(INDEX_HEADER, self.index.into());
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));

@@ -135,15 +135,25 @@ fn cluster_routes() -> Vec<Route> {
 /// Returns the routes under `/v1/bootstrap`.
 fn bootstrap_routes() -> Vec<Route> {
     vec![
-        get("/v1/bootstrap", "the bootstrap decision: what the local server should do", local_server::get)
-            .response_body::<api::bootstrap::BootstrapResponse>()
-            .parameter::<bool>("look", "Do not record that the local server was given the decision.")
-            .parameter::<String>("server_id", "The id of the server that asks, as sent to `PUT /v1/server`.")
-            .long_poll(),
+        get(
+            "/v1/bootstrap",
+            "the bootstrap decision: what the local server should do",
+            local_server::get,
+        )
+        .response_body::<api::bootstrap::BootstrapResponse>()
+        .parameter::<bool>(
+            "look",
+            "Do not record that the local server was given the decision.",
+        )
+        .parameter::<String>(
+            "server_id",
+            "The id of the server that asks, as sent to `PUT /v1/server`.",
+        )
+        .long_poll(),
         put(
             "/v1/bootstrap/established",
-            "tell the agent that the cluster has formed, and send its voter list; the list with the highest \
-             `config_index` wins",
+            "tell the agent that the cluster has formed, and send its voter list; \
+             the list with the highest `config_index` wins",
             bootstrap::established,
         )
         .request_body::<api::bootstrap::EstablishedRequest>()
@@ -156,14 +166,16 @@ fn bootstrap_routes() -> Vec<Route> {
         .response_body::<api::bootstrap::BootstrapResponse>(),
         post(
             "/v1/bootstrap/override",
-            "force a bootstrap with the given initial cluster members, overriding the agent's decision",
+            "force a bootstrap with the given initial cluster members, \
+             overriding the agent's decision",
             bootstrap::override_founders,
         )
         .request_body::<api::bootstrap::OverrideRequest>()
         .response_body::<api::bootstrap::OverrideResponse>(),
         post(
             "/v1/bootstrap/reset",
-            "reset the agent so that it becomes a new node, or abandon a cluster so that no more servers join it",
+            "reset the agent so that it becomes a new node, \
+             or abandon a cluster so that no more servers join it",
             bootstrap::reset,
         )
         .request_body::<api::bootstrap::ResetRequest>()
@@ -175,9 +187,13 @@ fn bootstrap_routes() -> Vec<Route> {
         )
         .request_body::<api::bootstrap::ResolveRequest>()
         .response_body::<api::bootstrap::BootstrapResponse>(),
-        post("/v1/bootstrap/vouch", "declare that an agent is permanently gone", bootstrap::vouch)
-            .request_body::<api::bootstrap::VouchRequest>()
-            .response_body::<api::bootstrap::BootstrapResponse>(),
+        post(
+            "/v1/bootstrap/vouch",
+            "declare that an agent is permanently gone",
+            bootstrap::vouch,
+        )
+        .request_body::<api::bootstrap::VouchRequest>()
+        .response_body::<api::bootstrap::BootstrapResponse>(),
     ]
 }
 
@@ -186,14 +202,16 @@ fn voter_routes() -> Vec<Route> {
     vec![
         get(
             "/v1/voters",
-            "the members of the server cluster and the servers waiting to join it; requires --server",
+            "the members of the server cluster and the servers waiting to join it; \
+             requires --server",
             repair::endpoint::get,
         )
         .response_body::<api::voters::VotersResponse>()
         .long_poll(),
         post(
             "/v1/voters/add",
-            "add a server that has no data; returns a plan first; to run each step, repeat the request with the \
+            "add a server that has no data; returns a plan first; \
+             to run each step, repeat the request with the \
              `ticket` from the last response",
             repair::endpoint::add,
         )
@@ -201,14 +219,16 @@ fn voter_routes() -> Vec<Route> {
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/remove",
-            "remove a member from the server cluster; returns a plan to confirm step by step, like /v1/voters/add",
+            "remove a member from the server cluster; \
+             returns a plan to confirm step by step, like /v1/voters/add",
             repair::endpoint::remove,
         )
         .request_body::<api::voters::ChangeRequestBody>()
         .response_body::<api::voters::VoterChangeResponse>(),
         post(
             "/v1/voters/replace",
-            "replace a voter with another server; returns a plan to confirm step by step, like /v1/voters/add",
+            "replace a voter with another server; \
+             returns a plan to confirm step by step, like /v1/voters/add",
             repair::endpoint::replace,
         )
         .request_body::<api::voters::ChangeRequestBody>()
@@ -361,30 +381,50 @@ fn local_server_routes() -> Vec<Route> {
     vec![
         put(
             "/v1/server",
-            "tell the agent the local server's id and whether it has data; sent every 10 s as a heartbeat",
+            "tell the agent the local server's id and whether it has data; \
+             sent every 10 s as a heartbeat",
             server_status::put_server,
         )
-        .parameter::<bool>("launcher", "True if a launcher such as `exec` reports on the server's behalf.")
+        .parameter::<bool>(
+            "launcher",
+            "True if a launcher such as `exec` reports on the server's behalf.",
+        )
         .parameter::<String>(
             "configured_cluster",
             "The cluster id with which the launcher configured the server.",
         )
         .request_body::<api::bootstrap::ServerRequest>()
         .response_body::<api::bootstrap::BootstrapResponse>(),
-        put("/v1/server/status", "report the running server's members, leader and progress, and get its next step; requires --server api", server_status::put)
+        put(
+            "/v1/server/status",
+            "report the running server's members, leader and progress, \
+             and get its next step; requires --server api",
+            server_status::put,
+        )
         .request_body::<crate::servers::ServerStatus>()
         .response_body::<server_status::ServerStatusResponse>(),
         put(
             "/v1/server/disk",
-            "tell the agent about the server's disk, and learn whether a volume is missing; sent by `exec`",
+            "tell the agent about the server's disk, \
+             and learn whether a volume is missing; sent by `exec`",
             server_disk::put,
         )
         .request_body::<api::server_disk::DiskReport>()
         .response_body::<api::server_disk::DiskVerdict>(),
-        put("/v1/server/space", "report the running server's free disk space, and learn whether to defragment it; sent by `exec`", space::endpoint::put)
+        put(
+            "/v1/server/space",
+            "report the running server's free disk space, \
+             and learn whether to defragment it; sent by `exec`",
+            space::endpoint::put,
+        )
         .request_body::<crate::disk_space::SpaceReport>()
         .response_body::<crate::disk_space::SpaceInstruction>(),
-        put("/v1/server/tls", "report faults in the renewal of the running server's certificate; sent by `exec`", tls::endpoint::put)
+        put(
+            "/v1/server/tls",
+            "report faults in the renewal of the running server's \
+             certificate; sent by `exec`",
+            tls::endpoint::put,
+        )
         .request_body::<crate::pki::finding::TlsReport>()
         .response_body::<crate::pki::finding::TlsReport>(),
         get(
@@ -495,9 +535,13 @@ fn routes() -> Vec<Route> {
     routes.extend(local_server_routes());
     routes.extend(backup_routes());
     routes.extend(vec![
-        get("/v1/discovery", "the latest result from each discovery provider", discovery::get)
-            .response_body::<api::Discovery>()
-            .long_poll(),
+        get(
+            "/v1/discovery",
+            "the latest result from each discovery provider",
+            discovery::get,
+        )
+        .response_body::<api::Discovery>()
+        .long_poll(),
         get(
             "/v1/notices",
             "recent events as they are logged and passed to --on hooks, with suggested actions",
@@ -505,10 +549,15 @@ fn routes() -> Vec<Route> {
         )
         .response_body::<api::notices::Events>()
         .long_poll(),
-        get("/v1/events", "changes as Server-Sent Events", events::get).text_response("text/event-stream"),
-        get("/v1/info", "version, configuration, limits, encryption and counters", info::info)
-            .response_body::<api::Info>()
-            .long_poll(),
+        get("/v1/events", "changes as Server-Sent Events", events::get)
+            .text_response("text/event-stream"),
+        get(
+            "/v1/info",
+            "version, configuration, limits, encryption and counters",
+            info::info,
+        )
+        .response_body::<api::Info>()
+        .long_poll(),
         get(
             "/v1/config",
             "each setting with its source, and the changes that require a restart",
@@ -517,18 +566,31 @@ fn routes() -> Vec<Route> {
         .response_body::<api::configuration::Configuration>(),
         post(
             "/v1/config/reload",
-            "reload the --config file, the API token, the gossip keys and provider secrets, as on SIGHUP",
+            "reload the --config file, the API token, the gossip keys and \
+             provider secrets, as on SIGHUP",
             config::reload,
         )
         .response_body::<api::configuration::ConfigChangeResponse>(),
-        post("/v1/config/set", "change tags and the log level until the agent restarts", config::set)
-            .request_body::<api::configuration::SetRequest>()
-            .response_body::<api::configuration::ConfigChangeResponse>(),
-        post("/v1/join", "contact these addresses now, and retry for up to an hour", join_leave::join)
-            .request_body::<api::JoinRequest>()
-            .response_body::<api::JoinResponse>(),
-        post("/v1/leave", "leave the gossip cluster gracefully and stop the agent", join_leave::leave)
-            .response_body::<api::LeaveResponse>(),
+        post(
+            "/v1/config/set",
+            "change tags and the log level until the agent restarts",
+            config::set,
+        )
+        .request_body::<api::configuration::SetRequest>()
+        .response_body::<api::configuration::ConfigChangeResponse>(),
+        post(
+            "/v1/join",
+            "contact these addresses now, and retry for up to an hour",
+            join_leave::join,
+        )
+        .request_body::<api::JoinRequest>()
+        .response_body::<api::JoinResponse>(),
+        post(
+            "/v1/leave",
+            "leave the gossip cluster gracefully and stop the agent",
+            join_leave::leave,
+        )
+        .response_body::<api::LeaveResponse>(),
     ]);
     routes.extend(keyring_routes());
     routes.extend(vec![
@@ -552,9 +614,9 @@ fn routes() -> Vec<Route> {
 
 /// Handles `GET /readyz`, which with `for` is `GET /v1/health`.
 async fn readyz(api: State<Api>, uri: Uri) -> Response {
-    if form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
-        .any(|(key, _)| key == "for")
-    {
+    let query = uri.query().unwrap_or_default();
+    let has_condition = form_urlencoded::parse(query.as_bytes()).any(|(key, _)| key == "for");
+    if has_condition {
         health::get(api, uri).await.into_response()
     } else {
         info::readiness(&api)
@@ -576,11 +638,12 @@ async fn openapi() -> Response {
 pub(super) fn router(api: Api) -> Router {
     let routes = routes();
     let paths: Vec<_> = routes.iter().map(|route| route.path).collect();
-    let router = routes
-        .into_iter()
-        .fold(Router::new(), |router, Route { path, handler, .. }| {
-            router.route(path, handler)
-        });
+
+    let mut router = Router::new();
+    for route in routes {
+        router = router.route(route.path, route.handler);
+    }
+
     router
         // Redirect to a relative path, because a reverse proxy may add its own prefix.
         .route("/", routing::get(|| async { Redirect::temporary("ui") }))
@@ -590,10 +653,10 @@ pub(super) fn router(api: Api) -> Router {
 }
 
 fn unknown_path(path: &str, paths: &[&str]) -> Problem {
-    let remedy = nearest(path, paths.iter().copied()).map_or_else(
-        || format!("valid paths are {}", paths.join(", ")),
-        |near| format!("did you mean {near}?"),
-    );
+    let remedy = match nearest(path, paths.iter().copied()) {
+        Some(near) => format!("did you mean {near}?"),
+        None => format!("valid paths are {}", paths.join(", ")),
+    };
     Problem::new(
         StatusCode::NOT_FOUND,
         format!("there is nothing at {path}: {remedy}"),

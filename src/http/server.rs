@@ -46,6 +46,7 @@ pub(super) async fn accept(
     let mut connections = JoinSet::new();
     let mut clients = EvictionQueue::default();
     let mut failures = AcceptFailures::default();
+
     loop {
         let next = async {
             let permit = permits.clone().acquire_owned().await;
@@ -57,7 +58,10 @@ pub(super) async fn accept(
             () = stopping.wait() => break,
             Some(ended) = connections.join_next() => {
                 if let Err(error) = ended {
-                    tracing::error!(%error, "an API connection task failed: please report this bug");
+                    tracing::error!(
+                        %error,
+                        "an API connection task failed: please report this bug"
+                    );
                 }
                 continue;
             }
@@ -70,12 +74,15 @@ pub(super) async fn accept(
                 continue;
             }
         };
+
         if clients.count() >= EVICTION_THRESHOLD {
             clients.evict_oldest();
             tokio::task::yield_now().await;
         }
         let eviction = clients.register();
-        let (middleware, stopping) = (middleware.clone(), stopping.clone());
+
+        let middleware = middleware.clone();
+        let stopping = stopping.clone();
         connections.spawn(async move {
             let _permit = permit;
             match stream {
@@ -88,6 +95,7 @@ pub(super) async fn accept(
             }
         });
     }
+
     drop(listener);
     let drained = async { while connections.join_next().await.is_some() {} };
     if timeout(DRAIN_TIMEOUT, drained).await.is_err() {
@@ -111,10 +119,12 @@ async fn serve_client(
             .handle_request(request.map(Body::new), info)
             .never_error()
     });
+
     let mut stream = Box::pin(TimeoutStream::new(stream));
     stream
         .as_mut()
         .set_write_timeout_pinned(Some(WRITE_TIMEOUT));
+
     if clock_panic_workaround::is_needed() {
         let evicted = async {
             eviction.await.ok();
@@ -130,6 +140,7 @@ async fn serve_client(
         .await;
         return;
     }
+
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
@@ -139,6 +150,7 @@ async fn serve_client(
         .max_buf_size(MAX_HEAD_BYTES);
     // Pin the future where it is created: moving it would double the memory used per connection.
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
         () = stopping.wait() => {
@@ -147,15 +159,17 @@ async fn serve_client(
         }
         Ok(()) = eviction => {
             // The client may have only just connected, so give its first request time to arrive.
-            let is_new = !has_request.load(Ordering::Relaxed);
-            let has_ended = is_new && timeout(EVICTION_GRACE, connection.as_mut()).await.is_ok();
-            if has_ended || !has_request.load(Ordering::Relaxed) {
-                return;
+            if !has_request.load(Ordering::Relaxed) {
+                let has_ended = timeout(EVICTION_GRACE, connection.as_mut()).await.is_ok();
+                if has_ended || !has_request.load(Ordering::Relaxed) {
+                    return;
+                }
             }
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
+
     if let Err(error) = ended {
         tracing::debug!(%error, "a client's connection broke");
     }

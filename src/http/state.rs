@@ -89,14 +89,13 @@ impl Api {
 
     /// Acquires a permit for a long poll or event stream. Fails with 503 if the limit is reached.
     pub(super) fn acquire_long_poll_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        self.shared.long_poll_permits.clone().try_acquire_owned().map_err(|_| {
-            Problem::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!(
-                    "{} requests are already waiting for a change: retry later, or omit `index`",
-                    self.shared.limits.long_polls
-                ),
-            )
+        let permits = self.shared.long_poll_permits.clone();
+        permits.try_acquire_owned().map_err(|_| {
+            let detail = format!(
+                "{} requests are already waiting for a change: retry later, or omit `index`",
+                self.shared.limits.long_polls
+            );
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
         })
     }
 
@@ -107,6 +106,7 @@ impl Api {
         index: impl Fn(&Snapshot) -> u64,
     ) -> Result<Arc<Snapshot>, Problem> {
         let _permit = self.acquire_long_poll_permit()?;
+
         let has_changed = |next: &Snapshot| {
             index(next) != poll.index || next.joined != now.joined || next.leaving != now.leaving
         };

@@ -9,8 +9,8 @@ use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
 use bytes::Bytes;
 use chronik_core::{
     bootstrap::{
-        Cluster, Conflict, DataLoss, Decision, EstablishedReport, GoneTarget, Reason, ResetRefused,
-        Status, VoterRef, VoterReport, WaitCause,
+        ClusterId, Conflict, DataLoss, Decision, EstablishedReport, GoneTarget, OverrideProposal,
+        Reason, ResetRefused, Status, VoterRef, VoterReport, WaitCause,
     },
     node::check_endpoint,
 };
@@ -28,7 +28,7 @@ use crate::{
         },
         state::Api,
     },
-    servers::{Leader, PolledServerStatus},
+    servers::PolledServerStatus,
     snapshot::Snapshot,
 };
 
@@ -53,6 +53,7 @@ pub(crate) async fn established(
 ) -> Result<Response, Problem> {
     let request: schema::EstablishedRequest =
         read_json(&headers, body, ESTABLISHED_BODY_HINT).await?;
+
     let voters = request.voters.into_iter().enumerate();
     let report = EstablishedReport {
         cluster_id: parse_field("cluster_id", &request.cluster_id)?,
@@ -63,6 +64,7 @@ pub(crate) async fn established(
         highest_number: None,
         adopt: request.adopt,
     };
+
     check_replaceable(&api.handle.snapshot(), &report)?;
     api.handle.establish(report).await?;
     Ok(current_decision_response(&api))
@@ -71,25 +73,24 @@ pub(crate) async fn established(
 /// Refuses to adopt another cluster in place of the known one while a voter of the known one is running. A voter that
 /// has already adopted that cluster does not count: without a gossip key, the hosts adopt it one after another.
 fn check_replaceable(snapshot: &Snapshot, report: &EstablishedReport) -> Result<(), Problem> {
-    let replaced = snapshot
-        .founding
-        .cluster
-        .as_ref()
-        .filter(|known| report.adopt && known.id != report.cluster_id);
-    let Some(known) = replaced else { return Ok(()) };
-    let mut others = snapshot
-        .membership
-        .active()
-        .filter(|member| member.id != snapshot.about.id);
-    match others.find(|member| {
-        known.has_voter(member.id) && member.founding.runs_server_outside(report.cluster_id)
-    }) {
-        Some(running) => Err(Problem::conflict(&format!(
-            "the server of {} still runs in cluster {}: stop it before adopting cluster {}",
-            running.name, known.id, report.cluster_id
-        ))),
-        None => Ok(()),
+    let Some(known) = &snapshot.founding.cluster else {
+        return Ok(());
+    };
+    let replaces_known = report.adopt && known.id != report.cluster_id;
+    if !replaces_known {
+        return Ok(());
     }
+
+    for member in snapshot.membership.active() {
+        let is_other_voter = member.id != snapshot.about.id && known.has_voter(member.id);
+        if is_other_voter && member.founding.runs_server_outside(report.cluster_id) {
+            return Err(Problem::conflict(&format!(
+                "the server of {} still runs in cluster {}: stop it before adopting cluster {}",
+                member.name, known.id, report.cluster_id
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Withdraws the cluster id and voter list that this agent published, and returns the resulting bootstrap decision.
@@ -98,6 +99,7 @@ pub(crate) async fn retract(State(api): State<Api>) -> Result<Response, Problem>
     Ok(current_decision_response(&api))
 }
 
+/// Records which cluster to keep after a split brain.
 pub(crate) async fn resolve(
     State(api): State<Api>,
     OperatorFromHeader(by): OperatorFromHeader,
@@ -105,16 +107,15 @@ pub(crate) async fn resolve(
     body: Body,
 ) -> Result<Response, Problem> {
     let request: schema::ResolveRequest = read_json(&headers, body, RESOLVE_BODY_HINT).await?;
+    let keep = parse_field("keep", &request.keep)?;
+
     api.handle
-        .resolve(
-            parse_field("keep", &request.keep)?,
-            ClusterResolution::Keep,
-            by,
-        )
+        .resolve(keep, ClusterResolution::Keep, by)
         .await?;
     Ok(current_decision_response(&api))
 }
 
+/// Records that an agent, named by its address or its id, is permanently gone.
 pub(crate) async fn vouch(
     State(api): State<Api>,
     OperatorFromHeader(by): OperatorFromHeader,
@@ -126,16 +127,17 @@ pub(crate) async fn vouch(
         .gone
         .parse()
         .ok()
-        .or_else(|| gossip_addr(&request.gone))
-        .map(GoneTarget::Addr);
-    let gone = addr.map_or_else(
-        || parse_field("gone", &request.gone).map(GoneTarget::Id),
-        Ok,
-    )?;
+        .or_else(|| gossip_addr(&request.gone));
+    let gone = match addr {
+        Some(addr) => GoneTarget::Addr(addr),
+        None => GoneTarget::Id(parse_field("gone", &request.gone)?),
+    };
+
     api.handle.vouch(gone, by).await?;
     Ok(current_decision_response(&api))
 }
 
+/// Forces a bootstrap with the given founders, and reports those that have not accepted it.
 pub(crate) async fn override_founders(
     State(api): State<Api>,
     OperatorFromHeader(by): OperatorFromHeader,
@@ -153,30 +155,25 @@ pub(crate) async fn override_founders(
         .iter()
         .map(|id| parse_field("founders", id))
         .collect::<Result<_, _>>()?;
-    let consent = if request.i_will_lose_data {
-        DataLoss::Allowed
-    } else {
-        DataLoss::Refused
-    };
+
+    let consent = data_loss_consent(request.i_will_lose_data);
     let cluster_id = api.handle.override_founders(founders, consent, by).await?;
-    let find_proposal = |snapshot: &Snapshot| {
-        snapshot
-            .founding
-            .offers
-            .iter()
-            .find(|proposal| proposal.founding.id() == cluster_id)
-            .cloned()
-    };
-    let is_answered = |snapshot: &Snapshot| {
-        find_proposal(snapshot)
+
+    // A founder stays in `missing` until it accepts; the value is its refusal, once it has replied.
+    let all_have_replied = |snapshot: &Snapshot| {
+        find_proposal(snapshot, cluster_id)
             .is_some_and(|proposal| proposal.missing.values().all(Option::is_some))
     };
-    let answered =
-        tokio::time::timeout(OVERRIDE_ACCEPT_TIMEOUT, api.handle.wait_for(is_answered)).await;
-    let snapshot = answered.unwrap_or_else(|_| Ok(api.handle.snapshot()))?;
-    let missing = find_proposal(&snapshot)
-        .map(|it| directives_to_json::to_api_override(&it).missing)
-        .unwrap_or_default();
+    let replies = api.handle.wait_for(all_have_replied);
+    let snapshot = match tokio::time::timeout(OVERRIDE_ACCEPT_TIMEOUT, replies).await {
+        Ok(snapshot) => snapshot?,
+        Err(_timed_out) => api.handle.snapshot(),
+    };
+
+    let missing = match find_proposal(&snapshot, cluster_id) {
+        Some(proposal) => directives_to_json::to_api_override(proposal).missing,
+        None => Vec::new(),
+    };
     Ok(ok_response(json(&schema::OverrideResponse {
         cluster_id,
         complete: missing.is_empty(),
@@ -184,6 +181,21 @@ pub(crate) async fn override_founders(
     })))
 }
 
+/// Returns the override that would create the cluster `cluster_id`.
+fn find_proposal(snapshot: &Snapshot, cluster_id: ClusterId) -> Option<&OverrideProposal> {
+    let mut proposals = snapshot.founding.offers.iter();
+    proposals.find(|proposal| proposal.founding.id() == cluster_id)
+}
+
+fn data_loss_consent(i_will_lose_data: bool) -> DataLoss {
+    if i_will_lose_data {
+        DataLoss::Allowed
+    } else {
+        DataLoss::Refused
+    }
+}
+
+/// Abandons the cluster that the request names. If it names none, resets this agent, which gets a new node id.
 pub(crate) async fn reset(
     State(api): State<Api>,
     OperatorFromHeader(by): OperatorFromHeader,
@@ -191,27 +203,22 @@ pub(crate) async fn reset(
     body: Body,
 ) -> Result<Response, Problem> {
     let request: schema::ResetRequest = read_json(&headers, body, RESET_BODY_HINT).await?;
-    let consent = if request.i_will_lose_data {
-        DataLoss::Allowed
-    } else {
-        DataLoss::Refused
-    };
     let response = |forgotten, new_id| {
         ok_response(json(&schema::ResetResponse {
             forgotten: Some(forgotten),
             answer: schema::ResetAnswer { new_id },
         }))
     };
+
     if let Some(cluster_id) = &request.cluster_id {
+        let abandoned = parse_field("cluster_id", cluster_id)?;
         api.handle
-            .resolve(
-                parse_field("cluster_id", cluster_id)?,
-                ClusterResolution::Over,
-                by,
-            )
+            .resolve(abandoned, ClusterResolution::Over, by)
             .await?;
         return Ok(response(schema::ResetScope::Rival, None));
     }
+
+    let consent = data_loss_consent(request.i_will_lose_data);
     match api.handle.reset(consent, by).await {
         Ok(new_id) => Ok(response(schema::ResetScope::Everything, Some(new_id))),
         // Phrase the fix in terms of the JSON field rather than the CLI flag.
@@ -244,34 +251,31 @@ fn voter_report(at: usize, mut voter: schema::VoterRequest) -> Result<VoterRepor
     })
 }
 
+/// Parses the one field that identifies the voter at index `at` of the request.
 fn voter_ref(at: usize, voter: schema::VoterRequest) -> Result<VoterRef, Problem> {
     let field = |name: &str| format!("voters[{at}].{name}");
-    let many = || {
-        Problem::bad_request(format!(
-            "`voters[{at}]` must name one of `id`, `ordinal` and `endpoint`: {ESTABLISHED_BODY_HINT}"
-        ))
-    };
+
     match (voter.id, voter.ordinal, voter.endpoint) {
         (Some(id), None, None) => parse_field(&field("id"), &id).map(VoterRef::Id),
         (None, Some(ordinal), None) => Ok(VoterRef::Ordinal(ordinal)),
         (None, None, Some(endpoint)) => {
-            let mut pairs = endpoint.into_iter();
-            match (pairs.next(), pairs.next()) {
-                (Some((name, address)), None) => {
-                    check_endpoint(&address).map_err(|error| {
-                        Problem::bad_request(format!("`{}`: {error}", field("endpoint")))
-                    })?;
-                    Ok(VoterRef::Endpoint(
-                        parse_field(&field("endpoint"), &name)?,
-                        address,
-                    ))
+            let has_one_entry = endpoint.len() == 1;
+            match endpoint.into_iter().next() {
+                Some((name, address)) if has_one_entry => {
+                    let field = field("endpoint");
+                    check_endpoint(&address).map_err(|error| invalid_field(&field, &error))?;
+                    Ok(VoterRef::Endpoint(parse_field(&field, &name)?, address))
                 }
                 _ => Err(Problem::bad_request(format!(
-                    "`voters[{at}].endpoint` must have one name and its address: {ESTABLISHED_BODY_HINT}"
+                    "`voters[{at}].endpoint` must have one name and its address: \
+                     {ESTABLISHED_BODY_HINT}"
                 ))),
             }
         }
-        _ => Err(many()),
+        _ => Err(Problem::bad_request(format!(
+            "`voters[{at}]` must name one of `id`, `ordinal` and `endpoint`: \
+             {ESTABLISHED_BODY_HINT}"
+        ))),
     }
 }
 
@@ -324,6 +328,7 @@ pub(crate) fn to_api_bootstrap(
         endpoints: None,
         move_data_aside: false,
     };
+
     match &bootstrap.decision {
         Decision::Wait { .. } => {}
         Decision::Bootstrap(group) | Decision::Resume(group) | Decision::Join(group) => {
@@ -331,11 +336,13 @@ pub(crate) fn to_api_bootstrap(
             response.founders = Some(cluster_to_json::founders(group));
             response.voters = Some(group.voters.iter().map(cluster_to_json::voter).collect());
             response.recover = group.recovers;
+
             let is_admitted =
                 matches!(bootstrap.decision, Decision::Join(_)) && !group.members.is_empty();
-            response.voting = is_admitted.then_some(group.me.voter);
-            response.members =
-                is_admitted.then(|| group.members.iter().map(cluster_to_json::voter).collect());
+            if is_admitted {
+                response.voting = Some(group.me.voter);
+                response.members = Some(group.members.iter().map(cluster_to_json::voter).collect());
+            }
         }
         Decision::Conflict(Conflict { clusters, .. }) => response.clusters = Some(clusters.clone()),
     }
@@ -353,7 +360,7 @@ pub(crate) fn summary(bootstrap: &Status) -> api::BootstrapOverview {
             Decision::Join(_) => schema::DecisionName::Join,
             Decision::Conflict(_) => schema::DecisionName::Conflict,
         },
-        cluster_id: cluster.map(|cluster: &Cluster| cluster.id),
+        cluster_id: cluster.map(|cluster| cluster.id),
         established: cluster.is_some_and(|cluster| cluster.established),
         config_index: cluster.map_or(0, |cluster| cluster.config_index),
     }
@@ -369,24 +376,28 @@ pub(crate) fn reason_codes(bootstrap: &Status) -> BTreeSet<&'static str> {
             bootstrap.remarks.iter().map(Reason::code).collect()
         }
     };
-    codes.extend(bootstrap.fault.as_ref().map(Reason::code));
+
+    if let Some(fault) = &bootstrap.fault {
+        codes.insert(fault.code());
+    }
     codes
 }
 
 /// Converts the driver's last observation of the local server to its API form.
 pub(crate) fn to_api_driver(seen: &PolledServerStatus) -> schema::Driver {
-    let leader = |leader: &Leader| schema::Leader {
+    let leader = seen.leader.as_ref().map(|leader| schema::Leader {
         member: leader.member.clone(),
         id: leader.id,
         name: leader.name.clone(),
-    };
+    });
+
     schema::Driver {
         server: seen.server.clone(),
         user: seen.user.clone(),
         answers: seen.answers,
         version: seen.version.clone(),
         group: seen.group.clone(),
-        leader: seen.leader.as_ref().map(leader),
+        leader,
         voters: seen.voters,
         applied_index: seen.applied,
         troubles: seen.troubles.clone(),
@@ -397,26 +408,29 @@ pub(crate) fn to_api_driver(seen: &PolledServerStatus) -> schema::Driver {
 /// for the others, they are warnings. An error in the agent's persistent state is always included, because it needs
 /// action even if the server may start.
 fn reasons(bootstrap: &Status, snapshot: &Snapshot) -> Vec<schema::ReasonWithCause> {
-    let reason = |why: &Reason| schema::ReasonWithCause {
+    let to_api = |why: &Reason| schema::ReasonWithCause {
         reason: schema::Reason {
             code: why.code().to_owned(),
             message: snapshot.explain(why),
         },
         cause: WaitCause::of(why).map(|cause| cause.code.to_owned()),
     };
+
     let mut reasons: Vec<_> = match &bootstrap.decision {
-        Decision::Wait { reasons } => reasons.iter().map(reason).collect(),
-        Decision::Conflict(conflict) => conflict.reasons.iter().map(reason).collect(),
+        Decision::Wait { reasons } => reasons.iter().map(to_api).collect(),
+        Decision::Conflict(conflict) => conflict.reasons.iter().map(to_api).collect(),
         Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) => {
-            bootstrap.remarks.iter().map(reason).collect()
+            bootstrap.remarks.iter().map(to_api).collect()
         }
     };
-    if let Some(fault) = &bootstrap.fault
-        && reasons
+
+    if let Some(fault) = &bootstrap.fault {
+        let is_listed = reasons
             .iter()
-            .all(|listed| listed.reason.code != fault.code())
-    {
-        reasons.push(reason(fault));
+            .any(|listed| listed.reason.code == fault.code());
+        if !is_listed {
+            reasons.push(to_api(fault));
+        }
     }
     reasons
 }

@@ -23,35 +23,40 @@ use crate::{
 
 const BODY_HINT: &str = r#"send {"action":"detach"}"#;
 
+/// Passes the operator's choice to the task that quarantines the state, and returns the resulting bootstrap decision.
 pub(crate) async fn post(
     State(api): State<Api>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     let request = read_json(&headers, body, BODY_HINT).await?;
-    let link = api.handle.quarantine.borrow().clone();
-    let link = link.ok_or_else(|| Problem::conflict(&"this agent's state is not a copy"))?;
-    let (reply, answer) = oneshot::channel();
-    link.requests
+    let quarantine = api.handle.quarantine.borrow().clone();
+    let Some(quarantine) = quarantine else {
+        return Err(Problem::conflict(&"this agent's state is not a copy"));
+    };
+
+    let (reply, outcome) = oneshot::channel();
+    quarantine
+        .requests
         .send((request, reply))
         .await
         .map_err(|_| Stopped)?;
-    answer
-        .await
-        .map_err(|_| Stopped)?
-        .map_err(|why| Problem::conflict(&why))?;
+    let outcome = outcome.await.map_err(|_| Stopped)?;
+    outcome.map_err(|refusal| Problem::conflict(&refusal))?;
+
     let snapshot = api.handle.snapshot();
-    Ok(ok_response(json(&to_api_bootstrap(
-        &snapshot.founding,
-        &snapshot,
-    ))))
+    let response = to_api_bootstrap(&snapshot.founding, &snapshot);
+    Ok(ok_response(json(&response)))
 }
 
 /// Refuses changes to the cluster of a possible copy. A reset, above all, would release the copied data.
 pub(crate) fn refusal(api: &Api, request: &Request<Body>) -> Option<Problem> {
-    let is_guarded = ["/v1/bootstrap/", "/v1/voters/"]
-        .iter()
-        .any(|it| request.uri().path().starts_with(it));
-    let snapshot = is_guarded.then(|| api.handle.snapshot())?;
+    let path = request.uri().path();
+    let is_guarded = path.starts_with("/v1/bootstrap/") || path.starts_with("/v1/voters/");
+    if !is_guarded {
+        return None;
+    }
+
+    let snapshot = api.handle.snapshot();
     snapshot.founding.quarantine().map(Problem::conflict)
 }

@@ -24,6 +24,7 @@ pub(crate) async fn get(
     let query = Query::parse(&uri, &[])?;
     let index = |snapshot: &Snapshot| snapshot.discovery.index;
     let snapshot = api.snapshot(&query, index).await?;
+
     let providers = snapshot.discovery.providers.iter();
     let body = json(&api::Discovery {
         index: index(&snapshot),
@@ -35,7 +36,8 @@ pub(crate) async fn get(
 }
 
 fn provider(snapshot: &Snapshot, report: &ProviderReport) -> api::Provider {
-    let at = |at| api::Time::at(&snapshot.about, at);
+    let to_wall_time = |instant| api::Time::at(&snapshot.about, instant);
+
     api::Provider {
         provider: report.provider.to_owned(),
         spec: report.spec.clone(),
@@ -45,13 +47,13 @@ fn provider(snapshot: &Snapshot, report: &ProviderReport) -> api::Provider {
             .iter()
             .map(|(addr, instance)| (*addr, instance.into()))
             .collect(),
-        answered: report.answered.map(at),
+        answered: report.answered.map(to_wall_time),
         took_s: report.took.map(api::seconds),
         warnings: report.warnings.clone(),
         error: report.error.clone(),
         failures: report.failures,
         polls: report.polls,
-        next: report.next.map(at),
+        next: report.next.map(to_wall_time),
     }
 }
 

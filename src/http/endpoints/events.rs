@@ -40,27 +40,27 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     if Query::parse(&uri, &[])?.poll()?.is_some() {
-        let detail = "`/v1/events` is a stream and does not support long polling: send `Last-Event-ID` instead of `index`";
+        let detail = "`/v1/events` is a stream and does not support long polling: \
+                      send `Last-Event-ID` instead of `index`";
         return Err(Problem::bad_request(detail.to_owned()));
     }
     let permit = api.acquire_long_poll_permit()?;
-    let cursor = SseCursor::from_last_event_id(&headers, &api.handle.snapshot());
-    let cursor = SseCursor {
-        verdict: api.handle.verdict_index(),
-        ..cursor
-    };
-    let first = VecDeque::from([Event::default().retry(RETRY_AFTER)]);
+
+    let mut cursor = SseCursor::from_last_event_id(&headers, &api.handle.snapshot());
+    cursor.verdict = api.handle.verdict_index();
     let subscriber = SseSubscriber {
         api,
         cursor,
-        pending: first,
+        pending: VecDeque::from([Event::default().retry(RETRY_AFTER)]),
         _permit: permit,
     };
+
     let events = stream::unfold(subscriber, async |mut subscriber: SseSubscriber| {
         let event = subscriber.next().await?;
         Some((Ok::<_, Infallible>(event), subscriber))
     });
     let events = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
+
     // Disable nginx's response buffering, which would hold events back until several kilobytes accumulate.
     Ok(([("x-accel-buffering", "no")], events).into_response())
 }
@@ -80,9 +80,10 @@ impl SseSubscriber {
             if let Some(event) = self.pending.pop_front() {
                 return Some(event);
             }
-            let cursor = &self.cursor;
+
+            let has_news = |next: &Snapshot| self.cursor.is_behind(&self.api, next);
             let snapshot = tokio::select! {
-                changed = self.api.handle.wait_for(|next| cursor.is_behind(&self.api, next)) => changed.ok()?,
+                changed = self.api.handle.wait_for(has_news) => changed.ok()?,
                 () = self.api.shared.shutdown.wait() => return None,
             };
             self.pending = self.cursor.catch_up(&self.api, &snapshot);
@@ -110,23 +111,33 @@ impl SseCursor {
             .get("last-event-id")
             .and_then(|id| id.to_str().ok())
             .unwrap_or_default();
-        let mut parts = id.split('-').map(str::parse::<u64>);
-        let mut next = || parts.next()?.ok();
-        if next() != Some(now.about.epoch.0) {
+
+        // The order is that of `event_id`.
+        let mut numbers = id.split('-').map(|part| part.parse::<u64>().ok());
+        let epoch = numbers.next().flatten();
+        let membership = numbers.next().flatten();
+        let quorum = numbers.next().flatten();
+        let bootstrap = numbers.next().flatten();
+        let notice = numbers.next().flatten();
+
+        if epoch != Some(now.about.epoch.0) {
             return Self {
                 notice: now.notices.last(),
                 ..Self::default()
             };
         }
+
         // Older member lists are not kept, so a client that is behind receives the full list.
-        let is_present = next() == Some(now.membership.index);
-        let members = is_present.then(|| now.membership.clone());
-        let (quorum, bootstrap) = (next(), next());
+        let members = if membership == Some(now.membership.index) {
+            Some(now.membership.clone())
+        } else {
+            None
+        };
         Self {
             members,
             quorum,
             bootstrap,
-            notice: next().unwrap_or(0).min(now.notices.last()),
+            notice: notice.unwrap_or(0).min(now.notices.last()),
             verdict: 0,
         }
     }
@@ -135,14 +146,17 @@ impl SseCursor {
         self.members.as_ref().map(|members| members.index)
     }
 
+    /// Encodes the cursor as `EPOCH-MEMBERSHIP-QUORUM-BOOTSTRAP`, followed by `-NOTICE` once there has been one.
     fn event_id(&self, now: &Snapshot) -> String {
-        let [membership, quorum, bootstrap] =
-            [self.membership_index(), self.quorum, self.bootstrap].map(Option::unwrap_or_default);
+        let membership = self.membership_index().unwrap_or_default();
+        let quorum = self.quorum.unwrap_or_default();
+        let bootstrap = self.bootstrap.unwrap_or_default();
         let notice = if self.notice == 0 {
             String::new()
         } else {
             format!("-{}", self.notice)
         };
+
         format!(
             "{}-{membership}-{quorum}-{bootstrap}{notice}",
             now.about.epoch
@@ -160,84 +174,89 @@ impl SseCursor {
     /// Returns the server-sent events for everything that has changed between the state last sent to this client and
     /// the agent's current state `now`. Advances the cursor to `now`.
     fn catch_up(&mut self, api: &Api, now: &Arc<Snapshot>) -> VecDeque<Event> {
-        let (cache, mut events) = (&api.shared.response_cache, VecDeque::new());
+        let cache = &api.shared.response_cache;
+        let mut events = VecDeque::new();
+
         if self.membership_index() != Some(now.membership.index) {
             let before = self.members.replace(now.membership.clone());
-            let all = || vec![event("members", &members::cached_body(api, now))];
-            let mut changes =
-                before.map_or_else(all, |before| member_change_events(api, &before, now));
+            let mut changes = match before {
+                Some(before) => member_change_events(api, &before, now),
+                None => vec![event("members", &members::cached_body(api, now))],
+            };
             // Only the last event carries the id, so a client that disconnects partway receives the full member list
             // again.
-            if let Some(last) = changes.pop() {
-                changes.push(last.id(self.event_id(now)));
-            }
+            let last = changes.pop();
             events.extend(changes);
+            if let Some(last) = last {
+                events.push_back(last.id(self.event_id(now)));
+            }
         }
-        if self.quorum.replace(now.quorum.index) != Some(now.quorum.index) {
-            events.push_back(
-                event("quorum", &quorum::cached_body(cache, now)).id(self.event_id(now)),
-            );
+
+        if self.quorum != Some(now.quorum.index) {
+            self.quorum = Some(now.quorum.index);
+            let body = quorum::cached_body(cache, now);
+            events.push_back(event("quorum", &body).id(self.event_id(now)));
         }
-        if self.bootstrap.replace(now.founding.index) != Some(now.founding.index) {
-            events.push_back(
-                event("bootstrap", &bootstrap::cached_body(cache, now)).id(self.event_id(now)),
-            );
+
+        if self.bootstrap != Some(now.founding.index) {
+            self.bootstrap = Some(now.founding.index);
+            let body = bootstrap::cached_body(cache, now);
+            events.push_back(event("bootstrap", &body).id(self.event_id(now)));
         }
+
         for notice in now.notices.new_events(self.notice) {
             self.notice = notice.number;
             let body = json(&notices::Event::of(notice, &now.about));
             events.push_back(event("notice", &body).id(self.event_id(now)));
         }
         self.notice = now.notices.last();
+
         let verdict = api.handle.verdict_index();
-        if std::mem::replace(&mut self.verdict, verdict) != verdict {
+        if self.verdict != verdict {
+            self.verdict = verdict;
             events.push_back(event("verdict", &json(&api.handle.status(now))));
         }
+
         events
     }
 }
 
 /// Returns one event for each member that was added, changed or removed since `before`.
 fn member_change_events(api: &Api, before: &Membership, now: &Snapshot) -> Vec<Event> {
-    let has_changed = |member: &&Member| {
-        before
-            .members
-            .get(&member.id)
-            .is_none_or(|before| !eq_ignoring_measurements(before, member))
-    };
+    let current = &now.membership.members;
     let versions = members::versions(api);
-    let changed = members::to_api_members(
-        now,
-        &versions,
-        now.membership.members.values().filter(has_changed),
-    );
-    let gone = before
-        .members
-        .values()
-        .filter(|member| !now.membership.members.contains_key(&member.id));
-    let gone = gone.map(|member| RemovedMember {
-        id: member.id,
-        name: member.name.clone(),
+    let mut events = Vec::new();
+
+    let new_or_changed = current.values().filter(|member| {
+        let previous = before.members.get(&member.id);
+        previous.is_none_or(|previous| !eq_ignoring_measurements(previous, member))
     });
-    let changed = changed.map(|member| event("member", &json(&member)));
-    changed
-        .chain(gone.map(|member| event("gone", &json(&member))))
-        .collect()
+    for member in members::to_api_members(now, &versions, new_or_changed) {
+        events.push(event("member", &json(&member)));
+    }
+
+    for member in before.members.values() {
+        if !current.contains_key(&member.id) {
+            let removed = RemovedMember {
+                id: member.id,
+                name: member.name.clone(),
+            };
+            events.push(event("gone", &json(&removed)));
+        }
+    }
+
+    events
 }
 
 /// Returns true if two states of a member are equal, ignoring measurements such as round-trip time, which change
 /// constantly.
 fn eq_ignoring_measurements(one: &Member, other: &Member) -> bool {
-    let facts = |member: &Member| {
-        (
-            member.addr,
-            member.status,
-            member.epoch,
-            member.since,
-            member.degraded,
-        )
-    };
-    facts(one) == facts(other) && one.metadata == other.metadata
+    one.addr == other.addr
+        && one.status == other.status
+        && one.epoch == other.epoch
+        && one.since == other.since
+        && one.degraded == other.degraded
+        && one.metadata == other.metadata
 }
 
 fn event(name: &str, line: &Bytes) -> Event {

@@ -2,6 +2,8 @@
 
 pub(crate) mod settings_to_json;
 
+use std::path::Path;
+
 use axum::{
     extract::State,
     http::{HeaderMap, StatusCode, Uri},
@@ -15,6 +17,7 @@ use crate::{
         self,
         all_settings::{AllSettings, AwsFlags, BackupFlags},
     },
+    config::Config,
     http::{
         limits::{MAX_BODY_BYTES, MAX_HEAD_BYTES, MAX_HEADERS, MAX_LONG_POLL_WAIT},
         request::query::Query,
@@ -40,20 +43,21 @@ pub(crate) async fn get_self(
     let about = &snapshot.about;
     let config = &api.shared.configuration.now().config;
     let member = snapshot.myself();
+
     let server = local_server::to_api_server(&api.shared.last_report, &snapshot);
-    let up = u8::from(
-        server
-            .as_ref()
-            .is_some_and(|server| server.up == Some(true)),
-    );
+    let is_server_up = server
+        .as_ref()
+        .is_some_and(|server| server.up == Some(true));
+
+    // If the driver has not learned the server's cluster, show the one that the launcher found in its configuration.
     let mut driver = snapshot.server.as_deref().map(bootstrap::to_api_driver);
-    if let Some(driver) = driver.as_mut().filter(|driver| driver.group.is_none()) {
-        driver.group = api
-            .shared
-            .last_report
-            .configured_cluster()
-            .map(|id| id.to_string());
+    if let Some(driver) = &mut driver
+        && driver.group.is_none()
+    {
+        let configured_cluster = api.shared.last_report.configured_cluster();
+        driver.group = configured_cluster.map(|id| id.to_string());
     }
+
     let myself = api::LocalAgentInfo {
         index: index(&snapshot),
         cluster: about.cluster.clone(),
@@ -82,20 +86,24 @@ pub(crate) async fn get_self(
     };
     let former_id = member.and_then(|member| former_id::of(&member.tags));
     let body = json(&api::former_id::SelfResponse { myself, former_id });
-    let (joined, leaving) = (u8::from(snapshot.joined), u8::from(snapshot.leaving));
-    let seen = snapshot
-        .server
-        .as_ref()
-        .map(|server| (server.index, server.applied))
-        .unwrap_or_default();
-    let (seen, applied) = (seen.0, seen.1.unwrap_or_default());
-    let more = format!(
-        "{joined}-{leaving}-{}-{seen}-{applied}-{up}",
-        snapshot.founding.index
-    );
+
     Ok(IndexedResponse::new(&snapshot, index(&snapshot), body)
-        .with_etag_suffix(&more)
+        .with_etag_suffix(&self_etag_suffix(&snapshot, is_server_up))
         .to_response(&headers))
+}
+
+/// Encodes the state behind `GET /v1/self` that can change without increasing the membership index.
+fn self_etag_suffix(snapshot: &Snapshot, is_server_up: bool) -> String {
+    let joined = u8::from(snapshot.joined);
+    let leaving = u8::from(snapshot.leaving);
+    let bootstrap_index = snapshot.founding.index;
+    let up = u8::from(is_server_up);
+
+    let polled = snapshot.server.as_deref();
+    let poll_index = polled.map_or(0, |server| server.index);
+    let applied = polled.and_then(|server| server.applied).unwrap_or(0);
+
+    format!("{joined}-{leaving}-{bootstrap_index}-{poll_index}-{applied}-{up}")
 }
 
 pub(crate) async fn info(
@@ -105,6 +113,7 @@ pub(crate) async fn info(
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
     let snapshot = api.snapshot(&query, index).await?;
+
     let compiled = [
         ("dns", cfg!(feature = "dns")),
         ("aws", cfg!(feature = "aws")),
@@ -112,7 +121,8 @@ pub(crate) async fn info(
         ("k8s", cfg!(feature = "k8s")),
     ];
     let features = compiled.iter().filter(|(_, enabled)| *enabled);
-    let capacity = api.shared.limits;
+
+    let limits = api.shared.limits;
     let config = api.shared.configuration.now().config.clone();
     let info = api::Info {
         index: index(&snapshot),
@@ -125,64 +135,74 @@ pub(crate) async fn info(
             body_bytes: MAX_BODY_BYTES,
             head_bytes: MAX_HEAD_BYTES,
             headers: MAX_HEADERS,
-            connections: capacity.connections,
-            long_polls: capacity.long_polls,
+            connections: limits.connections,
+            long_polls: limits.long_polls,
             wait_s: api::seconds(MAX_LONG_POLL_WAIT),
         },
         encryption: encryption(&snapshot),
         founding: bootstrap::summary(&snapshot.founding),
         counters: snapshot.counters,
     };
-    let all_settings = AllSettings {
-        public: info.config.clone(),
-        tls: config.flags.tls.clone(),
-        etcd_enable_auth: config.flags.etcd_enable_auth,
-        statefulset: config.flags.statefulset.clone(),
-        server_timeout: humantime::format_duration(config.flags.server_timeout()).to_string(),
+
+    // The released `Settings` type cannot gain fields, so the full set replaces it in the JSON.
+    let all_settings = all_settings(info.config.clone(), &config);
+    let mut info = serde_json::json!(info);
+    info["config"] = serde_json::json!(all_settings);
+    let body = json(&info);
+
+    // Derive the ETag from the body, because the counters change without increasing the index.
+    Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
+}
+
+/// Extends the released settings with the newer flags.
+fn all_settings(public: api::Settings, config: &Config) -> AllSettings {
+    let flags = &config.flags;
+    let backup = &flags.backup;
+
+    AllSettings {
+        public,
+        tls: flags.tls.clone(),
+        etcd_enable_auth: flags.etcd_enable_auth,
+        statefulset: flags.statefulset.clone(),
+        server_timeout: humantime::format_duration(flags.server_timeout()).to_string(),
         aws: AwsFlags {
-            aws_lifecycle_hook: config.flags.aws_hooks.termination.clone(),
-            aws_launch_hook: config.flags.aws_hooks.launch.clone(),
-            aws_report_unhealthy: config.flags.aws_hooks.reports_unhealthy,
+            aws_lifecycle_hook: flags.aws_hooks.termination.clone(),
+            aws_launch_hook: flags.aws_hooks.launch.clone(),
+            aws_report_unhealthy: flags.aws_hooks.reports_unhealthy,
         },
         backup: BackupFlags {
-            backup: config.flags.backup.url.as_ref().map(ToString::to_string),
-            backup_interval: humantime::format_duration(config.flags.backup.interval).to_string(),
-            backup_retention: humantime::format_duration(config.flags.backup.retention).to_string(),
-            backup_compression: config.flags.backup.compression().map(str::to_owned),
-            backup_key_file: config.flags.backup.key_file.as_ref().map(|path| {
-                let absolute = std::path::absolute(path)
-                    .ok()
-                    .filter(|_| private_file::variable(path).is_none());
-                absolute.as_ref().unwrap_or(path).display().to_string()
-            }),
-            restore_from: config
-                .flags
-                .backup
-                .restore_from
-                .as_ref()
-                .map(ToString::to_string),
-            backup_record_only: config.flags.backup.is_record_only,
-            auto_recover: config.flags.backup.auto_recover,
+            backup: backup.url.as_ref().map(ToString::to_string),
+            backup_interval: humantime::format_duration(backup.interval).to_string(),
+            backup_retention: humantime::format_duration(backup.retention).to_string(),
+            backup_compression: backup.compression().map(str::to_owned),
+            backup_key_file: backup.key_file.as_deref().map(display_key_file),
+            restore_from: backup.restore_from.as_ref().map(ToString::to_string),
+            backup_record_only: backup.is_record_only,
+            auto_recover: backup.auto_recover,
         },
-        drain_time: humantime::format_duration(config.flags.drain_time()).to_string(),
-        auto_defrag: config.flags.auto_defrag,
-        no_periodic_comparison: config.flags.no_periodic_comparison,
-        replace_voters: config.flags.replace_voters,
-        endpoint_check: config
-            .flags
+        drain_time: humantime::format_duration(flags.drain_time()).to_string(),
+        auto_defrag: flags.auto_defrag,
+        no_periodic_comparison: flags.no_periodic_comparison,
+        replace_voters: flags.replace_voters,
+        endpoint_check: flags
             .endpoint_checks
             .iter()
             .map(ToString::to_string)
             .collect(),
-        datacenter: config.flags.datacenter.clone(),
-        metrics: config.flags.metrics,
-        dns: config.flags.dns,
-    };
-    let mut info = serde_json::json!(info);
-    info["config"] = serde_json::json!(all_settings);
-    let body = json(&info);
-    // Derive the ETag from the body, because the counters change without increasing the index.
-    Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
+        datacenter: flags.datacenter.clone(),
+        metrics: flags.metrics,
+        dns: flags.dns,
+    }
+}
+
+/// Shows a key file by its absolute path if possible, and `env:NAME` as it is.
+fn display_key_file(path: &Path) -> String {
+    if let Ok(absolute) = std::path::absolute(path)
+        && private_file::variable(path).is_none()
+    {
+        return absolute.display().to_string();
+    }
+    path.display().to_string()
 }
 
 fn encryption(snapshot: &Snapshot) -> api::keys::Encryption {
@@ -192,13 +212,14 @@ fn encryption(snapshot: &Snapshot) -> api::keys::Encryption {
         .iter()
         .map(ToString::to_string)
         .collect();
-    let packet = snapshot.encryption.stranger.as_ref();
+    let undecryptable = snapshot.encryption.stranger.as_ref();
+
     api::keys::Encryption {
         enabled: !keys.is_empty(),
         sends: keys.first().cloned(),
         keys,
         trouble: snapshot.encryption.trouble.clone(),
-        last_undecryptable: packet.map(|packet| api::keys::Undecryptable {
+        last_undecryptable: undecryptable.map(|packet| api::keys::Undecryptable {
             from: packet.from,
             error: packet.why.to_string(),
             at: api::Time::at(&snapshot.about, packet.at),

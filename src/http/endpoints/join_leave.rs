@@ -35,10 +35,11 @@ pub(crate) async fn join(
 ) -> Result<Response, Problem> {
     let request: api::JoinRequest = read_json(&headers, body, JOIN_BODY_HINT).await?;
     let outcomes = api.handle.join(parse_join_addrs(&request)?).await?;
-    let results = outcomes
+
+    let results: Vec<_> = outcomes
         .into_iter()
-        .map(|JoinOutcome { addr, error }| api::JoinResult { addr, error });
-    let results: Vec<_> = results.collect();
+        .map(|JoinOutcome { addr, error }| api::JoinResult { addr, error })
+        .collect();
     let joined = results
         .iter()
         .filter(|result| result.error.is_none())
@@ -60,22 +61,26 @@ pub(crate) async fn forget(
     let forgotten: NodeId = id.parse().map_err(|error| {
         Problem::bad_request(format!("{error}; `chronik-agent members` lists the ids"))
     })?;
+
     let snapshot = api.handle.snapshot();
     if let Some(cluster) = survivors::lost_successor(&snapshot.membership, &snapshot.founding)
         && cluster.has_voter(forgotten)
     {
         return Err(Problem::conflict(&format!(
-            "{forgotten} is a voter of the recovered cluster {}, and without it the other hosts could bootstrap an empty \
-             one: see \"A recovered cluster is lost again\" in runbook.md",
+            "{forgotten} is a voter of the recovered cluster {}, and without it the other \
+             hosts could bootstrap an empty one: see \"A recovered cluster is lost again\" \
+             in runbook.md",
             cluster.id
         )));
     }
     if is_succeeded_founder(&snapshot, forgotten) {
         return Err(Problem::conflict(&format!(
-            "{forgotten} is an initial member, and the cluster would end once all of those are forgotten: it no longer \
-             counts as a voter, and leaves the list after --reap-failed or --reap-left"
+            "{forgotten} is an initial member, and the cluster would end once all of those \
+             are forgotten: it no longer counts as a voter, and leaves the list after \
+             --reap-failed or --reap-left"
         )));
     }
+
     match api.handle.forget(forgotten, by).await {
         Ok(counts) => Ok(ok_response(json(&api::ForgetResponse {
             forgotten,
@@ -113,10 +118,12 @@ fn parse_join_addrs(request: &api::JoinRequest) -> Result<Vec<SocketAddr>, Probl
             request.addrs.len()
         )));
     }
+
     let parse = |text: &String| {
         gossip_addr(text).ok_or_else(|| {
             Problem::bad_request(format!(
-                "{text:?} is not a valid address: send ADDR or ADDR:PORT; for a host name, use --retry-join"
+                "{text:?} is not a valid address: send ADDR or ADDR:PORT; \
+                 for a host name, use --retry-join"
             ))
         })
     };

@@ -85,36 +85,38 @@ async fn read_id(headers: &HeaderMap, body: Body) -> Result<KeyId, Problem> {
 /// timeout expires.
 async fn apply_key_change(api: &Api, change: KeyChange) -> Result<Response, Problem> {
     let config = api.shared.configuration.now().config.clone();
-    if let Some(name) = config
-        .encrypt_key_file
-        .as_deref()
-        .and_then(private_file::variable)
-    {
+    let key_path = config.encrypt_key_file.as_deref();
+    if let Some(name) = key_path.and_then(private_file::variable) {
         let message = format!("--encrypt-key-file env:{name}: {}", key_file::IN_VARIABLE);
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }
+
     let mut members = query_keyrings(api, Some(change.clone())).await?;
-    let settled = async {
+    let poll_until_settled = async {
         loop {
             sleep(POLL_INTERVAL).await;
             members = query_keyrings(api, None).await?;
-            let waits = |member: &MemberKeys| match &member.state {
-                Ok(state) => state.trouble.is_none() && !change.is_done(&state.keys),
-                Err(_) => false,
-            };
-            if !members.iter().any(waits) {
+            if !members.iter().any(|member| is_pending(member, &change)) {
                 return Ok::<_, Problem>(());
             }
         }
     };
-    if let Ok(Err(problem)) = timeout(KEY_CHANGE_TIMEOUT, settled).await {
+
+    // A timeout is not an error: the response names the members that have not finished.
+    if let Ok(Err(problem)) = timeout(KEY_CHANGE_TIMEOUT, poll_until_settled).await {
         return Err(problem);
     }
-    Ok(ok_response(json(&build_response(
-        api,
-        members,
-        Some(&change),
-    ))))
+
+    let response = build_response(api, members, Some(&change));
+    Ok(ok_response(json(&response)))
+}
+
+/// Returns true if the member responds, but has neither applied the change nor reported a problem.
+fn is_pending(member: &MemberKeys, change: &KeyChange) -> bool {
+    match &member.state {
+        Ok(state) => state.trouble.is_none() && !change.is_done(&state.keys),
+        Err(_) => false,
+    }
 }
 
 async fn query_keyrings(api: &Api, change: Option<KeyChange>) -> Result<Vec<MemberKeys>, Problem> {
@@ -148,25 +150,18 @@ fn to_member_keyring(
         .members
         .get(&id)
         .map(|member| member.name.clone());
-    let undone = |keys: &[KeyId]| {
-        let late = change.is_some_and(|change| !change.is_done(keys));
-        late.then(|| {
-            format!(
-                "the key change did not finish within {} s: check with `chronik-agent keys list`",
-                KEY_CHANGE_TIMEOUT.as_secs()
-            )
-        })
-    };
-    let (keys, error) = match state {
-        Ok(KeyState {
-            keys,
-            trouble: problem,
-        }) => {
-            let error = problem.or_else(|| undone(&keys));
-            (keys, error)
-        }
+
+    let (keys, mut error) = match state {
+        Ok(KeyState { keys, trouble }) => (keys, trouble),
         Err(error) => (Vec::new(), Some(error)),
     };
+    if error.is_none() && change.is_some_and(|change| !change.is_done(&keys)) {
+        error = Some(format!(
+            "the key change did not finish within {} s: check with `chronik-agent keys list`",
+            KEY_CHANGE_TIMEOUT.as_secs()
+        ));
+    }
+
     let keys: Vec<_> = keys.iter().map(ToString::to_string).collect();
     MemberKeyring {
         id,

@@ -46,43 +46,55 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["look", "server_id"])?;
-    let is_peek = parse_bool("look", query.one("look")?)?;
+    let only_looks = parse_bool("look", query.one("look")?)?;
     let server_id = query.one("server_id")?.map(parse_server_id).transpose()?;
     let snapshot = api.snapshot(&query, index).await?;
+
     let is_peek =
-        is_peek || server_id.is_none() && api.shared.last_report.is_from_launcher(&snapshot);
-    let decision = snapshot.founding.decision_for(server_id.as_ref());
-    let recorded = match (is_peek, &decision) {
-        // The response is sent only after it has been recorded on disk.
-        (false, Decision::Bootstrap(_)) => Some(api.handle.ask_decision(server_id.clone()).await?),
-        // Other founders must be able to see that the server waits. The response does not depend on that.
-        (false, Decision::Wait { .. }) => api.handle.ask_decision(server_id.clone()).await.ok(),
-        _ => None,
+        only_looks || (server_id.is_none() && api.shared.last_report.is_from_launcher(&snapshot));
+    let recorded = if is_peek {
+        None
+    } else {
+        record_decision(&api, &snapshot, server_id.as_ref()).await?
     };
     let latest = if recorded.is_some() {
         api.handle.snapshot()
     } else {
         Arc::clone(&snapshot)
     };
-    let outdated = recorded.filter(|recorded| *recorded != latest.founding.decision);
+
     // An outdated decision keeps the previous index, so that the next long poll returns immediately.
-    let index = index(if outdated.is_some() {
-        &snapshot
-    } else {
-        &latest
-    });
-    let body = match outdated {
-        Some(decision) => json(&to_api_bootstrap(
-            &Status {
-                decision,
-                index,
-                ..Status::clone(&latest.founding)
-            },
-            &latest,
-        )),
-        None => decision_body_for(&api.shared.response_cache, &latest, server_id.as_ref()),
-    };
-    Ok(IndexedResponse::new(&latest, index, body).to_response(&headers))
+    if let Some(decision) = recorded
+        && decision != latest.founding.decision
+    {
+        let previous_index = index(&snapshot);
+        let outdated = Status {
+            decision,
+            index: previous_index,
+            ..Status::clone(&latest.founding)
+        };
+        let body = json(&to_api_bootstrap(&outdated, &latest));
+        return Ok(IndexedResponse::new(&latest, previous_index, body).to_response(&headers));
+    }
+
+    let body = decision_body_for(&api.shared.response_cache, &latest, server_id.as_ref());
+    Ok(IndexedResponse::new(&latest, index(&latest), body).to_response(&headers))
+}
+
+/// Records that the server is being told to bootstrap or to wait, and returns the decision as recorded. Other decisions
+/// are not recorded.
+async fn record_decision(
+    api: &Api,
+    snapshot: &Snapshot,
+    server_id: Option<&ServerId>,
+) -> Result<Option<Decision>, Problem> {
+    match snapshot.founding.decision_for(server_id) {
+        // The response is sent only after it has been recorded on disk.
+        Decision::Bootstrap(_) => Ok(Some(api.handle.ask_decision(server_id.cloned()).await?)),
+        // Other founders must be able to see that the server waits. The response does not depend on that.
+        Decision::Wait { .. } => Ok(api.handle.ask_decision(server_id.cloned()).await.ok()),
+        Decision::Resume(_) | Decision::Join(_) | Decision::Conflict(_) => Ok(None),
+    }
 }
 
 /// Handles `PUT /v1/server`, with which the local server reports its identity and state. Returns the bootstrap decision
@@ -94,46 +106,57 @@ pub(crate) async fn handle_report(
     body: Body,
 ) -> Result<(schema::BootstrapResponse, Option<String>), Problem> {
     // Unlike the `GET` routes, this one has always ignored unknown query keys.
-    let pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
-    let value = |name: &str| {
-        pairs
-            .into_iter()
-            .find_map(|(key, value)| (key == name).then_some(value))
-    };
-    let is_launcher = parse_bool("launcher", value("launcher").as_deref())?;
-    let configured = value("configured_cluster")
+    let is_launcher = parse_bool("launcher", query_value(&uri, "launcher").as_deref())?;
+    let configured_cluster = query_value(&uri, "configured_cluster")
         .map(|id| parse_field("configured_cluster", &id))
         .transpose()?;
+
     let request: schema::ServerRequest = read_json(&headers, body, SERVER_BODY_HINT).await?;
-    let named = request
+    let named_cluster = request
         .cluster_id
         .as_deref()
         .map(|id| parse_field("cluster_id", id))
         .transpose()?;
+    let server_id = parse_server_id(&request.server_id)?;
+    let cluster_of_group = request
+        .group
+        .and_then(|group| resolve_cluster_id(api, group));
     let report = ServerReport {
-        server_id: parse_server_id(&request.server_id)?,
+        server_id,
         has_state: request.has_state,
-        cluster_id: named.or(request
-            .group
-            .and_then(|group| resolve_cluster_id(api, group))),
+        cluster_id: named_cluster.or(cluster_of_group),
         once: request.once,
         starts: request.starts.map(check_start_counter).transpose()?,
         unwritten: request.unwritten,
     };
-    api.shared.last_report.set(&report, is_launcher, configured);
+
+    api.shared
+        .last_report
+        .set(&report, is_launcher, configured_cluster);
     let decision = if request.begun {
         api.handle.begin(report).await?
     } else {
         forward_report(api, report).await?
     };
+
     let bootstrap = Status {
         decision,
         ..Status::clone(&api.handle.snapshot().founding)
     };
-    Ok((
-        to_api_bootstrap(&bootstrap, &api.handle.snapshot()),
-        (!is_launcher).then_some(request.server_id),
-    ))
+    let response = to_api_bootstrap(&bootstrap, &api.handle.snapshot());
+    let reporting_server = if is_launcher {
+        None
+    } else {
+        Some(request.server_id)
+    };
+    Ok((response, reporting_server))
+}
+
+/// Returns the first value of `name` in the query string.
+fn query_value(uri: &Uri, name: &str) -> Option<String> {
+    let mut pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
+    let (_, value) = pairs.find(|(key, _)| key == name)?;
+    Some(value.into_owned())
 }
 
 /// Passes the local server's id and data status to the bootstrap state machine, and returns the decision for that
@@ -141,39 +164,40 @@ pub(crate) async fn handle_report(
 async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Problem> {
     let id = report.server_id.clone();
     let before = api.handle.snapshot();
-    let is_repeated = before
-        .founding
-        .server
-        .as_ref()
-        .is_some_and(|last| last.report.server_id == id);
+    let last_server = before.founding.server.as_ref();
+    let is_repeated = last_server.is_some_and(|last| last.report.server_id == id);
     let was_recorded = is_repeated && matches!(before.founding.decision, Decision::Bootstrap(_));
     let may_initialise = !report.once && !report.has_state;
+
     api.handle.attest(report.clone()).await?;
     let decision = api.handle.snapshot().founding.decision_for(Some(&id));
+
     // The core records a `bootstrap` response to a heartbeat, but this decision may have been reached after it handled
     // the report.
-    if may_initialise && !was_recorded && matches!(decision, Decision::Bootstrap(_)) {
-        if !is_repeated {
-            return Ok(api.handle.ask_decision(Some(id)).await?);
-        }
-        // Another heartbeat records it too. Asking would use up the confirmation that all initial members are empty, and
-        // a server that reads its decision from `GET /v1/bootstrap` would then wait forever.
-        api.handle.attest(report).await?;
-        return Ok(api.handle.snapshot().founding.decision_for(Some(&id)));
+    let must_record = may_initialise && !was_recorded && matches!(decision, Decision::Bootstrap(_));
+    if !must_record {
+        return Ok(decision);
     }
-    Ok(decision)
+    if !is_repeated {
+        return Ok(api.handle.ask_decision(Some(id)).await?);
+    }
+
+    // Another heartbeat records it too. Asking would use up the confirmation that all initial members are empty, and
+    // a server that reads its decision from `GET /v1/bootstrap` would then wait forever.
+    api.handle.attest(report).await?;
+    Ok(api.handle.snapshot().founding.decision_for(Some(&id)))
 }
 
 /// Converts the local server's latest id and data status to its API form.
 pub(crate) fn to_api_server(last: &LastReport, snapshot: &Snapshot) -> Option<schema::Server> {
     let server = snapshot.founding.server.as_ref()?;
+    let has_heartbeat = last.is_fresh_heartbeat(snapshot);
+
     Some(schema::Server {
         server_id: server.report.server_id.to_string(),
         has_state: server.report.has_state,
         cluster_id: server.report.cluster_id,
-        up: server
-            .up
-            .or(last.is_fresh_heartbeat(snapshot).then_some(true)),
+        up: server.up.or(has_heartbeat.then_some(true)),
     })
 }
 
@@ -189,16 +213,12 @@ fn parse_bool(key: &str, value: Option<&str>) -> Result<bool, Problem> {
 
 fn check_start_counter(number: u64) -> Result<u64, Problem> {
     let last = Epoch::LAST.0;
-    let too_large = || {
-        Problem::bad_request(format!(
+    if number > last {
+        return Err(Problem::bad_request(format!(
             "`starts`: {number} is too large: send at most {last}"
-        ))
-    };
-    if number <= last {
-        Ok(number)
-    } else {
-        Err(too_large())
+        )));
     }
+    Ok(number)
 }
 
 fn parse_server_id(text: &str) -> Result<ServerId, Problem> {
@@ -215,14 +235,10 @@ fn resolve_cluster_id(api: &Api, group: String) -> Option<ClusterId> {
         group,
         member: String::new(),
     };
+
     let snapshot = api.handle.snapshot();
-    ClusterMatch::of(
-        driver,
-        &snapshot.about.cluster,
-        &identity,
-        snapshot.founding.cluster.as_ref(),
-    )
-    .proven()
+    let known_cluster = snapshot.founding.cluster.as_ref();
+    ClusterMatch::of(driver, &snapshot.about.cluster, &identity, known_cluster).proven()
 }
 
 /// Returns the JSON body with the bootstrap decision for the server `server_id`. This is usually the cached body of
@@ -237,11 +253,10 @@ fn decision_body_for(
     if decision == snapshot.founding.decision {
         return cached_body(cache, snapshot);
     }
-    json(&to_api_bootstrap(
-        &Status {
-            decision,
-            ..Status::clone(&snapshot.founding)
-        },
-        snapshot,
-    ))
+
+    let bootstrap = Status {
+        decision,
+        ..Status::clone(&snapshot.founding)
+    };
+    json(&to_api_bootstrap(&bootstrap, snapshot))
 }

@@ -33,6 +33,7 @@ pub(crate) async fn get(
     let filter = Filter::from_query(&query)?;
     let index = |snapshot: &Snapshot| snapshot.membership.index;
     let snapshot = api.snapshot(&query, index).await?;
+
     let body = if filter.is_empty() {
         cached_body(&api, &snapshot)
     } else {
@@ -92,23 +93,27 @@ struct RequiredTag {
     value: String,
 }
 
+impl RequiredTag {
+    fn parse(text: &str) -> Result<Self, Problem> {
+        let invalid =
+            || Problem::bad_request(format!("`tag={text}` is not KEY=VALUE: write tag=zone=a"));
+        let (key, value) = text.split_once('=').ok_or_else(invalid)?;
+        Ok(Self {
+            key: key.parse().map_err(|_| invalid())?,
+            value: value.to_owned(),
+        })
+    }
+}
+
 impl Filter {
     fn from_query(query: &Query) -> Result<Self, Problem> {
-        let tag = |text: &str| {
-            let wanted = text.split_once('=').and_then(|(key, value)| {
-                Some(RequiredTag {
-                    key: key.parse().ok()?,
-                    value: value.to_owned(),
-                })
-            });
-            wanted.ok_or_else(|| {
-                Problem::bad_request(format!("`tag={text}` is not KEY=VALUE: write tag=zone=a"))
-            })
-        };
         Ok(Self {
             statuses: query.choices("status")?,
             roles: query.choices("role")?,
-            tags: query.all("tag").map(tag).collect::<Result<_, _>>()?,
+            tags: query
+                .all("tag")
+                .map(RequiredTag::parse)
+                .collect::<Result<_, _>>()?,
             datacenters: query
                 .all("datacenter")
                 .flat_map(|names| names.split(','))
@@ -126,22 +131,24 @@ impl Filter {
 
     fn matches(&self, member: &Member) -> bool {
         let is_in = |name: &String| datacenter::of(&member.tags) == Some(name);
-        (self.datacenters.is_empty() || self.datacenters.iter().any(is_in))
-            && (self.statuses.is_empty() || self.statuses.contains(&member.status))
-            && (self.roles.is_empty() || self.roles.contains(&member.role))
-            && self
-                .tags
-                .iter()
-                .all(|tag| member.tags.get(&tag.key) == Some(&tag.value))
+        let has_tag = |tag: &RequiredTag| member.tags.get(&tag.key) == Some(&tag.value);
+
+        let datacenter_matches = self.datacenters.is_empty() || self.datacenters.iter().any(is_in);
+        let status_matches = self.statuses.is_empty() || self.statuses.contains(&member.status);
+        let role_matches = self.roles.is_empty() || self.roles.contains(&member.role);
+        datacenter_matches && status_matches && role_matches && self.tags.iter().all(has_tag)
     }
 }
 
 /// Maps each seed address to the first provider that lists it.
 fn sources(snapshot: &Snapshot) -> BTreeMap<SocketAddr, &'static str> {
-    let providers = snapshot.discovery.providers.iter().rev();
-    providers
-        .flat_map(|provider| provider.addrs.iter().map(|addr| (*addr, provider.provider)))
-        .collect()
+    let mut sources = BTreeMap::new();
+    for report in snapshot.discovery.providers.iter() {
+        for addr in &report.addrs {
+            sources.entry(*addr).or_insert(report.provider);
+        }
+    }
+    sources
 }
 
 fn members(
@@ -168,8 +175,14 @@ fn to_api_member(
     sources: &BTreeMap<SocketAddr, &'static str>,
 ) -> api::Member {
     let myself = member.id == snapshot.about.id;
-    let heard = member.last_heard.map(|at| api::seconds(age(snapshot, at)));
-    let unlisted = if myself { "self" } else { "gossip" };
+    let last_heard_s = if myself {
+        Some(0.0)
+    } else {
+        member.last_heard.map(|at| api::seconds(age(snapshot, at)))
+    };
+    let default_source = if myself { "self" } else { "gossip" };
+    let source = sources.get(&member.addr).copied().unwrap_or(default_source);
+
     api::Member {
         id: member.id,
         name: member.name.clone(),
@@ -182,12 +195,12 @@ fn to_api_member(
         epoch: member.epoch,
         server: member.founding.server_up.map(ServerState::of),
         since: api::Time::at(&snapshot.about, member.since),
-        last_heard_s: if myself { Some(0.0) } else { heard },
+        last_heard_s,
         degraded: member.degraded,
         rtt_s: member.rtt.map(|rtt| rtt.as_secs_f64()),
         reach: member.reach,
         coordinate: member.coordinate.as_ref().map(coordinate),
-        source: (*sources.get(&member.addr).unwrap_or(&unlisted)).to_owned(),
+        source: source.to_owned(),
     }
 }
 

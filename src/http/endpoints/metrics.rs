@@ -44,7 +44,7 @@ use crate::{
     notice::EventKind,
     os::{log, process_stats::ProcessStats, quota::QuotaUsage},
     pki::finding::{TlsState, Watched},
-    servers::{PolledServerStatus, launch::data_dir::unix_ms},
+    servers::launch::data_dir::unix_ms,
     snapshot::Snapshot,
 };
 
@@ -55,15 +55,14 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const NO_LABELS: [(&str, &str); 0] = [];
 
 pub(crate) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response {
-    let accepts = headers
+    let wants_open_metrics = headers
         .get_all(ACCEPT)
         .iter()
-        .filter_map(|value| value.to_str().ok());
-    let is_open = accepts
-        .into_iter()
+        .filter_map(|value| value.to_str().ok())
         .any(|value| value.contains("application/openmetrics-text"));
+
     let snapshot = api.handle.snapshot();
-    let view = AgentMetricsCollector {
+    let collector = AgentMetricsCollector {
         has_heartbeat: api.shared.last_report.is_fresh_heartbeat(&snapshot),
         status: api.handle.status(&snapshot),
         server: api.handle.server_metrics(),
@@ -71,23 +70,23 @@ pub(crate) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response 
         unread_quota: api.shared.unread_quota.usage(),
         config_loads: api.shared.configuration.now().readings,
     };
+
     let mut registry = Registry::default();
     registry.register_collector(Box::new(ProcessMetricsCollector(ProcessStats::current())));
     let agent = registry.sub_registry_with_prefix("chronik_agent");
-    agent.register_collector(Box::new(view));
+    agent.register_collector(Box::new(collector));
     api.shared.requests.register(agent);
+
     let mut page = String::new();
-    let (written, kind) = if is_open {
+    let (written, content_type) = if wants_open_metrics {
         (text::encode(&mut page, &registry), OPEN_METRICS)
     } else {
         (prometheus_text::encode(&mut page, &registry), PROMETHEUS)
     };
     written.expect("writing to a String does not fail");
-    (
-        [(CONTENT_TYPE, kind), (VARY, "accept")],
-        declare_summary(&page),
-    )
-        .into_response()
+
+    let response_headers = [(CONTENT_TYPE, content_type), (VARY, "accept")];
+    (response_headers, declare_summary(&page)).into_response()
 }
 
 /// Changes the declared type of the round-trip time metric from gauge to summary.
@@ -117,9 +116,10 @@ impl MetricsPageWriter<'_> {
         let mut metric = self
             .0
             .encode_descriptor(name, help, None, MetricType::Gauge)?;
-        samples
-            .into_iter()
-            .try_for_each(|(labels, value)| metric.encode_family(&labels)?.encode_gauge(&value))
+        for (labels, value) in samples {
+            metric.encode_family(&labels)?.encode_gauge(&value)?;
+        }
+        Ok(())
     }
 
     /// Writes a counter with one sample per label set. The encoder appends `_total` to the name.
@@ -132,11 +132,12 @@ impl MetricsPageWriter<'_> {
         let mut metric = self
             .0
             .encode_descriptor(name, help, None, MetricType::Counter)?;
-        samples.into_iter().try_for_each(|(labels, value)| {
+        for (labels, value) in samples {
             metric
                 .encode_family(&labels)?
-                .encode_counter::<[(&str, &str); 0], V, f64>(&value, None)
-        })
+                .encode_counter::<[(&str, &str); 0], V, f64>(&value, None)?;
+        }
+        Ok(())
     }
 }
 
@@ -146,9 +147,11 @@ struct ProcessMetricsCollector(Option<ProcessStats>);
 
 impl Collector for ProcessMetricsCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (Self(Some(process)), mut page) = (self, MetricsPageWriter(encoder)) else {
+        let Some(process) = &self.0 else {
             return Ok(());
         };
+        let mut page = MetricsPageWriter(encoder);
+
         let seconds = process.cpu_time.as_secs_f64();
         page.counter(
             "process_cpu_seconds",
@@ -184,7 +187,11 @@ struct AgentMetricsCollector {
 
 impl Collector for AgentMetricsCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (page, snapshot) = (&mut MetricsPageWriter(encoder), &*self.snapshot);
+        let page = &mut MetricsPageWriter(encoder);
+        let snapshot = &*self.snapshot;
+        let mut quotas: Vec<&QuotaUsage> = snapshot.budgets.iter().collect();
+        quotas.push(&self.unread_quota);
+
         write_agent_metrics(page, snapshot)?;
         write_member_metrics(page, snapshot)?;
         write_health_metrics(page, &self.status)?;
@@ -196,96 +203,91 @@ impl Collector for AgentMetricsCollector {
         write_tls_metrics(page, &self.server.tls)?;
         write_backup_metrics(page, self.status.backup.as_ref())?;
         write_discovery_metrics(page, snapshot)?;
-        write_quota_metrics(page, || snapshot.budgets.iter().chain([&self.unread_quota]))?;
+        write_quota_metrics(page, &quotas)?;
         write_event_and_io_metrics(page, snapshot)?;
+
         let help = "Number of times the configuration was loaded, including at startup.";
         page.counter("config_readings", help, [(NO_LABELS, self.config_loads)])?;
-        let count = |cause: &RepairCause| {
-            (
-                [("cause", cause.code())],
-                self.server.repairs.get(cause).copied().unwrap_or(0),
-            )
-        };
-        page.counter(
-            "repairs",
-            "Voters that this agent removed in an automatic repair, by cause.",
-            RepairCause::ALL.iter().map(count),
-        )?;
+
+        write_repair_metrics(page, &self.server)?;
         write_counter_metrics(page, snapshot)
     }
 }
 
+fn write_repair_metrics(page: &mut MetricsPageWriter<'_>, server: &ServerMetrics) -> fmt::Result {
+    let help = "Voters that this agent removed in an automatic repair, by cause.";
+    let repairs = RepairCause::ALL.iter().map(|cause| {
+        let count = server.repairs.get(cause).copied().unwrap_or(0);
+        ([("cause", cause.code())], count)
+    });
+    page.counter("repairs", help, repairs)
+}
+
 fn write_tls_metrics(page: &mut MetricsPageWriter<'_>, tls: &TlsState) -> fmt::Result {
-    let times = |time: fn(&Watched) -> u64| {
-        tls.certificates
-            .iter()
-            .map(move |it| ([("certificate", it.role)], time(it) as f64))
-    };
+    let labels = |certificate: &Watched| [("certificate", certificate.role)];
+
     let help =
         "When a certificate expires: that of the server, its peer port, the agent or their CA.";
-    page.gauge(
-        "certificate_expiry_timestamp_seconds",
-        help,
-        times(|it| it.expiry.at),
-    )?;
+    let expiries = tls
+        .certificates
+        .iter()
+        .map(|certificate| (labels(certificate), certificate.expiry.at as f64));
+    page.gauge("certificate_expiry_timestamp_seconds", help, expiries)?;
+
     let help = "From when the status warns of that expiry.";
-    page.gauge(
-        "certificate_warning_timestamp_seconds",
-        help,
-        times(|it| it.expiry.warn_at),
-    )
+    let warnings = tls
+        .certificates
+        .iter()
+        .map(|certificate| (labels(certificate), certificate.expiry.warn_at as f64));
+    page.gauge("certificate_warning_timestamp_seconds", help, warnings)
 }
 
 fn write_space_metrics(page: &mut MetricsPageWriter<'_>, server: &ServerMetrics) -> fmt::Result {
-    page.gauge(
-        "server_quota_used_ratio",
-        "Size of the local database as a fraction of the quota at which writes stop; etcd only.",
-        server
-            .database
-            .and_then(|it| Some((NO_LABELS, it.percent()? as f64 / 100.0))),
-    )?;
-    let volumes = |bytes: fn(&VolumeSpace) -> u64| {
-        // The encoder does not escape label values.
-        server.volumes.iter().map(move |it| {
-            (
-                [("path", it.path.replace(['"', '\\', '\n'], "?"))],
-                bytes(it) as f64,
-            )
-        })
-    };
+    let help =
+        "Size of the local database as a fraction of the quota at which writes stop; etcd only.";
+    let percent = server.database.and_then(|database| database.percent());
+    let ratio = percent.map(|percent| (NO_LABELS, percent as f64 / 100.0));
+    page.gauge("server_quota_used_ratio", help, ratio)?;
+
+    // The encoder does not escape label values.
+    let labels = |volume: &VolumeSpace| [("path", volume.path.replace(['"', '\\', '\n'], "?"))];
+
     let help = "Free space on the volume of the server's data or the agent's state.";
-    page.gauge("disk_free_bytes", help, volumes(|it| it.free_bytes))?;
+    let free = server
+        .volumes
+        .iter()
+        .map(|volume| (labels(volume), volume.free_bytes as f64));
+    page.gauge("disk_free_bytes", help, free)?;
+
     let help = "Size of the volume of the server's data or the agent's state.";
-    page.gauge("disk_size_bytes", help, volumes(|it| it.size_bytes))
+    let sizes = server
+        .volumes
+        .iter()
+        .map(|volume| (labels(volume), volume.size_bytes as f64));
+    page.gauge("disk_size_bytes", help, sizes)
 }
 
 fn write_agent_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
-    let (about, myself) = (&snapshot.about, snapshot.myself());
+    let about = &snapshot.about;
+    let myself = snapshot.myself();
+    let name = myself.map(|me| me.name.to_string()).unwrap_or_default();
+    let role = myself.map(|me| me.role.to_string()).unwrap_or_default();
+
+    let help = "Always 1; the labels say which agent this is.";
     let labels = [
         ("cluster", about.cluster.to_string()),
-        (
-            "name",
-            myself.map(|me| me.name.to_string()).unwrap_or_default(),
-        ),
+        ("name", name),
         ("node_id", about.id.to_string()),
         ("profile", about.profile.to_owned()),
-        (
-            "role",
-            myself.map(|me| me.role.to_string()).unwrap_or_default(),
-        ),
+        ("role", role),
         ("version", env!("CARGO_PKG_VERSION").to_owned()),
     ];
-    page.gauge(
-        "info",
-        "Always 1; the labels say which agent this is.",
-        [(labels, 1_u32)],
-    )?;
+    page.gauge("info", help, [(labels, 1_u32)])?;
+
     let help = "When the agent started, in seconds since the Unix epoch.";
-    page.gauge(
-        "start_time_seconds",
-        help,
-        [(NO_LABELS, unix_seconds(snapshot, about.started.instant))],
-    )?;
+    let started = unix_seconds(snapshot, about.started.instant);
+    page.gauge("start_time_seconds", help, [(NO_LABELS, started)])?;
+
     let help = "Whether the agent has ever been in contact with another one.";
     page.gauge("joined", help, [(NO_LABELS, u32::from(snapshot.joined))])
 }
@@ -303,73 +305,71 @@ fn unix_seconds(snapshot: &Snapshot, at: std::time::Instant) -> f64 {
 fn write_member_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
     use MemberStatus::{Alive, Failed, Left, Suspect};
     let members = || snapshot.membership.members.values();
+
     let count = |status| members().filter(|member| member.status == status).count();
     let counts = [Alive, Suspect, Failed, Left]
         .map(|status| ([("status", status.to_string())], count(status)));
     page.gauge("members", "Members known to this agent, by status.", counts)?;
+
     let help = "Number of membership changes visible to API clients.";
     page.gauge(
         "membership_index",
         help,
         [(NO_LABELS, snapshot.membership.index)],
     )?;
+
     let mut rtts: Vec<Duration> = members().filter_map(|member| member.rtt).collect();
     rtts.sort_unstable();
     let help = "Quantiles of the latest round-trip time to each member. There is no sum or count.";
-    let quantiles = [("0.5", 5), ("0.9", 9), ("1", 10)]
-        .into_iter()
-        .filter_map(|(name, tenths)| {
-            let at = (rtts.len() * tenths).div_ceil(10).checked_sub(1)?;
-            Some(([("quantile", name)], rtts[at].as_secs_f64()))
-        });
+    let mut quantiles = Vec::new();
+    if !rtts.is_empty() {
+        for (name, tenths) in [("0.5", 5), ("0.9", 9), ("1", 10)] {
+            // The nearest-rank method, which counts from 1.
+            let rank = (rtts.len() * tenths).div_ceil(10);
+            quantiles.push(([("quantile", name)], rtts[rank - 1].as_secs_f64()));
+        }
+    }
     page.gauge("rtt_seconds", help, quantiles)?;
-    let help = "This agent's estimate of the error in its round-trip time predictions; absent before the first probe.";
-    let own = snapshot.myself().and_then(|member| member.coordinate);
-    page.gauge(
-        "coordinate_error",
-        help,
-        own.map(|own| (NO_LABELS, (own.error() * 1000.0).round() / 1000.0)),
-    )
+
+    let help = "This agent's estimate of the error in its round-trip time predictions; \
+                absent before the first probe.";
+    let coordinate = snapshot.myself().and_then(|member| member.coordinate);
+    let error = coordinate.map(|own| (NO_LABELS, (own.error() * 1000.0).round() / 1000.0));
+    page.gauge("coordinate_error", help, error)
 }
 
 fn write_health_metrics(page: &mut MetricsPageWriter<'_>, status: &ClusterStatus) -> fmt::Result {
     use Health::{Degraded, Forming, Healthy, Unavailable};
-    let all = [
+
+    let help = "1 for the health that the status command shows, 0 for the others.";
+    let names = [
         (Healthy, "healthy"),
         (Degraded, "degraded"),
         (Forming, "forming"),
         (Unavailable, "unavailable"),
     ];
-    let all = all.map(|(health, name)| ([("health", name)], u32::from(status.health == health)));
-    page.gauge(
-        "health",
-        "1 for the health that the status command shows, 0 for the others.",
-        all,
-    )?;
+    let samples =
+        names.map(|(health, name)| ([("health", name)], u32::from(status.health == health)));
+    page.gauge("health", help, samples)?;
+
     let help =
         "Whether the health rests on incomplete evidence, so that other agents may disagree.";
-    page.gauge(
-        "health_partial",
-        help,
-        [(NO_LABELS, u32::from(status.view.partial))],
-    )?;
+    let partial = u32::from(status.view.partial);
+    page.gauge("health_partial", help, [(NO_LABELS, partial)])?;
+
     let help = "Further hosts that can fail without the loss of quorum; absent without a cluster.";
-    let tolerated = status
-        .failures_tolerated
-        .or((status.health == Unavailable).then_some(0));
-    page.gauge(
-        "failures_tolerated",
-        help,
-        tolerated.map(|count| (NO_LABELS, count)),
-    )?;
+    let mut tolerated = status.failures_tolerated;
+    if tolerated.is_none() && status.health == Unavailable {
+        tolerated = Some(0);
+    }
+    let tolerated = tolerated.map(|count| (NO_LABELS, count));
+    page.gauge("failures_tolerated", help, tolerated)?;
+
     let help = "Whether the cluster accepts writes; absent if unknown.";
-    page.gauge(
-        "writable",
-        help,
-        status
-            .writable
-            .map(|writable| (NO_LABELS, u32::from(writable))),
-    )
+    let writable = status
+        .writable
+        .map(|writable| (NO_LABELS, u32::from(writable)));
+    page.gauge("writable", help, writable)
 }
 
 fn write_version_metrics(
@@ -384,24 +384,26 @@ fn write_version_metrics(
         "Voters and spares that run each version of the server.",
         counts,
     )?;
-    let cluster =
-        verdict.and_then(|it| Some(([("version", it.cluster_version?.to_string())], 1_u32)));
+
     let help = "1 if the cluster version is known; the label holds it. etcd only.";
-    page.gauge("cluster_version_info", help, cluster)?;
-    let codes = status
+    let cluster_version = verdict.and_then(|verdict| verdict.cluster_version);
+    let sample = cluster_version.map(|version| ([("version", version.to_string())], 1_u32));
+    page.gauge("cluster_version_info", help, sample)?;
+
+    let help = "Servers that the status names as too old or too new for the cluster.";
+    let count = status
         .problems
         .iter()
-        .map(|it| Code::named(it.cause.as_ref().unwrap_or(&it.code)));
-    let count = codes
+        .map(|problem| Code::named(problem.cause.as_ref().unwrap_or(&problem.code)))
         .filter(|code| *code == Code::IncompatibleVersion)
         .count();
-    let help = "Servers that the status names as too old or too new for the cluster.";
     page.gauge("servers_incompatible", help, [(NO_LABELS, count)])
 }
 
 fn write_quorum_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
     use QuorumStatus::{Conflict, Forming, Lost, Quorate};
     let quorum = &snapshot.quorum;
+
     let statuses = [
         (Forming, "forming"),
         (Quorate, "quorate"),
@@ -415,30 +417,21 @@ fn write_quorum_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -
         "1 for the current quorum status, 0 for the others.",
         statuses,
     )?;
-    for (name, help, value) in [
-        (
-            "voters",
-            "Voters in the cluster, or the expected number before bootstrap.",
-            quorum.voters,
-        ),
-        (
-            "voters_alive",
-            "Voters that are alive.",
-            quorum.voters_alive,
-        ),
-        (
-            "voters_required",
-            "Voters that must be alive for a majority.",
-            quorum.required,
-        ),
-        (
-            "quorum_stale",
-            "Whether the quorum status may be outdated: this agent was paused or hears from no other member.",
-            usize::from(quorum.stale),
-        ),
-    ] {
-        page.gauge(name, help, [(NO_LABELS, value)])?;
-    }
+
+    let help = "Voters in the cluster, or the expected number before bootstrap.";
+    page.gauge("voters", help, [(NO_LABELS, quorum.voters)])?;
+
+    let help = "Voters that are alive.";
+    page.gauge("voters_alive", help, [(NO_LABELS, quorum.voters_alive)])?;
+
+    let help = "Voters that must be alive for a majority.";
+    page.gauge("voters_required", help, [(NO_LABELS, quorum.required)])?;
+
+    let help = "Whether the quorum status may be outdated: \
+                this agent was paused or hears from no other member.";
+    let stale = usize::from(quorum.stale);
+    page.gauge("quorum_stale", help, [(NO_LABELS, stale)])?;
+
     let lost = snapshot.notices.quorum_away(snapshot.taken).as_secs_f64();
     page.counter(
         "quorum_lost_seconds",
@@ -449,6 +442,7 @@ fn write_quorum_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -
 
 fn write_bootstrap_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
     let overview = bootstrap::summary(&snapshot.founding);
+
     let decisions = DecisionName::ALL.iter().map(|decision| {
         (
             [("decision", decision.as_str())],
@@ -460,6 +454,7 @@ fn write_bootstrap_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
         "1 for the current bootstrap decision, 0 for the others.",
         decisions,
     )?;
+
     let codes = bootstrap::reason_codes(&snapshot.founding)
         .into_iter()
         .map(|code| ([("code", code)], 1_u32));
@@ -468,6 +463,7 @@ fn write_bootstrap_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
         "1 for each current reason for a bootstrap wait, conflict or fault.",
         codes,
     )?;
+
     let cluster = overview
         .cluster_id
         .map(|id| ([("cluster_id", id.to_string())], 1_u32));
@@ -476,27 +472,17 @@ fn write_bootstrap_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
         "1 if a cluster is known; the label holds its id.",
         cluster,
     )?;
-    let is_conflict = overview.decision == DecisionName::Conflict;
-    for (name, help, value) in [
-        (
-            "conflict",
-            "Whether there is a split brain, or another agent has this agent's id.",
-            is_conflict.into(),
-        ),
-        (
-            "established",
-            "Whether a server has reported that the cluster exists.",
-            overview.established.into(),
-        ),
-        (
-            "config_index",
-            "Index of the latest known voter configuration.",
-            overview.config_index,
-        ),
-    ] {
-        page.gauge(name, help, [(NO_LABELS, value)])?;
-    }
-    Ok(())
+
+    let help = "Whether there is a split brain, or another agent has this agent's id.";
+    let conflict = u64::from(overview.decision == DecisionName::Conflict);
+    page.gauge("conflict", help, [(NO_LABELS, conflict)])?;
+
+    let help = "Whether a server has reported that the cluster exists.";
+    let established = u64::from(overview.established);
+    page.gauge("established", help, [(NO_LABELS, established)])?;
+
+    let help = "Index of the latest known voter configuration.";
+    page.gauge("config_index", help, [(NO_LABELS, overview.config_index)])
 }
 
 /// Writes the local server's metrics. Samples with unknown values are omitted.
@@ -505,48 +491,37 @@ fn write_server_metrics(
     snapshot: &Snapshot,
     has_heartbeat: bool,
 ) -> fmt::Result {
-    let up = snapshot
+    let sample = |value: Option<u64>| value.map(|value| (NO_LABELS, value));
+    let polled = snapshot.server.as_deref();
+    let responding = polled.filter(|server| server.answers);
+
+    let help = "Whether the local server sends heartbeats or responds; absent if unknown.";
+    let mut is_up = snapshot
         .myself()
         .and_then(|member| member.founding.server_up);
-    let up = up.or(has_heartbeat.then_some(true)).map(u64::from);
-    let seen = snapshot.server.as_deref();
-    let answering = seen.filter(|seen| seen.answers);
-    let leads = |seen: &PolledServerStatus| {
-        seen.leader
-            .as_ref()
-            .is_some_and(|leader| leader.id == Some(snapshot.about.id))
-    };
-    let troubles = seen.map(|seen| seen.troubles.len() as u64);
-    for (name, help, value) in [
-        (
-            "server_up",
-            "Whether the local server sends heartbeats or responds; absent if unknown.",
-            up,
-        ),
-        (
-            "server_has_leader",
-            "Whether the local server sees a leader, as polled through --server.",
-            answering.map(|seen| seen.leader.is_some().into()),
-        ),
-        (
-            "server_leads",
-            "Whether the local server is the leader, as polled through --server.",
-            answering.map(|seen| leads(seen).into()),
-        ),
-        (
-            "server_applied_index",
-            "Applied index of the local server, as polled through --server.",
-            seen.and_then(|seen| seen.applied),
-        ),
-        (
-            "server_troubles",
-            "Number of problems that this agent sees in the local server.",
-            troubles,
-        ),
-    ] {
-        page.gauge(name, help, value.map(|value| (NO_LABELS, value)))?;
+    if is_up.is_none() && has_heartbeat {
+        is_up = Some(true);
     }
-    Ok(())
+    page.gauge("server_up", help, sample(is_up.map(u64::from)))?;
+
+    let help = "Whether the local server sees a leader, as polled through --server.";
+    let has_leader = responding.map(|server| u64::from(server.leader.is_some()));
+    page.gauge("server_has_leader", help, sample(has_leader))?;
+
+    let help = "Whether the local server is the leader, as polled through --server.";
+    let leads = responding.map(|server| {
+        let leader_id = server.leader.as_ref().and_then(|leader| leader.id);
+        u64::from(leader_id == Some(snapshot.about.id))
+    });
+    page.gauge("server_leads", help, sample(leads))?;
+
+    let help = "Applied index of the local server, as polled through --server.";
+    let applied = polled.and_then(|server| server.applied);
+    page.gauge("server_applied_index", help, sample(applied))?;
+
+    let help = "Number of problems that this agent sees in the local server.";
+    let troubles = polled.map(|server| server.troubles.len() as u64);
+    page.gauge("server_troubles", help, sample(troubles))
 }
 
 fn write_discovery_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) -> fmt::Result {
@@ -558,12 +533,14 @@ fn write_discovery_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
             ("number", number.to_string()),
         ]
     };
+
     let polls = reports().map(|(number, report)| (labels(number, report.provider), report.polls));
     page.counter(
         "provider_polls",
         "Number of times the provider was polled.",
         polls,
     )?;
+
     let failures =
         reports().map(|(number, report)| (labels(number, report.provider), report.failures));
     page.gauge(
@@ -571,6 +548,7 @@ fn write_discovery_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
         "Consecutive failed polls of the discovery provider.",
         failures,
     )?;
+
     let addrs =
         reports().map(|(number, report)| (labels(number, report.provider), report.addrs.len()));
     page.gauge(
@@ -578,6 +556,7 @@ fn write_discovery_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
         "Addresses found by the seed provider's last successful poll.",
         addrs,
     )?;
+
     let answered = reports().filter_map(|(number, report)| {
         Some((
             labels(number, report.provider),
@@ -589,6 +568,7 @@ fn write_discovery_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
         "Time of the provider's last successful poll, in seconds since the Unix epoch.",
         answered,
     )?;
+
     let took = reports().filter_map(|(number, report)| {
         Some((labels(number, report.provider), report.took?.as_secs_f64()))
     });
@@ -603,63 +583,51 @@ fn write_backup_metrics(
     page: &mut MetricsPageWriter<'_>,
     status: Option<&BackupStatus>,
 ) -> fmt::Result {
-    let age = |taken: Time| {
-        timestamp(unix_ms())
-            .duration_since(taken.0)
-            .as_secs_f64()
-            .max(0.0)
-    };
-    page.gauge(
-        "backup_age_seconds",
-        "Age of the latest intact backup. It grows for up to a day while the data is unchanged.",
-        status.and_then(|it| Some((NO_LABELS, age(it.latest.as_ref()?.taken)))),
-    )?;
+    let help =
+        "Age of the latest intact backup. It grows for up to a day while the data is unchanged.";
+    let latest = status.and_then(|status| status.latest.as_ref());
+    let age = latest.map(|backup| {
+        let age = timestamp(unix_ms()).duration_since(backup.taken.0);
+        (NO_LABELS, age.as_secs_f64().max(0.0))
+    });
+    page.gauge("backup_age_seconds", help, age)?;
+
     let help = "1 if changes have gone without a backup for over two intervals.";
-    page.gauge(
-        "backup_overdue",
-        help,
-        status.map(|it| (NO_LABELS, i64::from(it.overdue))),
-    )?;
+    let overdue = status.map(|status| (NO_LABELS, i64::from(status.overdue)));
+    page.gauge("backup_overdue", help, overdue)?;
+
     let help =
         "1 if the backup store belongs to another cluster, so that this one is not backed up.";
-    page.gauge(
-        "backup_conflict",
-        help,
-        status.map(|it| (NO_LABELS, i64::from(it.conflict))),
-    )?;
+    let conflict = status.map(|status| (NO_LABELS, i64::from(status.conflict)));
+    page.gauge("backup_conflict", help, conflict)?;
+
     let help =
         "1 if the backup store's record can be read and written, and backups are not refused.";
-    page.gauge(
-        "backup_store_up",
-        help,
-        status.map(|it| (NO_LABELS, i64::from(it.store_up))),
-    )?;
-    page.gauge(
-        "last_recovery_timestamp_seconds",
-        "Time at which the cluster was last rebuilt from one copy, in seconds since the Unix epoch.",
-        status.and_then(|it| Some((NO_LABELS, it.last_recovery.as_ref()?.at.0.as_second()))),
-    )
+    let store_up = status.map(|status| (NO_LABELS, i64::from(status.store_up)));
+    page.gauge("backup_store_up", help, store_up)?;
+
+    let help = "Time at which the cluster was last rebuilt from one copy, \
+                in seconds since the Unix epoch.";
+    let last_recovery = status.and_then(|status| status.last_recovery.as_ref());
+    let recovered_at = last_recovery.map(|recovery| (NO_LABELS, recovery.at.0.as_second()));
+    page.gauge("last_recovery_timestamp_seconds", help, recovered_at)
 }
 
-fn write_quota_metrics<'a, I: Iterator<Item = &'a QuotaUsage>>(
-    page: &mut MetricsPageWriter<'_>,
-    all: impl Fn() -> I,
-) -> fmt::Result {
-    let name = |quota: &QuotaUsage| [("budget", quota.name)];
-    let help = "Amount that peers and clients now use of the limited resource named in the `budget` label.";
-    page.gauge(
-        "budget_used",
-        help,
-        all().map(|quota| (name(quota), quota.used)),
-    )?;
+fn write_quota_metrics(page: &mut MetricsPageWriter<'_>, quotas: &[&QuotaUsage]) -> fmt::Result {
+    let labels = |quota: &QuotaUsage| [("budget", quota.name)];
+
+    let help = "Amount that peers and clients now use of the limited resource \
+                named in the `budget` label.";
+    let used = quotas.iter().map(|quota| (labels(quota), quota.used));
+    page.gauge("budget_used", help, used)?;
+
     let help = "Limit on the resource named in the budget label.";
-    page.gauge(
-        "budget_limit",
-        help,
-        all().map(|quota| (name(quota), quota.limit)),
-    )?;
-    let refused = all().map(|quota| (name(quota), quota.refused));
-    let help = "Times a peer or API client was refused because the resource named in the budget label was at its limit.";
+    let limits = quotas.iter().map(|quota| (labels(quota), quota.limit));
+    page.gauge("budget_limit", help, limits)?;
+
+    let help = "Times a peer or API client was refused because the resource \
+                named in the budget label was at its limit.";
+    let refused = quotas.iter().map(|quota| (labels(quota), quota.refused));
     page.counter("budget_refused", help, refused)
 }
 
@@ -679,6 +647,7 @@ fn write_event_and_io_metrics(
         "Events reported to operators, such as members joining, failing or leaving.",
         notices,
     )?;
+
     let lines =
         log::lines().map(|(level, lines)| ([("level", level.as_str().to_lowercase())], lines));
     page.counter(
@@ -686,6 +655,7 @@ fn write_event_and_io_metrics(
         "Lines in the log of this process, by level.",
         lines,
     )?;
+
     let writes = snapshot.writes;
     page.counter(
         "state_writes",
@@ -711,6 +681,7 @@ fn write_counter_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot) 
         "Whether gossip is encrypted.",
         [(NO_LABELS, u32::from(is_encrypted))],
     )?;
+
     for Counter { name, help, value } in Counters::TABLE {
         page.counter(name, help, [(NO_LABELS, value(&snapshot.counters))])?;
     }

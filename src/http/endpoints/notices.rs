@@ -24,6 +24,7 @@ pub(crate) async fn get(
     let query = Query::parse(&uri, &[])?;
     let index = |snapshot: &Snapshot| snapshot.notices.last();
     let snapshot = api.snapshot(&query, index).await?;
+
     let notices = snapshot
         .notices
         .events()

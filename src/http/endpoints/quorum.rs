@@ -54,6 +54,7 @@ fn quorum(snapshot: &Snapshot) -> api::Quorum {
             .since
             .map(|since| api::Time::at(&snapshot.about, since)),
     });
+
     api::Quorum {
         index: quorum.index,
         status: quorum.status,

@@ -38,46 +38,45 @@ pub(crate) async fn get(
 ) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
     let snapshot = api.handle.snapshot();
-    let (me, members) = (snapshot.about.id, &snapshot.membership);
+    let me = snapshot.about.id;
+    let members = &snapshot.membership;
+
+    // A survey covers a limited number of members. `false` sorts first: this agent, then the servers, then the rest.
     let mut shown: Vec<&Member> = members.active().collect();
     shown.sort_by_key(|member| (member.id != me, member.role != Role::Server));
     let left_out = shown.len().saturating_sub(MOST);
     shown.truncate(MOST);
-    let reports = api
-        .handle
-        .survey_ways(shown.iter().map(|member| member.id).collect())
-        .await?;
+
+    let shown_ids = shown.iter().map(|member| member.id).collect();
+    let reports = api.handle.survey_ways(shown_ids).await?;
     let others: Vec<&Member> = shown.into_iter().filter(|member| member.id != me).collect();
-    let own = others
-        .iter()
-        .copied()
-        .filter_map(way_to)
-        .filter_map(|path| {
-            let addr = members.members.get(&path.to)?.addr;
-            Some(Target {
-                datagram_bytes: largest_datagram(addr),
-                ..to_api_target(&path, members)?
-            })
-        });
-    let mut from: Vec<Origin> = members
-        .members
-        .get(&me)
-        .map(|member| to_api_origin(member, true, own.collect()))
-        .into_iter()
-        .collect();
-    from.extend(others.iter().map(|member| {
-        let paths = reports
-            .get(&member.id)
-            .into_iter()
-            .flat_map(|report| &report.ways);
-        let paths = paths.filter_map(|path| to_api_target(path, members));
-        to_api_origin(member, reports.contains_key(&member.id), paths.collect())
-    }));
-    let index = members.index;
-    Ok(
-        IndexedResponse::with_content_etag(index, json(&Reachability { from, left_out }))
-            .to_response(&headers),
-    )
+
+    let mut from = Vec::new();
+    if let Some(myself) = members.members.get(&me) {
+        let targets = others
+            .iter()
+            .filter_map(|member| own_target(member, members));
+        from.push(to_api_origin(myself, true, targets.collect()));
+    }
+    for member in others {
+        let report = reports.get(&member.id);
+        let paths = report.into_iter().flat_map(|report| &report.ways);
+        let targets = paths.filter_map(|path| to_api_target(path, members));
+        from.push(to_api_origin(member, report.is_some(), targets.collect()));
+    }
+
+    let body = json(&Reachability { from, left_out });
+    Ok(IndexedResponse::with_content_etag(members.index, body).to_response(&headers))
+}
+
+/// Describes the path from this agent to `member`, including the largest datagram that fits through it.
+fn own_target(member: &Member, members: &Membership) -> Option<Target> {
+    let path = way_to(member)?;
+    let addr = members.members.get(&path.to)?.addr;
+    Some(Target {
+        datagram_bytes: largest_datagram(addr),
+        ..to_api_target(&path, members)?
+    })
 }
 
 fn to_api_origin(member: &Member, answers: bool, to: Vec<Target>) -> Origin {
@@ -99,6 +98,7 @@ fn to_api_target(path: &ProbedPath, members: &Membership) -> Option<Target> {
         .rtt_us
         .map(|us| Duration::from_micros(us).as_secs_f64());
     let name = members.members.get(&path.to)?.name.clone();
+
     Some(Target {
         id: path.to,
         name,
@@ -118,6 +118,7 @@ fn largest_datagram(to: SocketAddr) -> Option<u32> {
     };
     let socket = socket.ok()?;
     socket.connect(to).ok()?;
+
     match to {
         SocketAddr::V4(_) => sockopt::ip_mtu(&socket)
             .ok()?

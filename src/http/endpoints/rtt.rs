@@ -34,6 +34,8 @@ pub(crate) async fn get(
     Ok(IndexedResponse::with_content_etag(index(&snapshot), body).to_response(&headers))
 }
 
+/// Returns the round-trip time between two members; `from` defaults to this agent. A measurement is preferred to the
+/// estimate from network coordinates.
 fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt, Problem> {
     let to = to.ok_or_else(|| {
         Problem::bad_request("`to` is missing: send /v1/rtt?to=NAME, or from= and to=")
@@ -52,6 +54,7 @@ fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt,
         let detail = format!("`from` and `to` are both {}: name two members", from.id);
         return Err(Problem::bad_request(detail));
     }
+
     let end = |member: &Member| RttEnd {
         id: member.id,
         name: member.name.clone(),
@@ -63,13 +66,23 @@ fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt,
         basis: None,
         relative_error: None,
     };
+
+    // This agent has measurements only of its own round trips.
     let myself = snapshot.about.id;
-    let measured = [(from, to), (to, from)]
-        .into_iter()
-        .find(|(one, _)| one.id == myself);
-    if let Some(rtt) = measured.and_then(|(_, other)| other.rtt) {
-        (response.rtt_s, response.basis) = (Some(rtt.as_secs_f64()), Some(RttBasis::Measured));
-    } else if let (Some(one), Some(other)) = (from.coordinate, to.coordinate) {
+    let measured = if from.id == myself {
+        to.rtt
+    } else if to.id == myself {
+        from.rtt
+    } else {
+        None
+    };
+
+    if let Some(rtt) = measured {
+        response.rtt_s = Some(rtt.as_secs_f64());
+        response.basis = Some(RttBasis::Measured);
+    } else if let Some(one) = from.coordinate
+        && let Some(other) = to.coordinate
+    {
         response.rtt_s = Some(one.round_trip(&other).as_secs_f64());
         response.basis = Some(RttBasis::Estimated);
         response.relative_error = Some(api::share(one.error().max(other.error())));
@@ -80,44 +93,46 @@ fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt,
 /// Finds the single member whose id or name is `text`. `key` names the query parameter in error messages.
 fn find<'a>(snapshot: &'a Snapshot, key: &str, text: &str) -> Result<&'a Member, Problem> {
     let members = &snapshot.membership.members;
-    if let Some(member) = text
-        .parse()
-        .ok()
-        .and_then(|id| members.get(&former_id::resolve(&snapshot.membership, id)))
+    if let Ok(id) = text.parse()
+        && let Some(member) = members.get(&former_id::resolve(&snapshot.membership, id))
     {
         return Ok(member);
     }
+
     let named: Vec<_> = members
         .values()
         .filter(|member| member.name.as_str() == text)
         .collect();
-    let living: Vec<_> = named
+    if named.is_empty() {
+        let names = members.values().map(|member| member.name.as_str());
+        let remedy = match nearest(text, names) {
+            Some(near) => format!("did you mean `{near}`?"),
+            None => "/v1/members lists names and ids".to_owned(),
+        };
+        let detail = format!("`{key}={text}` does not match any member's name or id: {remedy}");
+        return Err(Problem::new(StatusCode::NOT_FOUND, detail));
+    }
+    if let [member] = named[..] {
+        return Ok(member);
+    }
+
+    // If several members share the name, choose the live one; the others are its predecessors.
+    let live: Vec<_> = named
         .iter()
         .copied()
         .filter(|member| member.status.is_active())
         .collect();
-    match (named.as_slice(), living.as_slice()) {
-        // If several members share the name, choose the live one; the others are its predecessors.
-        ([member], _) | (_, [member]) => Ok(*member),
-        ([_, _, ..], _) => {
-            let ids: Vec<_> = named.iter().map(|member| member.id.to_string()).collect();
-            let detail = format!(
-                "`{key}={text}` is the name of {} members: send one of their ids, {}",
-                ids.len(),
-                ids.join(", ")
-            );
-            Err(Problem::new(StatusCode::CONFLICT, detail))
-        }
-        ([], _) => {
-            let remedy = nearest(text, members.values().map(|member| member.name.as_str()))
-                .map_or_else(
-                    || "/v1/members lists names and ids".to_owned(),
-                    |near| format!("did you mean `{near}`?"),
-                );
-            let detail = format!("`{key}={text}` does not match any member's name or id: {remedy}");
-            Err(Problem::new(StatusCode::NOT_FOUND, detail))
-        }
+    if let [member] = live[..] {
+        return Ok(member);
     }
+
+    let ids: Vec<_> = named.iter().map(|member| member.id.to_string()).collect();
+    let detail = format!(
+        "`{key}={text}` is the name of {} members: send one of their ids, {}",
+        ids.len(),
+        ids.join(", ")
+    );
+    Err(Problem::new(StatusCode::CONFLICT, detail))
 }
 
 #[cfg(test)]

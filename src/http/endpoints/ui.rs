@@ -21,8 +21,8 @@ pub(crate) async fn get() -> impl IntoResponse {
         (
             CONTENT_SECURITY_POLICY,
             HeaderValue::from_static(
-                "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
-                 img-src data:; frame-ancestors 'none'",
+                "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
+                 connect-src 'self'; img-src data:; frame-ancestors 'none'",
             ),
         ),
     ];

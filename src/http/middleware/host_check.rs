@@ -22,13 +22,16 @@ pub(crate) fn check(
     info: ApiConnectionInfo,
     allowed: &[String],
 ) -> Result<(), Problem> {
+    let Some(local) = info.local else {
+        return Ok(());
+    };
+
     // Exempt the health probes: load balancers send arbitrary host names, and the responses reveal nothing useful.
-    let local = info
-        .local
-        .filter(|_| !PROBE_PATHS.contains(&request.uri().path()));
-    local.map_or(Ok(()), |local| {
-        require_allowed_host(request, local, allowed)
-    })
+    if PROBE_PATHS.contains(&request.uri().path()) {
+        return Ok(());
+    }
+
+    require_allowed_host(request, local, allowed)
 }
 
 fn require_allowed_host(
@@ -42,39 +45,39 @@ fn require_allowed_host(
             .get(name)
             .and_then(|value| value.to_str().ok())
     };
-    let requested = match request.uri().authority() {
+    let authority = request.uri().authority();
+    let origin = header(ORIGIN);
+
+    // Allow HTTP/1.0 without `Host`, as in a load balancer's health check. Browsers never send such a request.
+    let names_host = request.headers().contains_key(HOST) || authority.is_some();
+    if request.version() == Version::HTTP_10 && !names_host && origin.is_none() {
+        return Ok(());
+    }
+
+    let requested = match authority {
         Some(authority) => authority.as_str(),
         None => header(HOST).unwrap_or(""),
     };
-    // Allow HTTP/1.0 without `Host`, as in a load balancer's health check. Browsers never send such a request.
-    let is_plain = request.version() == Version::HTTP_10 && !request.headers().contains_key(HOST);
-    if is_plain && request.uri().authority().is_none() && header(ORIGIN).is_none() {
-        return Ok(());
-    }
     if !is_allowed_host(requested, local, allowed) {
-        return Err(Problem::new(
-            StatusCode::MISDIRECTED_REQUEST,
-            format!(
-                "host {requested:?} is not allowed: connect to localhost or {local}, or start the agent with \
-                 --http-allow-host and that name"
-            ),
-        ));
+        let detail = format!(
+            "host {requested:?} is not allowed: connect to localhost or {local}, \
+             or start the agent with --http-allow-host and that name"
+        );
+        return Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, detail));
     }
-    match header(ORIGIN) {
-        Some(origin)
-            if origin
-                .split_once("://")
-                .is_none_or(|(_, origin)| origin != requested) =>
-        {
-            Err(Problem::new(
-                StatusCode::FORBIDDEN,
-                format!(
-                    "cross-origin requests from {origin} are not allowed: use the command line"
-                ),
-            ))
-        }
-        Some(_) | None => Ok(()),
+
+    let Some(origin) = origin else {
+        return Ok(());
+    };
+    let is_same_origin = origin
+        .split_once("://")
+        .is_some_and(|(_scheme, host)| host == requested);
+    if !is_same_origin {
+        let detail =
+            format!("cross-origin requests from {origin} are not allowed: use the command line");
+        return Err(Problem::new(StatusCode::FORBIDDEN, detail));
     }
+    Ok(())
 }
 
 /// Returns true if the host in `requested` is a loopback name, the connection's local address, or an allowed name.

@@ -28,25 +28,31 @@ pub(crate) fn reject_if_unauthorized(
     if !needs_token(request, exposure) || has_token(request, token, exposure) {
         return None;
     }
-    let detail = "this request needs the token in the agent's --http-token-file: send `Authorization: Bearer TOKEN`, \
-                  or run the command as a user who can read that file, with --http-token-file FILE";
-    let mut refused = if FLEET_LOCK_PATHS.contains(&request.uri().path()) {
-        let detail = "this request needs the output of `chronik-agent maintenance token` as the password in the URL";
-        Problem::new(StatusCode::UNAUTHORIZED, detail)
-            .for_fleet_lock("unauthorized")
-            .into_response()
+
+    let problem = if FLEET_LOCK_PATHS.contains(&request.uri().path()) {
+        let detail = "this request needs the output of `chronik-agent maintenance token` \
+                      as the password in the URL";
+        Problem::new(StatusCode::UNAUTHORIZED, detail).for_fleet_lock("unauthorized")
     } else {
-        Problem::new(StatusCode::UNAUTHORIZED, detail).into_response()
+        let detail = "this request needs the token in the agent's --http-token-file: \
+                      send `Authorization: Bearer TOKEN`, or run the command as a user \
+                      who can read that file, with --http-token-file FILE";
+        Problem::new(StatusCode::UNAUTHORIZED, detail)
     };
+
+    let mut refused = problem.into_response();
     let challenge = HeaderValue::from_static("Bearer realm=\"chronik-agent\"");
     refused.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     Some(refused)
 }
 
 fn needs_token(request: &Request, exposure: ListenerExposure) -> bool {
-    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    !reads
-        || (exposure == ListenerExposure::Exposed && !PROBE_PATHS.contains(&request.uri().path()))
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    if !is_read {
+        return true;
+    }
+
+    exposure == ListenerExposure::Exposed && !PROBE_PATHS.contains(&request.uri().path())
 }
 
 /// Returns true if the request carries the token. If no token is configured, all local clients are authorised;
@@ -55,23 +61,23 @@ fn has_token(request: &Request, token: Option<&Token>, exposure: ListenerExposur
     let Some(token) = token else {
         return exposure == ListenerExposure::Local;
     };
-    let mut given = request.headers().get_all(AUTHORIZATION).iter();
+
+    let mut headers = request.headers().get_all(AUTHORIZATION).iter();
     if !FLEET_LOCK_PATHS.contains(&request.uri().path()) {
-        return given.any(|given| token.matches_header(given.as_bytes()));
+        return headers.any(|header| token.matches_header(header.as_bytes()));
     }
+
     // A FleetLock client takes only a URL, which can have a password.
-    given.any(|given| {
-        token.allows_turns(
-            basic_to_bearer(given.as_bytes())
-                .as_deref()
-                .unwrap_or(given.as_bytes()),
-        )
+    headers.any(|header| {
+        let converted = basic_to_bearer(header.as_bytes());
+        token.allows_turns(converted.as_deref().unwrap_or(header.as_bytes()))
     })
 }
 
+/// Converts a `Basic` authorization header to a `Bearer` header with the password as its token.
 fn basic_to_bearer(header: &[u8]) -> Option<Vec<u8>> {
-    let login = data_encoding::BASE64
-        .decode(header.strip_prefix(b"Basic ")?)
-        .ok()?;
-    Some([b"Bearer ", login.splitn(2, |byte| *byte == b':').nth(1)?].concat())
+    let encoded = header.strip_prefix(b"Basic ")?;
+    let login = data_encoding::BASE64.decode(encoded).ok()?;
+    let password = login.splitn(2, |byte| *byte == b':').nth(1)?;
+    Some([b"Bearer ", password].concat())
 }

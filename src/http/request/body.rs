@@ -44,6 +44,7 @@ pub(crate) async fn parse_json<T: DeserializeOwned>(
     hint: &str,
 ) -> Result<T, Problem> {
     let body = receive(headers, body, hint).await?;
+
     let parsed = text::decode(&body).and_then(|body| Ok(serde_json::from_str(&body)?));
     parsed.map_err(|error| {
         let error = error.to_string();
@@ -60,11 +61,11 @@ pub(crate) fn read_upload(
     body: Body,
 ) -> Result<BoxStream<'static, io::Result<Bytes>>, Problem> {
     require_type(headers, "application/octet-stream")?;
+
     let chunks = stream::try_unfold(body.into_data_stream(), |mut chunks| async {
         let chunk = tokio::time::timeout(UPLOAD_STALL_TIMEOUT, chunks.try_next()).await?;
-        Ok(chunk
-            .map_err(io::Error::other)?
-            .map(|chunk| (chunk, chunks)))
+        let chunk = chunk.map_err(io::Error::other)?;
+        Ok(chunk.map(|chunk| (chunk, chunks)))
     });
     Ok(chunks.fuse().boxed())
 }
@@ -72,20 +73,22 @@ pub(crate) fn read_upload(
 /// Rejects a body that has another media type. This prevents cross-site request forgery, because browsers send some
 /// other content types cross-origin without a CORS preflight.
 fn require_type(headers: &HeaderMap, expected: &str) -> Result<(), Problem> {
-    let kind = headers
+    let content_type = headers
         .get(CONTENT_TYPE)
-        .and_then(|kind| kind.to_str().ok())
+        .and_then(|value| value.to_str().ok())
         .unwrap_or("");
-    let kind = kind.split(';').next().unwrap_or("").trim();
+    let kind = content_type.split(';').next().unwrap_or("").trim();
     if kind.eq_ignore_ascii_case(expected) {
         return Ok(());
     }
+
     Err(Problem::new(
         StatusCode::UNSUPPORTED_MEDIA_TYPE,
         format!("the body is declared as {kind:?}: send `Content-Type: {expected}`"),
     ))
 }
 
+/// Reads the whole body, within the limits on its size and on time.
 async fn receive(headers: &HeaderMap, body: Body, hint: &str) -> Result<Bytes, Problem> {
     let too_large = || {
         Problem::new(
@@ -93,22 +96,22 @@ async fn receive(headers: &HeaderMap, body: Body, hint: &str) -> Result<Bytes, P
             format!("the body is larger than {MAX_BODY_BYTES} bytes: {hint}"),
         )
     };
+
     let declared = headers
         .get(CONTENT_LENGTH)
         .and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
     if declared.is_some_and(|declared| declared > MAX_BODY_BYTES) {
         return Err(too_large());
     }
-    let slow = |_| {
+
+    let Ok(read) = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, MAX_BODY_BYTES)).await else {
         let detail = format!(
             "the body did not arrive within {} s",
             BODY_TIMEOUT.as_secs()
         );
-        Problem::new(StatusCode::REQUEST_TIMEOUT, detail)
+        return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, detail));
     };
-    let read = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, MAX_BODY_BYTES))
-        .await
-        .map_err(slow)?;
+
     // The remaining failures are an oversized body without a declared length, and a client that has disconnected.
     read.map_err(|_| too_large())
 }

@@ -50,12 +50,14 @@ impl Query {
     /// Returns the value of `key`, if any. Fails if the key appears more than once.
     pub(crate) fn one(&self, key: &str) -> Result<Option<&str>, Problem> {
         let mut values = self.all(key);
-        match (values.next(), values.next()) {
-            (value, None) => Ok(value),
-            (_, Some(_)) => Err(Problem::bad_request(format!(
+        let first = values.next();
+        let second = values.next();
+        if second.is_some() {
+            return Err(Problem::bad_request(format!(
                 "`{key}` is given twice: give it once"
-            ))),
+            )));
         }
+        Ok(first)
     }
 
     /// Parses the repeated or comma-separated values of `key` as enum variants. Returns an empty list if the key is
@@ -63,32 +65,18 @@ impl Query {
     pub(crate) fn choices<T: StringEnum>(&self, key: &str) -> Result<Vec<T>, Problem> {
         self.all(key)
             .flat_map(|value| value.split(','))
-            .map(|value| {
-                T::named(value).ok_or_else(|| {
-                    let known: Vec<_> = T::ALL.iter().map(|choice| choice.word()).collect();
-                    let hint = nearest(value, known.iter().copied())
-                        .map_or_else(String::new, |near| format!(": did you mean `{near}`?"));
-                    let known = known.join(", ");
-                    Problem::bad_request(format!("`{key}={value}` is not one of {known}{hint}"))
-                })
-            })
+            .map(|value| T::named(value).ok_or_else(|| unknown_choice_error::<T>(key, value)))
             .collect()
     }
 
     /// Returns the long-polling parameters, or `None` if the request has no `index`.
     pub(crate) fn poll(&self) -> Result<Option<LongPollParams>, Problem> {
-        let index = self.one("index")?.map(|text| {
-            text.parse().map_err(|_| {
-                Problem::bad_request(format!(
-                    "`index={text}` is not a valid index: send the X-Chronik-Index of the last response, \
-                     or leave it out"
-                ))
-            })
-        });
+        let index = self.one("index")?;
         let wait = self.one("wait")?.map(parse_wait).transpose()?;
-        match (index.transpose()?, wait) {
+
+        match (index, wait) {
             (Some(index), wait) => Ok(Some(LongPollParams {
-                index,
+                index: parse_index(index)?,
                 wait: wait.unwrap_or(DEFAULT_LONG_POLL_WAIT),
             })),
             (None, Some(_)) => Err(Problem::bad_request(
@@ -101,11 +89,31 @@ impl Query {
 
 fn unknown_key_error(key: &str, known: &[&str]) -> Problem {
     let all: Vec<&str> = known.iter().copied().chain(POLL_KEYS).collect();
-    let remedy = nearest(key, all.iter().copied()).map_or_else(
-        || format!("valid keys: {}", all.join(", ")),
-        |near| format!("did you mean `{near}`?"),
-    );
+    let remedy = match nearest(key, all.iter().copied()) {
+        Some(near) => format!("did you mean `{near}`?"),
+        None => format!("valid keys: {}", all.join(", ")),
+    };
     Problem::bad_request(format!("unknown query key `{key}`: {remedy}"))
+}
+
+fn unknown_choice_error<T: StringEnum>(key: &str, value: &str) -> Problem {
+    let known: Vec<_> = T::ALL.iter().map(|choice| choice.word()).collect();
+    let hint = match nearest(value, known.iter().copied()) {
+        Some(near) => format!(": did you mean `{near}`?"),
+        None => String::new(),
+    };
+
+    let known = known.join(", ");
+    Problem::bad_request(format!("`{key}={value}` is not one of {known}{hint}"))
+}
+
+fn parse_index(text: &str) -> Result<u64, Problem> {
+    text.parse().map_err(|_| {
+        Problem::bad_request(format!(
+            "`index={text}` is not a valid index: \
+             send the X-Chronik-Index of the last response, or leave it out"
+        ))
+    })
 }
 
 fn parse_wait(text: &str) -> Result<Duration, Problem> {

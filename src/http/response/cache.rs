@@ -51,16 +51,19 @@ impl ApiResponseCache {
         if known.is_for(snapshot) {
             return known;
         }
+
+        // `send_if_modified` serves as a write lock. There are no receivers to notify.
         let mut entry = Arc::new(CachedResponseBodies::for_snapshot(snapshot));
         self.0.send_if_modified(|latest| {
             if latest.is_for(snapshot) {
                 // A concurrent request has already created the entry.
                 entry = latest.clone();
-            } else if latest
-                .for_snapshot
-                .upgrade()
-                .is_none_or(|before| before.taken <= snapshot.taken)
-            {
+                return false;
+            }
+
+            let cached_snapshot = latest.for_snapshot.upgrade();
+            let is_newest = cached_snapshot.is_none_or(|cached| cached.taken <= snapshot.taken);
+            if is_newest {
                 *latest = entry.clone();
             }
             false

@@ -86,23 +86,26 @@ impl IntoResponse for Problem {
             status: self.status.as_u16(),
             detail: self.detail,
         };
-        let body = self.fleet_lock_kind.map_or_else(
-            || json(&document),
-            |kind| {
+        let body = match self.fleet_lock_kind {
+            None => json(&document),
+            Some(kind) => {
                 let mut extended = serde_json::json!(document);
-                (extended["kind"], extended["value"]) =
-                    (kind.into(), document.detail.clone().into());
+                extended["kind"] = kind.into();
+                extended["value"] = document.detail.into();
                 json(&extended)
-            },
-        );
+            }
+        };
+
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = self.status;
         let kind = HeaderValue::from_static("application/problem+json");
         response.headers_mut().insert(CONTENT_TYPE, kind);
-        if matches!(
+
+        let is_temporary = matches!(
             self.status,
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
-        ) {
+        );
+        if is_temporary {
             response
                 .headers_mut()
                 .insert(RETRY_AFTER, RETRY_AFTER_SECONDS);

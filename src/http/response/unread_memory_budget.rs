@@ -19,20 +19,21 @@ use crate::{http::limits::MAX_QUOTA_EXEMPT_BYTES, os::quota::Quota};
 /// counts against `quota`, which all clients share, until its body is dropped. If the quota is exhausted, returns a 503
 /// response instead.
 pub(crate) fn charge_quota(response: Response, quota: &Arc<Quota>) -> Response {
-    let Some(length) = response
-        .body()
-        .size_hint()
-        .exact()
-        .filter(|length| *length > MAX_QUOTA_EXEMPT_BYTES)
-    else {
+    let Some(length) = response.body().size_hint().exact() else {
         return response;
     };
+    if length <= MAX_QUOTA_EXEMPT_BYTES {
+        return response;
+    }
+
+    // A quota is kept per source address; all clients are charged to the same one.
     let amount = usize::try_from(length).unwrap_or(usize::MAX);
     let Ok(reservation) = quota.reserve(IpAddr::V4(Ipv4Addr::LOCALHOST), amount) else {
-        let detail = "too many large responses are waiting to be read by clients; retry, or request fewer members \
-                 with `?status=` or `?tag=`";
+        let detail = "too many large responses are waiting to be read by clients; \
+                      retry, or request fewer members with `?status=` or `?tag=`";
         return Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail).into_response();
     };
+
     let (mut parts, body) = response.into_parts();
     parts
         .headers

@@ -13,23 +13,27 @@ use crate::api::{Time, directives as schema};
 /// Converts a bootstrap override to its API form.
 pub(crate) fn to_api_override(proposal: &OverrideProposal) -> schema::OverrideDirective {
     let initial_config = &proposal.founding;
-    let missing = initial_config.founders().iter().filter_map(|founder| {
-        let reply = proposal.missing.get(&founder.id)?.as_ref();
-        let knows = reply.map(|reply| {
-            if let OverrideReply::Unnamed(clusters) = reply {
-                clusters.clone()
-            } else {
-                [].into()
-            }
-        });
-        Some(schema::MissingFounder {
+
+    let mut missing = Vec::new();
+    for founder in initial_config.founders().iter() {
+        // Only founders that have not accepted have an entry. It holds their reply, if there is one.
+        let Some(reply) = proposal.missing.get(&founder.id) else {
+            continue;
+        };
+        let known_clusters = if let Some(OverrideReply::Unnamed(clusters)) = reply {
+            clusters.iter().copied().collect()
+        } else {
+            Vec::new()
+        };
+        missing.push(schema::MissingFounder {
             id: founder.id,
             name: founder.name.clone(),
-            why: reply.map(ToString::to_string),
-            unsaid: reply == Some(&OverrideReply::Unsaid),
-            knows: knows.unwrap_or_default().into_iter().collect(),
-        })
-    });
+            why: reply.as_ref().map(ToString::to_string),
+            unsaid: *reply == Some(OverrideReply::Unsaid),
+            knows: known_clusters,
+        });
+    }
+
     let operator = initial_config.operator().cloned().unwrap_or_default();
     schema::OverrideDirective {
         cluster_id: initial_config.id(),
@@ -37,7 +41,7 @@ pub(crate) fn to_api_override(proposal: &OverrideProposal) -> schema::OverrideDi
         founders: initial_config.ids().collect(),
         ends: operator.overrides.into_iter().collect(),
         complete: proposal.missing.is_empty(),
-        missing: missing.collect(),
+        missing,
     }
 }
 
@@ -56,7 +60,8 @@ pub(crate) fn gone_agent_directives(
 
 /// Returns operators' choices to keep or give up clusters, in their API form.
 pub(crate) fn resolve_directives(directives: &[DirectiveSummary]) -> Vec<schema::ResolveDirective> {
-    let resolved = |directive: &DirectiveSummary| {
+    let mut resolutions = Vec::new();
+    for directive in directives {
         let (keep, given_up) = match &directive.said {
             DirectiveAction::Keep { kept, given_up } => {
                 (Some(*kept), given_up.iter().copied().collect())
@@ -64,17 +69,16 @@ pub(crate) fn resolve_directives(directives: &[DirectiveSummary]) -> Vec<schema:
             DirectiveAction::Over(id) => (None, vec![*id]),
             DirectiveAction::GoneId(_)
             | DirectiveAction::GoneAddr(_)
-            | DirectiveAction::Forgotten(_) => {
-                return None;
-            }
+            | DirectiveAction::Forgotten(_) => continue,
         };
-        Some(schema::ResolveDirective {
+
+        resolutions.push(schema::ResolveDirective {
             keep,
             given_up,
             said: to_directive_origin(directive.node, &directive.by),
-        })
-    };
-    directives.iter().filter_map(resolved).collect()
+        });
+    }
+    resolutions
 }
 
 fn to_directive_origin(node: NodeId, author: &Author) -> schema::DirectiveOrigin {

@@ -80,21 +80,16 @@ impl LastReport {
         snapshot: &Snapshot,
         test: impl FnOnce(&ReceivedServerReport) -> bool,
     ) -> bool {
-        let Some(current) = snapshot
-            .founding
-            .server
-            .as_ref()
-            .map(|server| &server.report)
-        else {
+        let Some(server) = &snapshot.founding.server else {
             return false;
         };
-        let is_current = |last: &&ReceivedServerReport| {
-            last.server_id == current.server_id && last.once == current.once
+        let last = self.0.borrow();
+        let Some(last) = last.as_ref() else {
+            return false;
         };
-        self.0
-            .borrow()
-            .as_ref()
-            .filter(is_current)
-            .is_some_and(test)
+
+        let current = &server.report;
+        let is_current = last.server_id == current.server_id && last.once == current.once;
+        is_current && test(last)
     }
 }
