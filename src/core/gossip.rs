@@ -89,7 +89,8 @@ pub struct Gossip {
 
 impl std::fmt::Debug for Gossip {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (cluster, phase) = (self.parts.link.wire().cluster(), self.parts.phase);
+        let cluster = self.parts.link.wire().cluster();
+        let phase = self.parts.phase;
         write!(
             f,
             "Gossip of {} in cluster {cluster}, {phase:?}",
@@ -185,31 +186,31 @@ impl Gossip {
     /// Signs a bootstrap message and sends it to another member. Does nothing if that member is unknown, has failed or
     /// has left.
     pub fn send_founding(&mut self, to: NodeId, message: Vec<u8>, now: Instant) {
-        let is_active_peer =
-            |peer: &Peer| peer.id != self.me().id && self.parts.members.liveness(peer).is_active();
-        let Some(peer) = self.parts.members.peer(&to).filter(is_active_peer) else {
+        let Some(peer) = self.parts.members.peer(&to) else {
             return;
         };
+        if peer.id == self.me().id || !self.parts.members.liveness(&peer).is_active() {
+            return;
+        }
+
         let seal = self.parts.local_key.sign_message(to, &message);
-        let request = OutboundRequest::Ready(Request::Bootstrap(seal, message.into()));
-        self.run_actions(
-            [Action::Dial {
-                to: peer.addr(),
-                question: request,
-                purpose: DialPurpose::Bootstrap,
-            }],
-            now,
-        );
+        let dial = Action::Dial {
+            to: peer.addr(),
+            request: OutboundRequest::Ready(Request::Bootstrap(seal, message.into())),
+            purpose: DialPurpose::Bootstrap,
+        };
+        self.run_actions([dial], now);
     }
 
     /// Pings a member now, so that this node hears from it directly and measures the link to it.
     pub(crate) fn make_contact(&mut self, id: NodeId, now: Instant) {
-        let Some(peer) = self
-            .peer(id)
-            .filter(|_| self.parts.phase == GossipPhase::Running)
-        else {
+        if self.parts.phase != GossipPhase::Running {
+            return;
+        }
+        let Some(peer) = self.peer(id) else {
             return;
         };
+
         let mut out = Vec::new();
         self.parts
             .detector
@@ -419,22 +420,21 @@ impl Gossip {
     /// Returns true if this node's view of the cluster may be out of date: the process was recently paused, it has
     /// members but has not heard from any of them for some time, or the quorum depends on voters that have fallen silent.
     pub fn is_stale(&self, now: Instant) -> bool {
-        let timeout = self.parts.timing.isolation_timeout();
-        let is_isolated = self
-            .parts
-            .members
-            .silence(now)
-            .is_none_or(|silence| silence > timeout);
-        (!self.parts.swim.is_alone() && is_isolated)
-            || self
-                .parts
-                .timers
-                .has_stalled(self.parts.timing.stall() * 2, now)
-            || self
-                .parts
-                .detector
-                .sweeps()
-                .is_majority_in_doubt(&gossip_context!(self.parts, now))
+        let timing = &self.parts.timing;
+
+        let silence = self.parts.members.silence(now);
+        let is_isolated = silence.is_none_or(|silence| silence > timing.isolation_timeout());
+        if is_isolated && !self.parts.swim.is_alone() {
+            return true;
+        }
+
+        let was_paused = self.parts.timers.has_stalled(timing.stall() * 2, now);
+        if was_paused {
+            return true;
+        }
+
+        let context = gossip_context!(self.parts, now);
+        self.parts.detector.sweeps().is_majority_in_doubt(&context)
     }
 
     /// Returns true if this node has ever heard from another node.
@@ -534,17 +534,16 @@ impl Gossip {
     /// Updates the last contact time, round-trip time, reachability and network coordinate of `member`, leaving its
     /// other fields unchanged.
     pub fn refresh_contact(&self, member: &mut Member) {
-        let (path, coordinates) = (
-            self.parts.detector.path_stats(&member.id),
-            &self.parts.coordinates,
-        );
-        let is_me = member.id == self.me().id;
         member.last_heard = self.last_heard(member.id);
-        (member.rtt, member.reach) = (path.rtt, path.reach);
-        member.coordinate = if is_me {
-            coordinates.own()
+
+        let path = self.parts.detector.path_stats(&member.id);
+        member.rtt = path.rtt;
+        member.reach = path.reach;
+
+        member.coordinate = if member.id == self.me().id {
+            self.parts.coordinates.own()
         } else {
-            coordinates.of(&member.id)
+            self.parts.coordinates.of(&member.id)
         };
     }
 }
@@ -780,7 +779,7 @@ mod tests {
         exchange_all(&mut prober, &mut seed, now);
         assert_eq!(target.status(prober.me().id), None);
         let (peer, message) = (*target.me(), MessageType::Ping(3));
-        let question = OutboundRequest::Swim(
+        let request = OutboundRequest::Swim(
             peer,
             SwimMessage {
                 message,
@@ -791,7 +790,7 @@ mod tests {
         prober.run_actions(
             [Action::Dial {
                 to: peer.addr(),
-                question,
+                request,
                 purpose: DialPurpose::Ping(peer),
             }],
             now,

@@ -22,7 +22,7 @@ use super::{
         future_epoch_check::EpochLimit,
         local_key::LocalKey,
         peer::Peer,
-        signed_record::{LeaveMessage, Record, Stamp, UnverifiedProof},
+        signed_record::{GenerationProof, LeaveMessage, Record, Stamp, UnverifiedProof},
     },
     inter_component_action::{
         Action, ActionQueue, DialPurpose, Dissemination, OutboundRequest, SuspicionReport,
@@ -36,7 +36,7 @@ use super::{
     output::{Dial, Event},
     read_only_context::gossip_context,
     swim::{
-        foca_adapter::{FocaAdapter, FocaOutput},
+        foca_adapter::{FocaAdapter, FocaOutput, OutgoingMessage},
         member::{MemberState, SwimStatus},
         message::MessageType,
     },
@@ -111,20 +111,25 @@ pub(super) enum GossipPhase {
 impl GossipComponents {
     /// Schedules the recurring tasks: joining, partition healing and anti-entropy sync.
     pub(super) fn start_timers(&mut self, now: Instant) {
+        // Any earlier timers of sweeps and relay rounds have been cancelled.
         self.detector.sweeps_mut().reset();
         *self.anti_entropy.relay() = RecordRelay::default();
+
         self.timers.schedule(now, TimerEvent::JoinRound);
-        self.timers.schedule_after(
-            now,
-            TimerDelay::WideJitter(self.timing.heal_period),
-            TimerEvent::Heal,
-        );
-        let first = self.anti_entropy.next(&self.timing);
-        self.timers.schedule_after(
-            now,
-            TimerDelay::WideJitter(first.after),
-            TimerEvent::Sync(first.schedule_id),
-        );
+
+        let heal_delay = TimerDelay::WideJitter(self.timing.heal_period);
+        self.timers
+            .schedule_after(now, heal_delay, TimerEvent::Heal);
+
+        let first_sync = self.anti_entropy.next(&self.timing);
+        self.schedule_sync(first_sync, now);
+    }
+
+    /// Sets the timer for an anti-entropy sync.
+    pub(super) fn schedule_sync(&mut self, sync: ScheduledSync, now: Instant) {
+        let delay = TimerDelay::WideJitter(sync.after);
+        self.timers
+            .schedule_after(now, delay, TimerEvent::Sync(sync.schedule_id));
     }
 
     /// Runs the dispatch loop until no work is left. The SWIM engine's output is processed first, so that each action
@@ -132,16 +137,26 @@ impl GossipComponents {
     pub(super) fn dispatch(&mut self, now: Instant) {
         loop {
             self.drain_foca(now);
+
             if let Some(action) = self.actions.pop() {
                 self.run_action(action, now);
-            } else if let Some(rumour) = self.swim.poll_rumour() {
-                self.handle_rumour(rumour, now);
-            } else if !self.adapt_to_load() {
-                let Some(action) = self.actions.pop_deferred() else {
-                    return;
-                };
-                self.run_action(action, now);
+                continue;
             }
+
+            if let Some(rumour) = self.swim.poll_rumour() {
+                self.handle_rumour(rumour, now);
+                continue;
+            }
+
+            let has_requested_sync = self.adapt_to_load();
+            if has_requested_sync {
+                continue;
+            }
+
+            let Some(action) = self.actions.pop_deferred() else {
+                return;
+            };
+            self.run_action(action, now);
         }
     }
 
@@ -149,12 +164,13 @@ impl GossipComponents {
     /// has just filled up. Returns true if it requested one.
     fn adapt_to_load(&mut self) -> bool {
         self.swim.adapt_to_size(&self.timing);
+
         let mut out = Vec::new();
         self.anti_entropy
             .check_backlog(self.swim.backlog(), &mut out);
-        let any = !out.is_empty();
+        let has_requested_sync = !out.is_empty();
         self.actions.push_front(out);
-        any
+        has_requested_sync
     }
 
     /// Drains the SWIM engine's output and updates the member table.
@@ -164,6 +180,7 @@ impl GossipComponents {
             self.handle_output(output, &mut out, now);
         }
         self.actions.push_front(out);
+
         let touched = self.swim.take_touched();
         let refreshed = self
             .members
@@ -171,54 +188,45 @@ impl GossipComponents {
         self.propagate_changes(&refreshed, now);
     }
 
+    /// Handles one output of the SWIM engine.
     fn handle_output(&mut self, output: FocaOutput, out: &mut Vec<Action>, now: Instant) {
         match output {
             FocaOutput::ProbeFailed {
-                target: accused,
+                target,
                 incarnation,
             } => {
-                let (evidence, source) = (Evidence::Silent, SuspicionSource::Probe);
                 out.push(Action::Suspect(SuspicionReport {
-                    accused,
+                    accused: target,
                     incarnation,
-                    evidence,
-                    source,
+                    evidence: Evidence::Silent,
+                    source: SuspicionSource::Probe,
                 }));
             }
             FocaOutput::ReapAfter(identity, after) => {
-                self.timers.schedule_after(
-                    now,
-                    TimerDelay::Exactly(after),
-                    TimerEvent::Reap(identity),
-                );
+                let delay = TimerDelay::Exactly(after);
+                self.timers
+                    .schedule_after(now, delay, TimerEvent::Reap(identity));
             }
             FocaOutput::Timer(timer, after) => {
-                let wait = self.detector.timer_delay(&timer, after, &self.timing);
+                let delay = self.detector.timer_delay(&timer, after, &self.timing);
                 self.timers
-                    .schedule_after(now, wait, TimerEvent::Swim(timer));
+                    .schedule_after(now, delay, TimerEvent::Swim(timer));
             }
-            // This node has no local member to probe, so foca chose a remote one. Those have their own schedule.
-            FocaOutput::Send(sent)
-                if matches!(sent.header.message, MessageType::Ping(_))
-                    && self.members.remote_datacenter(&sent.to.id).is_some() => {}
-            FocaOutput::Send(mut sent) => {
-                self.detector.record_sent(&sent, &self.members, now);
-                if self.link.is_unlimited(sent.to.addr()) {
-                    self.coordinates.append_to(&mut sent);
-                }
-                self.link.send_swim(sent.to.addr(), &sent.bytes);
+            FocaOutput::Send(message) => self.send_foca_message(message, now),
+            FocaOutput::Alone => {
+                let context = gossip_context!(self, now);
+                self.joining.schedule_round_now(&context, out);
             }
-            FocaOutput::Alone => self
-                .joining
-                .schedule_round_now(&gossip_context!(self, now), out),
             FocaOutput::Renewed(me) => {
                 tracing::info!(
                     bump = me.bump(),
                     "peers declared this agent failed; it is rejoining the gossip pool"
                 );
                 // This node was isolated or paused, so discard its failure declarations by restarting the engine.
-                self.actions
-                    .defer_first(Action::Renew { me, there: vec![] });
+                self.actions.defer_first(Action::Renew {
+                    me,
+                    other_side: vec![],
+                });
             }
             FocaOutput::NewGeneration(peer) => {
                 if self.members.record(&peer.id).is_none() {
@@ -226,6 +234,23 @@ impl GossipComponents {
                 }
             }
         }
+    }
+
+    /// Sends a message that the SWIM engine has built, unless it is a ping to another datacenter.
+    fn send_foca_message(&mut self, mut message: OutgoingMessage, now: Instant) {
+        // If this node has no local member to probe, foca chooses a remote one. Those have their own schedule.
+        let is_ping = matches!(message.header.message, MessageType::Ping(_));
+        if is_ping && self.members.remote_datacenter(&message.to.id).is_some() {
+            return;
+        }
+
+        self.detector.record_sent(&message, &self.members, now);
+
+        let to = message.to.addr();
+        if self.link.is_unlimited(to) {
+            self.coordinates.append_to(&mut message);
+        }
+        self.link.send_swim(to, &message.bytes);
     }
 
     /// Propagates member table changes to the other components.
@@ -238,6 +263,7 @@ impl GossipComponents {
             self.members
                 .set_degraded(id, self.detector.is_degraded(id, now));
         }
+
         if !refreshed.gone.is_empty() {
             self.detector.retain(|id| self.members.contains(id));
             self.coordinates.retain(|id| self.members.contains(id));
@@ -249,107 +275,109 @@ impl GossipComponents {
     pub(super) fn finish_input(&mut self, now: Instant) {
         if let Some(timer) = self.swim.resume_gossip() {
             // Start the first round early, because the delay at each hop adds to a rumour's latency.
-            self.timers.schedule_after(
-                now,
-                TimerDelay::UpTo(self.timing.gossip_period / 4),
-                TimerEvent::Swim(timer),
-            );
+            let delay = TimerDelay::UpTo(self.timing.gossip_period / 4);
+            self.timers
+                .schedule_after(now, delay, TimerEvent::Swim(timer));
         }
-        if self.detector.sweeps_mut().take_start() {
+
+        let is_sweep_starting = self.detector.sweeps_mut().take_start();
+        if is_sweep_starting {
             self.timers.schedule(now, TimerEvent::Sweep);
         }
+
         self.members.prune_non_members();
     }
 
+    /// Executes one action, and queues the actions that result from it ahead of all others.
     fn run_action(&mut self, action: Action, now: Instant) {
         let mut out = Vec::new();
         let context = gossip_context!(self, now);
+
         match action {
             Action::Probe => self
                 .timers
-                .bring_forward(|tick| self.swim.is_probe(tick), now),
+                .bring_forward(|event| self.swim.is_probe(event), now),
             Action::Apply(members, dissemination) => self.swim.apply_all(members, dissemination),
             Action::AddMember(member) => self.add_member(member),
             Action::Relay(member) => self.relay(member, &mut out, now),
-            Action::MergeMembers(members, spread) => {
-                merge::merge_members(members, spread, &context, &mut out)
+            Action::MergeMembers(members, dissemination) => {
+                merge::merge_members(members, dissemination, &context, &mut out)
             }
             Action::SuspectDeclared(member) => {
                 detector::suspect_declared(&member.peer, member.incarnation, &context, &mut out)
             }
             Action::HandleOwnEntry(claim) => self.handle_own_entry(claim, &mut out, now),
-            Action::HandleForeignGeneration(peer) => {
-                self.handle_foreign_generation(&peer, &mut out, now)
+            Action::HandleForeignGeneration(proof) => {
+                self.handle_foreign_generation(&proof, &mut out, now)
             }
             Action::Challenge(to) => self.challenge_untrusted(to, now),
-            Action::RecordLeave(left) => self.record_leave(left),
+            Action::RecordLeave(leave) => self.record_leave(leave),
             Action::Forget(identity) => self.forget(&identity),
             Action::RecordAbsence(absences) => self.record_absence(absences, now),
             Action::RunTimer(timer) => self.swim.run_timer(timer),
             Action::RemoveDown(identity) => self.swim.remove_down(identity),
             Action::Gossip => self.swim.gossip(),
             Action::Leave => self.swim.leave(),
-            Action::Renew { me, there } => self.renew(me, there, &mut out, now),
+            Action::Renew { me, other_side } => self.renew(me, other_side, &mut out, now),
             Action::Broadcast(rumour) => self.swim.broadcast(&rumour.encode()),
             Action::BroadcastMetadata(owner) => self.broadcast_metadata(owner),
             Action::SendLeave(recipients) => {
                 let payload = leave::payload(&self.local_key.sign_leave(context.me()));
-                recipients
-                    .into_iter()
-                    .for_each(|to| self.link.send(to, Kind::Goodbye, &payload));
+                for to in recipients {
+                    self.link.send(to, Kind::Goodbye, &payload);
+                }
             }
-            Action::Send(to, msg) => self
-                .link
-                .send_unsolicited(to.addr(), &self.swim.encode(&to, &msg)),
+            Action::Send(to, message) => {
+                let encoded = self.swim.encode(&to, &message);
+                self.link.send_unsolicited(to.addr(), &encoded);
+            }
             Action::Dial {
                 to,
-                question,
+                request,
                 purpose,
-            } => self.queue_request(to, question, purpose, &mut out, now),
-            Action::ScheduleAfter(wait, tick) => self.timers.schedule_after(now, wait, tick),
-            Action::ScheduleAt(at, tick) => self.timers.schedule(at, tick),
+            } => self.queue_request(to, request, purpose, &mut out, now),
+            Action::ScheduleAfter(delay, event) => self.timers.schedule_after(now, delay, event),
+            Action::ScheduleAt(at, event) => self.timers.schedule(at, event),
             Action::SyncSoon => {
-                let ScheduledSync {
-                    after,
-                    schedule_id: id,
-                } = self.anti_entropy.restart_schedule(&self.timing);
-                self.timers.schedule_after(
-                    now,
-                    TimerDelay::WideJitter(after),
-                    TimerEvent::Sync(id),
-                );
+                let sync = self.anti_entropy.restart_schedule(&self.timing);
+                self.schedule_sync(sync, now);
             }
             Action::Suspect(report) => self.suspect(report, &mut out, now),
-            Action::TrackSuspicion(suspect) => {
+            Action::TrackSuspicion(report) => {
                 self.detector
-                    .track_suspicion(&suspect, &context, self.timers.rng(), &mut out);
+                    .track_suspicion(&report, &context, self.timers.rng(), &mut out);
             }
             Action::DeclareFailed {
                 accused,
                 incarnation,
-                judge,
+                connectivity,
             } => {
-                self.partition.record_declaration(judge);
+                self.partition.record_declaration(connectivity);
                 self.swim.declare_failed(accused, incarnation);
             }
-            Action::HandleDeclarations { from, mut verdicts } => {
-                if self.members.liveness(&from).is_active() && !verdicts.is_empty() {
-                    self.detector
-                        .handle_declaration(&verdicts.remove(0), &context, &mut out);
-                    out.push(Action::HandleDeclarations { from, verdicts });
+            Action::HandleDeclarations {
+                from,
+                mut declarations,
+            } => {
+                // Handle one at a time, so that each sees the consequences of the previous one.
+                if self.members.liveness(&from).is_active() && !declarations.is_empty() {
+                    let first = declarations.remove(0);
+                    self.detector.handle_declaration(&first, &context, &mut out);
+                    out.push(Action::HandleDeclarations { from, declarations });
                 }
             }
-            Action::RecordContact(with) => {
-                self.detector.remind(&with, &context, &mut out);
-                self.partition.handle_contact(&with, &context, &mut out);
+            Action::RecordContact(peer) => {
+                self.detector.remind(&peer, &context, &mut out);
+                self.partition.handle_contact(&peer, &context, &mut out);
             }
-            Action::RecordRoundTrip(with, round_trip) => {
+            Action::RecordRoundTrip(peer, round_trip) => {
                 probe_schedule::schedule_next_probe(&mut self.timers, round_trip, &context);
-                self.coordinates.measure(with.id, round_trip);
+                self.coordinates.measure(peer.id, round_trip);
             }
             Action::UpdateCoordinate(id, round_trip) => self.coordinates.measure(id, round_trip),
             Action::Emit(event) => self.events.push_back(event),
         }
+
         self.actions.push_front(out);
     }
 
@@ -363,14 +391,15 @@ impl GossipComponents {
     /// Starts suspecting that a member has failed, on the given evidence. If it is already suspected, adds the evidence
     /// to that suspicion.
     fn suspect(&mut self, report: SuspicionReport, out: &mut Vec<Action>, now: Instant) {
-        if !self
-            .detector
-            .add_evidence(&report, &gossip_context!(self, now), out)
-        {
-            let update = MemberState::new(report.accused, report.incarnation, SwimStatus::Suspect);
-            self.swim.apply(update, Dissemination::Gossiped);
-            out.push(Action::TrackSuspicion(report));
+        let context = gossip_context!(self, now);
+        let is_already_suspected = self.detector.add_evidence(&report, &context, out);
+        if is_already_suspected {
+            return;
         }
+
+        let update = MemberState::new(report.accused, report.incarnation, SwimStatus::Suspect);
+        self.swim.apply(update, Dissemination::Gossiped);
+        out.push(Action::TrackSuspicion(report));
     }
 
     /// Queues an outbound request. Skips a redundant state or digest request, and fails the request if this node has
@@ -378,39 +407,46 @@ impl GossipComponents {
     fn queue_request(
         &mut self,
         to: SocketAddr,
-        question: OutboundRequest,
+        request: OutboundRequest,
         purpose: DialPurpose,
         out: &mut Vec<Action>,
         now: Instant,
     ) {
-        let is_encoded_later = matches!(question, OutboundRequest::State | OutboundRequest::Digest);
+        let is_encoded_later = matches!(request, OutboundRequest::State | OutboundRequest::Digest);
         if is_encoded_later && self.link.is_pending(to, purpose) {
-            return self.skip_dial(purpose);
+            self.skip_dial(purpose);
+            return;
         }
         if self.phase != GossipPhase::Running {
-            return self.fail_unsent(to, purpose, out);
+            self.fail_unsent(to, purpose, out);
+            return;
         }
-        let ready = |request: &Request| DialContent::Payload(cbor::write(request));
-        match question {
+
+        match request {
             OutboundRequest::State => {
                 self.queue_checked((to, purpose), DialContent::State, None, now)
             }
             OutboundRequest::Entries(request, recipient) => {
-                self.queue_checked((to, purpose), ready(&request), recipient, now);
+                self.queue_checked((to, purpose), DialContent::encode(&request), recipient, now);
             }
             OutboundRequest::Digest => self.link.queue_request(to, purpose, DialContent::Digest),
-            OutboundRequest::Swim(peer, swim_message) => {
-                let request = Request::Swim(self.swim.encode(&peer, &swim_message).into());
-                self.link.queue_request(to, purpose, ready(&request));
+            OutboundRequest::Swim(peer, message) => {
+                let request = Request::Swim(self.swim.encode(&peer, &message).into());
+                self.link
+                    .queue_request(to, purpose, DialContent::encode(&request));
             }
             OutboundRequest::EncodedSwim(message) => {
+                let request = Request::Swim(message.into());
                 self.link
-                    .queue_request(to, purpose, ready(&Request::Swim(message.into())));
+                    .queue_request(to, purpose, DialContent::encode(&request));
             }
             OutboundRequest::Ready(request) => {
-                self.link.queue_request(to, purpose, ready(&request))
+                self.link
+                    .queue_request(to, purpose, DialContent::encode(&request))
             }
         }
+
+        // A full queue drops an older dial to make room.
         if self.link.dials().has_dropped() {
             self.timers.schedule(now, TimerEvent::FailDroppedDials);
         }
@@ -418,17 +454,20 @@ impl GossipComponents {
 
     /// Returns the next outbound connection to open, encoding its request now.
     pub(super) fn poll_dial(&mut self) -> Option<Dial> {
-        let (waiting, content) = self.link.next_dial()?;
+        let (queued, content) = self.link.next_dial()?;
         let payload = match content {
-            DialContent::State => cbor::write(&Request::Exchange(
-                self.state_to_send(waiting.to).encode().checked(),
-            )),
+            DialContent::State => {
+                let state = self.state_to_send(queued.to).encode().checked();
+                cbor::write(&Request::Exchange(state))
+            }
             DialContent::Digest => cbor::write(&Request::SyncDigest(self.members.digest())),
             DialContent::Payload(payload) => payload,
-            DialContent::Retry(again) => return Some(self.link.open_retry(&waiting, again)),
+            DialContent::Retry(retries) => return Some(self.link.open_retry(&queued, retries)),
         };
-        let mut dial = self.link.open_stream(&waiting, payload);
-        if let DialPurpose::Ping(peer) | DialPurpose::Check(peer) = waiting.purpose
+        let mut dial = self.link.open_stream(&queued, payload);
+
+        // A probe gives up connecting early if that timeout is evidence that the host is down.
+        if let DialPurpose::Ping(peer) | DialPurpose::Check(peer) = queued.purpose
             && self
                 .detector
                 .is_connect_timeout_conclusive(&peer, &self.members)
@@ -446,27 +485,37 @@ impl GossipComponents {
         }
     }
 
+    /// Fails a request that is not sent because this node has stopped gossiping, so that nothing waits for its result.
     fn fail_unsent(&mut self, to: SocketAddr, purpose: DialPurpose, out: &mut Vec<Action>) {
         self.skip_dial(purpose);
-        if let DialPurpose::OperatorJoin(join) = purpose {
-            self.joining
-                .end_operator_dial(join, to, Err(NOT_RUNNING_ERROR.to_owned()), out);
-        } else if let DialPurpose::Keys(question, id) = purpose {
-            let answer = MemberKeys {
-                id,
+
+        if let DialPurpose::OperatorJoin(join_id) = purpose {
+            let outcome = Err(NOT_RUNNING_ERROR.to_owned());
+            self.joining.end_operator_dial(join_id, to, outcome, out);
+        } else if let DialPurpose::Keys(request_id, member_id) = purpose {
+            let response = MemberKeys {
+                id: member_id,
                 addr: to,
                 state: Err(NOT_RUNNING_ERROR.to_owned()),
             };
-            self.keyring_rpc
-                .end(question, answer, self.link.keyring(), &self.swim.me(), out);
+            self.keyring_rpc.end(
+                request_id,
+                response,
+                self.link.keyring(),
+                &self.swim.me(),
+                out,
+            );
         }
     }
 
     /// Processes a newly received rumour, and gossips it further if appropriate.
     pub(super) fn handle_rumour(&mut self, rumour: Rumour, now: Instant) {
         if !self.epoch_limit.allows(rumour.epoch(), now) {
-            return self.link.count_refused();
+            self.link.count_refused();
+            return;
         }
+
+        // A record that is relayed is not also gossiped.
         let mut out = Vec::new();
         if let Rumour::Metadata(owner, record) = &rumour
             && self.wants_record(owner.id, record.stamp())
@@ -474,45 +523,27 @@ impl GossipComponents {
         {
             self.members.store_records(vec![Arc::clone(record)]);
             self.relay(MemberState::alive(*owner), &mut out, now);
-            return self.actions.push_front(out);
+            self.actions.push_front(out);
+            return;
         }
+
         if self.should_forward(&rumour) {
             self.swim.broadcast(&rumour.encode());
         }
+
         let context = gossip_context!(self, now);
-        let me = context.me();
         match rumour {
-            Rumour::Metadata(owner, record) => {
-                if self
-                    .local_key
-                    .is_from_other_process(&record.life().claimed())
-                {
-                    out.push(Action::HandleForeignGeneration(*record.life()));
-                } else if self.wants_record(owner.id, record.stamp()) {
-                    self.members.store_records(vec![record]);
-                }
-                out.extend(self.add_if_new(&owner));
-            }
-            Rumour::Announced(owner, generation) => {
-                let stamp = generation.stamp();
-                if self.local_key.is_from_other_process(&generation.claimed()) {
-                    out.push(Action::HandleForeignGeneration(*generation));
-                }
-                self.members.store_proof(*generation);
-                out.extend(self.add_if_new(&owner));
-                if self.wants_record(owner.id, stamp) {
-                    out.push(Action::ScheduleAfter(
-                        TimerDelay::UpTo(MAX_FETCH_JITTER),
-                        TimerEvent::Exchange(owner.addr()),
-                    ));
-                }
-            }
+            Rumour::Metadata(owner, record) => self.handle_metadata(&owner, record, &mut out),
+            Rumour::Announced(owner, proof) => self.handle_announcement(&owner, &proof, &mut out),
             Rumour::Left(leave) => {
-                out.extend((leave.peer().id != me.id).then_some(Action::RecordLeave(*leave)));
+                if leave.peer().id != context.me().id {
+                    out.push(Action::RecordLeave(*leave));
+                }
             }
-            Rumour::Accused(accusation) => self
-                .detector
-                .handle_accusation(accusation, &context, &mut out),
+            Rumour::Accused(accusation) => {
+                self.detector
+                    .handle_accusation(accusation, &context, &mut out);
+            }
             Rumour::Check {
                 asker,
                 accused,
@@ -528,28 +559,70 @@ impl GossipComponents {
             Rumour::Nack(number) => self.detector.record_nack(number),
             Rumour::Coordinate(peer, coordinate) => self.coordinates.set_peer(peer.id, coordinate),
         }
+
         self.actions.push_front(out);
+    }
+
+    /// Stores a gossiped metadata record if it is new, and adds its owner as a member.
+    fn handle_metadata(&mut self, owner: &Peer, record: Arc<Record>, out: &mut Vec<Action>) {
+        let proof = record.life();
+        if self.local_key.is_from_other_process(&proof.claimed()) {
+            out.push(Action::HandleForeignGeneration(*proof));
+        } else if self.wants_record(owner.id, record.stamp()) {
+            self.members.store_records(vec![record]);
+        }
+
+        out.extend(self.add_if_new(owner));
+    }
+
+    /// Handles the notice that `owner` has metadata that is too large to gossip. Adds the owner as a member, and
+    /// schedules a fetch of the metadata if it is new.
+    fn handle_announcement(
+        &mut self,
+        owner: &Peer,
+        proof: &GenerationProof,
+        out: &mut Vec<Action>,
+    ) {
+        if self.local_key.is_from_other_process(&proof.claimed()) {
+            out.push(Action::HandleForeignGeneration(*proof));
+        }
+
+        self.members.store_proof(*proof);
+        out.extend(self.add_if_new(owner));
+
+        if self.wants_record(owner.id, proof.stamp()) {
+            out.push(Action::ScheduleAfter(
+                TimerDelay::UpTo(MAX_FETCH_JITTER),
+                TimerEvent::Exchange(owner.addr()),
+            ));
+        }
     }
 
     /// Decides whether a received membership update is passed to the SWIM engine, dropped, or checked further. Updates
     /// about the current run of this node are always passed on, so that the engine can refute them.
     pub(super) fn classify_update(&self, update: &MemberState, now: Instant) -> UpdateDisposition {
-        let (peer, me) = (&update.peer, self.swim.identity());
+        let peer = &update.peer;
         if !self.epoch_limit.allows(peer.epoch(), now) {
-            UpdateDisposition::Drop
-        } else if peer.id == me.id {
-            if peer.epoch() == me.epoch() {
+            return UpdateDisposition::Drop;
+        }
+
+        let me = self.swim.identity();
+        if peer.id == me.id {
+            let is_current_run = peer.epoch() == me.epoch();
+            return if is_current_run {
                 UpdateDisposition::Keep
             } else {
                 UpdateDisposition::Drop
-            }
-        } else if self.members.is_forgotten(peer) {
-            UpdateDisposition::Drop
-        } else if self.members.is_proven(peer) {
-            self.members.classify_update(update)
-        } else {
-            UpdateDisposition::Unproven
+            };
         }
+
+        if self.members.is_forgotten(peer) {
+            return UpdateDisposition::Drop;
+        }
+        if !self.members.is_proven(peer) {
+            return UpdateDisposition::Unproven;
+        }
+        self.members.classify_update(update)
     }
 
     /// Returns true if this node should pass a received rumour on to other nodes. Nothing is passed on while the gossip
@@ -564,6 +637,7 @@ impl GossipComponents {
         let is_news =
             |owner, stamp| self.wants_record(owner, stamp) && spare_rumour_capacity(backlog) > 0;
         let has_room = backlog.items < MAX_MEMBERS;
+
         match rumour {
             Rumour::Metadata(owner, record) => is_news(owner.id, record.stamp()),
             Rumour::Announced(owner, generation) => is_news(owner.id, generation.stamp()),
@@ -583,35 +657,49 @@ impl GossipComponents {
     /// Returns true if a new record is relayed instead of gossiped. Restarts and changes in a server's health are always
     /// gossiped, because the quorum depends on them.
     pub(super) fn should_relay(&self, owner: &Peer, record: &Record) -> bool {
-        let new = record.metadata();
-        let is_minor = self.members.liveness(owner).is_active()
-            && self
-                .members
-                .record(&owner.id)
-                .map(|it| it.metadata())
-                .is_some_and(|old| {
-                    old.role == Role::Observer
-                        || old.founding.server_up == new.founding.server_up
-                            && (!new.founding.established || old.tags == new.tags)
-                });
-        self.swim.size() > MAX_UNRELAYED_SIZE
+        let can_relay = self.swim.size() > MAX_UNRELAYED_SIZE
             && self.detector.is_delivery_reliable()
-            && record.bytes().len() <= MAX_RUMOUR
-            && (is_minor || !self.members.contains(&owner.id))
+            && record.bytes().len() <= MAX_RUMOUR;
+        if !can_relay {
+            return false;
+        }
+
+        let is_newcomer = !self.members.contains(&owner.id);
+        is_newcomer || self.is_minor_change(owner, record.metadata())
     }
 
+    /// Returns true if `owner` is active, and the quorum does not depend on the change of its metadata to `new`.
+    fn is_minor_change(&self, owner: &Peer, new: &Metadata) -> bool {
+        if !self.members.liveness(owner).is_active() {
+            return false;
+        }
+        let Some(old_record) = self.members.record(&owner.id) else {
+            return false;
+        };
+
+        let old = old_record.metadata();
+        if old.role == Role::Observer {
+            return true;
+        }
+
+        let has_health_changed = old.founding.server_up != new.founding.server_up;
+        let has_established_server_changed_tags = new.founding.established && old.tags != new.tags;
+        !has_health_changed && !has_established_server_changed_tags
+    }
+
+    /// Queues a member's record to be relayed. A new member is first added without gossiping it.
     fn relay(&mut self, member: MemberState, out: &mut Vec<Action>, now: Instant) {
+        let id = member.peer.id;
         let is_newcomer = self.add_if_new(&member.peer).is_some();
-        if is_newcomer && self.members.has_room_for(&member.peer.id) {
+        if is_newcomer && self.members.has_room_for(&id) {
             self.swim.apply(member, Dissemination::LocalOnly);
             self.drain_foca(now);
         }
-        self.anti_entropy.relay().push(
-            member.peer.id,
-            is_newcomer,
-            &gossip_context!(self, now),
-            out,
-        );
+
+        let context = gossip_context!(self, now);
+        self.anti_entropy
+            .relay()
+            .push(id, is_newcomer, &context, out);
     }
 
     pub(super) fn wants_record(&self, owner: NodeId, stamp: Stamp) -> bool {
@@ -626,22 +714,25 @@ impl GossipComponents {
         let is_news = known.is_none_or(|known| peer.is_later_than(&known));
         let is_other = peer.id != self.swim.me().id;
         let is_retired = self.members.has_left(peer) || self.members.is_forgotten(peer);
-        let should_add = is_other && is_news && self.members.is_proven(peer) && !is_retired;
-        should_add.then(|| Action::AddMember(MemberState::new(*peer, 0, SwimStatus::Alive)))
+
+        if is_other && is_news && self.members.is_proven(peer) && !is_retired {
+            Some(Action::AddMember(MemberState::alive(*peer)))
+        } else {
+            None
+        }
     }
 
     fn add_member(&mut self, member: MemberState) {
-        if self.members.has_room_for(&member.peer.id) {
-            let capacity = spare_rumour_capacity(self.swim.backlog());
-            self.swim.apply(
-                member,
-                if capacity > 0 {
-                    Dissemination::Gossiped
-                } else {
-                    Dissemination::LocalOnly
-                },
-            );
+        if !self.members.has_room_for(&member.peer.id) {
+            return;
         }
+
+        let dissemination = if spare_rumour_capacity(self.swim.backlog()) > 0 {
+            Dissemination::Gossiped
+        } else {
+            Dissemination::LocalOnly
+        };
+        self.swim.apply(member, dissemination);
     }
 
     /// Records a leave message and immediately marks that member as down.
@@ -685,6 +776,7 @@ impl GossipComponents {
         }
     }
 
+    /// Signs `metadata` as the next version of this node's record, and stores it.
     fn store_metadata(&mut self, metadata: Metadata) -> Result<(), MetadataTooLarge> {
         let me = self.swim.me();
         let version = self
@@ -695,6 +787,7 @@ impl GossipComponents {
             epoch: me.epoch(),
             version,
         };
+
         let record = self.local_key.record(me.addr(), stamp, metadata)?;
         self.members.store_own_record(record);
         Ok(())
@@ -724,21 +817,26 @@ impl GossipComponents {
     /// Encoding and encrypting all of them would block the event loop in a very large cluster.
     fn state_to_send(&self, to: SocketAddr) -> SharedState {
         let state = self.shared_state();
-        let at_address = state
+
+        // Of the members that have had this address, the one that started last is most likely to answer.
+        let recipient = state
             .members
             .iter()
             .map(|member| member.peer)
-            .filter(|peer| peer.addr() == to);
-        let reader = at_address.max_by_key(Peer::epoch).unwrap_or(state.sender);
-        state.limit_for(reader.id)
+            .filter(|peer| peer.addr() == to)
+            .max_by_key(Peer::epoch)
+            .unwrap_or(state.sender);
+        state.limit_for(recipient.id)
     }
 
     /// Returns the member entries, metadata and leave messages of the nodes in `ids`, to be sent to a peer. Each node
     /// is looked up instead of scanning the whole table, because a node that joins a large cluster makes about a
     /// hundred such requests.
     pub(super) fn state_of(&self, ids: &BTreeSet<NodeId>) -> SharedState {
-        let others = ids.iter().filter(|id| **id != self.swim.me().id);
-        let members = others
+        let me = self.swim.me().id;
+        let members = ids
+            .iter()
+            .filter(|id| **id != me)
             .filter_map(|id| self.members.member_state(id))
             .collect();
         let records = ids
@@ -748,8 +846,11 @@ impl GossipComponents {
         let left = self
             .members
             .left()
-            .filter(|leave| ids.contains(&leave.peer().id));
-        self.build_state(members, records, left.copied().collect())
+            .filter(|leave| ids.contains(&leave.peer().id))
+            .copied()
+            .collect();
+
+        self.build_state(members, records, left)
     }
 
     /// Builds the membership state to send to a peer from the given members, metadata records and leave messages. Adds
@@ -761,11 +862,12 @@ impl GossipComponents {
         records: Vec<Arc<Record>>,
         left: Vec<LeaveMessage>,
     ) -> SharedState {
-        let (sender, now) = (self.swim.me(), self.timers.last_poll());
-        let down = members
+        let sender = self.swim.me();
+        let now = self.timers.last_poll();
+
+        let absences = members
             .iter()
-            .filter(|member| member.status == SwimStatus::Down);
-        let absences = down
+            .filter(|member| member.status == SwimStatus::Down)
             .map(|member| (member.peer.id, self.members.absent_for(&member.peer, now)))
             .collect();
         let strength = self.partition.side_strength(
@@ -774,6 +876,7 @@ impl GossipComponents {
             self.timing.isolation_timeout(),
             now,
         );
+
         SharedState {
             sender,
             members,
@@ -788,23 +891,19 @@ impl GossipComponents {
     /// Decodes the membership state received from a peer. Metadata records and leave messages that this node already
     /// has are skipped, which saves verifying their signatures.
     pub(super) fn decode_state(&self, state: EncodedState) -> Result<SharedState, FrameError> {
-        let Self {
-            local_key: own,
-            members: table,
-            swim,
-            ..
-        } = self;
-        let is_wanted = |record: &UnverifiedProof| {
-            own.is_from_other_process(record)
-                || table.wants_record(swim.me().id, record.owner, record.stamp)
+        let is_wanted_record = |proof: &UnverifiedProof| {
+            self.local_key.is_from_other_process(proof)
+                || self.wants_record(proof.owner, proof.stamp)
         };
-        let me = swim.me().id;
+        let is_new_leave = |peer: &Peer| !self.members.has_left(peer);
+
+        let me = self.swim.me().id;
         SharedState::decode(
             state,
-            is_wanted,
-            |peer| !table.has_left(peer),
+            is_wanted_record,
+            is_new_leave,
             me,
-            swim.verifier(),
+            self.swim.verifier(),
         )
     }
 }

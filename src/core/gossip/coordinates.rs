@@ -109,45 +109,52 @@ impl Coordinates {
         if rtt > MAX_RTT {
             return;
         }
-        let known = self.known.entry(id).or_default();
-        known.recent.truncate(MEDIAN_SAMPLES - 1);
-        known.recent.insert(0, rtt);
-        let theirs = known.coordinate;
-        let rtt = known
-            .median_rtt()
-            .unwrap_or(rtt)
-            .as_secs_f64()
-            .max(MIN_HEIGHT);
+
+        let peer = self.known.entry(id).or_default();
+        peer.recent.truncate(MEDIAN_SAMPLES - 1);
+        peer.recent.insert(0, rtt);
+        let median = peer.median_rtt().unwrap_or(rtt);
+        let median_seconds = median.as_secs_f64().max(MIN_HEIGHT);
+
         // If the peer has no coordinate yet, publish the current position (initially the origin): one node has to go
         // first.
-        if let Some(theirs) = theirs {
-            self.update_position(rtt, &theirs);
+        if let Some(theirs) = peer.coordinate {
+            self.update_position(median_seconds, &theirs);
         }
+
         self.own = Coordinate::new(self.position, self.height, self.error).ok();
         if self.own.is_none() {
             // The coordinate is out of range, so reset it.
-            (self.position, self.height, self.error) = ([0.0; DIMENSIONS], MIN_HEIGHT, 1.0);
+            self.position = [0.0; DIMENSIONS];
+            self.height = MIN_HEIGHT;
+            self.error = 1.0;
         }
     }
 
     /// Updates this node's position with the algorithm in figure 3 of the Vivaldi paper, limiting the effect of one
     /// sample.
     fn update_position(&mut self, rtt: f64, theirs: &Coordinate) {
+        // The residual is positive if the measured round trip is longer than the coordinates predict.
         let peer_position = theirs.position();
         let separation = distance(&self.position, &peer_position);
         let heights = self.height + theirs.height();
         let residual = rtt - (separation + heights);
-        let weight = self.error / (self.error + theirs.error().max(MIN_ERROR));
         let sample_error = (residual.abs() / rtt)
             .min(MAX_ERROR_FACTOR * self.error)
             .min(1.0);
+
+        // The less accurate this node is compared with the peer, the more the sample counts.
+        let weight = self.error / (self.error + theirs.error().max(MIN_ERROR));
         let gain = GAIN * weight;
         self.error = (self.error * (1.0 - gain) + sample_error * gain).clamp(MIN_ERROR, 1.0);
+
+        // A positive force pushes this node away from the peer.
         let force = gain * (sample_error * rtt).copysign(residual);
         let direction = self.direction(&peer_position, separation);
         for (axis, along) in self.position.iter_mut().zip(direction) {
             *axis = (*axis + along * force) * (1.0 - GRAVITY);
         }
+
         if separation > MIN_HEIGHT {
             self.height = (self.height + force * heights / separation).max(MIN_HEIGHT);
         }
@@ -161,11 +168,12 @@ impl Coordinates {
     ) -> [f64; DIMENSIONS] {
         if separation > MIN_HEIGHT / 10.0 {
             let mut away = self.position;
-            away.iter_mut()
-                .zip(peer_position)
-                .for_each(|(axis, theirs)| *axis = (*axis - theirs) / separation);
+            for (axis, theirs) in away.iter_mut().zip(peer_position) {
+                *axis = (*axis - theirs) / separation;
+            }
             return away;
         }
+
         let random: [f64; DIMENSIONS] = std::array::from_fn(|_| self.rng.random_range(-1.0..1.0));
         let length = distance(&random, &[0.0; DIMENSIONS]).max(f64::MIN_POSITIVE);
         random.map(|axis| axis / length)
@@ -174,11 +182,14 @@ impl Coordinates {
     /// Appends this node's network coordinate to an outgoing ack if the recipient's copy is out of date. The coordinate
     /// goes last in the message, so an agent that cannot parse it has already processed everything else.
     pub(super) fn append_to(&mut self, sent: &mut OutgoingMessage) {
+        // An item has a two-byte length and a type tag.
         let fits = sent.bytes.len() + 2 + 1 + Coordinate::LEN <= MAX_PAYLOAD;
-        if fits
-            && matches!(sent.header.message, MessageType::Ack(_))
-            && let Some(own) = self.update_for(&sent.to)
-        {
+        let is_ack = matches!(sent.header.message, MessageType::Ack(_));
+        if !fits || !is_ack {
+            return;
+        }
+
+        if let Some(own) = self.update_for(&sent.to) {
             put_item(&Rumour::Coordinate(sent.to, own).encode(), &mut sent.bytes);
         }
     }
@@ -189,17 +200,16 @@ impl Coordinates {
         let own = self.own?;
         let known = self.known.entry(peer.id).or_default();
         known.acks_since_sent = known.acks_since_sent.saturating_add(1);
-        let threshold = RESEND_DISTANCE
-            + known
-                .median_rtt()
-                .unwrap_or_default()
-                .mul_f64(RESEND_RTT_FRACTION);
-        let stale = known.last_sent.is_none_or(|(identity, sent)| {
-            identity != *peer || distance_moved(&sent, &own) > threshold.as_secs_f64()
+
+        let rtt = known.median_rtt().unwrap_or_default();
+        let threshold = RESEND_DISTANCE + rtt.mul_f64(RESEND_RTT_FRACTION);
+        let is_stale = known.last_sent.is_none_or(|(recipient, sent)| {
+            recipient != *peer || distance_moved(&sent, &own) > threshold.as_secs_f64()
         });
-        if !stale && known.acks_since_sent < RESEND_AFTER_ACKS {
+        if !is_stale && known.acks_since_sent < RESEND_AFTER_ACKS {
             return None;
         }
+
         known.last_sent = Some((*peer, own));
         known.acks_since_sent = 0;
         Some(own)

@@ -111,14 +111,21 @@ impl Detector {
             evidence,
             source,
         } = *suspect;
-        let suspicion = self.open_suspicions.get_mut(&accused.id);
-        let Some(suspicion) = suspicion.filter(|suspicion| {
-            suspicion.accused == accused && suspicion.incarnation >= incarnation
-        }) else {
+
+        let Some(suspicion) = self.open_suspicions.get_mut(&accused.id) else {
             return false;
         };
-        suspicion.from_declaration |= source == SuspicionSource::Declaration;
-        if evidence == Evidence::Refused && suspicion.evidence != evidence {
+        if suspicion.accused != accused || suspicion.incarnation < incarnation {
+            return false;
+        }
+
+        if source == SuspicionSource::Declaration {
+            suspicion.from_declaration = true;
+        }
+
+        // Stronger evidence is news to the other members, and may shorten the timeout.
+        let is_stronger = evidence == Evidence::Refused && suspicion.evidence != Evidence::Refused;
+        if is_stronger {
             suspicion.evidence = evidence;
             self.accuse(&accused, incarnation, evidence, context, out);
             self.schedule_review(&accused.id, context, out);
@@ -130,7 +137,7 @@ impl Detector {
     /// member as suspect at this incarnation.
     pub(super) fn track_suspicion(
         &mut self,
-        suspect: &SuspicionReport,
+        report: &SuspicionReport,
         context: &GossipContext<'_>,
         rng: &mut StdRng,
         out: &mut Vec<Action>,
@@ -140,33 +147,31 @@ impl Detector {
             incarnation,
             evidence,
             source,
-        } = *suspect;
-        if !context
-            .members
-            .liveness(&accused)
-            .is_suspect_at(incarnation)
-        {
+        } = *report;
+        let liveness = context.members.liveness(&accused);
+        if !liveness.is_suspect_at(incarnation) {
             return;
         }
-        let suspicion = Suspicion::new(suspect, context);
+
+        let suspicion = Suspicion::new(report, context);
         let is_announced = suspicion.is_announced;
         self.open_suspicions.insert(accused.id, suspicion);
         self.suspicions += 1;
+
         self.accuse(&accused, incarnation, evidence, context, out);
         out.push(notify_suspect(&accused, incarnation));
         match source {
             SuspicionSource::Probe | SuspicionSource::Declaration => {
                 request_confirmations(&accused, incarnation, context, rng, out)
             }
+            // The node that asked for the check has already asked other members too.
             SuspicionSource::Check => {}
         }
         if is_announced {
-            notify_members(
-                &MemberState::new(accused, incarnation, SwimStatus::Suspect),
-                context,
-                out,
-            );
+            let suspect = MemberState::new(accused, incarnation, SwimStatus::Suspect);
+            notify_members(&suspect, context, out);
         }
+
         self.schedule_review(&accused.id, context, out);
     }
 
@@ -185,8 +190,9 @@ impl Detector {
             incarnation,
             evidence,
         };
-        if !self.is_redundant(&accusation) && context.swim.backlog().items < MAX_QUEUED_ACCUSATIONS
-        {
+
+        let has_room = context.swim.backlog().items < MAX_QUEUED_ACCUSATIONS;
+        if has_room && !self.is_redundant(&accusation) {
             out.push(Action::Broadcast(Rumour::Accused(accusation)));
         }
     }
@@ -215,45 +221,48 @@ impl Detector {
             ..
         } = accusation;
         let me = context.me();
+
         if accused == me {
+            // The SWIM engine refutes an update that marks this node as suspect.
             let suspect = MemberState::new(me, incarnation, SwimStatus::Suspect);
-            return out.push(Action::Apply(vec![suspect], Dissemination::Gossiped));
+            out.push(Action::Apply(vec![suspect], Dissemination::Gossiped));
+            return;
         }
-        let is_present = !matches!(
+
+        let is_known_generation = !matches!(
             context.members.liveness(&accused),
             MemberLiveness::Unknown | MemberLiveness::OtherGeneration
         );
-        if from != me.id && is_present && !self.is_redundant(&accusation) {
+        if from != me.id && is_known_generation && !self.is_redundant(&accusation) {
             self.confirmations.insert(accusation);
             self.schedule_review(&accused.id, context, out);
         }
     }
 
+    /// Returns when a suspicion times out, given its confirmations, the suspect's distance and its past false failures.
     fn deadline(&self, suspicion: &Suspicion, context: &GossipContext<'_>) -> Instant {
-        let factor = self
-            .flapping
-            .timeout_factor(suspicion.accused.id, context.now);
-        let link_delay = self.link_delay(&suspicion.accused.id, context.members);
-        let confirmed = (context.timing.suspicion + link_delay * 2) * factor;
+        let accused = &suspicion.accused;
+        let flap_factor = self.flapping.timeout_factor(accused.id, context.now);
+        let link_delay = self.link_delay(&accused.id, context.members);
+        let confirmed = (context.timing.suspicion + link_delay * 2) * flap_factor;
+
         // A failed connection is also weak evidence if the member was wrongly declared failed before.
         let is_conclusive =
-            factor == 1 && self.is_connect_timeout_conclusive(&suspicion.accused, context.members);
+            flap_factor == 1 && self.is_connect_timeout_conclusive(accused, context.members);
         let unreachable = if is_conclusive {
             context.timing.unreached
         } else {
             confirmed
         };
-        let refused = context.timing.refute_timeout() + link_delay;
+
         let timeouts = SuspicionTimeouts {
             confirmed,
             unreachable,
-            refused,
+            refused: context.timing.refute_timeout() + link_delay,
         };
-        suspicion.deadline(
-            &self.confirmers(suspicion),
-            timeouts,
-            context.size().saturating_sub(2),
-        )
+        // Every member can confirm, except this node and the suspect.
+        let possible_confirmers = context.size().saturating_sub(2);
+        suspicion.deadline(&self.confirmers(suspicion), timeouts, possible_confirmers)
     }
 
     /// Returns the evidence reported by each other node that confirms this suspicion.
@@ -265,15 +274,16 @@ impl Detector {
     /// Schedules the next review of a suspicion: when it times out or when the suspect is due another notification,
     /// whichever comes first.
     fn schedule_review(&self, id: &NodeId, context: &GossipContext<'_>, out: &mut Vec<Action>) {
-        if let Some(suspicion) = self.open_suspicions.get(id) {
-            let at = self
-                .deadline(suspicion, context)
-                .min(suspicion.last_notified + context.timing.notify_interval());
-            out.push(Action::ScheduleAt(
-                at.max(context.now),
-                TimerEvent::ReviewSuspicion(*id),
-            ));
-        }
+        let Some(suspicion) = self.open_suspicions.get(id) else {
+            return;
+        };
+
+        let next_notification = suspicion.last_notified + context.timing.notify_interval();
+        let at = self.deadline(suspicion, context).min(next_notification);
+        out.push(Action::ScheduleAt(
+            at.max(context.now),
+            TimerEvent::ReviewSuspicion(*id),
+        ));
     }
 
     /// Checks an open suspicion, and declares the member failed if the suspicion has timed out.
@@ -291,52 +301,51 @@ impl Detector {
         let Some(suspicion) = self.open_suspicions.get(&id) else {
             return;
         };
-        let (accused, incarnation) = (suspicion.accused, suspicion.incarnation);
-        if !context
-            .members
-            .liveness(&accused)
-            .is_suspect_at(incarnation)
-        {
+        let Suspicion {
+            accused,
+            incarnation,
+            is_announced,
+            ..
+        } = *suspicion;
+
+        let liveness = context.members.liveness(&accused);
+        if !liveness.is_suspect_at(incarnation) {
             self.open_suspicions.remove(&id);
             return;
         }
+
         if self.deadline(suspicion, context) > context.now {
-            // Notify the suspect again: the earlier datagram may have been lost, or dropped by a flooded host.
-            if let Some(suspicion) = self.open_suspicions.get_mut(&id)
-                && suspicion.last_notified + context.timing.notify_interval() <= context.now
-            {
-                suspicion.last_notified = context.now;
-                out.push(notify_suspect(&accused, incarnation));
-            }
-            return self.schedule_review(&id, context, out);
+            self.notify_again_if_due(&id, context, out);
+            self.schedule_review(&id, context, out);
+            return;
         }
+
+        // The suspicion has timed out. It starts again if this node may be the one that is cut off.
         let confirmers = self.confirmers(suspicion);
         if suspicion.is_isolated(&confirmers, context) {
-            return self.restart_suspicion(id, context, rng, out);
+            self.restart_suspicion(id, context, rng, out);
+            return;
         }
-        let is_alone = context.others() > 1 && suspicion.silence(&confirmers, context).is_some();
+
+        let is_cut_off = context.others() > 1 && suspicion.silence(&confirmers, context).is_some();
         let is_uncorroborated = suspicion.is_uncorroborated(&confirmers, context);
-        if is_uncorroborated
-            && self
-                .open_suspicions
-                .get_mut(&id)
-                .is_some_and(Suspicion::try_postpone)
-        {
-            return self.restart_suspicion(id, context, rng, out);
+
+        // It also starts again, a limited number of times, if there is reason to doubt the failure.
+        if is_uncorroborated && let Some(suspicion) = self.open_suspicions.get_mut(&id) {
+            let is_postponed = suspicion.try_postpone();
+            if is_postponed {
+                self.restart_suspicion(id, context, rng, out);
+                return;
+            }
         }
-        if self
-            .open_suspicions
-            .remove(&id)
-            .is_some_and(|suspicion| suspicion.is_announced)
-            && !is_uncorroborated
-        {
-            notify_members(
-                &MemberState::new(accused, incarnation, SwimStatus::Down),
-                context,
-                out,
-            );
+
+        self.open_suspicions.remove(&id);
+        if is_announced && !is_uncorroborated {
+            let down = MemberState::new(accused, incarnation, SwimStatus::Down);
+            notify_members(&down, context, out);
         }
-        let judge = if is_alone {
+
+        let connectivity = if is_cut_off {
             LocalConnectivity::CutOff
         } else {
             LocalConnectivity::Connected
@@ -344,8 +353,25 @@ impl Detector {
         out.push(Action::DeclareFailed {
             accused,
             incarnation,
-            judge,
+            connectivity,
         });
+    }
+
+    /// Notifies a suspect again at intervals: the earlier datagram may have been lost, or dropped by a flooded host.
+    fn notify_again_if_due(
+        &mut self,
+        id: &NodeId,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(suspicion) = self.open_suspicions.get_mut(id) else {
+            return;
+        };
+
+        if suspicion.last_notified + context.timing.notify_interval() <= context.now {
+            suspicion.last_notified = context.now;
+            out.push(notify_suspect(&suspicion.accused, suspicion.incarnation));
+        }
     }
 
     /// Restarts a suspicion's timeout, notifies the suspect, and asks other members to probe it again.
@@ -360,7 +386,9 @@ impl Detector {
             return;
         };
         suspicion.restart(context);
-        let (accused, incarnation) = (suspicion.accused, suspicion.incarnation);
+
+        let accused = suspicion.accused;
+        let incarnation = suspicion.incarnation;
         out.push(notify_suspect(&accused, incarnation));
         request_confirmations(&accused, incarnation, context, rng, out);
         self.schedule_review(&id, context, out);
@@ -371,9 +399,11 @@ impl Detector {
     pub(super) fn restart_all_suspicions(&mut self, now: Instant) {
         self.extra_probes.abandon();
         self.sweeps.abandon();
-        self.open_suspicions
-            .values_mut()
-            .for_each(|suspicion| (suspicion.since, suspicion.connect_timed_out) = (now, false));
+
+        for suspicion in self.open_suspicions.values_mut() {
+            suspicion.since = now;
+            suspicion.connect_timed_out = false;
+        }
     }
 
     /// Starts probing a member over both UDP and TCP, because the node `asker` suspects it and wants a second opinion.
@@ -386,31 +416,36 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         let Some(known) = context.members.active_state(accused) else {
-            return out.extend(
-                confirm_recent_failure(asker, accused, context)
-                    .filter(|_| self.sweeps.is_enabled()),
-            );
+            if self.sweeps.is_enabled() {
+                out.extend(confirm_recent_failure(asker, accused, context));
+            }
+            return;
         };
-        // The request does not include the suspect's address, so use the locally known one.
-        let accused = known.peer;
-        if known.incarnation > incarnation {
-            return out.push(Action::Send(asker, SwimMessage::update(known)));
-        }
-        if !self.confirm_probes.try_begin(accused, asker, context.now) {
+
+        let is_refuted = known.incarnation > incarnation;
+        if is_refuted {
+            out.push(Action::Send(asker, SwimMessage::update(known)));
             return;
         }
+
+        // The request does not include the suspect's address, so use the locally known one.
+        let accused = known.peer;
+        let is_new_probe = self.confirm_probes.try_begin(accused, asker, context.now);
+        if !is_new_probe {
+            return;
+        }
+
         out.push(notify_suspect(&accused, incarnation));
-        let request = OutboundRequest::Swim(accused, accusing_ping(&accused, incarnation));
         out.push(Action::Dial {
             to: accused.addr(),
-            question: request,
+            request: OutboundRequest::Swim(accused, accusing_ping(&accused, incarnation)),
             purpose: DialPurpose::Check(accused),
         });
+
         let round_trip =
             self.probe_timeout(context.timing) + self.link_delay(&accused.id, context.members);
-        let wait = TimerDelay::Exactly(round_trip * 2);
         out.push(Action::ScheduleAfter(
-            wait,
+            TimerDelay::Exactly(round_trip * 2),
             TimerEvent::ConfirmTimeout(accused.id),
         ));
     }
@@ -424,23 +459,28 @@ impl Detector {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let Some(ConfirmProbe {
+        let Some(probe) = self.confirm_probes.end(id) else {
+            return;
+        };
+        let ConfirmProbe {
             accused,
             since,
             requesters,
-        }) = self.confirm_probes.end(id)
-        else {
-            return;
-        };
+        } = probe;
         let Some(known) = context.members.active_state(&accused) else {
             return;
         };
+
+        // If the suspect has answered and no connection was refused, the requesters get its current state.
         let heard = context.members.heard(id);
-        let answered = heard.is_some_and(|heard| heard.peer == accused && heard.at >= since);
-        if answered && evidence == Evidence::Silent {
-            let send_update = |asker| Action::Send(asker, SwimMessage::update(known));
-            return out.extend(requesters.into_iter().map(send_update));
+        let has_answered = heard.is_some_and(|heard| heard.peer == accused && heard.at >= since);
+        if has_answered && evidence == Evidence::Silent {
+            for requester in requesters {
+                out.push(Action::Send(requester, SwimMessage::update(known)));
+            }
+            return;
         }
+
         let incarnation = known.incarnation;
         out.push(Action::Suspect(SuspicionReport {
             accused,
@@ -448,29 +488,29 @@ impl Detector {
             evidence,
             source: SuspicionSource::Check,
         }));
-        let accusation = Accusation {
+
+        // The requesters' own accusations are mostly gossiped to dead members during a mass failure.
+        for requester in &requesters {
+            if context.is_survivor(&requester.id) {
+                self.confirmations.insert(Accusation {
+                    from: requester.id,
+                    accused,
+                    incarnation,
+                    evidence: Evidence::Silent,
+                });
+            }
+        }
+
+        let confirmation = Accusation {
             from: context.me().id,
             accused,
             incarnation,
             evidence,
         };
-        // The requesters' own accusations are mostly gossiped to dead members during a mass failure.
-        for asker in requesters
-            .iter()
-            .filter(|asker| context.is_survivor(&asker.id))
-        {
-            self.confirmations.insert(Accusation {
-                from: asker.id,
-                evidence: Evidence::Silent,
-                ..accusation
-            });
+        let item = Rumour::Accused(confirmation).encode();
+        for requester in requesters {
+            out.push(Action::Send(requester, SwimMessage::item(item.clone())));
         }
-        let item = Rumour::Accused(accusation).encode();
-        out.extend(
-            requesters
-                .into_iter()
-                .map(|asker| Action::Send(asker, SwimMessage::item(item.clone()))),
-        );
     }
 
     /// Handles the end of a TCP ping or confirmation probe. `failure` is `None` if a response arrived.
@@ -486,10 +526,8 @@ impl Detector {
                 DialPurpose::Ping(accused) | DialPurpose::Check(accused),
                 Some(DialError::Unreached(_)),
             ) => {
-                if let Some(suspicion) = self
-                    .open_suspicions
-                    .get_mut(&accused.id)
-                    .filter(|suspicion| suspicion.accused == accused)
+                if let Some(suspicion) = self.open_suspicions.get_mut(&accused.id)
+                    && suspicion.accused == accused
                 {
                     suspicion.connect_timed_out = true;
                     self.schedule_review(&accused.id, context, out);
@@ -501,12 +539,14 @@ impl Detector {
             (DialPurpose::Check(accused), Some(DialError::Refused)) => {
                 self.end_confirm_probe(&accused.id, Evidence::Refused, context, out);
             }
-            (DialPurpose::Check(accused), _)
-                if self
+            (DialPurpose::Check(accused), _) => {
+                // An unanswered probe stays open until its timeout.
+                let is_answered = self
                     .confirm_probes
-                    .is_answered(&accused.id, context.members) =>
-            {
-                self.end_confirm_probe(&accused.id, Evidence::Silent, context, out);
+                    .is_answered(&accused.id, context.members);
+                if is_answered {
+                    self.end_confirm_probe(&accused.id, Evidence::Silent, context, out);
+                }
             }
             _ => {}
         }
@@ -519,27 +559,30 @@ impl Detector {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        out.extend(
-            self.extra_probes
-                .suspicion_of(&target, Evidence::Refused, context)
-                .map(Action::Suspect),
-        );
-        if let Some((_, sent)) = self
-            .probes
-            .pending_target()
-            .filter(|(open, _)| *open == target)
-            && !self.one_way.is_still_sending(&target, sent, context)
-            && let Some(known) = context.members.active_state(&target)
+        // The ping may belong to an extra probe, to the regular probe, or to neither if the probe has ended.
+        if let Some(report) = self
+            .extra_probes
+            .suspicion_of(&target, Evidence::Refused, context)
         {
-            let (incarnation, evidence) = (known.incarnation, Evidence::Refused);
-            let suspect = SuspicionReport {
-                accused: target,
-                incarnation,
-                evidence,
-                source: SuspicionSource::Probe,
-            };
-            out.push(Action::Suspect(suspect));
+            out.push(Action::Suspect(report));
         }
+
+        let Some((probed, sent_at)) = self.probes.pending_target() else {
+            return;
+        };
+        if probed != target || self.one_way.is_still_sending(&target, sent_at, context) {
+            return;
+        }
+        let Some(known) = context.members.active_state(&target) else {
+            return;
+        };
+
+        out.push(Action::Suspect(SuspicionReport {
+            accused: target,
+            incarnation: known.incarnation,
+            evidence: Evidence::Refused,
+            source: SuspicionSource::Probe,
+        }));
     }
 
     /// Handles another node's claim that a member has failed, when the member is still active in this node's view. The
@@ -547,39 +590,41 @@ impl Detector {
     /// member as suspect, which gives the member time to refute.
     pub(super) fn handle_declaration(
         &mut self,
-        verdict: &MemberState,
+        declaration: &MemberState,
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let (accused, incarnation) = (verdict.peer, verdict.incarnation);
+        let accused = declaration.peer;
+        let incarnation = declaration.incarnation;
         if self.is_verifying_declaration(&accused) {
             return;
         }
-        let Some(since) = context
-            .members
-            .liveness(&accused)
-            .suspect_since(incarnation)
-        else {
-            if !self
-                .sweeps
-                .try_defer(accused.id, self.open_suspicions.len() < MAX_PENDING)
-            {
+
+        let liveness = context.members.liveness(&accused);
+        let Some(suspect_since) = liveness.suspect_since(incarnation) else {
+            let has_room = self.open_suspicions.len() < MAX_PENDING;
+            let is_left_to_sweep = self.sweeps.try_defer(accused.id, has_room);
+            if !is_left_to_sweep {
                 suspect_declared(&accused, incarnation, context, out);
             }
             return;
         };
-        let at =
-            since + context.timing.refute_timeout() + self.link_delay(&accused.id, context.members);
-        if at <= context.now {
+
+        // The member is already suspect, so the claim is accepted once it has had time to refute.
+        let link_delay = self.link_delay(&accused.id, context.members);
+        let refute_deadline = suspect_since + context.timing.refute_timeout() + link_delay;
+        if refute_deadline <= context.now {
             self.apply_declaration(&accused, incarnation, context, out);
-        } else if self.pending_declarations.insert(accused.id) {
-            out.push(Action::ScheduleAt(
-                at,
-                TimerEvent::ApplyDeclaration {
-                    accused,
-                    incarnation,
-                },
-            ));
+            return;
+        }
+
+        let needs_timer = self.pending_declarations.insert(accused.id);
+        if needs_timer {
+            let event = TimerEvent::ApplyDeclaration {
+                accused,
+                incarnation,
+            };
+            out.push(Action::ScheduleAt(refute_deadline, event));
         }
     }
 
@@ -599,13 +644,10 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         self.pending_declarations.remove(&accused.id);
-        if context
-            .members
-            .liveness(accused)
-            .suspect_since(incarnation)
-            .is_some()
-            && !self.is_verifying_declaration(accused)
-        {
+
+        let liveness = context.members.liveness(accused);
+        let is_still_suspect = liveness.suspect_since(incarnation).is_some();
+        if is_still_suspect && !self.is_verifying_declaration(accused) {
             let down = MemberState::new(*accused, incarnation, SwimStatus::Down);
             out.push(Action::Apply(vec![down], Dissemination::Gossiped));
         }
@@ -615,17 +657,20 @@ impl Detector {
     /// the member stays suspect until it refutes.
     pub(super) fn remind(
         &mut self,
-        heard: &Peer,
+        sender: &Peer,
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        let MemberLiveness::Suspect { incarnation, .. } = context.members.liveness(heard) else {
+        let MemberLiveness::Suspect { incarnation, .. } = context.members.liveness(sender) else {
             return;
         };
-        let is_due = |at: &Instant| context.now >= *at + context.timing.refute_timeout();
-        if self.reminded.get(&heard.id).is_none_or(is_due) {
-            self.reminded.insert(heard.id, context.now);
-            out.push(notify_suspect(heard, incarnation));
+
+        let last_reminder = self.reminded.get(&sender.id);
+        let is_due =
+            last_reminder.is_none_or(|at| context.now >= *at + context.timing.refute_timeout());
+        if is_due {
+            self.reminded.insert(sender.id, context.now);
+            out.push(notify_suspect(sender, incarnation));
         }
     }
 
@@ -652,30 +697,42 @@ impl Detector {
         out: &mut Vec<Action>,
     ) -> Option<Duration> {
         let round_trip = self.probes.record_ack(header, transport, context.now);
-        if let Some(ProbeAnswer { target, reach, rtt }) =
-            self.extra_probes.record_ack(header, transport, context)
-        {
-            self.probes.record_path(target.id, reach, rtt);
-            self.sweeps.record_answer(&target.id);
-            // In a mass failure, the regular probes fail through no fault of this node.
-            if context.sweep_began.is_some()
-                && rtt.is_some_and(|rtt| rtt <= context.timing.probe_rtt)
-            {
-                self.health.improve();
-            }
-            out.extend(rtt.map(|rtt| Action::UpdateCoordinate(target.id, rtt)));
+        if let Some(answer) = self.extra_probes.record_ack(header, transport, context) {
+            self.record_extra_answer(answer, context, out);
         }
-        self.probes.relay(
-            header,
-            context.timing,
-            |id| self.extra_probes.link_delay(id, context.members),
-            out,
-        );
-        let last = self.probes.answered_target().map(|(_, sent)| sent);
-        let starts_probe =
-            matches!(header.message, MessageType::Ping(_)) && probe_schedule::is_due(last, context);
-        out.extend(starts_probe.then_some(Action::Probe));
+
+        let link_delay = |id: &NodeId| self.extra_probes.link_delay(id, context.members);
+        self.probes.relay(header, context.timing, link_delay, out);
+
+        // An incoming ping starts this node's own probe for the period, so that one wake-up serves both.
+        let is_ping = matches!(header.message, MessageType::Ping(_));
+        let last_probe_sent_at = self.probes.answered_target().map(|(_, sent_at)| sent_at);
+        if is_ping && probe_schedule::is_due(last_probe_sent_at, context) {
+            out.push(Action::Probe);
+        }
+
         round_trip
+    }
+
+    /// Records the answer to a probe that ran alongside the regular one.
+    fn record_extra_answer(
+        &mut self,
+        answer: ProbeAnswer,
+        context: &GossipContext<'_>,
+        out: &mut Vec<Action>,
+    ) {
+        let ProbeAnswer { target, reach, rtt } = answer;
+        self.probes.record_path(target.id, reach, rtt);
+        self.sweeps.record_answer(&target.id);
+
+        let Some(rtt) = rtt else {
+            return;
+        };
+        // In a mass failure, the regular probes fail through no fault of this node.
+        if context.sweep_began.is_some() && rtt <= context.timing.probe_rtt {
+            self.health.improve();
+        }
+        out.push(Action::UpdateCoordinate(target.id, rtt));
     }
 
     /// Records a nack: a member asked to probe indirectly got no response from the target either.
@@ -711,32 +768,36 @@ impl Detector {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) -> Option<NodeId> {
-        let one_way = self.one_way.check_probe(&mut self.probes, context);
-        if one_way.is_none()
+        let one_way_target = self.one_way.check_probe(&mut self.probes, context);
+        let is_one_way = one_way_target.is_some();
+
+        if !is_one_way
             && let Some((accused, incarnation)) = self.probes.unresponsive_target(context)
         {
-            let (evidence, source) = (Evidence::Silent, SuspicionSource::Probe);
             out.push(Action::Suspect(SuspicionReport {
                 accused,
                 incarnation,
-                evidence,
-                source,
+                evidence: Evidence::Silent,
+                source: SuspicionSource::Probe,
             }));
         }
+
         match self.probes.end() {
             Some(SwimProbeOutcome::Answered) => self.health.improve(),
             Some(SwimProbeOutcome::Failed { silent_helpers }) => {
                 self.health.worsen(silent_helpers.unwrap_or(1));
-                if one_way.is_none()
-                    && silent_helpers >= Some(MIN_SILENT_HELPERS)
-                    && !self.probes.is_failure_ordinary()
-                {
+
+                // If the members that were asked to help are silent too, many may have failed.
+                let are_helpers_silent =
+                    silent_helpers.is_some_and(|count| count >= MIN_SILENT_HELPERS);
+                if are_helpers_silent && !is_one_way && !self.probes.is_failure_ordinary() {
                     self.sweeps.record_failed_probe(None, context.now);
                 }
             }
             None => {}
         }
-        one_way
+
+        one_way_target
     }
 
     /// Returns the members whose messages arrive, but that keep missing probes.
@@ -776,10 +837,10 @@ impl Detector {
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        if let Some(failure) = self
+        let failure = self
             .extra_probes
-            .advance(probe, self.health, context, rng, out)
-        {
+            .advance(probe, self.health, context, rng, out);
+        if let Some(failure) = failure {
             self.sweeps.record_failed_probe(failure.outage, context.now);
         }
     }
@@ -791,13 +852,14 @@ impl Detector {
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        let room =
-            MAX_PENDING.saturating_sub(self.extra_probes.pending() + self.open_suspicions.len());
+        let pending = self.extra_probes.pending() + self.open_suspicions.len();
+        let room = MAX_PENDING.saturating_sub(pending);
         let is_pending =
             |id: &NodeId| self.extra_probes.contains(id) || self.open_suspicions.contains_key(id);
         let Some(targets) = self.sweeps.next_round(room, is_pending, context, rng) else {
             return;
         };
+
         for target in targets {
             self.extra_probes
                 .start(target, ProbePurpose::Sweep, context, out);
@@ -855,12 +917,14 @@ impl Detector {
         timing: &Timing,
         now: Instant,
     ) -> Option<Instant> {
-        let (before, after) = (change.before.status, change.after.status);
+        let before = change.before.status;
+        let after = change.after.status;
         if before.is_active() && after == MemberStatus::Failed {
             self.sweeps.record_failure(timing, now);
-        } else if (before, after) == (MemberStatus::Suspect, MemberStatus::Alive) {
+        } else if before == MemberStatus::Suspect && after == MemberStatus::Alive {
             self.sweeps.record_refutation();
         }
+
         self.flapping.record_change(change, timing.suspicion, now)
     }
 

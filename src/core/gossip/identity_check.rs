@@ -27,12 +27,12 @@ pub(super) const UNKNOWN_NODE_ERROR: &str =
 /// Error message for a dial that reached this node.
 pub(super) const OWN_ADDRESS_ERROR: &str = "this is the agent's own address";
 
-/// How an exchange goes on after its identity query.
+/// How an exchange goes on after a response. Only the response to an identity query can continue it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum IdentityOutcome {
     /// The held request has been queued.
     Continues,
-    /// The held request would bring nothing new.
+    /// No request follows: none was held, or it would bring nothing new.
     Finished,
 }
 
@@ -49,22 +49,20 @@ impl GossipComponents {
         if let Some(id) = recipient {
             self.link
                 .queue_request_for(to, purpose, content, Recipient::Identified(id));
-        } else if matches!(purpose, DialPurpose::OperatorJoin(_))
-            || self
-                .joining
-                .needs_no_identity(to, &gossip_context!(self, now))
-        {
-            self.link.queue_request(to, purpose, content);
-        } else {
-            let query = Request::Exchange(EncodedState::identity_query(self.swim.me().addr()));
-            let held = Recipient::Unidentified(Box::new(content));
-            self.link.queue_request_for(
-                to,
-                purpose,
-                DialContent::Payload(cbor::write(&query)),
-                held,
-            );
+            return;
         }
+
+        let is_operator_join = matches!(purpose, DialPurpose::OperatorJoin(_));
+        let context = gossip_context!(self, now);
+        if is_operator_join || self.joining.needs_no_identity(to, &context) {
+            self.link.queue_request(to, purpose, content);
+            return;
+        }
+
+        let query = Request::Exchange(EncodedState::identity_query(self.swim.me().addr()));
+        let held = Recipient::Unidentified(Box::new(content));
+        self.link
+            .queue_request_for(to, purpose, DialContent::encode(&query), held);
     }
 
     /// Handles the response to an identity query, and queues the `held` request on the same connection if it is still
@@ -79,10 +77,10 @@ impl GossipComponents {
         response: &OpenedPacket<'_>,
         now: Instant,
     ) -> Result<IdentityOutcome, String> {
-        let reply = (response.kind == Kind::Reply)
-            .then(|| cbor::read(&response.payload).ok())
-            .flatten();
-        let peer = match reply {
+        if response.kind != Kind::Reply {
+            return Err(WireError::Foreign.to_string());
+        }
+        let peer = match cbor::read(&response.payload).ok() {
             Some(Reply::State(state)) => state.sender().map_err(|error| error.to_string())?,
             Some(Reply::Declined) => return Err(DECLINED_ERROR.to_owned()),
             _ => return Err(WireError::Foreign.to_string()),
@@ -103,12 +101,12 @@ impl GossipComponents {
             return Ok(IdentityOutcome::Finished);
         }
 
-        if !self
-            .joining
-            .accept(dial.to, peer.id, &gossip_context!(self, now))
-        {
+        let context = gossip_context!(self, now);
+        let is_accepted = self.joining.accept(dial.to, peer.id, &context);
+        if !is_accepted {
             return Err(UNKNOWN_NODE_ERROR.to_owned());
         }
+
         self.link
             .continue_request(dial, held, Recipient::Identified(peer.id));
         Ok(IdentityOutcome::Continues)

@@ -12,7 +12,7 @@ use super::{
     detector::{Transport, probe_schedule::probe_target},
     encoding::{
         cbor::{self, FrameError},
-        packet::{self, SwimPacket},
+        packet::{self, FilteredMessage, SwimPacket},
         tcp_messages::{
             self, DECLINED_ERROR, EmbeddedDatagrams, EncodedState, EntryHash, Reply, Request,
             SharedState, StateIntent,
@@ -28,7 +28,7 @@ use super::{
         dial_queue::QueuedDial,
         packet_io::Datagram,
         request_content::Recipient,
-        tcp_results::{DIAL_DROPPED_ERROR, InboundRequest},
+        tcp_results::{DIAL_DROPPED_ERROR, FinishedDial, InboundRequest},
     },
     output::{DialError, Event, ExchangeId},
     read_only_context::gossip_context,
@@ -40,7 +40,7 @@ use super::{
         timer::SwimTimer,
     },
     sync::{
-        anti_entropy::{self, ScheduledSync, SyncStep, spare_rumour_capacity},
+        anti_entropy::{self, SyncStep, spare_rumour_capacity},
         relay::{MAX_RELAYED_PER_MERGE, MAX_UNRELAYED_SIZE},
         rumours::{Evidence, Rumour},
     },
@@ -48,6 +48,7 @@ use super::{
 };
 use crate::{
     node::NodeId,
+    signing::SignatureWithKey,
     wire::{Freshness, Kind, MAX_DATAGRAM, OpenedPacket, PacketOrigin, WireError},
 };
 
@@ -68,99 +69,148 @@ impl Gossip {
     }
 
     fn process_datagram(&mut self, from: SocketAddr, datagram: &Datagram<'_>, now: Instant) {
-        let Datagram {
-            opened:
-                OpenedPacket {
-                    kind,
-                    payload,
-                    origin,
-                },
-            freshness,
-        } = datagram;
-        let message = if *kind == Kind::Swim {
-            restore(payload, &self.parts.swim.me())
-        } else {
-            None
-        };
-        let packet = message.as_deref().map(SwimPacket::open);
-        let leave = if *kind == Kind::Goodbye {
-            leave::read(payload)
-        } else {
-            None
-        };
-        if *freshness == Freshness::UnknownSender {
-            // Accept a datagram from an unknown process only if its generation is already known as an active member.
-            let sender = match &packet {
-                Some(Ok(Some(packet))) => Some(packet.header.src),
-                _ => leave.map(|(peer, _)| peer),
-            };
-            if !sender.is_some_and(|peer| self.parts.members.liveness(&peer).is_active()) {
-                return self.parts.link.reject_replay(from);
+        match datagram.opened.kind {
+            Kind::Swim => self.process_swim_datagram(from, datagram, now),
+            Kind::Goodbye => self.process_leave_datagram(from, datagram, now),
+            // These kinds belong on a TCP connection.
+            Kind::Request | Kind::Reply | Kind::Refusal | Kind::Challenge => {
+                let is_admitted = self.admit_datagram(from, datagram, None);
+                if is_admitted {
+                    self.parts.link.count_refused();
+                }
             }
-            self.parts.link.admit(*origin);
         }
-        self.parts.link.record_key(from, *origin);
-        match (kind, packet, leave) {
-            // After leaving, the SWIM engine would rejoin if it heard that it is down.
-            (Kind::Swim | Kind::Goodbye, ..) if self.parts.phase != GossipPhase::Running => {}
-            (_, Some(Ok(Some(packet))), _) => {
-                self.process_packet(&packet, Transport::Datagram, now)
+    }
+
+    /// Completes the replay check of a datagram that names `sender`. If it passes, records the sender's encryption key
+    /// and returns true.
+    fn admit_datagram(
+        &mut self,
+        from: SocketAddr,
+        datagram: &Datagram<'_>,
+        sender: Option<Peer>,
+    ) -> bool {
+        let origin = datagram.opened.origin;
+
+        if datagram.freshness == Freshness::UnknownSender {
+            // Accept a datagram from an unknown process only if its generation is already known as an active member.
+            let is_active_member =
+                sender.is_some_and(|peer| self.parts.members.liveness(&peer).is_active());
+            if !is_active_member {
+                self.parts.link.reject_replay(from);
+                return false;
             }
-            (_, Some(Ok(None)), _) => {
-                let prober = packet::prober_of_old_generation(payload, &self.parts.swim.me());
-                let known = prober.filter(|prober| self.parts.members.liveness(prober).is_active());
-                self.run_actions(
-                    known.map(|known| Action::Send(known, SwimMessage::header())),
-                    now,
-                );
+            self.parts.link.admit(origin);
+        }
+
+        self.parts.link.record_key(from, origin);
+        true
+    }
+
+    /// Decodes and processes a datagram that holds a SWIM message.
+    fn process_swim_datagram(&mut self, from: SocketAddr, datagram: &Datagram<'_>, now: Instant) {
+        let payload = &datagram.opened.payload;
+        let me = self.parts.swim.me();
+        let message = restore(payload, &me);
+        let packet = message.as_deref().map(SwimPacket::open);
+
+        let sender = match &packet {
+            Some(Ok(Some(packet))) => Some(packet.header.src),
+            _ => None,
+        };
+        let is_admitted = self.admit_datagram(from, datagram, sender);
+        // After leaving, the SWIM engine would rejoin if it heard that it is down.
+        if !is_admitted || self.parts.phase != GossipPhase::Running {
+            return;
+        }
+
+        match packet {
+            Some(Ok(Some(packet))) => self.process_packet(&packet, Transport::Datagram, now),
+            // The message is for another identity. A member that pings a former one is told the current one.
+            Some(Ok(None)) => {
+                let reply = packet::prober_of_old_generation(payload, &me)
+                    .filter(|prober| self.parts.members.liveness(prober).is_active())
+                    .map(|prober| Action::Send(prober, SwimMessage::header()));
+                self.run_actions(reply, now);
             }
-            (_, _, Some((peer, seal))) => self.parts.handle_leave(peer, seal, now),
-            _ => self.parts.link.count_refused(),
+            Some(Err(_)) | None => self.parts.link.count_refused(),
+        }
+    }
+
+    /// Decodes and processes a datagram that holds a leave message.
+    fn process_leave_datagram(&mut self, from: SocketAddr, datagram: &Datagram<'_>, now: Instant) {
+        let leave = leave::read(&datagram.opened.payload);
+
+        let sender = leave.map(|(peer, _)| peer);
+        let is_admitted = self.admit_datagram(from, datagram, sender);
+        if !is_admitted || self.parts.phase != GossipPhase::Running {
+            return;
+        }
+
+        match leave {
+            Some((peer, seal)) => self.parts.handle_leave(peer, seal, now),
+            None => self.parts.link.count_refused(),
         }
     }
 
     /// Processes a SWIM message received over UDP or TCP.
     fn process_packet(&mut self, packet: &SwimPacket<'_>, transport: Transport, now: Instant) {
-        let (me, src) = (self.parts.swim.me(), packet.header.src);
-        let is_plausible = self.parts.epoch_limit.allows(src.epoch(), now);
-        if self.parts.phase != GossipPhase::Running
-            || packet.header.dst != me
-            || src.id == me.id
-            || !is_plausible
-        {
+        let me = self.parts.swim.me();
+        let sender = packet.header.src;
+        let is_from_peer_to_me = packet.header.dst == me && sender.id != me.id;
+        let is_plausible = self.parts.epoch_limit.allows(sender.epoch(), now);
+        if self.parts.phase != GossipPhase::Running || !is_from_peer_to_me || !is_plausible {
             return;
         }
+
         self.parts.process_records(packet, now);
-        if !self.parts.members.is_proven(&src) {
+        if !self.parts.members.is_proven(&sender) {
             // The sender's signed record for this generation is missing. Request it, and ignore the sender's messages
             // until it arrives.
-            self.parts.joining.introductions().record_caller(&src);
-            let mut out = Vec::new();
-            self.parts.anti_entropy.on_unproven_generation(
-                src.addr(),
-                &self.parts.timing,
-                &mut out,
-            );
-            return self.run_actions(out, now);
+            self.parts.joining.introductions().record_caller(&sender);
+            self.request_missing_proofs(sender.addr());
+            self.parts.dispatch(now);
+            return;
         }
         if !self.parts.are_targets_proven(&packet.header) {
-            return self.parts.link.count_refused();
+            self.parts.link.count_refused();
+            return;
         }
-        packet
-            .items()
-            .for_each(|item| self.parts.link.validator().handle_item(src.addr(), item));
+
+        for item in packet.items() {
+            self.parts.link.validator().handle_item(sender.addr(), item);
+        }
+
         // A peer that considers this node failed may be on the other side of a healed partition. A state exchange
         // decides which side rejoins, and also corrects this node if it alone was out of date.
-        let exchange = (packet.header.message == MessageType::DeclaredDown)
-            .then(|| Action::exchange(src.addr()));
-        if let Some(answer) = exchange.or_else(|| self.parts.notify_forgotten(src)) {
-            return self.run_actions([answer], now);
+        if packet.header.message == MessageType::DeclaredDown {
+            self.run_actions([Action::exchange(sender.addr())], now);
+            return;
         }
-        let is_known_alive = matches!(
-            self.parts.members.liveness(&src),
-            MemberLiveness::Alive { incarnation } if incarnation >= packet.header.src_incarnation
-        );
-        self.parts.members.record_contact(src, now);
+        if let Some(notification) = self.parts.notify_forgotten(sender) {
+            self.run_actions([notification], now);
+            return;
+        }
+
+        self.apply_packet(packet, transport, now);
+        self.parts.dispatch(now);
+    }
+
+    /// Schedules a request for the signed records of generations that the peer at `addr` has mentioned.
+    fn request_missing_proofs(&mut self, addr: SocketAddr) {
+        let mut out = Vec::new();
+        self.parts
+            .anti_entropy
+            .on_unproven_generation(addr, &self.parts.timing, &mut out);
+        self.parts.actions.push_front(out);
+    }
+
+    /// Passes an accepted SWIM message to the failure detector and, after filtering it, to the SWIM engine. The caller
+    /// must then run `dispatch`.
+    fn apply_packet(&mut self, packet: &SwimPacket<'_>, transport: Transport, now: Instant) {
+        let sender = packet.header.src;
+        self.parts.members.record_contact(sender, now);
+
         let mut out = Vec::new();
         let context = gossip_context!(self.parts, now);
         let round_trip =
@@ -168,61 +218,75 @@ impl Gossip {
                 .detector
                 .record_received(&packet.header, transport, &context, &mut out);
         self.parts.actions.push_front(out);
-        let is_mine = |update: &MemberState| update.peer.id == me.id;
-        let classify = |update: &MemberState| self.parts.classify_update(update, now);
-        let (mut filtered, verdicts) = packet.filter_updates(classify);
+
+        let (mut filtered, declarations) =
+            packet.filter_updates(|update| self.parts.classify_update(update, now));
         packet.drop_items(&mut filtered, |item| self.parts.is_known_record(item));
         if filtered.has_unproven {
-            let mut out = Vec::new();
-            self.parts.anti_entropy.on_unproven_generation(
-                src.addr(),
-                &self.parts.timing,
-                &mut out,
-            );
-            self.parts.actions.push_front(out);
+            self.request_missing_proofs(sender.addr());
         }
-        if !self.parts.members.has_room_for(&src.id) {
+
+        if !self.parts.members.has_room_for(&sender.id) {
             self.parts.link.count_refused();
-            return self.parts.dispatch(now);
+            return;
         }
-        let introduces = |update: &&MemberState| {
-            update.status == SwimStatus::Alive
-                && !is_mine(update)
-                && !self.parts.members.contains(&update.peer.id)
-        };
-        let mut new_members: Vec<_> = filtered
-            .updates
-            .iter()
-            .filter(introduces)
-            .copied()
-            .collect();
-        if self.parts.members.is_full() && !new_members.is_empty() {
-            (filtered, new_members) = (packet.header_only(), vec![]);
-        }
-        if !is_known_alive {
-            filtered.affected.push(src.id);
-        }
-        // The SWIM engine re-gossips members that it learns from a message. The queue is full, so add them silently
-        // first.
-        if spare_rumour_capacity(self.parts.swim.backlog()) == 0 && !new_members.is_empty() {
-            self.parts
-                .swim
-                .apply_all(new_members, Dissemination::LocalOnly);
-        }
-        self.parts.swim.receive(&filtered);
-        if !verdicts.is_empty() {
+        self.pass_to_engine(packet, filtered);
+
+        if !declarations.is_empty() {
             // Evaluate failure declarations later: the same message may carry a leave message that explains them.
             self.parts.actions.defer([Action::HandleDeclarations {
-                from: src,
-                verdicts,
+                from: sender,
+                declarations,
             }]);
         }
-        self.parts.actions.defer([Action::RecordContact(src)]);
-        // Deferred, because the message may also carry the sender's coordinate.
-        self.parts
-            .actions
-            .defer(round_trip.map(|round_trip| Action::RecordRoundTrip(src, round_trip)));
-        self.parts.dispatch(now);
+        self.parts.actions.defer([Action::RecordContact(sender)]);
+        if let Some(round_trip) = round_trip {
+            // Deferred, because the message may also carry the sender's coordinate.
+            self.parts
+                .actions
+                .defer([Action::RecordRoundTrip(sender, round_trip)]);
+        }
+    }
+
+    /// Passes the `filtered` form of `packet` to the SWIM engine, within the limits of the member table and the rumour
+    /// queue.
+    fn pass_to_engine(&mut self, packet: &SwimPacket<'_>, mut filtered: FilteredMessage) {
+        let me = self.parts.swim.me().id;
+        let is_new_member = |update: &MemberState| {
+            update.status == SwimStatus::Alive
+                && update.peer.id != me
+                && !self.parts.members.contains(&update.peer.id)
+        };
+        let new_members: Vec<_> = filtered
+            .updates
+            .iter()
+            .copied()
+            .filter(is_new_member)
+            .collect();
+
+        if !new_members.is_empty() {
+            if self.parts.members.is_full() {
+                filtered = packet.header_only();
+            } else if spare_rumour_capacity(self.parts.swim.backlog()) == 0 {
+                // The SWIM engine re-gossips members that it learns from a message. The queue is full, so add them
+                // silently first.
+                self.parts
+                    .swim
+                    .apply_all(new_members, Dissemination::LocalOnly);
+            }
+        }
+
+        // The header is itself an update: it shows that the sender is alive at that incarnation.
+        let sender = packet.header.src;
+        let is_known_alive = matches!(
+            self.parts.members.liveness(&sender),
+            MemberLiveness::Alive { incarnation } if incarnation >= packet.header.src_incarnation
+        );
+        if !is_known_alive {
+            filtered.affected.push(sender.id);
+        }
+
+        self.parts.swim.receive(&filtered);
     }
 
     /// Processes a request frame from an inbound connection and returns the response frame, or `None` if the request is
@@ -243,17 +307,21 @@ impl Gossip {
                 return None;
             }
         };
-        let reply = if matches!(request, Some(Request::Challenge(_)))
-            || self.parts.phase == GossipPhase::Running
-        {
+
+        // A node that has stopped gossiping still answers challenges, so that its duplicate learns that it has stopped.
+        let is_challenge = matches!(request, Some(Request::Challenge(_)));
+        let reply = if is_challenge || self.parts.phase == GossipPhase::Running {
             self.answer_request(from, request, origin, now)
         } else {
             Some(Reply::Declined)
         };
         self.parts.finish_input(now);
-        Some(self.parts.link.seal_reply(&reply?, origin))
+
+        let reply = reply?;
+        Some(self.parts.link.seal_reply(&reply, origin))
     }
 
+    /// Handles a request, which is `None` if it was malformed. Returns the reply, or `None` to send none.
     fn answer_request(
         &mut self,
         from: SocketAddr,
@@ -261,79 +329,107 @@ impl Gossip {
         origin: Option<PacketOrigin>,
         now: Instant,
     ) -> Option<Reply> {
+        let Some(request) = request else {
+            self.parts.link.count_refused();
+            return None;
+        };
+
         match request {
-            Some(Request::SyncDigest(digest)) => Some(anti_entropy::answer_digest(
-                digest,
-                &self.parts.members,
-                self.parts.swim.me().id,
-            )),
-            Some(Request::SyncEntries(state, wanted)) => {
-                let Some(offered) = self.decode_request_state(state, now).ok()? else {
-                    return Some(Reply::Declined);
-                };
-                self.parts
-                    .link
-                    .validate_by_connection(from, offered.sender.addr());
-                Some(Reply::State(
-                    self.exchange_entries(offered, &tcp_messages::get_hashes(&wanted), now)
-                        .encode(),
-                ))
+            Request::SyncDigest(digest) => {
+                let me = self.parts.swim.me().id;
+                Some(anti_entropy::answer_digest(digest, &self.parts.members, me))
             }
-            Some(Request::Exchange(state)) if state.intent() == StateIntent::IdentityQuery => {
-                self.parts.link.expect_follow_up();
-                Some(Reply::State(
-                    SharedState::empty(self.parts.swim.me()).encode(),
-                ))
+            Request::SyncEntries(state, wanted) => {
+                self.answer_sync_entries(from, state, &wanted, now)
             }
-            Some(Request::Exchange(state)) => {
-                let Some(state) = self.decode_request_state(state, now).ok()? else {
-                    return Some(Reply::Declined);
-                };
-                self.parts.link.record_key(state.sender.addr(), origin);
-                self.parts
-                    .link
-                    .validate_by_connection(from, state.sender.addr());
-                let reader = state.sender.id;
-                let before = self.parts.members.record(&reader).cloned();
-                self.parts.merge_state(state, Dissemination::Gossiped, now);
-                let answer = self.parts.state_for(before, now);
-                Some(Reply::State(answer.limit_for(reader).encode()))
-            }
-            Some(Request::Bootstrap(_, message)) if message.len() > MAX_BOOTSTRAP_MESSAGE => {
-                self.parts.link.count_refused();
-                None
-            }
-            Some(Request::Bootstrap(seal, message)) => {
-                let sender = self.parts.local_key.verify_sender(seal, &message);
-                let sender = sender
-                    .inspect_err(|_| self.parts.link.count_refused())
-                    .ok()?;
-                self.parts
-                    .events
-                    .push_back(Event::Founding(sender, message.into()));
-                Some(Reply::Ack)
-            }
-            Some(Request::Keys(request)) => {
+            Request::Exchange(state) => self.answer_exchange(from, state, origin, now),
+            Request::Bootstrap(seal, message) => self.answer_bootstrap(seal, message.into()),
+            Request::Keys(request) => {
                 // Without encryption the caller is not authenticated, so keyring requests are rejected.
+                let keyring = self.parts.link.keyring()?;
+
                 let mut out = Vec::new();
-                let reply =
-                    self.parts
-                        .keyring_rpc
-                        .answer(&request, self.parts.link.keyring()?, &mut out);
+                let reply = self.parts.keyring_rpc.answer(&request, keyring, &mut out);
                 self.run_actions(out, now);
                 reply.map(Reply::Keys)
             }
-            Some(Request::Swim(message)) if message.len() <= MAX_DATAGRAM => {
+            Request::Swim(message) => {
+                if message.len() > MAX_DATAGRAM {
+                    self.parts.link.count_refused();
+                    return None;
+                }
                 Some(self.answer_swim(&message, now))
             }
-            Some(Request::Challenge(challenge)) => {
+            Request::Challenge(challenge) => {
                 self.parts.answer_challenge(&challenge).map(Reply::Proof)
             }
-            Some(Request::Swim(_)) | None => {
-                self.parts.link.count_refused();
-                None
-            }
         }
+    }
+
+    /// Answers a request that offers member entries and asks for those with the encoded hashes `wanted`.
+    fn answer_sync_entries(
+        &mut self,
+        from: SocketAddr,
+        state: EncodedState,
+        wanted: &[u8],
+        now: Instant,
+    ) -> Option<Reply> {
+        let Some(offered) = self.decode_request_state(state, now).ok()? else {
+            return Some(Reply::Declined);
+        };
+        self.parts
+            .link
+            .validate_by_connection(from, offered.sender.addr());
+
+        let wanted = tcp_messages::get_hashes(wanted);
+        let entries = self.exchange_entries(offered, &wanted, now);
+        Some(Reply::State(entries.encode()))
+    }
+
+    /// Answers a push/pull exchange: merges the peer's state and returns this node's. An identity query gets only this
+    /// node's identity.
+    fn answer_exchange(
+        &mut self,
+        from: SocketAddr,
+        state: EncodedState,
+        origin: Option<PacketOrigin>,
+        now: Instant,
+    ) -> Option<Reply> {
+        if state.intent() == StateIntent::IdentityQuery {
+            self.parts.link.expect_follow_up();
+            let identity = SharedState::empty(self.parts.swim.me());
+            return Some(Reply::State(identity.encode()));
+        }
+
+        let Some(state) = self.decode_request_state(state, now).ok()? else {
+            return Some(Reply::Declined);
+        };
+        let sender = state.sender;
+        self.parts.link.record_key(sender.addr(), origin);
+        self.parts.link.validate_by_connection(from, sender.addr());
+
+        let previous_record = self.parts.members.record(&sender.id).cloned();
+        self.parts.merge_state(state, Dissemination::Gossiped, now);
+
+        let own_state = self.parts.state_for(previous_record, now);
+        Some(Reply::State(own_state.limit_for(sender.id).encode()))
+    }
+
+    /// Verifies a bootstrap message, hands it to the caller and acknowledges it.
+    fn answer_bootstrap(&mut self, seal: SignatureWithKey, message: Vec<u8>) -> Option<Reply> {
+        if message.len() > MAX_BOOTSTRAP_MESSAGE {
+            self.parts.link.count_refused();
+            return None;
+        }
+        let Ok(sender) = self.parts.local_key.verify_sender(seal, &message) else {
+            self.parts.link.count_refused();
+            return None;
+        };
+
+        self.parts
+            .events
+            .push_back(Event::Founding(sender, message));
+        Some(Reply::Ack)
     }
 
     /// Decodes the state in a request. Returns `None` if it was meant for a previous holder of this node's address.
@@ -344,12 +440,16 @@ impl Gossip {
     ) -> Result<Option<SharedState>, FrameError> {
         let is_checked = state.intent() == StateIntent::Checked;
         let state = self.parts.decode_state(state)?;
-        let is_for_me = is_checked
-            || !self
-                .parts
-                .joining
-                .is_misaddressed(&state, &gossip_context!(self.parts, now));
-        Ok(is_for_me.then_some(state))
+        if is_checked {
+            return Ok(Some(state));
+        }
+
+        let context = gossip_context!(self.parts, now);
+        let is_misaddressed = self.parts.joining.is_misaddressed(&state, &context);
+        if is_misaddressed {
+            return Ok(None);
+        }
+        Ok(Some(state))
     }
 
     /// Processes a SWIM message received over TCP and returns the engine's responses for the same connection.
@@ -358,15 +458,13 @@ impl Gossip {
             self.parts.link.count_refused();
             return Reply::Swim(EmbeddedDatagrams::default());
         };
+
         self.parts.link.begin_tcp_reply(packet.header.src.addr());
         self.process_packet(&packet, Transport::Stream, now);
-        let datagrams = self
-            .parts
-            .link
-            .end_tcp_reply()
-            .into_iter()
-            .map(|datagram| datagram.to_vec().into());
-        Reply::Swim(EmbeddedDatagrams(datagrams.collect()))
+        let datagrams = self.parts.link.end_tcp_reply();
+
+        let embedded = datagrams.iter().map(|datagram| datagram.to_vec().into());
+        Reply::Swim(EmbeddedDatagrams(embedded.collect()))
     }
 
     /// Handles the second step of an anti-entropy sync: merges the member entries that the peer has sent, and returns
@@ -383,13 +481,15 @@ impl Gossip {
         if self.parts.members.liveness(&offered.sender).is_down() {
             return self.parts.shared_state();
         }
-        let given = self
-            .parts
-            .state_of(&anti_entropy::find_requested(wanted, &self.parts.members));
+
+        // Look up the hashes first, because merging may change them.
+        let requested_ids = anti_entropy::find_requested(wanted, &self.parts.members);
+        let requested = self.parts.state_of(&requested_ids);
+
         self.parts
             .merge_state(offered, Dissemination::Gossiped, now);
         self.parts.dispatch(now);
-        given
+        requested
     }
 
     /// Processes the response to a dial, or the error if there was no response.
@@ -414,80 +514,73 @@ impl Gossip {
         let Some(ended) = self.parts.link.end(exchange, reply, now) else {
             return;
         };
-        let (to, purpose, mut out) = (ended.to, ended.purpose, Vec::new());
-        self.parts.joining.record_cluster(
-            to,
-            ended.is_other_cluster,
-            self.parts.timers.rng(),
-            &mut out,
-        );
+        let FinishedDial { to, purpose, .. } = ended;
+
+        // Whatever its purpose, a dial shows which cluster and protocol version are at the address.
+        let mut out = Vec::new();
+        let rng = self.parts.timers.rng();
+        self.parts
+            .joining
+            .record_cluster(to, ended.is_other_cluster, rng, &mut out);
         if was_dialled {
             self.parts.joining.record_protocol(to, ended.mismatch, now);
         }
-        if let DialPurpose::Keys(question, member) = purpose {
-            let answer = keyring_rpc::decode_response(member, to, ended.response);
-            let (own, me) = (self.parts.link.keyring(), self.parts.swim.me());
+
+        // Keyring requests and challenges decode their own responses.
+        if let DialPurpose::Keys(request_id, member_id) = purpose {
+            let response = keyring_rpc::decode_response(member_id, to, ended.response);
+            let keyring = self.parts.link.keyring();
+            let me = self.parts.swim.me();
             self.parts
                 .keyring_rpc
-                .end(question, answer, own, &me, &mut out);
-            return self.run_actions(out, now);
+                .end(request_id, response, keyring, &me, &mut out);
+            self.run_actions(out, now);
+            return;
         }
         if purpose == DialPurpose::DuplicateCheck {
-            return self
-                .parts
-                .handle_proof(to, ended.response.ok().as_ref(), now);
+            let response = ended.response.ok();
+            self.parts.handle_proof(to, response.as_ref(), now);
+            return;
         }
-        let outcome = match (ended.response, ended.recipient) {
-            (Err(error), _) => Err(error),
-            (Ok(_), _) if self.parts.phase != GossipPhase::Running => {
-                Err("this agent is leaving".to_owned())
+
+        let dial = QueuedDial {
+            exchange,
+            to,
+            purpose,
+        };
+        let outcome = match self.process_response(dial, ended.recipient, ended.response, now) {
+            Ok(IdentityOutcome::Continues) => {
+                self.run_actions(out, now);
+                return;
             }
-            (Ok(opened), Recipient::Anyone) => {
-                self.process_reply((to, purpose), None, &opened, now)
-            }
-            (Ok(opened), Recipient::Identified(id)) => {
-                self.process_reply((to, purpose), Some(id), &opened, now)
-            }
-            (Ok(opened), Recipient::Unidentified(held)) => {
-                match self.parts.handle_identity(
-                    QueuedDial {
-                        exchange,
-                        to,
-                        purpose,
-                    },
-                    *held,
-                    &opened,
-                    now,
-                ) {
-                    Ok(IdentityOutcome::Continues) => return self.run_actions(out, now),
-                    Ok(IdentityOutcome::Finished) => Ok(()),
-                    Err(error) => Err(error),
-                }
+            Ok(IdentityOutcome::Finished) => Ok(()),
+            Err(error) => {
+                tracing::debug!(%to, %error, ?purpose, "no contact");
+                Err(error)
             }
         };
-        let outcome =
-            outcome.inspect_err(|error| tracing::debug!(%to, %error, ?purpose, "no contact"));
-        let context = gossip_context!(self.parts, now);
+
+        // Report the outcome to the component that asked for the dial.
         match purpose {
             DialPurpose::JoinRound => {
-                let end = if outcome.is_ok() {
+                let result = if outcome.is_ok() {
                     JoinDialResult::Reached
                 } else {
                     JoinDialResult::Failed
                 };
-                self.parts.joining.record_dial_result(end);
+                self.parts.joining.record_dial_result(result);
             }
-            DialPurpose::OperatorJoin(join) => self
-                .parts
-                .joining
-                .end_operator_dial(join, to, outcome, &mut out),
+            DialPurpose::OperatorJoin(join_id) => {
+                self.parts
+                    .joining
+                    .end_operator_dial(join_id, to, outcome, &mut out);
+            }
             DialPurpose::Ping(_) | DialPurpose::Check(_) => {
-                self.parts.detector.end_tcp_probe(
-                    purpose,
-                    ended.failure.as_ref(),
-                    &context,
-                    &mut out,
-                );
+                let context = gossip_context!(self.parts, now);
+                let failure = ended.failure.as_ref();
+                self.parts
+                    .detector
+                    .end_tcp_probe(purpose, failure, &context, &mut out);
             }
             DialPurpose::Exchange
             | DialPurpose::SyncEntries
@@ -496,8 +589,34 @@ impl Gossip {
             | DialPurpose::DuplicateCheck
             | DialPurpose::Keys(..) => {}
         }
+
         self.run_actions(out, now);
         self.parts.finish_input(now);
+    }
+
+    /// Processes the response to a dial. The exchange continues only if the response was to an identity query, and the
+    /// request that was held back is now queued.
+    fn process_response(
+        &mut self,
+        dial: QueuedDial,
+        recipient: Recipient,
+        response: Result<OpenedPacket<'_>, String>,
+        now: Instant,
+    ) -> Result<IdentityOutcome, String> {
+        let response = response?;
+        if self.parts.phase != GossipPhase::Running {
+            return Err("this agent is leaving".to_owned());
+        }
+
+        let expected = match recipient {
+            Recipient::Anyone => None,
+            Recipient::Identified(id) => Some(id),
+            Recipient::Unidentified(held) => {
+                return self.parts.handle_identity(dial, *held, &response, now);
+            }
+        };
+        self.process_reply((dial.to, dial.purpose), expected, &response, now)?;
+        Ok(IdentityOutcome::Finished)
     }
 
     /// Processes a response. If `expected` is given, a state from any other node needs an introduction of its own.
@@ -512,6 +631,7 @@ impl Gossip {
             return Err(WireError::Foreign.to_string());
         }
         let reply: Reply = cbor::read(&opened.payload).map_err(|error| error.to_string())?;
+
         match reply {
             Reply::Same | Reply::Ack => Ok(()),
             Reply::Declined => Err(DECLINED_ERROR.to_owned()),
@@ -520,24 +640,21 @@ impl Gossip {
                 if datagrams.is_empty() {
                     self.handle_ignored_probe(to, purpose, now);
                 }
-                datagrams
-                    .iter()
-                    .for_each(|datagram| self.process_embedded_datagram(datagram, now));
+                for datagram in &datagrams {
+                    self.process_embedded_datagram(datagram, now);
+                }
                 Ok(())
             }
-            Reply::Differ(theirs, sender) => {
-                let context = gossip_context!(self.parts, now);
-                if sender.is_some_and(|id| !self.parts.joining.accept(to, id, &context)) {
-                    return Err(UNKNOWN_NODE_ERROR.to_owned());
+            Reply::Differ(their_hashes, sender) => {
+                if let Some(id) = sender {
+                    self.require_introduction(to, id, now)?;
                 }
+
+                let their_hashes = tcp_messages::get_hashes(&their_hashes);
                 let me = self.parts.swim.me().id;
-                let found = anti_entropy::difference(
-                    &tcp_messages::get_hashes(&theirs),
-                    &self.parts.members,
-                    me,
-                );
-                let wanted = self.parts.anti_entropy.first_batch(to, found.wanted);
-                self.send_entries((to, sender), &found.lacking, wanted, now);
+                let difference = anti_entropy::difference(&their_hashes, &self.parts.members, me);
+                let wanted = self.parts.anti_entropy.first_batch(to, difference.wanted);
+                self.send_entries((to, sender), &difference.lacking, wanted, now);
                 Ok(())
             }
             Reply::State(state) => {
@@ -545,24 +662,44 @@ impl Gossip {
                     .parts
                     .decode_state(state)
                     .map_err(|error| error.to_string())?;
+
                 let is_unexpected = expected.is_some_and(|id| id != state.sender.id);
-                let context = gossip_context!(self.parts, now);
-                if is_unexpected && !self.parts.joining.accept(to, state.sender.id, &context) {
-                    return Err(UNKNOWN_NODE_ERROR.to_owned());
+                if is_unexpected {
+                    self.require_introduction(to, state.sender.id, now)?;
                 }
                 self.process_state_reply(to, state, now)
             }
         }
     }
 
+    /// Fails unless member lists may be exchanged with the node `id`, which has answered at `addr`.
+    fn require_introduction(
+        &mut self,
+        addr: SocketAddr,
+        id: NodeId,
+        now: Instant,
+    ) -> Result<(), String> {
+        let context = gossip_context!(self.parts, now);
+        let is_accepted = self.parts.joining.accept(addr, id, &context);
+        if is_accepted {
+            Ok(())
+        } else {
+            Err(UNKNOWN_NODE_ERROR.to_owned())
+        }
+    }
+
     /// Handles an empty response to a TCP probe. An agent is running at `to`, but it probably lacks this node's signed
     /// record. Until it has that record, it ignores this node's probes and suspicions, and cannot refute them.
     fn handle_ignored_probe(&mut self, to: SocketAddr, purpose: DialPurpose, now: Instant) {
-        let me = self.parts.swim.me();
-        if gossip_context!(self.parts, now).isolated_for().is_some() {
+        let is_isolated = gossip_context!(self.parts, now).isolated_for().is_some();
+        if is_isolated {
             // The peers have restarted and no longer know this node.
             self.run_actions([Action::exchange(to)], now);
-        } else if let DialPurpose::Ping(peer) | DialPurpose::Check(peer) = purpose
+            return;
+        }
+
+        let me = self.parts.swim.me();
+        if let DialPurpose::Ping(peer) | DialPurpose::Check(peer) = purpose
             && let Some(record) = self.parts.members.record(&me.id).cloned()
         {
             let message = SwimMessage::item(Rumour::Metadata(me, record).encode());
@@ -575,13 +712,16 @@ impl Gossip {
         let Some(opened) = self.parts.link.open_embedded(datagram) else {
             return;
         };
-        match restore(&opened.payload, &self.parts.swim.me())
-            .as_deref()
-            .map(SwimPacket::open)
-        {
-            Some(Ok(Some(packet))) => self.process_packet(&packet, Transport::Stream, now),
-            Some(Ok(None)) => {}
-            Some(Err(_)) | None => self.parts.link.count_refused(),
+        let Some(message) = restore(&opened.payload, &self.parts.swim.me()) else {
+            self.parts.link.count_refused();
+            return;
+        };
+
+        match SwimPacket::open(&message) {
+            Ok(Some(packet)) => self.process_packet(&packet, Transport::Stream, now),
+            // The message is for another identity.
+            Ok(None) => {}
+            Err(_) => self.parts.link.count_refused(),
         }
     }
 
@@ -593,47 +733,54 @@ impl Gossip {
         state: SharedState,
         now: Instant,
     ) -> Result<(), String> {
-        let (id, addr, is_partial) = (state.sender.id, state.sender.addr(), state.is_partial);
+        let sender_id = state.sender.id;
+        let addr = state.sender.addr();
+        let is_partial = state.is_partial;
+
         // A joining node does not gossip the members that it learns, because they already know each other.
-        let joins = self.parts.swim.is_alone();
-        let before = self.parts.members.digest();
-        let sender_kind = self.parts.merge_state(
-            state,
-            if joins {
-                Dissemination::LocalOnly
-            } else {
-                Dissemination::Gossiped
-            },
-            now,
-        );
+        let is_joining = self.parts.swim.is_alone();
+        let dissemination = if is_joining {
+            Dissemination::LocalOnly
+        } else {
+            Dissemination::Gossiped
+        };
+
+        let digest_before = self.parts.members.digest();
+        let sender_kind = self.parts.merge_state(state, dissemination, now);
         self.parts.dispatch(now);
+
         match sender_kind {
-            StateSender::Peer => {
-                self.parts.joining.mark_answered(to, addr);
-                let has_changed = self.parts.members.digest() != before;
-                match self.parts.anti_entropy.next_step(to, has_changed) {
-                    Some(SyncStep::Fetch(wanted)) => {
-                        self.send_entries((to, Some(id)), &BTreeSet::new(), wanted, now)
-                    }
-                    None if !is_partial => {}
-                    // A new connection to `to` might reach another node.
-                    Some(SyncStep::CompareAgain) | None => {
-                        self.run_actions([Action::sync(addr)], now)
-                    }
-                }
-                if joins {
-                    self.run_actions([Action::Gossip, Action::SyncSoon], now);
-                }
-                Ok(())
-            }
+            StateSender::Peer => self.parts.joining.mark_answered(to, addr),
             StateSender::Myself => {
                 self.parts.joining.mark_own(to);
-                Err(OWN_ADDRESS_ERROR.to_owned())
+                return Err(OWN_ADDRESS_ERROR.to_owned());
             }
-            StateSender::Duplicate => Err(format!(
-                "the agent at {addr} has this node's id: challenging it to prove that it holds this node's key"
-            )),
+            StateSender::Duplicate => {
+                return Err(format!(
+                    "the agent at {addr} has this node's id: challenging it to prove that it \
+                     holds this node's key"
+                ));
+            }
         }
+
+        let has_changed = self.parts.members.digest() != digest_before;
+        let mut next_step = self.parts.anti_entropy.next_step(to, has_changed);
+        if next_step.is_none() && is_partial {
+            next_step = Some(SyncStep::CompareAgain);
+        }
+        match next_step {
+            Some(SyncStep::Fetch(wanted)) => {
+                self.send_entries((to, Some(sender_id)), &BTreeSet::new(), wanted, now)
+            }
+            // Use the advertised address, because a new connection to `to` might reach another node.
+            Some(SyncStep::CompareAgain) => self.run_actions([Action::sync(addr)], now),
+            None => {}
+        }
+
+        if is_joining {
+            self.run_actions([Action::Gossip, Action::SyncSoon], now);
+        }
+        Ok(())
     }
 
     /// Sends a peer the entries that it lacks, and requests those that this node lacks.
@@ -645,34 +792,29 @@ impl Gossip {
         now: Instant,
     ) {
         // A few entries that differ both ways are changes in flight. In a large cluster, there nearly always are some.
-        let is_in_flight = self.parts.swim.size() > MAX_UNRELAYED_SIZE
+        let are_changes_in_flight = self.parts.swim.size() > MAX_UNRELAYED_SIZE
             && lacking.len() == wanted.len()
             && wanted.len() <= MAX_RELAYED_PER_MERGE;
-        let (offer, wanted) = (
-            self.parts.state_of(lacking).encode().checked(),
-            tcp_messages::put_hashes(wanted.into_iter()),
-        );
-        let request = OutboundRequest::Entries(Request::SyncEntries(offer, wanted), recipient);
+
+        let offered = self.parts.state_of(lacking).encode().checked();
+        let wanted = tcp_messages::put_hashes(wanted.into_iter());
         let dial = Action::Dial {
             to,
-            question: request,
+            request: OutboundRequest::Entries(Request::SyncEntries(offered, wanted), recipient),
             purpose: DialPurpose::SyncEntries,
         };
-        self.run_actions(
-            [dial]
-                .into_iter()
-                .chain((!is_in_flight).then_some(Action::SyncSoon)),
-            now,
-        );
+
+        if are_changes_in_flight {
+            self.run_actions([dial], now);
+        } else {
+            self.run_actions([dial, Action::SyncSoon], now);
+        }
     }
 
     /// Runs all due timers. The caller must deliver all pending socket input first.
     pub fn handle_timeout(&mut self, now: Instant) {
-        match self
-            .parts
-            .timers
-            .check_lateness(self.parts.timing.stall(), now)
-        {
+        let stall_threshold = self.parts.timing.stall();
+        match self.parts.timers.check_lateness(stall_threshold, now) {
             Lateness::OnTime => {}
             Lateness::Slow => self.parts.detector.record_slow(),
             Lateness::Paused(late) => {
@@ -684,68 +826,69 @@ impl Gossip {
                 self.parts.detector.restart_all_suspicions(now);
             }
         }
-        while let Some(tick) = self.parts.timers.pop_due(now) {
-            self.run_timer(tick, now);
+
+        while let Some(event) = self.parts.timers.pop_due(now) {
+            self.run_timer(event, now);
             self.parts.dispatch(now);
         }
         self.parts.finish_input(now);
     }
 
-    fn run_timer(&mut self, tick: TimerEvent, now: Instant) {
+    /// Handles one due timer, and queues the resulting actions. Most timers are ignored once gossiping has stopped.
+    fn run_timer(&mut self, event: TimerEvent, now: Instant) {
+        let runs_in_every_phase = matches!(
+            event,
+            TimerEvent::Swim(_)
+                | TimerEvent::LeaveRound(_)
+                | TimerEvent::DuplicateCheck
+                | TimerEvent::FailDroppedDials
+        );
+        if !runs_in_every_phase && self.parts.phase != GossipPhase::Running {
+            return;
+        }
+
         let mut out = Vec::new();
-        let context = gossip_context!(self.parts, now);
-        match tick {
+        let parts = &mut *self.parts;
+        let context = gossip_context!(parts, now);
+        let rng = parts.timers.rng();
+
+        match event {
             TimerEvent::Swim(timer) => self.run_swim_timer(timer, &mut out, now),
-            TimerEvent::LeaveRound(round) => {
-                leave::run_round(round, &context, self.parts.timers.rng(), &mut out)
-            }
+            TimerEvent::LeaveRound(round) => leave::run_round(round, &context, rng, &mut out),
             TimerEvent::DuplicateCheck => self.check_duplicate(now),
             TimerEvent::FailDroppedDials => {
                 while let Some(exchange) = self.parts.link.dials().poll_dropped() {
                     self.end_dial(exchange, None, now);
                 }
             }
-            _ if self.parts.phase != GossipPhase::Running => {}
-            TimerEvent::Sweep => {
-                self.parts
-                    .detector
-                    .advance_sweep(&context, self.parts.timers.rng(), &mut out)
-            }
-            TimerEvent::Relay => self.parts.anti_entropy.relay().run_round(
-                &context,
-                self.parts.timers.rng(),
-                &mut out,
-            ),
-            TimerEvent::Announce => self.parts.announce_waiting_change(now),
+            TimerEvent::Sweep => parts.detector.advance_sweep(&context, rng, &mut out),
+            TimerEvent::Relay => parts
+                .anti_entropy
+                .relay()
+                .run_round(&context, rng, &mut out),
+            TimerEvent::Announce => parts.announce_waiting_change(now),
             TimerEvent::JoinRound => {
-                self.parts.joining.on_round_timer();
-                if self.parts.swim.is_alone() {
-                    self.parts
-                        .joining
-                        .begin_round(&context, self.parts.timers.rng(), &mut out);
+                parts.joining.on_round_timer();
+                if parts.swim.is_alone() {
+                    parts.joining.begin_round(&context, rng, &mut out);
                 }
             }
-            TimerEvent::ReviewSuspicion(id) => {
-                self.parts
-                    .detector
-                    .review(id, &context, self.parts.timers.rng(), &mut out)
-            }
+            TimerEvent::ReviewSuspicion(id) => parts.detector.review(id, &context, rng, &mut out),
             TimerEvent::ApplyDeclaration {
                 accused,
                 incarnation,
             } => {
-                self.parts
+                parts
                     .detector
                     .apply_declaration(&accused, incarnation, &context, &mut out);
             }
             TimerEvent::ConfirmTimeout(id) => {
-                self.parts
+                parts
                     .detector
-                    .end_confirm_probe(&id, Evidence::Silent, &context, &mut out)
+                    .end_confirm_probe(&id, Evidence::Silent, &context, &mut out);
             }
             TimerEvent::ExtraProbe { target, number } => {
-                let rng = self.parts.timers.rng();
-                self.parts
+                parts
                     .detector
                     .advance_extra_probe((target, number), &context, rng, &mut out);
             }
@@ -753,106 +896,98 @@ impl Gossip {
                 asker,
                 target,
                 number,
-            } => {
-                self.parts
-                    .detector
-                    .send_nack(asker, target, number, &mut out);
+            } => parts.detector.send_nack(asker, target, number, &mut out),
+            TimerEvent::RefreshDegraded(id) => {
+                let is_degraded = parts.detector.is_degraded(id, now);
+                parts.members.set_degraded(id, is_degraded);
             }
-            TimerEvent::RefreshDegraded(id) => self
-                .parts
-                .members
-                .set_degraded(id, self.parts.detector.is_degraded(id, now)),
-            TimerEvent::Reap(peer) => self.parts.reap(peer, &mut out, now),
-            TimerEvent::NextJoinBatch => self.parts.joining.dial_next_batch(&context, &mut out),
+            TimerEvent::Reap(peer) => parts.reap(peer, &mut out, now),
+            TimerEvent::NextJoinBatch => parts.joining.dial_next_batch(&context, &mut out),
             TimerEvent::Heal => {
-                let delay = TimerDelay::WideJitter(self.parts.timing.heal_period);
-                self.parts
-                    .timers
-                    .schedule_after(now, delay, TimerEvent::Heal);
-                self.parts
-                    .joining
-                    .heal(&context, self.parts.timers.rng(), &mut out);
+                let delay = TimerDelay::WideJitter(parts.timing.heal_period);
+                parts.timers.schedule_after(now, delay, TimerEvent::Heal);
+                parts.joining.heal(&context, parts.timers.rng(), &mut out);
             }
             TimerEvent::Sync(schedule_id) => {
-                if self.parts.anti_entropy.is_current(schedule_id) {
+                if parts.anti_entropy.is_current(schedule_id) {
                     self.start_sync(now);
                 }
             }
             TimerEvent::FetchRecords => {
-                let chosen = self.parts.anti_entropy.choose_fetch_peer(
-                    &context,
-                    self.parts.timers.rng(),
-                    &mut out,
-                );
-                if let Some(to) = chosen.filter(|_| !self.parts.link.is_syncing()) {
+                let chosen = parts
+                    .anti_entropy
+                    .choose_fetch_peer(&context, rng, &mut out);
+                if let Some(to) = chosen
+                    && !parts.link.is_syncing()
+                {
                     out.insert(0, Action::sync(to));
                 }
             }
             TimerEvent::Exchange(to) => out.push(Action::exchange(to)),
         }
+
         self.parts.actions.push_front(out);
     }
 
+    /// Challenges the known duplicate of this node again, and schedules the next check.
     fn check_duplicate(&mut self, now: Instant) {
-        if self.parts.phase != GossipPhase::Leaving
-            && let Some(other) = self.parts.local_key.duplicates.addr()
-        {
-            let wait = TimerDelay::Exactly(self.parts.timing.probe_period);
-            self.parts
-                .timers
-                .schedule_after(now, wait, TimerEvent::DuplicateCheck);
-            self.parts.challenge(other);
+        if self.parts.phase == GossipPhase::Leaving {
+            return;
         }
+        let Some(duplicate_addr) = self.parts.local_key.duplicates.addr() else {
+            return;
+        };
+
+        let delay = TimerDelay::Exactly(self.parts.timing.probe_period);
+        self.parts
+            .timers
+            .schedule_after(now, delay, TimerEvent::DuplicateCheck);
+        self.parts.challenge(duplicate_addr);
     }
 
     /// Handles a timer of the SWIM engine. If it is a probe timer, the failure detector first retries or ends its
     /// current probe. The timer is then passed on to the engine.
     fn run_swim_timer(&mut self, timer: SwimTimer, out: &mut Vec<Action>, now: Instant) {
-        let context = gossip_context!(self.parts, now);
-        match self.parts.swim.stage(&timer) {
-            Some(ProbeStage::Indirect) => {
-                self.parts
-                    .detector
-                    .retry_probe(&context, self.parts.timers.rng(), out)
-            }
+        let parts = &mut *self.parts;
+        let context = gossip_context!(parts, now);
+        let rng = parts.timers.rng();
+
+        match parts.swim.stage(&timer) {
+            Some(ProbeStage::Indirect) => parts.detector.retry_probe(&context, rng, out),
             Some(ProbeStage::Next) => {
-                let one_way = self.parts.detector.end_probe(&context, out);
-                self.parts
-                    .detector
-                    .start_remote_probe(&context, self.parts.timers.rng(), out);
-                self.parts.swim.set_probe_target(probe_target(&context));
-                if let Some(id) = one_way {
-                    self.parts
-                        .members
-                        .set_degraded(id, self.parts.detector.is_degraded(id, now));
+                let one_way_target = parts.detector.end_probe(&context, out);
+                parts.detector.start_remote_probe(&context, rng, out);
+
+                let next_target = probe_target(&context);
+                parts.swim.set_probe_target(next_target);
+
+                if let Some(id) = one_way_target {
+                    let is_degraded = parts.detector.is_degraded(id, now);
+                    parts.members.set_degraded(id, is_degraded);
                 }
             }
             None => {}
         }
+
         out.push(Action::RunTimer(timer));
     }
 
     /// Reconciles the member table with the SWIM engine, schedules the next anti-entropy sync, and starts one with a
     /// random member.
     fn start_sync(&mut self, now: Instant) {
-        let refreshed = self
-            .parts
-            .members
-            .audit(&self.parts.swim, self.parts.own_status(), now);
-        self.parts.propagate_changes(&refreshed, now);
-        let ScheduledSync { after, schedule_id } = self.parts.anti_entropy.next(&self.parts.timing);
-        self.parts.timers.schedule_after(
-            now,
-            TimerDelay::WideJitter(after),
-            TimerEvent::Sync(schedule_id),
-        );
-        let chosen = self
-            .parts
-            .swim
-            .members()
-            .map(Peer::addr)
-            .choose(self.parts.timers.rng());
-        self.parts.actions.push_front(chosen.map(Action::sync));
+        let parts = &mut *self.parts;
+
+        let own_status = parts.own_status();
+        let refreshed = parts.members.audit(&parts.swim, own_status, now);
+        parts.propagate_changes(&refreshed, now);
+
+        let next_sync = parts.anti_entropy.next(&parts.timing);
+        parts.schedule_sync(next_sync, now);
+
+        let member_addrs = parts.swim.members().map(Peer::addr);
+        if let Some(to) = member_addrs.choose(parts.timers.rng()) {
+            parts.actions.push_front([Action::sync(to)]);
+        }
     }
 
     /// Leaves the cluster gracefully: sends a leave message directly to members, then gossips it for a few rounds.
@@ -862,17 +997,21 @@ impl Gossip {
             self.parts.events.push_back(Event::Left);
             return;
         }
+
         self.parts.announce_waiting_change(now);
         self.parts.phase = GossipPhase::Leaving;
+
         // A queued state exchange would make this node rejoin.
         self.parts.link.dials().drop_all();
         self.parts
             .timers
             .schedule(now, TimerEvent::FailDroppedDials);
+
         let leave_message = self.parts.local_key.sign_leave(self.parts.swim.me());
         self.parts
             .swim
             .broadcast(&Rumour::Left(leave_message.into()).encode());
+
         let mut out = Vec::new();
         let context = gossip_context!(self.parts, now);
         leave::send_directly(&context, self.parts.timers.rng(), &mut out);

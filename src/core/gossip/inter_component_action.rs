@@ -59,12 +59,12 @@ pub(super) enum Action {
     /// Makes the SWIM engine announce that this node is leaving.
     Leave,
     /// Restarts the SWIM engine under a new identity, so that this node can rejoin after being declared failed. The new
-    /// engine starts with the members that are active now, plus those in `there`.
+    /// engine starts with the members that are active now, plus those in `other_side`.
     Renew {
         /// This node's new identity.
         me: Peer,
         /// Members from the other side of a healed partition.
-        there: Vec<MemberState>,
+        other_side: Vec<MemberState>,
     },
     /// Queues a rumour for dissemination.
     Broadcast(Rumour),
@@ -79,7 +79,7 @@ pub(super) enum Action {
         /// Address to dial.
         to: SocketAddr,
         /// Request to send.
-        question: OutboundRequest,
+        request: OutboundRequest,
         /// Purpose of the request, which determines how the response is handled.
         purpose: DialPurpose,
     },
@@ -100,7 +100,7 @@ pub(super) enum Action {
         /// Incarnation at which the member was suspected.
         incarnation: u16,
         /// Whether this node was still hearing from other members when it declared the failure.
-        judge: LocalConnectivity,
+        connectivity: LocalConnectivity,
     },
     /// Evaluates a message's claims that members have failed. This runs after the rest of the message has been
     /// processed.
@@ -108,7 +108,7 @@ pub(super) enum Action {
         /// Sender of the message. Its claims that members have failed are ignored unless it is an active member.
         from: Peer,
         /// Members that the sender declares failed.
-        verdicts: Vec<MemberState>,
+        declarations: Vec<MemberState>,
     },
     /// Records direct contact with a node, after its message has been processed.
     RecordContact(Peer),
@@ -125,7 +125,7 @@ impl Action {
     pub(super) fn exchange(to: SocketAddr) -> Self {
         Self::Dial {
             to,
-            question: OutboundRequest::State,
+            request: OutboundRequest::State,
             purpose: DialPurpose::Exchange,
         }
     }
@@ -134,7 +134,7 @@ impl Action {
     pub(super) fn sync(to: SocketAddr) -> Self {
         Self::Dial {
             to,
-            question: OutboundRequest::Digest,
+            request: OutboundRequest::Digest,
             purpose: DialPurpose::SyncDigest,
         }
     }

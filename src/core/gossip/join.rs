@@ -8,7 +8,7 @@ mod older_caller;
 mod peer_compatibility;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     net::SocketAddr,
     time::{Duration, Instant},
 };
@@ -147,14 +147,16 @@ impl JoinState {
     /// Replaces the seed addresses. Returns true if there is a new one that is not this node's own address.
     pub(super) fn set_seeds(&mut self, seeds: impl IntoIterator<Item = SocketAddr>) -> bool {
         let seeds: BTreeSet<_> = seeds.into_iter().collect();
-        let any_new = seeds.difference(&self.seeds).any(|addr| *addr != self.own);
+        let has_new_seed = seeds.difference(&self.seeds).any(|addr| *addr != self.own);
+
         self.undialled.retain(|addr| seeds.contains(addr));
         self.other_cluster.retain(|addr| seeds.contains(addr));
-        self.seeds
-            .difference(&seeds)
-            .for_each(|addr| self.protocol_checks.forget_seed(*addr));
+        for removed in self.seeds.difference(&seeds) {
+            self.protocol_checks.forget_seed(*removed);
+        }
+
         self.seeds = seeds;
-        any_new
+        has_new_seed
     }
 
     /// Records how current the seeds are. Each one that a provider has returned since the last call will be dialled.
@@ -179,6 +181,7 @@ impl JoinState {
     ) -> JoinId {
         let id = JoinId(self.joins.next_id);
         self.joins.next_id += 1;
+
         let addrs: BTreeSet<_> = addrs.into_iter().collect();
         self.joins.pending.insert(
             id,
@@ -188,31 +191,39 @@ impl JoinState {
             },
         );
         self.add_operator_addrs(&addrs, now);
+
         for to in addrs {
             out.push(Action::Dial {
                 to,
-                question: OutboundRequest::State,
+                request: OutboundRequest::State,
                 purpose: DialPurpose::OperatorJoin(id),
             });
         }
+
+        // A request without addresses has already finished.
         self.finish_join(id, out);
         id
     }
 
+    /// Remembers addresses that an operator asked to join, and evicts the oldest beyond `MAX_OPERATOR_ADDRS`.
     fn add_operator_addrs(&mut self, addrs: &BTreeSet<SocketAddr>, now: Instant) {
-        self.operator_addrs
-            .extend(addrs.iter().map(|addr| (*addr, now)));
-        let too_many = self.operator_addrs.len().saturating_sub(MAX_OPERATOR_ADDRS);
-        if too_many > 0 {
-            let mut oldest: Vec<_> = self
-                .operator_addrs
-                .iter()
-                .map(|(addr, at)| (*at, *addr))
-                .collect();
-            oldest.sort_unstable();
-            for (_, addr) in &oldest[..too_many] {
-                self.operator_addrs.remove(addr);
-            }
+        for addr in addrs {
+            self.operator_addrs.insert(*addr, now);
+        }
+
+        let excess = self.operator_addrs.len().saturating_sub(MAX_OPERATOR_ADDRS);
+        if excess == 0 {
+            return;
+        }
+
+        let mut oldest_first: Vec<_> = self
+            .operator_addrs
+            .iter()
+            .map(|(addr, requested_at)| (*requested_at, *addr))
+            .collect();
+        oldest_first.sort_unstable();
+        for (_, addr) in &oldest_first[..excess] {
+            self.operator_addrs.remove(addr);
         }
     }
 
@@ -237,14 +248,14 @@ impl JoinState {
         self.finish_join(id, out);
     }
 
+    /// Reports the results of an operator's join request if all of its dials have ended.
     fn finish_join(&mut self, id: JoinId, out: &mut Vec<Action>) {
-        if self
-            .joins
-            .pending
-            .get(&id)
-            .is_some_and(|join| join.outstanding == 0)
-            && let Some(join) = self.joins.pending.remove(&id)
-        {
+        let Entry::Occupied(entry) = self.joins.pending.entry(id) else {
+            return;
+        };
+
+        if entry.get().outstanding == 0 {
+            let join = entry.remove();
             out.push(Action::Emit(Event::JoinEnded(id, join.ended)));
         }
     }
@@ -290,9 +301,15 @@ impl JoinState {
         context: &GossipContext<'_>,
     ) -> bool {
         let has_seeds = self.seeds.iter().any(|addr| !self.is_own(*addr));
-        self.introductions
+        if !self
+            .introductions
             .is_misaddressed(state, has_seeds, context)
-            && !self.older_callers.accept(state, &self.seeds, context)
+        {
+            return false;
+        }
+
+        let is_of_this_deployment = self.older_callers.accept(state, &self.seeds, context);
+        !is_of_this_deployment
     }
 
     /// Records that a connection to `addr` has reached this node.
@@ -304,7 +321,7 @@ impl JoinState {
 
     /// Returns true if `addr` is this node's advertised address, or has so far led only to this node.
     pub(super) fn is_own(&self, addr: SocketAddr) -> bool {
-        addr == self.own || self.is_alias(addr) && !self.answered.contains(&addr)
+        addr == self.own || (self.is_alias(addr) && !self.answered.contains(&addr))
     }
 
     /// Returns true if the node that last responded at `addr` advertises another address.
@@ -350,8 +367,14 @@ impl JoinState {
             self.other_cluster.remove(&addr);
             return;
         }
+
         self.protocol_checks.clear(addr);
-        if self.seeds.contains(&addr) && self.other_cluster.insert(addr) {
+        if !self.seeds.contains(&addr) {
+            return;
+        }
+
+        let is_news = self.other_cluster.insert(addr);
+        if is_news {
             // That cluster probably has more seeds in the list, and each delays the bootstrap until it has been
             // dialled.
             let unanswered = self
@@ -359,12 +382,9 @@ impl JoinState {
                 .iter()
                 .copied()
                 .filter(|seed| !self.has_answered(*seed));
-            out.extend(
-                unanswered
-                    .sample(rng, TARGET_SEEDS)
-                    .into_iter()
-                    .map(Action::exchange),
-            );
+            for seed in unanswered.sample(rng, TARGET_SEEDS) {
+                out.push(Action::exchange(seed));
+            }
         }
     }
 
@@ -397,10 +417,12 @@ impl JoinState {
         out: &mut Vec<Action>,
     ) -> ProtocolCheckResults {
         let unchecked = self.protocol_checks.await_dials(due);
-        let to_dial = unchecked
-            .iter()
-            .filter(|seed| !is_alone || self.protocol_checks.was_dialled(**seed));
-        out.extend(to_dial.copied().map(Action::exchange));
+        for &seed in &unchecked {
+            if !is_alone || self.protocol_checks.was_dialled(seed) {
+                out.push(Action::exchange(seed));
+            }
+        }
+
         ProtocolCheckResults {
             incompatible: self.protocol_checks.incompatible().collect(),
             unchecked,
@@ -429,13 +451,19 @@ impl JoinState {
             .members
             .failed(context.me().id)
             .map(|peer| peer.addr());
-        if self.try_begin_round(failed, rng) {
-            if let Some(round) = self.round.as_mut().filter(|_| needs_one_seed(context)) {
+
+        let is_new_round = self.try_begin_round(failed, rng);
+        if is_new_round {
+            if needs_one_seed(context)
+                && let Some(round) = &mut self.round
+            {
                 round.batch_size = 1;
             }
             self.dial_next_batch(context, out);
         }
-        if self.try_reserve_round() {
+
+        let may_schedule = self.try_reserve_round();
+        if may_schedule {
             let wait = context.timing.join_backoff.wait(self.failed_rounds, rng);
             out.push(Action::ScheduleAfter(
                 TimerDelay::Exactly(wait),
@@ -453,41 +481,41 @@ impl JoinState {
         failed: impl Iterator<Item = SocketAddr>,
         rng: &mut StdRng,
     ) -> bool {
-        let known = self
-            .seeds
-            .iter()
-            .chain(self.operator_addrs.keys())
-            .chain(&self.cached)
-            .copied();
+        let mut addrs = self.seeds.clone();
+        addrs.extend(self.operator_addrs.keys());
+        addrs.extend(&self.cached);
+        addrs.extend(failed);
         // An alias of this node is left to `heal`, which dials less often.
-        let all: BTreeSet<_> = known
-            .chain(failed)
-            .filter(|addr| !self.is_own(*addr))
-            .collect();
+        addrs.retain(|addr| !self.is_own(*addr));
+
+        // The round counts as failed until one of its dials succeeds.
         self.failed_rounds = self.failed_rounds.saturating_add(1);
-        if let Some(JoinAttempt {
-            all_addrs: Some(of),
-            waiting,
-            ..
-        }) = &mut self.round
-            && !waiting.is_empty()
+
+        if let Some(round) = &mut self.round
+            && let Some(covered) = &mut round.all_addrs
+            && !round.waiting.is_empty()
         {
-            waiting.retain(|addr| all.contains(addr));
-            let mut new: Vec<_> = all.difference(of).copied().collect();
-            new.shuffle(rng);
-            of.extend(&new);
-            waiting.extend(new);
+            round.waiting.retain(|addr| addrs.contains(addr));
+
+            let mut added: Vec<_> = addrs.difference(covered).copied().collect();
+            added.shuffle(rng);
+            covered.extend(&added);
+            round.waiting.extend(added);
             return false;
         }
-        let mut waiting: Vec<_> = all.iter().copied().collect();
+
+        let mut waiting: Vec<_> = addrs.iter().copied().collect();
         waiting.shuffle(rng);
-        let long = (waiting.len() > MAX_OUTSTANDING).then_some(all);
-        if long.is_some() {
-            // Dial addresses that have had an agent first, because they are more likely to have one now.
+
+        let is_long = waiting.len() > MAX_OUTSTANDING;
+        if is_long {
+            // Dial addresses that have had an agent first, because they are more likely to have one now. They sort to
+            // the end, from which the list is taken.
             waiting.sort_by_key(|addr| self.cached.contains(addr) || self.answered.contains(addr));
         }
+
         self.round = Some(JoinAttempt {
-            all_addrs: long,
+            all_addrs: is_long.then_some(addrs),
             waiting,
             reached: 0,
             batch_size: TARGET_SEEDS,
@@ -498,9 +526,11 @@ impl JoinState {
     /// Counts one more scheduled attempt to join the cluster. Returns false if `MAX_SCHEDULED_ROUNDS` attempts are
     /// already scheduled.
     fn try_reserve_round(&mut self) -> bool {
-        let has_room = self.scheduled_rounds < MAX_SCHEDULED_ROUNDS;
-        self.scheduled_rounds += usize::from(has_room);
-        has_room
+        if self.scheduled_rounds >= MAX_SCHEDULED_ROUNDS {
+            return false;
+        }
+        self.scheduled_rounds += 1;
+        true
     }
 
     /// Schedules a join round immediately, because the SWIM engine has no active members left.
@@ -509,7 +539,8 @@ impl JoinState {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        if self.try_reserve_round() {
+        let may_schedule = self.try_reserve_round();
+        if may_schedule {
             out.push(Action::ScheduleAt(context.now, TimerEvent::JoinRound));
         }
     }
@@ -522,28 +553,29 @@ impl JoinState {
     /// Dials the round's next batch of addresses and schedules the following batch. Does nothing if the round has
     /// finished.
     pub(super) fn dial_next_batch(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) {
-        if let Some(round) = self
-            .round
-            .as_mut()
-            .filter(|it| it.reached > 0 && needs_one_seed(context))
+        if let Some(round) = &mut self.round
+            && round.reached > 0
+            && needs_one_seed(context)
         {
-            // A seed that is a member would only send the same list again.
-            let (members, before) = (
-                BTreeSet::from_iter(context.members.active().map(|it| it.addr())),
-                round.waiting.len(),
-            );
-            round.waiting.retain(|addr| !members.contains(addr));
-            round.reached += before - round.waiting.len();
+            // A seed that is a member would only send the same list again, so it counts as reached without a dial.
+            let member_addrs: BTreeSet<_> =
+                context.members.active().map(|peer| peer.addr()).collect();
+            let waiting_before = round.waiting.len();
+            round.waiting.retain(|addr| !member_addrs.contains(addr));
+            round.reached += waiting_before - round.waiting.len();
         }
+
         let Some(addrs) = self.next_batch() else {
             return;
         };
-        let ask = |to| Action::Dial {
-            to,
-            question: OutboundRequest::State,
-            purpose: DialPurpose::JoinRound,
-        };
-        out.extend(addrs.into_iter().map(ask));
+        for to in addrs {
+            out.push(Action::Dial {
+                to,
+                request: OutboundRequest::State,
+                purpose: DialPurpose::JoinRound,
+            });
+        }
+
         out.push(Action::ScheduleAfter(
             TimerDelay::Exactly(context.timing.widen_after),
             TimerEvent::NextJoinBatch,
@@ -558,6 +590,7 @@ impl JoinState {
             self.round = None;
             return None;
         }
+
         let free = MAX_OUTSTANDING.saturating_sub(self.outstanding);
         let count = round.batch_size.min(free).min(round.waiting.len());
         round.batch_size = (2 * round.batch_size).min(MAX_OUTSTANDING);
@@ -567,12 +600,13 @@ impl JoinState {
 
     /// Records the result of one dial in a join round.
     pub(super) fn record_dial_result(&mut self, dial: JoinDialResult) {
+        self.outstanding = self.outstanding.saturating_sub(1);
+
         if dial == JoinDialResult::Reached {
             self.failed_rounds = 0;
-        }
-        self.outstanding = self.outstanding.saturating_sub(1);
-        if let Some(round) = &mut self.round {
-            round.reached += usize::from(dial == JoinDialResult::Reached);
+            if let Some(round) = &mut self.round {
+                round.reached += 1;
+            }
         }
     }
 
@@ -589,16 +623,19 @@ impl JoinState {
         self.operator_addrs
             .retain(|addr, _| !context.swim.members().any(|peer| peer.addr() == *addr));
         self.protocol_checks.expire(&self.seeds, context);
+
         let active = context.swim.members().map(|peer| peer.addr());
         let failed = context
             .members
             .failed(context.me().id)
             .map(|peer| peer.addr());
-        if let Some(to) = self.choose_missing(active, failed, rng)
+        let chosen = self.choose_missing(active, failed, rng);
+        if let Some(to) = chosen
             && !self.introductions.has_unknown_node_at(to, context)
         {
             out.push(Action::exchange(to));
         }
+
         self.dial_listed_seeds(context, rng, out);
     }
 
@@ -620,12 +657,9 @@ impl JoinState {
             self.undialled.remove(&member.addr());
         }
 
-        for addr in self
-            .undialled
-            .iter()
-            .copied()
-            .sample(rng, LISTED_DIALS_PER_PERIOD)
-        {
+        let candidates = self.undialled.iter().copied();
+        let chosen = candidates.sample(rng, LISTED_DIALS_PER_PERIOD);
+        for addr in chosen {
             self.undialled.remove(&addr);
             out.push(Action::exchange(addr));
         }
@@ -646,23 +680,26 @@ impl JoinState {
             .chain(self.operator_addrs.keys())
             .copied()
             .collect();
+
         // Remove members from the seed set instead of collecting them: there are usually far more members than seeds.
-        let mut count = 0;
+        let mut active_count = 0;
         for addr in active {
-            count += 1;
+            active_count += 1;
             missing.remove(&addr);
         }
+
         missing.extend(failed);
-        missing.extend(
-            self.protocol_checks
-                .incompatible()
-                .map(|(addr, _)| addr)
-                .filter(|addr| self.cached.contains(addr)),
-        );
+        for (addr, _) in self.protocol_checks.incompatible() {
+            if self.cached.contains(&addr) {
+                missing.insert(addr);
+            }
+        }
         missing.remove(&self.own);
-        // The set is small enough for a linear scan.
-        let nth = rng.random_range(0..missing.len().max(count).max(1));
-        missing.into_iter().nth(nth)
+
+        // An index beyond the set picks nothing. The set is small enough for a linear scan.
+        let choices = missing.len().max(active_count).max(1);
+        let index = rng.random_range(0..choices);
+        missing.into_iter().nth(index)
     }
 }
 
@@ -777,9 +814,7 @@ mod tests {
         let id = joining.join([addr(2), addr(3), addr(2)], start(), &mut out);
         let dialled: Vec<_> = out.iter().map(|action| format!("{action:?}")).collect();
         let ask = |port| {
-            format!(
-                "Dial {{ to: 10.0.0.1:{port}, question: State, purpose: OperatorJoin({id:?}) }}"
-            )
+            format!("Dial {{ to: 10.0.0.1:{port}, request: State, purpose: OperatorJoin({id:?}) }}")
         };
         assert_eq!(dialled, [ask(2), ask(3)]);
         out.clear();

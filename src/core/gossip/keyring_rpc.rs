@@ -3,7 +3,10 @@
 //! This module only emits a change as an event; the running agent applies it to its key file. A member responds with
 //! its current keyring, so the requester must repeat the request until every member has applied the change.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    net::SocketAddr,
+};
 
 use super::{
     encoding::{
@@ -67,8 +70,11 @@ impl KeyringRpc {
     ) -> KeysId {
         let id = KeysId(self.next_id);
         self.next_id += 1;
-        let members = context.swim.states().map(|member| member.peer);
-        let members: Vec<_> = members
+
+        let members: Vec<_> = context
+            .swim
+            .states()
+            .map(|member| member.peer)
             .filter(|peer| !context.members.has_left(peer))
             .collect();
         self.pending.insert(
@@ -78,17 +84,20 @@ impl KeyringRpc {
                 responses: Vec::new(),
             },
         );
+
         for peer in members {
             let request = OutboundRequest::Ready(Request::Keys(KeyRequest::new(change.as_ref())));
             out.push(Action::Dial {
                 to: peer.addr(),
-                question: request,
+                request,
                 purpose: DialPurpose::Keys(id, peer.id),
             });
         }
         if let Some(change) = change {
             self.change(change, out);
         }
+
+        // If there are no other members, the request has already finished.
         self.finish(id, Some(own), &context.me(), out);
         id
     }
@@ -130,25 +139,24 @@ impl KeyringRpc {
         self.finish(id, own, me, out);
     }
 
+    /// Reports the responses to a request, and this node's own keyring, once no member's response is outstanding.
     fn finish(&mut self, id: KeysId, own: Option<&Keyring>, me: &Peer, out: &mut Vec<Action>) {
-        if self
-            .pending
-            .get(&id)
-            .is_some_and(|request| request.outstanding == 0)
-            && let Some(PendingKeyRequest {
-                responses: mut answers,
-                ..
-            }) = self.pending.remove(&id)
-        {
-            if let Some(own) = own {
-                answers.push(MemberKeys {
-                    id: me.id,
-                    addr: me.addr(),
-                    state: Ok(self.state(own)),
-                });
-            }
-            out.push(Action::Emit(Event::KeysAnswered(id, answers)));
+        let Entry::Occupied(entry) = self.pending.entry(id) else {
+            return;
+        };
+        if entry.get().outstanding > 0 {
+            return;
         }
+
+        let mut responses = entry.remove().responses;
+        if let Some(own) = own {
+            responses.push(MemberKeys {
+                id: me.id,
+                addr: me.addr(),
+                state: Ok(self.state(own)),
+            });
+        }
+        out.push(Action::Emit(Event::KeysAnswered(id, responses)));
     }
 }
 

@@ -42,8 +42,10 @@ pub(super) fn run_round(
     out: &mut Vec<Action>,
 ) {
     if round >= LEAVE_ROUNDS || context.others() == 0 {
-        return out.push(Action::Emit(Event::Left));
+        out.push(Action::Emit(Event::Left));
+        return;
     }
+
     if round == RESEND_ROUND {
         send_directly(context, rng, out);
     }

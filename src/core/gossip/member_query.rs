@@ -105,40 +105,47 @@ impl MemberQuery {
         now: Instant,
     ) -> Option<(SocketAddr, QueryAnswer)> {
         let ended = self.link.end(exchange, reply, now)?;
-        let answer = match ended
-            .response
-            .ok()
-            .and_then(|opened| self.decode(&opened.payload))
-        {
-            Some(members) => QueryAnswer::Members(members),
-            None if ended.is_other_cluster => QueryAnswer::OtherCluster,
-            None if matches!(ended.failure, None | Some(DialError::Closed)) => {
-                QueryAnswer::Unidentified
-            }
-            None => QueryAnswer::Silent,
+        let response = ended.response.ok();
+        let members = response.and_then(|opened| self.decode(&opened.payload));
+        let has_connected = matches!(ended.failure, None | Some(DialError::Closed));
+
+        let answer = if let Some(members) = members {
+            QueryAnswer::Members(members)
+        } else if ended.is_other_cluster {
+            QueryAnswer::OtherCluster
+        } else if has_connected {
+            QueryAnswer::Unidentified
+        } else {
+            QueryAnswer::Silent
         };
         Some((ended.to, answer))
     }
 
+    /// Decodes a reply that holds an agent's state. Returns `None` for any other reply.
     fn decode(&self, payload: &[u8]) -> Option<RemoteMembers> {
         let Reply::State(state) = cbor::read(payload).ok()? else {
             return None;
         };
+
+        // Read the metadata records, and skip the leave messages.
         let verifier = RecordVerifier::new(self.link.wire().cluster().clone(), Record::read);
         let state =
             SharedState::decode(state, |_| true, |_| false, self.sender.id, &verifier).ok()?;
-        let own = state
+        let sender_record = state
             .records
             .iter()
             .find(|record| record.owner() == state.sender.id);
+
+        // The agent counts itself among its recent contacts.
         let has_contact = state.strength.recent_contacts > 1;
-        let members = state
-            .members
-            .iter()
-            .map(|it| (it.peer, has_contact && it.status == SwimStatus::Alive));
+        let members = state.members.iter().map(|member| {
+            let is_alive = has_contact && member.status == SwimStatus::Alive;
+            (member.peer, is_alive)
+        });
+
         Some(RemoteMembers {
             agent: state.sender,
-            name: own.map(|record| record.metadata().name.clone()),
+            name: sender_record.map(|record| record.metadata().name.clone()),
             members: members.collect(),
         })
     }

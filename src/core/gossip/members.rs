@@ -55,7 +55,7 @@ pub(super) struct MemberTable {
     /// Metadata of each node, including this one. Some of these nodes may not be members yet.
     records: LiteMap<NodeId, Arc<Record>>,
     /// Bytes of the metadata quota in use.
-    room: MetadataQuota,
+    quota: MetadataQuota,
     /// Signed statements of start time and address from nodes whose metadata has not arrived yet.
     proofs: BTreeMap<NodeId, GenerationProof>,
     /// The latest leave message from each node.
@@ -81,7 +81,7 @@ impl MemberTable {
         Self {
             entries: MemberEntries::new(),
             records: LiteMap::new_vec(),
-            room: MetadataQuota::default(),
+            quota: MetadataQuota::default(),
             proofs: BTreeMap::new(),
             left: BTreeMap::new(),
             forgotten: BTreeMap::new(),
@@ -132,6 +132,7 @@ impl MemberTable {
         refreshed
     }
 
+    /// Synchronises every entry with foca, and removes those that foca no longer has.
     fn refresh_all(
         &mut self,
         swim: &FocaAdapter,
@@ -140,6 +141,7 @@ impl MemberTable {
     ) -> RefreshResult {
         let seen = self.observe(|_| true, swim, own, now);
         let mut refreshed = self.upsert(&seen);
+
         if seen.len() < self.entries.len() {
             let present: BTreeSet<_> = seen.iter().map(|snapshot| snapshot.peer.id).collect();
             let ids = self.entries.iter().map(|(id, _)| *id);
@@ -159,43 +161,47 @@ impl MemberTable {
         now: Instant,
     ) -> RefreshResult {
         // A datagram usually updates one or two members, for which a linear scan costs half as much as a binary search.
-        let among = |id: &NodeId| {
+        let is_selected = |id: &NodeId| {
             if ids.len() <= 4 {
                 ids.contains(id)
             } else {
                 ids.binary_search(id).is_ok()
             }
         };
-        let seen = self.observe(among, swim, own, now);
+        let seen = self.observe(is_selected, swim, own, now);
         let mut refreshed = self.upsert(&seen);
+
         // Few entries are removed at a time, so a linear search for each is cheap enough.
         if seen.len() < ids.len() {
-            let is_gone = |id: &&NodeId| {
-                self.entries.contains(id) && !seen.iter().any(|it| it.peer.id == **id)
-            };
-            refreshed.gone = ids.iter().filter(is_gone).copied().collect();
+            for id in ids {
+                let is_gone = self.entries.contains(id)
+                    && !seen.iter().any(|snapshot| snapshot.peer.id == *id);
+                if is_gone {
+                    refreshed.gone.push(*id);
+                }
+            }
             self.remove(&refreshed.gone);
         }
         refreshed
     }
 
-    /// Reads from the SWIM library (foca) the current state of each member for which `among` returns true. foca also
+    /// Reads from the SWIM library (foca) the current state of each member for which `selects` returns true. foca also
     /// lists this node's own earlier identities, which are skipped.
     fn observe(
         &self,
-        among: impl Fn(&NodeId) -> bool,
+        selects: impl Fn(&NodeId) -> bool,
         swim: &FocaAdapter,
         own: MemberStatus,
         now: Instant,
     ) -> Vec<MemberSnapshot> {
         let me = swim.me();
-        let others = swim
+        let mut seen: Vec<_> = swim
             .states()
-            .filter(|member| among(&member.peer.id) && member.peer.id != me.id);
-        let mut seen: Vec<_> = others
+            .filter(|member| selects(&member.peer.id) && member.peer.id != me.id)
             .map(|member| self.snapshot_of(&member, now))
             .collect();
-        if among(&me.id) {
+
+        if selects(&me.id) {
             seen.push(MemberSnapshot {
                 peer: me,
                 status: own,
@@ -228,19 +234,22 @@ impl MemberTable {
             .filter(|snapshot| !self.entries.contains(&snapshot.peer.id))
             .collect();
         self.entries.insert_new(&new);
-        new.iter()
-            .for_each(|snapshot| self.record_change(snapshot.peer.id));
+        for snapshot in &new {
+            self.record_change(snapshot.peer.id);
+        }
+
         let mut refreshed = RefreshResult {
             differing: new.len(),
             ..RefreshResult::default()
         };
         for snapshot in seen {
-            if let Some((change, differs)) = self.entries.update(snapshot) {
-                refreshed.changes.push(change);
-                if differs {
-                    self.record_change(snapshot.peer.id);
-                    refreshed.differing += 1;
-                }
+            let Some((change, is_visible)) = self.entries.update(snapshot) else {
+                continue;
+            };
+            refreshed.changes.push(change);
+            if is_visible {
+                self.record_change(snapshot.peer.id);
+                refreshed.differing += 1;
             }
         }
         refreshed
@@ -248,7 +257,8 @@ impl MemberTable {
 
     /// Sets or clears a member's degraded flag.
     pub(super) fn set_degraded(&mut self, id: NodeId, degraded: bool) {
-        if self.entries.set_degraded(id, degraded) {
+        let has_changed = self.entries.set_degraded(id, degraded);
+        if has_changed {
             self.record_change(id);
         }
     }
@@ -260,12 +270,15 @@ impl MemberTable {
     }
 
     fn remove(&mut self, gone: &[NodeId]) {
-        gone.iter().for_each(|id| self.entries.remove(*id));
-        if !gone.is_empty() {
-            let entries = &self.entries;
-            self.heard.retain(|id, _| entries.contains(id));
-            self.last_contact = self.heard.values().map(|heard| heard.at).max();
+        if gone.is_empty() {
+            return;
         }
+
+        for id in gone {
+            self.entries.remove(*id);
+        }
+        self.heard.retain(|id, _| self.entries.contains(id));
+        self.last_contact = self.heard.values().map(|heard| heard.at).max();
     }
 
     /// Returns how long ago `peer` failed or left. Returns zero if it is active, or if the table has no member with
@@ -289,9 +302,9 @@ impl MemberTable {
         let limit = 2 * entries.len() + MIN_NON_MEMBERS;
         if self.records.len() > limit {
             self.records.retain(|id, _| entries.contains(id));
-            self.room
-                .recount(self.records.values().map(|record| &**record));
+            self.quota.recount(self.records.values().map(Arc::as_ref));
         }
+
         if self.left.len().max(self.proofs.len()) > limit {
             self.left.retain(|id, _| entries.contains(id));
             self.proofs.retain(|id, _| entries.contains(id));
@@ -332,19 +345,15 @@ impl MemberTable {
     }
 
     /// Stores a node's signed statement of its start time and address until its metadata arrives.
-    pub(super) fn store_proof(&mut self, generation: GenerationProof) {
-        let known = self
-            .records
-            .get(&generation.owner())
-            .map(|record| record.stamp());
-        if self
-            .proofs
-            .get(&generation.owner())
-            .map(GenerationProof::stamp)
-            .max(known)
-            < Some(generation.stamp())
-        {
-            self.proofs.insert(generation.owner(), generation);
+    pub(super) fn store_proof(&mut self, proof: GenerationProof) {
+        let owner = proof.owner();
+        let record = self.records.get(&owner);
+        let is_newer_than_record = record.is_none_or(|known| known.stamp() < proof.stamp());
+        let stored_proof = self.proofs.get(&owner);
+        let is_newer_than_proof = stored_proof.is_none_or(|known| known.stamp() < proof.stamp());
+
+        if is_newer_than_record && is_newer_than_proof {
+            self.proofs.insert(owner, proof);
         }
     }
 
@@ -366,7 +375,9 @@ impl MemberTable {
     /// Records that a message arrived directly from this generation (start or rejoin) of a node.
     pub(super) fn record_contact(&mut self, peer: Peer, now: Instant) {
         self.heard.insert(peer.id, LastContact { at: now, peer });
-        self.last_contact = self.last_contact.max(Some(now));
+        if self.last_contact.is_none_or(|last| last < now) {
+            self.last_contact = Some(now);
+        }
     }
 
     /// Returns the last direct contact with a node, if there was any.
@@ -398,6 +409,7 @@ impl MemberTable {
         if entry.slot.with_id(peer.id) != *peer {
             return MemberLiveness::OtherGeneration;
         }
+
         let MemberTableEntry {
             status,
             incarnation,
@@ -449,7 +461,8 @@ impl MemberTable {
         if update.status == SwimStatus::Down && known.is_active() {
             return UpdateDisposition::Declaration;
         }
-        let repeats = match known {
+
+        let is_redundant = match known {
             MemberLiveness::Alive { incarnation } => {
                 update.status == SwimStatus::Alive && update.incarnation == incarnation
             }
@@ -463,7 +476,8 @@ impl MemberTable {
             MemberLiveness::Unknown => update.status == SwimStatus::Down,
             MemberLiveness::OtherGeneration => false,
         };
-        if repeats {
+
+        if is_redundant {
             UpdateDisposition::Drop
         } else {
             UpdateDisposition::Keep
@@ -527,10 +541,9 @@ impl MemberTable {
 
     /// Returns a member's datacenter if it is not this node's.
     pub(super) fn remote_datacenter(&self, id: &NodeId) -> Option<DatacenterKey> {
-        self.entries
-            .get(id)
-            .map(|entry| entry.datacenter)
-            .filter(|it| it.is_remote_from(self.own_datacenter))
+        let datacenter = self.entries.get(id)?.datacenter;
+        let is_remote = datacenter.is_remote_from(self.own_datacenter);
+        is_remote.then_some(datacenter)
     }
 
     /// Returns the last direct contact with each node.
@@ -553,26 +566,26 @@ impl MemberTable {
     pub(super) fn store_records(&mut self, mut records: Vec<Arc<Record>>) {
         // Sort so that the newer of two records from the same owner comes last and wins.
         records.sort_unstable_by_key(|record| (record.owner(), record.stamp()));
+
+        // Reserve quota for each record, and drop those that do not fit.
         records.retain(|record| {
-            self.room.try_reserve(
-                record,
-                self.records.get(&record.owner()).map(|known| &**known),
-            )
+            let replaced = self.records.get(&record.owner()).map(Arc::as_ref);
+            self.quota.try_reserve(record, replaced)
         });
+
         let owners: Vec<_> = records.iter().map(|record| record.owner()).collect();
-        insert_all(
-            &mut self.records,
-            records.into_iter().map(|record| (record.owner(), record)),
-        );
+        let by_owner = records.into_iter().map(|record| (record.owner(), record));
+        insert_all(&mut self.records, by_owner);
+
         for owner in owners {
-            let newest = self.records.get(&owner).map(|record| record.stamp());
-            if self
-                .proofs
-                .get(&owner)
-                .is_some_and(|proof| Some(proof.stamp()) <= newest)
+            // A proof only stands in for a record that has not arrived.
+            if let Some(proof) = self.proofs.get(&owner)
+                && let Some(record) = self.records.get(&owner)
+                && proof.stamp() <= record.stamp()
             {
                 self.proofs.remove(&owner);
             }
+
             if self.contains(&owner) {
                 self.record_change(owner);
             }
@@ -648,6 +661,7 @@ impl MemberTable {
         } = *self.entries.get(id)?;
         let peer = slot.with_id(*id);
         let metadata = self.record(id).map(|record| Arc::clone(record.metadata()));
+
         Some(Member {
             id: *id,
             addr: peer.addr(),

@@ -43,12 +43,13 @@ impl GossipContext<'_> {
 
     /// Returns true if a member has been heard from recently, and during the current sweep.
     pub(super) fn is_survivor(&self, id: &NodeId) -> bool {
-        let is_recent = |at| self.now <= at + self.timing.isolation_timeout();
-        self.sweep_began.is_some_and(|began| {
-            self.members
-                .heard(id)
-                .is_some_and(|it| it.at > began && is_recent(it.at))
-        })
+        let Some(sweep_began) = self.sweep_began else {
+            return false;
+        };
+        let Some(heard) = self.members.heard(id) else {
+            return false;
+        };
+        heard.at > sweep_began && self.now <= heard.at + self.timing.isolation_timeout()
     }
 
     /// Returns the time since this node last heard from any peer, if that is long enough for the node to consider

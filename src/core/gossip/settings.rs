@@ -75,10 +75,14 @@ impl Settings {
             seed,
             ..
         } = self;
+
+        // Every random value derives from the one seed, so that a run can be reproduced.
         let mut rng = StdRng::seed_from_u64(seed);
         let engine_rng = StdRng::seed_from_u64(rng.random());
-        let own = LocalKey::new(key, cluster.clone(), rng.random(), former);
-        let secret = StdRng::seed_from_u64(seed.rotate_left(1)).random();
+        let instance = rng.random();
+        let cookie_secret = StdRng::seed_from_u64(seed.rotate_left(1)).random();
+
+        let local_key = LocalKey::new(key, cluster.clone(), instance, former);
         let components = Box::new(GossipComponents {
             swim: FocaAdapter::new(
                 me,
@@ -91,11 +95,11 @@ impl Settings {
             partition: PartitionHealer::default(),
             joining: JoinState::new(me.addr(), cached),
             anti_entropy: AntiEntropy::new(&timing),
-            link: Link::new(Wire::new(cluster, encryption), secret),
+            link: Link::new(Wire::new(cluster, encryption), cookie_secret),
             keyring_rpc: KeyringRpc::default(),
             timers: GossipTimers::new(rng, now),
             coordinates: Coordinates::new(StdRng::seed_from_u64(!seed)),
-            local_key: own,
+            local_key,
             epoch_limit: EpochLimit::new(me.epoch(), now),
             actions: ActionQueue::default(),
             timing,

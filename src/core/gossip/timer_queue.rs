@@ -205,7 +205,7 @@ impl GossipTimers {
             .ticks
             .iter()
             .take_while(|((due, ..), _)| *due <= at)
-            .any(|(_, due)| due == tick)
+            .any(|(_, event)| event == tick)
     }
 
     /// Removes and returns the next timer that is due at `now`.
@@ -223,23 +223,24 @@ impl GossipTimers {
         from: Instant,
         spread: Duration,
     ) {
-        let ticks = self.queue.take(selects);
-        let at = ticks.iter().map(|(at, _)| *at).fold(
-            from + self.apply_jitter(TimerDelay::UpTo(spread)),
-            Instant::max,
-        );
-        ticks
-            .into_iter()
-            .for_each(|(_, tick)| self.queue.schedule(at, tick));
+        let timers = self.queue.take(selects);
+
+        let mut deadline = from + self.apply_jitter(TimerDelay::UpTo(spread));
+        for (due, _) in &timers {
+            deadline = deadline.max(*due);
+        }
+
+        for (_, event) in timers {
+            self.queue.schedule(deadline, event);
+        }
     }
 
     /// Moves all timers for which `selects` returns true to `at`, if they are due later. Timers that are due earlier
     /// are left alone, because an overdue timer is how a process pause is detected.
     pub(super) fn bring_forward(&mut self, selects: impl Fn(&TimerEvent) -> bool, at: Instant) {
-        self.queue
-            .take(selects)
-            .into_iter()
-            .for_each(|(due, tick)| self.queue.schedule(due.min(at), tick));
+        for (due, event) in self.queue.take(selects) {
+            self.queue.schedule(due.min(at), event);
+        }
     }
 
     /// Cancels the SWIM engine's timers. A restarted engine schedules its own.
@@ -302,9 +303,14 @@ impl TimerEventQueue {
 
     fn pop_due(&mut self, now: Instant) -> Option<TimerEvent> {
         let entry = self.ticks.first_entry()?;
-        (entry.key().0 <= now).then(|| entry.remove())
+        let (due, ..) = *entry.key();
+        if due > now {
+            return None;
+        }
+        Some(entry.remove())
     }
 
+    /// Removes and returns the selected timers with their deadlines, among those within `MOVABLE_WITHIN` of the first.
     fn take(&mut self, selects: impl Fn(&TimerEvent) -> bool) -> Vec<(Instant, TimerEvent)> {
         let Some(first) = self.next() else {
             return Vec::new();

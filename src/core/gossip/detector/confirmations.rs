@@ -27,6 +27,7 @@ pub(super) struct Confirmations {
 }
 
 impl Confirmations {
+    /// Returns the accusations against this generation of a member, at `incarnation` or later.
     fn of(&self, accused: &Peer, incarnation: u16) -> impl Iterator<Item = &Accusation> {
         let all = self
             .by_accused
@@ -49,30 +50,29 @@ impl Confirmations {
     /// Returns true if enough nodes have reported equal or stronger evidence against the member that this accusation is
     /// redundant.
     pub(super) fn is_redundant(&self, accusation: &Accusation) -> bool {
-        let is_as_strong = |known: &&Accusation| known.evidence >= accusation.evidence;
-        self.of(&accusation.accused, accusation.incarnation)
-            .filter(is_as_strong)
-            .count()
-            >= MAX_FORWARDED
+        let as_strong = self
+            .of(&accusation.accused, accusation.incarnation)
+            .filter(|known| known.evidence >= accusation.evidence);
+        as_strong.count() >= MAX_FORWARDED
     }
 
     /// Records that another node suspects a member. Only one suspicion is kept per suspecting node and member: the one
     /// with the highest incarnation and, among those, the strongest evidence.
     pub(super) fn insert(&mut self, accusation: Accusation) {
-        let weight = |accusation: &Accusation| (accusation.incarnation, accusation.evidence);
+        // Accusations against another generation of the member no longer count.
         let accusers = self.by_accused.entry(accusation.accused.id).or_default();
         accusers.retain(|_, known| known.accused == accusation.accused);
+
         let known = accusers.entry(accusation.from).or_insert(accusation);
         if weight(known) < weight(&accusation) {
             *known = accusation;
         }
-        if accusers.len() > MAX_ACCUSERS
-            && let Some(weakest) = accusers
-                .values()
-                .min_by_key(|accusation| weight(accusation))
-                .map(|accusation| accusation.from)
-        {
-            accusers.remove(&weakest);
+
+        if accusers.len() > MAX_ACCUSERS {
+            let weakest = accusers.values().copied().min_by_key(weight);
+            if let Some(weakest) = weakest {
+                accusers.remove(&weakest.from);
+            }
         }
     }
 
@@ -85,4 +85,9 @@ impl Confirmations {
     pub(super) fn len(&self) -> usize {
         self.by_accused.values().map(BTreeMap::len).sum()
     }
+}
+
+/// Returns the key that orders accusations by incarnation, and then by the strength of their evidence.
+fn weight(accusation: &Accusation) -> (u16, Evidence) {
+    (accusation.incarnation, accusation.evidence)
 }

@@ -103,10 +103,16 @@ fn ping(number: u8) -> SwimMessage {
 
 /// Returns true if nobody has answered the sweep lately, unless that has lasted so long that they must count as failed.
 fn may_be_deaf(context: &GossipContext<'_>) -> bool {
-    context.isolated_for().map_or(
-        context.members.last_contact() <= context.sweep_began,
-        |silence| silence < ISOLATION_GRACE,
-    )
+    if let Some(silence) = context.isolated_for() {
+        return silence < ISOLATION_GRACE;
+    }
+
+    let Some(last_contact) = context.members.last_contact() else {
+        return true;
+    };
+    context
+        .sweep_began
+        .is_some_and(|began| last_contact <= began)
 }
 
 fn wake_after(wait: Duration, probe: &ExtraProbe) -> Action {
@@ -139,27 +145,28 @@ impl ExtraProbes {
         if self.running.len() >= MAX_PROBES || self.running.contains_key(&target.id) {
             return;
         }
+
         // Zero is the number of the pings that notify a suspect.
-        self.last_number = self.last_number.checked_add(1).unwrap_or(1);
-        let (incarnation, number) = (known.incarnation, self.last_number);
+        let number = self.last_number.checked_add(1).unwrap_or(1);
+        self.last_number = number;
         let probe = ExtraProbe {
             target,
-            incarnation,
+            incarnation: known.incarnation,
             number,
             sent: context.now,
             stage: Stage::Sent,
             purpose,
         };
+
         let slack = match purpose {
             ProbePurpose::DetectFailure => RETRY_SLACK,
             ProbePurpose::Sweep => SCHEDULING_SLACK,
             ProbePurpose::MakeContact => context.timing.probe_rtt,
         };
+        let retry_delay = self.link_delay(&target.id, context.members) + slack;
+
         out.push(Action::Send(target, ping(number)));
-        out.push(wake_after(
-            self.link_delay(&target.id, context.members) + slack,
-            &probe,
-        ));
+        out.push(wake_after(retry_delay, &probe));
         self.running.insert(target.id, probe);
     }
 
@@ -171,13 +178,20 @@ impl ExtraProbes {
         context: &GossipContext<'_>,
     ) -> Option<ProbeAnswer> {
         let (target, number, reach) = acknowledged_probe(header, transport)?;
-        let probe = self
-            .running
-            .get(&target.id)
-            .filter(|it| it.target == target && it.number == number)?;
-        let rtt = (reach == Reach::Datagram).then(|| context.now.duration_since(probe.sent));
+        let probe = self.running.get(&target.id)?;
+        if probe.target != target || probe.number != number {
+            return None;
+        }
+
+        let rtt = if reach == Reach::Datagram {
+            Some(context.now.duration_since(probe.sent))
+        } else {
+            None
+        };
         self.running.remove(&target.id);
-        if let (Some(rtt), Some(datacenter)) = (rtt, context.members.remote_datacenter(&target.id))
+
+        if let Some(rtt) = rtt
+            && let Some(datacenter) = context.members.remote_datacenter(&target.id)
         {
             self.links.record(datacenter, rtt, context.now);
         }
@@ -196,7 +210,8 @@ impl ExtraProbes {
             .count()
     }
 
-    /// Moves an unanswered probe to its next stage when its timer fires. Returns its failure if that suggests more.
+    /// Moves an unanswered probe to its next stage when its timer fires. Returns its failure if that suggests that
+    /// other members have failed too.
     pub(super) fn advance(
         &mut self,
         (id, number): (NodeId, u8),
@@ -206,54 +221,74 @@ impl ExtraProbes {
         out: &mut Vec<Action>,
     ) -> Option<WiderFailure> {
         let round_trip = self.link_delay(&id, context.members) + SCHEDULING_SLACK;
-        let probe = self
-            .running
-            .get_mut(&id)
-            .filter(|probe| probe.number == number)?;
-        let (target, sent, is_sweep) = (
-            probe.target,
-            probe.sent,
-            probe.purpose == ProbePurpose::Sweep,
-        );
+        let probe = self.running.get_mut(&id)?;
+        if probe.number != number {
+            return None;
+        }
+        let target = probe.target;
+        let sent_at = probe.sent;
+        let is_sweep = probe.purpose == ProbePurpose::Sweep;
+
         match probe.stage {
             Stage::Sent => {
                 probe.stage = Stage::Retried;
-                let question = OutboundRequest::Swim(target, ping(number));
                 out.push(Action::Dial {
                     to: target.addr(),
-                    question,
+                    request: OutboundRequest::Swim(target, ping(number)),
                     purpose: DialPurpose::Ping(target),
                 });
                 request_indirect_probes(target, number, context, rng, out);
+
                 // Both kinds of retry take two round trips.
-                let wait = (round_trip * 2).max(context.timing.probe_period);
-                let limit = if is_sweep {
-                    wait * MAX_SWEEP_SLOWDOWN
-                } else {
-                    Duration::MAX
-                };
-                out.push(wake_after(health.scale(wait).min(limit), probe));
+                let healthy_timeout = (round_trip * 2).max(context.timing.probe_period);
+                let mut timeout = health.scale(healthy_timeout);
+                if is_sweep {
+                    timeout = timeout.min(healthy_timeout * MAX_SWEEP_SLOWDOWN);
+                }
+                out.push(wake_after(timeout, probe));
+                None
             }
             Stage::Retried => {
                 probe.stage = Stage::Expired;
                 out.push(wake_after(LATE_ACK_WINDOW, probe));
+
                 let report = self.suspicion_of(&target, Evidence::Silent, context)?;
-                out.extend((!is_sweep || !may_be_deaf(context)).then_some(Action::Suspect(report)));
-                let has_others = |datacenter| {
-                    context
-                        .members
-                        .active_with_datacenters()
-                        .any(|(peer, it)| it == datacenter && peer.id != id)
-                };
-                let outage = context
-                    .members
-                    .remote_datacenter(&id)
-                    .filter(|it| !self.links.has_answered_since(*it, sent) && has_others(*it));
-                return (is_sweep || outage.is_some()).then_some(WiderFailure { outage });
+                if !is_sweep || !may_be_deaf(context) {
+                    out.push(Action::Suspect(report));
+                }
+
+                let outage = self.silent_datacenter(&id, sent_at, context);
+                if is_sweep || outage.is_some() {
+                    Some(WiderFailure { outage })
+                } else {
+                    None
+                }
             }
-            Stage::Expired => _ = self.running.remove(&id),
+            Stage::Expired => {
+                self.running.remove(&id);
+                None
+            }
         }
-        None
+    }
+
+    /// Returns the datacenter of the member `id` if it is remote, has other active members, and has answered no probe
+    /// after `since`.
+    fn silent_datacenter(
+        &self,
+        id: &NodeId,
+        since: Instant,
+        context: &GossipContext<'_>,
+    ) -> Option<DatacenterKey> {
+        let theirs = context.members.remote_datacenter(id)?;
+        if self.links.has_answered_since(theirs, since) {
+            return None;
+        }
+
+        let has_other_members = context
+            .members
+            .active_with_datacenters()
+            .any(|(peer, datacenter)| datacenter == theirs && peer.id != *id);
+        has_other_members.then_some(theirs)
     }
 
     /// Returns the suspicion to raise if the probe of `target` has failed. There is none if the target has refuted an
@@ -264,22 +299,24 @@ impl ExtraProbes {
         evidence: Evidence,
         context: &GossipContext<'_>,
     ) -> Option<SuspicionReport> {
-        let probe = self
-            .running
-            .get(&target.id)
-            .filter(|probe| probe.target == *target)?;
+        let probe = self.running.get(&target.id)?;
+        if probe.target != *target || probe.purpose == ProbePurpose::MakeContact {
+            return None;
+        }
+
         let incarnation = context.members.active_state(target)?.incarnation;
+        let has_refuted = incarnation != probe.incarnation;
         let in_flight_until = probe.sent + self.link_delay(&target.id, context.members);
-        let is_silent = !context.members.was_heard_since(&target.id, in_flight_until);
-        (probe.purpose != ProbePurpose::MakeContact
-            && incarnation == probe.incarnation
-            && is_silent)
-            .then_some(SuspicionReport {
-                accused: *target,
-                incarnation,
-                evidence,
-                source: SuspicionSource::Probe,
-            })
+        if has_refuted || context.members.was_heard_since(&target.id, in_flight_until) {
+            return None;
+        }
+
+        Some(SuspicionReport {
+            accused: *target,
+            incarnation,
+            evidence,
+            source: SuspicionSource::Probe,
+        })
     }
 
     /// Abandons all probes, because this node was paused or has rejoined and may have missed their acks.

@@ -58,13 +58,15 @@ impl FlapHistory {
         }
     }
 
+    /// Adds penalty points, and marks the member as degraded if it has enough of them within `FLAP_WINDOW`.
     fn add_points(&mut self, points: usize, now: Instant) {
         for _ in 0..points {
             self.points.truncate(DEGRADED_POINTS - 1);
             self.points.push_front(now);
         }
-        let first = self.points.get(DEGRADED_POINTS - 1);
-        if first.is_some_and(|first| now.duration_since(*first) <= FLAP_WINDOW) {
+
+        let oldest_needed = self.points.get(DEGRADED_POINTS - 1);
+        if oldest_needed.is_some_and(|at| now.duration_since(*at) <= FLAP_WINDOW) {
             self.degraded_until = Some(now + FLAP_WINDOW);
         }
     }
@@ -89,29 +91,37 @@ impl FlapDetector {
         now: Instant,
     ) -> Option<Instant> {
         let MemberTransition { before, after } = change;
-        if before.peer.epoch() != after.peer.epoch() {
+        let id = after.peer.id;
+        let has_restarted = before.peer.epoch() != after.peer.epoch();
+        if has_restarted {
             return None;
         }
-        let id = after.peer.id;
-        let renewed = before.peer.bump() < after.peer.bump();
-        let refuted = (before.status, after.status) == (MemberStatus::Suspect, MemberStatus::Alive);
-        let late = refuted && now.duration_since(before.since) > confirmed;
-        if late {
+
+        let has_refuted =
+            before.status == MemberStatus::Suspect && after.status == MemberStatus::Alive;
+        let has_refuted_late = has_refuted && now.duration_since(before.since) > confirmed;
+        if has_refuted_late {
             self.record_late_refutation(id, now);
         }
-        let unseen = if before.peer == after.peer {
+
+        // Incarnations are comparable only within one generation.
+        let unseen_refutations = if before.peer == after.peer {
             count_unseen_refutations(change)
         } else {
             0
         };
-        if unseen > 0 {
-            self.record_unseen_suspicions(id, unseen, now);
+        if unseen_refutations > 0 {
+            self.record_unseen_suspicions(id, unseen_refutations, now);
         }
+
         if before.status == MemberStatus::Failed && after.status.is_active() {
             self.resume_degraded(id, before.since, now);
         }
-        let disturbed = self.record_status(id, before.status, after.status, renewed, now);
-        if disturbed || late || unseen > 0 {
+
+        let has_rejoined = before.peer.bump() < after.peer.bump();
+        let is_disturbance = self.record_status(id, before.status, after.status, has_rejoined, now);
+
+        if is_disturbance || has_refuted_late || unseen_refutations > 0 {
             self.degraded_until(id, now)
         } else {
             None
@@ -140,20 +150,24 @@ impl FlapDetector {
         now: Instant,
     ) -> bool {
         use MemberStatus::{Alive, Failed, Suspect};
-        let returned = after.is_active() && (before == Failed || renewed && before.is_active());
-        let disturbed = returned || before == Alive && matches!(after, Suspect | Failed);
-        if !disturbed {
+
+        let was_declared_failed = before == Failed || (renewed && before.is_active());
+        let has_returned = was_declared_failed && after.is_active();
+        let has_stopped_responding = before == Alive && matches!(after, Suspect | Failed);
+        if !has_returned && !has_stopped_responding {
             return false;
         }
+
         let is_extended = self.timeout_factor(id, now) > 1;
         let history = self.members.entry(id).or_default();
         if !is_extended {
             history.false_failures = 0;
         }
-        if returned {
+        if has_returned {
             history.false_failures = history.false_failures.saturating_add(1);
             history.last_false_failure = Some(now);
         }
+
         history.add_disturbance(now);
         true
     }
@@ -191,15 +205,16 @@ impl FlapDetector {
         let Some(history) = self.members.get(&id) else {
             return 1;
         };
-        match history.last_false_failure {
-            Some(at)
-                if now.duration_since(at) < EXTENSION_PERIOD
-                    && history.false_failures >= REPEAT_THRESHOLD =>
-            {
-                MAX_TIMEOUT_FACTOR
-            }
-            Some(at) if now.duration_since(at) < EXTENSION_PERIOD => TIMEOUT_FACTOR,
-            _ => 1,
+        let is_extended = history
+            .last_false_failure
+            .is_some_and(|at| now.duration_since(at) < EXTENSION_PERIOD);
+
+        if !is_extended {
+            1
+        } else if history.false_failures >= REPEAT_THRESHOLD {
+            MAX_TIMEOUT_FACTOR
+        } else {
+            TIMEOUT_FACTOR
         }
     }
 

@@ -28,24 +28,25 @@ pub(super) struct LinkRtts {
 }
 
 impl LinkRtts {
+    /// Adds a round-trip time to the smoothed estimate for a datacenter.
     pub(super) fn record(&mut self, to: DatacenterKey, rtt: Duration, now: Instant) {
         if self.links.len() >= MAX_LINKS && !self.links.contains_key(&to) {
             self.links.clear();
         }
-        let (mean, deviation) = self.links.get(&to).map_or((rtt, rtt / 8), |old| {
-            (
-                (old.mean * 7 + rtt) / 8,
-                (old.deviation * 3 + old.mean.abs_diff(rtt)) / 4,
-            )
-        });
-        self.links.insert(
-            to,
-            Estimate {
-                mean,
-                deviation,
+
+        let estimate = match self.links.get(&to) {
+            Some(old) => Estimate {
+                mean: (old.mean * 7 + rtt) / 8,
+                deviation: (old.deviation * 3 + old.mean.abs_diff(rtt)) / 4,
                 sampled_at: now,
             },
-        );
+            None => Estimate {
+                mean: rtt,
+                deviation: rtt / 8,
+                sampled_at: now,
+            },
+        };
+        self.links.insert(to, estimate);
     }
 
     /// Returns the time within which nearly every round trip to a datacenter completes.

@@ -31,19 +31,22 @@ impl OneWayDetector {
         probes: &mut Probes,
         context: &GossipContext<'_>,
     ) -> Option<NodeId> {
-        if let Some((id, _)) = probes.answered_target()
-            && self.record_ack(&id)
-        {
-            tracing::info!(%id, "a member is reachable again at its address");
+        if let Some((id, _)) = probes.answered_target() {
+            let was_unreachable = self.record_ack(&id);
+            if was_unreachable {
+                tracing::info!(%id, "a member is reachable again at its address");
+            }
         }
-        let (target, sent) = probes.pending_target()?;
-        if !context.members.liveness(&target).is_active()
-            || !self.is_still_sending(&target, sent, context)
-        {
+
+        let (target, sent_at) = probes.pending_target()?;
+        let is_active = context.members.liveness(&target).is_active();
+        if !is_active || !self.is_still_sending(&target, sent_at, context) {
             return None;
         }
+
         probes.mark_unreachable(target.id);
-        if self.record_miss(target.id) {
+        let has_become_unreachable = self.record_miss(target.id);
+        if has_become_unreachable {
             let name = context
                 .members
                 .record(&target.id)

@@ -30,31 +30,32 @@ impl ConfirmProbes {
     /// Starts a confirmation probe, or adds `asker` to the requesters of one already in progress. Returns true only if
     /// a new probe was started; none is started once the concurrency limit is reached.
     pub(super) fn try_begin(&mut self, accused: Peer, asker: Peer, now: Instant) -> bool {
-        if let Some(check) = self.running.get_mut(&accused.id) {
-            check.requesters.push(asker);
-            check.requesters.truncate(MAX_CONFIRM_PROBES);
+        if let Some(probe) = self.running.get_mut(&accused.id) {
+            probe.requesters.push(asker);
+            probe.requesters.truncate(MAX_CONFIRM_PROBES);
             return false;
         }
-        let has_room = self.running.len() < MAX_CONFIRM_PROBES;
-        if has_room {
-            self.running.insert(
-                accused.id,
-                ConfirmProbe {
-                    accused,
-                    since: now,
-                    requesters: vec![asker],
-                },
-            );
+        if self.running.len() >= MAX_CONFIRM_PROBES {
+            return false;
         }
-        has_room
+
+        let probe = ConfirmProbe {
+            accused,
+            since: now,
+            requesters: vec![asker],
+        };
+        self.running.insert(accused.id, probe);
+        true
     }
 
     /// Returns true if a message from the member has arrived since its confirmation probe started.
     pub(super) fn is_answered(&self, id: &NodeId, members: &MemberTable) -> bool {
+        let Some(probe) = self.running.get(id) else {
+            return false;
+        };
         members
             .heard(id)
-            .zip(self.running.get(id))
-            .is_some_and(|(heard, check)| heard.at >= check.since)
+            .is_some_and(|heard| heard.at >= probe.since)
     }
 
     /// Removes and returns a member's confirmation probe.

@@ -132,6 +132,7 @@ pub(super) fn acknowledged_probe(
     {
         return Some((origin, probe_number, Reach::Others));
     }
+
     let MessageType::Ack(number) = header.message else {
         return None;
     };
@@ -150,23 +151,20 @@ pub(super) fn request_indirect_probes(
     rng: &mut StdRng,
     out: &mut Vec<Action>,
 ) -> u32 {
-    let mut asked = 0;
+    let mut helpers = 0;
     for helper in second_opinion::choose_members(&target, INDIRECT_PROBES, context, rng) {
-        asked += 1;
-        let message = MessageType::PingReq {
-            target,
-            probe_number,
-        };
-        out.push(Action::Send(
-            helper,
-            SwimMessage {
-                message,
-                updates: vec![],
-                items: vec![],
+        let request = SwimMessage {
+            message: MessageType::PingReq {
+                target,
+                probe_number,
             },
-        ));
+            updates: vec![],
+            items: vec![],
+        };
+        out.push(Action::Send(helper, request));
+        helpers += 1;
     }
-    asked
+    helpers
 }
 
 impl Probes {
@@ -177,21 +175,21 @@ impl Probes {
         members: &MemberTable,
         now: Instant,
     ) {
-        if let MessageType::Ping(number) = sent.header.message {
-            let ping = Bytes::copy_from_slice(&sent.bytes);
-            let target = sent.to;
-            let known = members.member_state(&target.id);
-            self.current = Some(Probe {
-                target,
-                incarnation: known.map_or(0, |known| known.incarnation),
-                number,
-                sent: now,
-                ping,
-                answered: None,
-                helpers: 0,
-                nacks: 0,
-            });
-        }
+        let MessageType::Ping(number) = sent.header.message else {
+            return;
+        };
+
+        let known = members.member_state(&sent.to.id);
+        self.current = Some(Probe {
+            target: sent.to,
+            incarnation: known.map_or(0, |known| known.incarnation),
+            number,
+            sent: now,
+            ping: Bytes::copy_from_slice(&sent.bytes),
+            answered: None,
+            helpers: 0,
+            nacks: 0,
+        });
     }
 
     /// Records a message if it acknowledges the current probe. Returns the round-trip time for the first UDP ack only.
@@ -202,45 +200,56 @@ impl Probes {
         now: Instant,
     ) -> Option<Duration> {
         let (target, number, reach) = acknowledged_probe(header, transport)?;
-        let probe = self
-            .current
-            .as_mut()
-            .filter(|probe| probe.target == target && probe.number == number)?;
-        let best = probe.answered.map_or(reach, |known| known.min(reach));
-        let first_datagram = best == Reach::Datagram && probe.answered != Some(Reach::Datagram);
+        let probe = self.current.as_mut()?;
+        if probe.target != target || probe.number != number {
+            return None;
+        }
+
+        // One probe can be answered over several paths, which are ordered from best to worst.
+        let best = probe.answered.map_or(reach, |earlier| earlier.min(reach));
+        let is_first_udp_ack = best == Reach::Datagram && probe.answered != Some(Reach::Datagram);
         probe.answered = Some(best);
-        let rtt = first_datagram.then(|| now.duration_since(probe.sent));
-        self.record_path(target.id, best, rtt);
-        self.record_rtt(rtt?);
-        rtt
+        if !is_first_udp_ack {
+            self.record_path(target.id, best, None);
+            return None;
+        }
+
+        let rtt = now.duration_since(probe.sent);
+        self.record_path(target.id, best, Some(rtt));
+        self.record_rtt(rtt);
+        Some(rtt)
     }
 
     /// Records the path by which a member answered a probe, and the round-trip time if it was measured.
     pub(super) fn record_path(&mut self, id: NodeId, reach: Reach, rtt: Option<Duration>) {
         let path = self.paths.entry(id).or_default();
         path.reach = Some(reach);
+
         if let Some(rtt) = rtt {
-            path.rtt = Some(
-                path.rtt
-                    .map_or(rtt, |old| old.mul_f64(1.0 - GAIN) + rtt.mul_f64(GAIN)),
-            );
+            let smoothed = match path.rtt {
+                Some(old) => old.mul_f64(1.0 - GAIN) + rtt.mul_f64(GAIN),
+                None => rtt,
+            };
+            path.rtt = Some(smoothed);
         }
     }
 
+    /// Adds a round-trip time to the recent ones, and estimates their 99th percentile as the second largest.
     fn record_rtt(&mut self, rtt: Duration) {
         self.recent.truncate(MAX_RTT_SAMPLES - 1);
         self.recent.push_front(rtt);
-        let greatest_two = |(max, next): (Duration, Duration), rtt: &Duration| {
-            if *rtt > max {
-                (*rtt, max)
-            } else {
-                (max, next.max(*rtt))
+
+        let mut largest = Duration::ZERO;
+        let mut second_largest = Duration::ZERO;
+        for &sample in &self.recent {
+            if sample > largest {
+                second_largest = largest;
+                largest = sample;
+            } else if sample > second_largest {
+                second_largest = sample;
             }
-        };
-        (_, self.percentile) = self
-            .recent
-            .iter()
-            .fold((Duration::ZERO, Duration::ZERO), greatest_two);
+        }
+        self.percentile = second_largest;
     }
 
     /// Counts a nack from an indirect prober, if it belongs to the current probe.
@@ -291,18 +300,17 @@ impl Probes {
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        let Some(probe) = self
-            .current
-            .as_mut()
-            .filter(|probe| probe.answered.is_none())
-        else {
+        let Some(probe) = &mut self.current else {
             return;
         };
+        if probe.answered.is_some() {
+            return;
+        }
+
         let target = probe.target;
-        let request = OutboundRequest::EncodedSwim(probe.ping.to_vec());
         out.push(Action::Dial {
             to: target.addr(),
-            question: request,
+            request: OutboundRequest::EncodedSwim(probe.ping.to_vec()),
             purpose: DialPurpose::Ping(target),
         });
         probe.helpers += request_indirect_probes(target, probe.number, context, rng, out);
@@ -323,18 +331,22 @@ impl Probes {
             probe_number: number,
         } = header.message
         {
-            let wait = self.timeout(timing).mul_f64(NACK_AFTER) + link_delay(&target.id);
+            // Probe numbers repeat, so forget the answer to any earlier probe with this one.
             self.relayed.remove(&RelayedProbe {
                 target: target.id,
                 number,
             });
-            let tick = TimerEvent::Nack {
+
+            let wait = self.timeout(timing).mul_f64(NACK_AFTER) + link_delay(&target.id);
+            let nack = TimerEvent::Nack {
                 asker: header.src,
                 target: target.id,
                 number,
             };
-            out.push(Action::ScheduleAfter(TimerDelay::Exactly(wait), tick));
+            out.push(Action::ScheduleAfter(TimerDelay::Exactly(wait), nack));
         }
+
+        // The target has answered, so the timer must not send a nack.
         if let MessageType::IndirectAck {
             probe_number: number,
             ..
@@ -358,32 +370,35 @@ impl Probes {
         number: u8,
         out: &mut Vec<Action>,
     ) {
-        if !self.relayed.remove(&RelayedProbe { target, number }) {
-            out.push(Action::Send(
-                asker,
-                SwimMessage::item(Rumour::Nack(number).encode()),
-            ));
+        let has_answered = self.relayed.remove(&RelayedProbe { target, number });
+        if !has_answered {
+            let nack = SwimMessage::item(Rumour::Nack(number).encode());
+            out.push(Action::Send(asker, nack));
         }
     }
 
     /// Ends the current probe, if there is one, and returns its result.
     pub(super) fn end(&mut self) -> Option<SwimProbeOutcome> {
         let probe = self.current.take()?;
-        self.consecutive_failures = if probe.answered.is_some() {
-            0
-        } else {
-            self.consecutive_failures + 1
-        };
-        if let Some(reach) = probe.answered {
-            self.loss_countdown = if reach == Reach::Datagram {
-                self.loss_countdown.saturating_sub(1)
+
+        let Some(reach) = probe.answered else {
+            self.consecutive_failures += 1;
+            let silent_helpers = if probe.helpers > 0 {
+                Some(probe.helpers.saturating_sub(probe.nacks))
             } else {
-                MIN_SAMPLES
+                None
             };
-            return Some(SwimProbeOutcome::Answered);
-        }
-        let silent_helpers = (probe.helpers > 0).then(|| probe.helpers.saturating_sub(probe.nacks));
-        Some(SwimProbeOutcome::Failed { silent_helpers })
+            return Some(SwimProbeOutcome::Failed { silent_helpers });
+        };
+
+        self.consecutive_failures = 0;
+        // An answer that came only over TCP or indirectly means that a datagram was lost.
+        self.loss_countdown = if reach == Reach::Datagram {
+            self.loss_countdown.saturating_sub(1)
+        } else {
+            MIN_SAMPLES
+        };
+        Some(SwimProbeOutcome::Answered)
     }
 
     /// Returns the probe response timeout: the timing profile's value until enough round trips have been measured, then

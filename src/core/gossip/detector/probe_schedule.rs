@@ -35,17 +35,28 @@ pub(crate) fn probe_target(context: &GossipContext<'_>) -> Option<Peer> {
 /// A member with many neighbours is watched by them, so it is rarely probed from outside. The only member of a
 /// datacenter is probed in every period.
 pub(super) fn remote_probe_target(context: &GossipContext<'_>, rng: &mut StdRng) -> Option<Peer> {
-    let own = Some(context.members.own_datacenter()).filter(|own| own.is_named())?;
+    let own = context.members.own_datacenter();
+    if !own.is_named() {
+        return None;
+    }
+
     let target = scheduled_target(context, |_| true)?;
     let theirs = context.members.remote_datacenter(&target.id)?;
-    let size = |datacenter| {
-        let members = context
-            .members
-            .active_with_datacenters()
-            .filter(|(_, it)| *it == datacenter);
-        members.take(MAX_LOCAL_PER_REMOTE).count()
-    };
-    (rng.random_range(0..size(own).min(size(theirs)).max(1)) == 0).then_some(target)
+
+    // Send one in N of the scheduled probes, where N is the size of the smaller datacenter.
+    let smaller_size = capped_size(own, context).min(capped_size(theirs, context));
+    let is_chosen = rng.random_range(0..smaller_size.max(1)) == 0;
+    is_chosen.then_some(target)
+}
+
+/// Counts the active members of a datacenter, up to `MAX_LOCAL_PER_REMOTE`.
+fn capped_size(key: DatacenterKey, context: &GossipContext<'_>) -> usize {
+    context
+        .members
+        .active_with_datacenters()
+        .filter(|(_, datacenter)| *datacenter == key)
+        .take(MAX_LOCAL_PER_REMOTE)
+        .count()
 }
 
 /// Returns this period's target among the members of the datacenters that `includes` accepts.
@@ -60,10 +71,16 @@ fn scheduled_target(
             .filter(|(other, datacenter)| other.id != me && includes(*datacenter))
             .map(|(other, _)| other)
     };
-    let (count, before) = others().fold((0, 0), |(count, before), other| {
-        (count + 1, before + usize::from(other.id < me))
-    });
-    others().nth(target_index(before, period(context, context.now), count)?)
+
+    let mut count = 0;
+    let mut lower_ids = 0;
+    for other in others() {
+        count += 1;
+        lower_ids += usize::from(other.id < me);
+    }
+
+    let index = target_index(lower_ids, period(context, context.now), count)?;
+    others().nth(index)
 }
 
 /// Returns which of the `others` members to probe in probe period number `period`, as an index into their list sorted
@@ -91,22 +108,21 @@ pub(crate) fn schedule_next_probe(
     round_trip: Duration,
     context: &GossipContext<'_>,
 ) {
-    let (next, spread) = (
-        context.now + delay_to_next_probe(context, round_trip),
-        context.timing.probe_period / 2,
-    );
-    let is_probe = |tick: &TimerEvent| context.swim.is_probe(tick);
+    let next_probe = context.now + delay_to_next_probe(context, round_trip);
+    let spread = context.timing.probe_period / 2;
+    let is_probe = |event: &TimerEvent| context.swim.is_probe(event);
+
     // Undo any stretching of the period caused by a slow response: slow samples age out only as fast as new ones
     // arrive.
     if round_trip <= context.timing.probe_rtt {
-        timers.bring_forward(is_probe, next);
+        timers.bring_forward(is_probe, next_probe);
     }
-    timers.postpone(is_probe, next, spread);
+    timers.postpone(is_probe, next_probe, spread);
+
     // While no member has failed, run the check for missing members now, to save it a separate wake-up.
-    if timers.is_due_by(&TimerEvent::Heal, next + spread)
-        && context.members.failed(context.me().id).next().is_none()
-    {
-        timers.bring_forward(|tick| *tick == TimerEvent::Heal, context.now);
+    let is_heal_due_soon = timers.is_due_by(&TimerEvent::Heal, next_probe + spread);
+    if is_heal_due_soon && context.members.failed(context.me().id).next().is_none() {
+        timers.bring_forward(|event| *event == TimerEvent::Heal, context.now);
     }
 }
 
@@ -114,14 +130,15 @@ pub(crate) fn schedule_next_probe(
 /// when this node sends its next probe, unless an incoming probe triggers it earlier. Aiming at the middle tolerates
 /// clock skew in either direction.
 fn delay_to_next_probe(context: &GossipContext<'_>, round_trip: Duration) -> Duration {
-    let length = context.timing.probe_period;
-    let sent_at = context
-        .epoch_limit
-        .unix_time(context.now)
-        .saturating_sub(round_trip);
-    let passed = sent_at.as_nanos() % length.as_nanos().max(1);
-    let passed = Duration::from_nanos(u64::try_from(passed).unwrap_or(u64::MAX));
-    (length * 3 / 2).saturating_sub(passed + round_trip)
+    let period = context.timing.probe_period;
+    let unix_now = context.epoch_limit.unix_time(context.now);
+    let sent_at = unix_now.saturating_sub(round_trip);
+
+    // How far into its period the answered probe was sent.
+    let offset_nanos = sent_at.as_nanos() % period.as_nanos().max(1);
+    let offset = Duration::from_nanos(u64::try_from(offset_nanos).unwrap_or(u64::MAX));
+
+    (period * 3 / 2).saturating_sub(offset + round_trip)
 }
 
 #[cfg(test)]

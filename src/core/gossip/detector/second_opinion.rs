@@ -15,41 +15,59 @@ pub(super) fn choose_members(
     context: &GossipContext<'_>,
     rng: &mut StdRng,
 ) -> Vec<Peer> {
-    let (me, own) = (context.me().id, context.members.own_datacenter());
-    if !own.is_named() {
-        return sample(
-            context
-                .swim
-                .members()
-                .filter(|peer| *peer != target)
-                .copied(),
-            count,
-            context,
-            rng,
-        );
+    let own_datacenter = context.members.own_datacenter();
+    if !own_datacenter.is_named() {
+        let others = context.swim.members().filter(|peer| *peer != target);
+        return sample(others.copied(), count, context, rng);
     }
-    let theirs = context.members.remote_datacenter(&target.id);
-    let mut groups = [Vec::new(), Vec::new(), Vec::new()];
+
+    let me = context.me().id;
+    let target_datacenter = context.members.remote_datacenter(&target.id);
+    let mut local = Vec::new();
+    let mut elsewhere = Vec::new();
+    let mut near_target = Vec::new();
     for (peer, datacenter) in context.members.active_with_datacenters() {
-        let group = if datacenter.is_remote_from(own) {
-            1 + usize::from(Some(datacenter) == theirs)
+        if peer.id == me || peer.id == target.id {
+            continue;
+        }
+        if !datacenter.is_remote_from(own_datacenter) {
+            local.push(peer);
+        } else if Some(datacenter) == target_datacenter {
+            near_target.push(peer);
         } else {
-            0
-        };
-        groups[group].extend((peer.id != me && peer.id != target.id).then_some(peer));
+            elsewhere.push(peer);
+        }
     }
-    let groups = groups.map(|group| sample(group.into_iter(), count, context, rng));
-    if theirs.is_none() {
+    let groups =
+        [local, elsewhere, near_target].map(|group| sample(group.into_iter(), count, context, rng));
+
+    let is_target_local = target_datacenter.is_none();
+    let mut chosen = if is_target_local {
+        // The sort is stable, and puts the survivors first.
         let mut chosen = groups.concat();
         chosen.sort_by_key(|peer| !context.is_survivor(&peer.id));
-        chosen.truncate(count);
-        return chosen;
-    }
-    let in_turn =
-        (0..count).flat_map(|turn| groups.iter().filter_map(move |group| group.get(turn)));
-    in_turn.take(count).copied().collect()
+        chosen
+    } else {
+        interleave(&groups, count)
+    };
+    chosen.truncate(count);
+    chosen
 }
 
+/// Returns the first member of each group, then the second of each, and so on for `turns` turns.
+fn interleave(groups: &[Vec<Peer>], turns: usize) -> Vec<Peer> {
+    let mut members = Vec::new();
+    for turn in 0..turns {
+        for group in groups {
+            if let Some(peer) = group.get(turn) {
+                members.push(*peer);
+            }
+        }
+    }
+    members
+}
+
+/// Returns up to `count` of `members` at random. During a sweep, the known survivors are preferred.
 fn sample(
     members: impl Iterator<Item = Peer>,
     count: usize,
@@ -59,6 +77,7 @@ fn sample(
     if context.sweep_began.is_none() {
         return members.sample(rng, count);
     }
+
     let (survivors, others): (Vec<_>, Vec<_>) =
         members.partition(|peer| context.is_survivor(&peer.id));
     let mut chosen = survivors.into_iter().sample(rng, count);

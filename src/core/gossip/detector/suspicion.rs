@@ -66,35 +66,29 @@ pub(super) struct SuspicionTimeouts {
 
 impl Suspicion {
     /// Opens a suspicion, starting its timeout now.
-    pub(super) fn new(suspect: &SuspicionReport, context: &GossipContext<'_>) -> Self {
-        let SuspicionReport {
-            accused,
-            incarnation,
-            evidence,
-            source,
-        } = *suspect;
-        let (since, from_declaration) = (context.now, source == SuspicionSource::Declaration);
-        let was_isolated = context.isolated_for().is_some();
+    pub(super) fn new(report: &SuspicionReport, context: &GossipContext<'_>) -> Self {
+        let is_own_probe_refused =
+            report.source == SuspicionSource::Probe && report.evidence == Evidence::Refused;
+
         Self {
-            accused,
-            incarnation,
-            since,
-            last_notified: since,
-            evidence,
+            accused: report.accused,
+            incarnation: report.incarnation,
+            since: context.now,
+            last_notified: context.now,
+            evidence: report.evidence,
             connect_timed_out: false,
-            is_announced: source == SuspicionSource::Probe
-                && evidence == Evidence::Refused
-                && context.sweep_began.is_none(),
+            is_announced: is_own_probe_refused && context.sweep_began.is_none(),
             postponements: 0,
-            from_declaration,
-            was_isolated,
+            from_declaration: report.source == SuspicionSource::Declaration,
+            was_isolated: context.isolated_for().is_some(),
         }
     }
 
     /// Restarts the suspicion timeout.
     pub(super) fn restart(&mut self, context: &GossipContext<'_>) {
-        (self.since, self.last_notified, self.connect_timed_out) =
-            (context.now, context.now, false);
+        self.since = context.now;
+        self.last_notified = context.now;
+        self.connect_timed_out = false;
         self.was_isolated = context.isolated_for().is_some();
     }
 
@@ -109,6 +103,7 @@ impl Suspicion {
         self.since + self.timeout(confirmers, waits, others)
     }
 
+    /// Returns how long the suspect has to refute. Refused connections and confirmations shorten that time.
     fn timeout(
         &self,
         confirmers: &[Evidence],
@@ -117,16 +112,19 @@ impl Suspicion {
     ) -> Duration {
         let needed = CONFIRMATIONS.min(others);
         let confirmations = confirmers.len().min(needed);
-        let refused = confirmers
+
+        // One refused connection is not enough if another member could check too: a firewall also refuses connections.
+        let needed_refusals = if needed > 0 { 2 } else { 1 };
+        let own_refusals = usize::from(self.evidence == Evidence::Refused);
+        let reported_refusals = confirmers
             .iter()
             .filter(|evidence| **evidence == Evidence::Refused)
-            .count()
-            + usize::from(self.evidence == Evidence::Refused);
-        // One refused connection is not enough if another member could check too: a firewall also refuses connections.
-        if refused > needed.min(1) {
+            .count();
+        if own_refusals + reported_refusals >= needed_refusals {
             return waits.refused.min(waits.confirmed);
         }
-        let (shortest, longest) = (waits.confirmed, waits.confirmed * UNCONFIRMED_FACTOR);
+
+        let shortest = waits.confirmed;
         if confirmations == needed {
             // Without any confirmation, this node cannot tell whether its own host or the suspect's is partitioned.
             return if self.connect_timed_out && needed > 0 {
@@ -135,8 +133,12 @@ impl Suspicion {
                 shortest
             };
         }
-        let counted = |count: usize| f64::from(u32::try_from(count + 1).unwrap_or(u32::MAX)).ln();
-        longest - (longest - shortest).mul_f64(counted(confirmations) / counted(needed))
+
+        // As in Lifeguard, the timeout falls logarithmically with the number of confirmations.
+        let longest = shortest * UNCONFIRMED_FACTOR;
+        let ln = |count: usize| f64::from(u32::try_from(count).unwrap_or(u32::MAX)).ln();
+        let progress = ln(confirmations + 1) / ln(needed + 1);
+        longest - (longest - shortest).mul_f64(progress)
     }
 
     /// Returns how long this node has heard from no one, if that is long enough to suggest that it is cut off. Returns
@@ -146,9 +148,10 @@ impl Suspicion {
         confirmers: &[Evidence],
         context: &GossipContext<'_>,
     ) -> Option<Duration> {
-        context
-            .isolated_for()
-            .filter(|_| !self.is_refused(confirmers))
+        if self.is_refused(confirmers) {
+            return None;
+        }
+        context.isolated_for()
     }
 
     fn is_refused(&self, confirmers: &[Evidence]) -> bool {
@@ -159,11 +162,14 @@ impl Suspicion {
     /// to have just been, cut off from the network. Always false if the suspect is the only other member, or if its
     /// host has refused a connection.
     pub(super) fn is_isolated(&self, confirmers: &[Evidence], context: &GossipContext<'_>) -> bool {
-        let should_wait = || match context.isolated_for() {
+        if context.others() <= 1 || self.is_refused(confirmers) {
+            return false;
+        }
+
+        match context.isolated_for() {
             Some(silence) => silence < ISOLATION_GRACE,
             None => self.may_have_missed_refutation(context),
-        };
-        context.others() > 1 && !self.is_refused(confirmers) && should_wait()
+        }
     }
 
     /// Returns true if the suspect may have refuted without this node hearing of it. That is possible if this node was
@@ -183,25 +189,30 @@ impl Suspicion {
         confirmers: &[Evidence],
         context: &GossipContext<'_>,
     ) -> bool {
-        let Self { accused, since, .. } = self;
-        let heard = context.members.heard(&accused.id);
-        let suspect_was_heard =
-            heard.is_some_and(|heard| heard.at > *since && heard.peer == *accused);
-        let mut others = context
+        let heard = context.members.heard(&self.accused.id);
+        let was_suspect_heard =
+            heard.is_some_and(|heard| heard.at > self.since && heard.peer == self.accused);
+        if was_suspect_heard {
+            return true;
+        }
+        if !confirmers.is_empty() {
+            return false;
+        }
+
+        context
             .swim
             .members()
-            .map(|peer| peer.id)
-            .filter(|id| *id != accused.id);
-        suspect_was_heard
-            || (confirmers.is_empty()
-                && others.any(|id| context.members.was_heard_since(&id, *since)))
+            .filter(|peer| peer.id != self.accused.id)
+            .any(|peer| context.members.was_heard_since(&peer.id, self.since))
     }
 
     /// Counts one postponement of the failure declaration. Returns false if the limit has already been reached.
     pub(super) fn try_postpone(&mut self) -> bool {
-        let can_postpone = self.postponements < MAX_POSTPONEMENTS;
-        self.postponements += u32::from(can_postpone);
-        can_postpone
+        if self.postponements >= MAX_POSTPONEMENTS {
+            return false;
+        }
+        self.postponements += 1;
+        true
     }
 }
 
@@ -209,7 +220,7 @@ impl Suspicion {
 /// node's claim alone never marks a member as failed, so that the member gets a chance to refute it.
 pub(crate) fn suspect_declared(
     accused: &Peer,
-    at: u16,
+    declared_incarnation: u16,
     context: &GossipContext<'_>,
     out: &mut Vec<Action>,
 ) {
@@ -218,16 +229,20 @@ pub(crate) fn suspect_declared(
     if context.is_settling {
         return;
     }
+
+    let MemberLiveness::Alive { incarnation } = context.members.liveness(accused) else {
+        return;
+    };
     // A higher incarnation means that the member has already refuted this suspicion.
-    if let MemberLiveness::Alive { incarnation } = context.members.liveness(accused)
-        && incarnation <= at
-        && let Some(accused) = context.members.peer(&accused.id)
-    {
-        let evidence = Evidence::Silent;
+    if incarnation > declared_incarnation {
+        return;
+    }
+
+    if let Some(accused) = context.members.peer(&accused.id) {
         out.push(Action::Suspect(SuspicionReport {
             accused,
-            incarnation: at,
-            evidence,
+            incarnation: declared_incarnation,
+            evidence: Evidence::Silent,
             source: SuspicionSource::Declaration,
         }));
     }

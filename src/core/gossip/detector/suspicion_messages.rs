@@ -49,25 +49,25 @@ pub(super) fn request_confirmations(
     rng: &mut StdRng,
     out: &mut Vec<Action>,
 ) {
-    let item = Rumour::Check {
+    // Fewer members suffice if they are known to have survived a mass failure.
+    let mut helpers = second_opinion::choose_members(accused, CONFIRM_FANOUT, context, rng);
+    let are_first_survivors = helpers
+        .iter()
+        .take(SURVIVOR_FANOUT)
+        .all(|peer| context.is_survivor(&peer.id));
+    if are_first_survivors {
+        helpers.truncate(SURVIVOR_FANOUT);
+    }
+
+    let request = Rumour::Check {
         asker: context.me(),
         accused: *accused,
         incarnation,
+    };
+    let item = request.encode();
+    for helper in helpers {
+        out.push(Action::Send(helper, SwimMessage::item(item.clone())));
     }
-    .encode();
-    let mut asked = second_opinion::choose_members(accused, CONFIRM_FANOUT, context, rng);
-    if asked
-        .iter()
-        .take(SURVIVOR_FANOUT)
-        .all(|peer| context.is_survivor(&peer.id))
-    {
-        asked.truncate(SURVIVOR_FANOUT);
-    }
-    out.extend(
-        asked
-            .into_iter()
-            .map(|other| Action::Send(other, SwimMessage::item(item.clone()))),
-    );
 }
 
 /// Confirms a suspicion of a member that has just been declared failed here. In a mass failure, gossip can miss `asker`,
@@ -77,26 +77,21 @@ pub(super) fn confirm_recent_failure(
     accused: &Peer,
     context: &GossipContext<'_>,
 ) -> Option<Action> {
-    let is_recent = context.members.liveness(accused) == MemberLiveness::Failed
+    let has_just_failed = context.members.liveness(accused) == MemberLiveness::Failed
         && context.members.absent_for(accused, context.now) < ISOLATION_GRACE;
-    let MemberState {
-        peer: accused,
-        incarnation,
-        ..
-    } = context
-        .members
-        .member_state(&accused.id)
-        .filter(|_| is_recent)?;
+    if !has_just_failed {
+        return None;
+    }
+
+    let known = context.members.member_state(&accused.id)?;
     let accusation = Accusation {
         from: context.me().id,
-        accused,
-        incarnation,
+        accused: known.peer,
+        incarnation: known.incarnation,
         evidence: Evidence::Silent,
     };
-    Some(Action::Send(
-        asker,
-        SwimMessage::item(Rumour::Accused(accusation).encode()),
-    ))
+    let message = SwimMessage::item(Rumour::Accused(accusation).encode());
+    Some(Action::Send(asker, message))
 }
 
 /// Tells a limited number of local and remote members directly that a member is suspect or has failed. The recipients
@@ -114,14 +109,16 @@ pub(super) fn notify_members(
             .active()
             .filter(|other| other.id != state.peer.id)
     };
-    let recipients = others()
-        .filter(|other| other.id > me)
-        .chain(others().filter(|other| other.id < me));
-    let (remote, local): (Vec<_>, Vec<_>) =
-        recipients.partition(|other| context.members.remote_datacenter(&other.id).is_some());
-    let recipients = local
-        .into_iter()
-        .take(MAX_NOTIFIED)
-        .chain(remote.into_iter().take(MAX_NOTIFIED_REMOTE));
-    out.extend(recipients.map(|other| Action::Send(other, SwimMessage::update(*state))));
+    let higher_ids = others().filter(|other| other.id > me);
+    let lower_ids = others().filter(|other| other.id < me);
+
+    let (mut remote, mut local): (Vec<_>, Vec<_>) = higher_ids
+        .chain(lower_ids)
+        .partition(|other| context.members.remote_datacenter(&other.id).is_some());
+    local.truncate(MAX_NOTIFIED);
+    remote.truncate(MAX_NOTIFIED_REMOTE);
+
+    for recipient in local.into_iter().chain(remote) {
+        out.push(Action::Send(recipient, SwimMessage::update(*state)));
+    }
 }

@@ -73,17 +73,38 @@ struct VoterProbe {
 impl VoterProbe {
     /// Returns false once the voter has sent a message, refuted a suspicion, restarted or failed.
     fn is_open(&self, context: &GossipContext<'_>) -> bool {
-        context
-            .members
-            .active_state(&self.voter)
-            .is_some_and(|it| it.incarnation == self.incarnation)
+        let Some(known) = context.members.active_state(&self.voter) else {
+            return false;
+        };
+        known.incarnation == self.incarnation
             && !context.members.was_heard_since(&self.voter.id, self.sent)
     }
 }
 
+/// Returns true if a member has been suspect for longer than the isolation timeout.
 fn is_long_suspected(peer: &Peer, context: &GossipContext<'_>) -> bool {
-    let timeout = context.timing.isolation_timeout();
-    matches!(context.members.liveness(peer), MemberLiveness::Suspect { since, .. } if context.now > since + timeout)
+    let MemberLiveness::Suspect { since, .. } = context.members.liveness(peer) else {
+        return false;
+    };
+    has_timed_out(since, context)
+}
+
+/// Returns true if more than the isolation timeout has passed after `since`.
+fn has_timed_out(since: Instant, context: &GossipContext<'_>) -> bool {
+    context.now > since + context.timing.isolation_timeout()
+}
+
+/// Returns true if a member has been both suspect and silent for longer than the isolation timeout.
+fn ignores_suspicion(id: &NodeId, context: &GossipContext<'_>) -> bool {
+    let Some(peer) = context.members.peer(id) else {
+        return false;
+    };
+    if !is_long_suspected(&peer, context) {
+        return false;
+    }
+
+    let heard = context.members.heard(id);
+    heard.is_none_or(|heard| has_timed_out(heard.at, context))
 }
 
 impl Sweeps {
@@ -103,10 +124,12 @@ impl Sweeps {
         self.current.as_ref().map(|sweep| sweep.began)
     }
 
+    /// Adds `probes` to the budget of the sweep, which is started if necessary.
     fn extend(&mut self, probes: usize, outage: Option<DatacenterKey>, now: Instant) {
         if self.is_disabled {
             return;
         }
+
         let sweep = self.current.get_or_insert_with(|| Sweep {
             began: now,
             last_failure: now,
@@ -118,7 +141,9 @@ impl Sweeps {
             voters_checked: None,
             unanswered: BTreeMap::new(),
         });
-        (sweep.last_failure, sweep.budget) = (now, sweep.budget + probes);
+
+        sweep.last_failure = now;
+        sweep.budget += probes;
         sweep.outage = outage.or(sweep.outage);
     }
 
@@ -131,11 +156,9 @@ impl Sweeps {
     pub(super) fn record_failure(&mut self, timing: &Timing, now: Instant) {
         self.failures.truncate(MIN_FAILURES - 1);
         self.failures.push_front(now);
-        if self
-            .failures
-            .get(MIN_FAILURES - 1)
-            .is_some_and(|at| now <= *at + timing.isolation_timeout())
-        {
+
+        let oldest_needed = self.failures.get(MIN_FAILURES - 1);
+        if oldest_needed.is_some_and(|at| now <= *at + timing.isolation_timeout()) {
             self.extend(1, None, now);
         }
     }
@@ -157,7 +180,11 @@ impl Sweeps {
             sweep.checked += 1;
             return false;
         }
-        sweep.budget += usize::from(sweep.declared.insert(declared));
+
+        let is_new = sweep.declared.insert(declared);
+        if is_new {
+            sweep.budget += 1;
+        }
         true
     }
 
@@ -169,7 +196,11 @@ impl Sweeps {
 
     /// Returns true if the caller must schedule the first round of a new sweep.
     pub(in crate::gossip) fn take_start(&mut self) -> bool {
-        self.current.is_some() && !std::mem::replace(&mut self.has_timer, true)
+        if self.current.is_none() || self.has_timer {
+            return false;
+        }
+        self.has_timer = true;
+        true
     }
 
     /// Returns the members to probe now, or `None` if the sweep has ended and needs no further round.
@@ -182,92 +213,109 @@ impl Sweeps {
         context: &GossipContext<'_>,
         rng: &mut StdRng,
     ) -> Option<Vec<Peer>> {
-        self.current.take_if(|sweep| {
-            sweep
-                .unanswered
-                .retain(|id, probe| self.voters.contains(id) && probe.is_open(context));
-            // It outlasts an unconfirmed suspicion, which then asks the known survivors.
-            let is_quiet =
-                context.now > sweep.last_failure + context.timing.isolation_timeout() * 2;
-            is_quiet && sweep.budget == 0 && sweep.unanswered.is_empty()
-        });
+        self.end_if_finished(context);
         self.has_timer = self.current.is_some();
         let sweep = self.current.as_mut()?;
+
         let mut targets = sweep.due_voters(&self.voters, context);
-        let is_due = |peer: &Peer| {
+
+        let needs_probe = |peer: &Peer| {
             peer.id != context.me().id
                 && context.members.liveness(peer).is_active()
                 && !context.is_survivor(&peer.id)
                 && !is_pending(&peer.id)
         };
         if sweep.queue.is_empty() && sweep.budget > 0 {
-            sweep.begin_pass(
-                context.members.active().filter(is_due).collect(),
-                context,
-                rng,
-            );
+            let members = context.members.active().filter(needs_probe).collect();
+            sweep.begin_pass(members, context, rng);
         }
-        let room = room.min(MAX_PER_ROUND - std::mem::take(&mut sweep.checked));
-        let declared = std::iter::from_fn(|| sweep.declared.pop_first())
-            .filter_map(|id| context.members.peer(&id));
-        let queued = declared
-            .chain(std::iter::from_fn(|| sweep.queue.pop()))
-            .filter(is_due);
-        let others = Vec::from_iter(queued.take(room.min(sweep.budget)));
-        sweep.budget -= others.len();
+
+        let mut room = room.min(MAX_PER_ROUND - sweep.checked);
+        sweep.checked = 0;
+        while room > 0 && sweep.budget > 0 {
+            let Some(peer) = sweep.pop_candidate(context) else {
+                break;
+            };
+            if needs_probe(&peer) {
+                targets.push(peer);
+                sweep.budget -= 1;
+                room -= 1;
+            }
+        }
+
         // The declaration of such a member has missed this node, which has no timeout of its own for it.
         let overdue = context
             .members
             .active()
-            .filter(|peer| is_long_suspected(peer, context) && is_due(peer));
-        let spare = room - others.len();
-        targets.extend(others.into_iter().chain(overdue.take(spare)));
+            .filter(|peer| is_long_suspected(peer, context) && needs_probe(peer));
+        targets.extend(overdue.take(room));
+
         Some(targets)
+    }
+
+    /// Ends the sweep once its budget is spent, no voter's answer is outstanding, and failures have stopped.
+    fn end_if_finished(&mut self, context: &GossipContext<'_>) {
+        let Some(sweep) = &mut self.current else {
+            return;
+        };
+        sweep
+            .unanswered
+            .retain(|id, probe| self.voters.contains(id) && probe.is_open(context));
+
+        // The quiet period outlasts an unconfirmed suspicion, which then asks the known survivors.
+        let is_quiet = context.now > sweep.last_failure + context.timing.isolation_timeout() * 2;
+        if is_quiet && sweep.budget == 0 && sweep.unanswered.is_empty() {
+            self.current = None;
+        }
     }
 
     /// Returns the voters that have not answered a sweep or a suspicion for the isolation timeout, but are not declared
     /// failed yet. For a flapping member, that can take half a minute.
     pub(in crate::gossip) fn silent_voters(&self, context: &GossipContext<'_>) -> Vec<NodeId> {
-        let is_late = |since: Instant| context.now > since + context.timing.isolation_timeout();
-        let ignores_sweep = |id: &NodeId| {
-            let probe = self
-                .current
-                .as_ref()
-                .and_then(|sweep| sweep.unanswered.get(id));
-            probe.is_some_and(|probe| is_late(probe.sent) && probe.is_open(context))
+        if self.is_disabled {
+            return Vec::new();
+        }
+
+        self.voters
+            .iter()
+            .copied()
+            .filter(|id| self.ignores_sweep(id, context) || ignores_suspicion(id, context))
+            .collect()
+    }
+
+    /// Returns true if a voter has left a probe of this sweep unanswered for longer than the isolation timeout.
+    fn ignores_sweep(&self, id: &NodeId, context: &GossipContext<'_>) -> bool {
+        let Some(sweep) = &self.current else {
+            return false;
         };
-        let ignores_suspicion = |id: &NodeId| {
-            context
-                .members
-                .peer(id)
-                .is_some_and(|peer| is_long_suspected(&peer, context))
-                && context
-                    .members
-                    .heard(id)
-                    .is_none_or(|heard| is_late(heard.at))
+        let Some(probe) = sweep.unanswered.get(id) else {
+            return false;
         };
-        let is_silent =
-            |id: &NodeId| self.is_enabled() && (ignores_sweep(id) || ignores_suspicion(id));
-        self.voters.iter().copied().filter(is_silent).collect()
+        has_timed_out(probe.sent, context) && probe.is_open(context)
     }
 
     /// Returns true if the silent voters decide whether a majority is alive.
     pub(in crate::gossip) fn is_majority_in_doubt(&self, context: &GossipContext<'_>) -> bool {
         let silent = self.silent_voters(context).len();
-        let is_active = |id: &&NodeId| {
-            context
-                .members
-                .status(id)
-                .is_some_and(|status| status.is_active())
-        };
-        let required = self.voters.len() / 2 + 1;
-        silent > 0
-            && (required..required + silent).contains(&self.voters.iter().filter(is_active).count())
+        if silent == 0 {
+            return false;
+        }
+
+        // The silent voters still count as active.
+        let active = self
+            .voters
+            .iter()
+            .filter_map(|id| context.members.status(id))
+            .filter(|status| status.is_active())
+            .count();
+        let majority = self.voters.len() / 2 + 1;
+        active >= majority && active < majority + silent
     }
 
     /// Forgets the sweep and its timer, after all timers were cancelled.
     pub(in crate::gossip) fn reset(&mut self) {
-        (self.current, self.has_timer) = (None, false);
+        self.current = None;
+        self.has_timer = false;
     }
 
     /// Ends the sweep, because this node was paused or has rejoined and may have missed acks.
@@ -277,35 +325,56 @@ impl Sweeps {
 }
 
 impl Sweep {
+    /// Returns the voters to probe in this round, and records their probes as unanswered.
     fn due_voters(&mut self, voters: &[NodeId], context: &GossipContext<'_>) -> Vec<Peer> {
-        let (now, period) = (context.now, context.timing.probe_period);
-        let is_due = |last| {
-            now >= last + period * VOTER_CHECK_PERIODS
-                && (self.last_failure > last || !self.unanswered.is_empty())
-        };
-        if !self.voters_checked.is_none_or(is_due) {
-            return Vec::new();
+        let now = context.now;
+        let period = context.timing.probe_period;
+
+        if let Some(last_check) = self.voters_checked {
+            let is_too_soon = now < last_check + period * VOTER_CHECK_PERIODS;
+            let has_cause = self.last_failure > last_check || !self.unanswered.is_empty();
+            if is_too_soon || !has_cause {
+                return Vec::new();
+            }
         }
         self.voters_checked = Some(now);
-        let others = voters.iter().filter(|id| **id != context.me().id);
-        let unheard = others.filter(|id| {
-            context
-                .members
-                .heard(id)
-                .is_none_or(|it| it.at + period < now)
-        });
-        let active =
-            unheard.filter_map(|id| context.members.active_state(&context.members.peer(id)?));
-        let probes = active.map(|it| VoterProbe {
-            voter: it.peer,
-            incarnation: it.incarnation,
-            sent: now,
-        });
-        probes
-            .map(|probe| self.unanswered.entry(probe.voter.id).or_insert(probe).voter)
-            .collect()
+
+        let mut targets = Vec::new();
+        for id in voters {
+            let heard = context.members.heard(id);
+            let was_just_heard = heard.is_some_and(|heard| heard.at + period >= now);
+            if *id == context.me().id || was_just_heard {
+                continue;
+            }
+            let Some(peer) = context.members.peer(id) else {
+                continue;
+            };
+            let Some(known) = context.members.active_state(&peer) else {
+                continue;
+            };
+
+            let first_probe = self.unanswered.entry(*id).or_insert(VoterProbe {
+                voter: known.peer,
+                incarnation: known.incarnation,
+                sent: now,
+            });
+            targets.push(first_probe.voter);
+        }
+        targets
     }
 
+    /// Removes and returns the next member to consider: one that others have declared failed, or else the next in the
+    /// queue.
+    fn pop_candidate(&mut self, context: &GossipContext<'_>) -> Option<Peer> {
+        while let Some(id) = self.declared.pop_first() {
+            if let Some(peer) = context.members.peer(&id) {
+                return Some(peer);
+            }
+        }
+        self.queue.pop()
+    }
+
+    /// Fills the queue with `members` for another pass.
     fn begin_pass(
         &mut self,
         mut members: Vec<Peer>,
@@ -314,17 +383,17 @@ impl Sweep {
     ) {
         // Survivors that start with different members share the work through gossip.
         members.shuffle(rng);
+
+        // The queue is taken from the end. `None` sorts below any time, so the members that this sweep has not heard
+        // from are probed first, starting with those in the datacenter of the outage. The longest silent come next.
         members.sort_by_cached_key(|peer| {
-            let heard = context
-                .members
-                .heard(&peer.id)
-                .map(|it| it.at)
-                .filter(|at| *at > self.began);
-            (
-                Reverse(heard),
-                context.members.remote_datacenter(&peer.id) == self.outage,
-            )
+            let last_heard = context.members.heard(&peer.id).map(|heard| heard.at);
+            let heard_in_sweep = last_heard.filter(|at| *at > self.began);
+            let is_in_outage = context.members.remote_datacenter(&peer.id) == self.outage;
+            (Reverse(heard_in_sweep), is_in_outage)
         });
-        (self.budget, self.queue) = (self.budget.min(members.len()), members);
+
+        self.budget = self.budget.min(members.len());
+        self.queue = members;
     }
 }

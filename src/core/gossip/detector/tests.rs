@@ -64,7 +64,7 @@ fn describe_actions(out: &[Action]) -> Vec<String> {
         Action::ScheduleAfter(_, TimerEvent::ConfirmTimeout(_)) => {
             "schedule confirm timeout".to_owned()
         }
-        Action::DeclareFailed { judge, .. } => format!("declare failed, {judge:?}"),
+        Action::DeclareFailed { connectivity, .. } => format!("declare failed, {connectivity:?}"),
         Action::Apply(members, Dissemination::Gossiped) => format!("apply {:?}", members[0].status),
         Action::Suspect(suspect) => format!("suspect, {:?}", suspect.source),
         _ => format!("{action:?}"),

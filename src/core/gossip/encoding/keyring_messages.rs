@@ -79,20 +79,17 @@ impl KeyReply {
 
     /// Parses the response, truncating an overlong error message.
     pub(crate) fn read(self) -> KeyState {
-        let keys = self
-            .keys
-            .as_chunks()
-            .0
-            .iter()
-            .map(|id| KeyId::from_bytes(*id))
-            .collect();
-        let mut problem = self.error;
-        if let Some(text) = &mut problem {
+        let (ids, _remainder) = self.keys.as_chunks();
+        let keys = ids.iter().map(|id| KeyId::from_bytes(*id)).collect();
+
+        let mut error = self.error;
+        if let Some(text) = &mut error {
             text.truncate(text.floor_char_boundary(MAX_ERROR_LEN));
         }
+
         KeyState {
             keys,
-            trouble: problem,
+            trouble: error,
         }
     }
 }

@@ -74,7 +74,8 @@ pub struct MetadataError(pub(crate) String);
 /// The error for encoded metadata that exceeds `MAX_METADATA`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "name, endpoints and tags take {0} bytes together, more than the {MAX_METADATA} allowed: shorten the tags"
+    "name, endpoints and tags take {0} bytes together, more than the {MAX_METADATA} allowed: \
+     shorten the tags"
 )]
 pub struct MetadataTooLarge(usize);
 
@@ -91,44 +92,60 @@ pub(crate) fn encode_with_version(
     metadata: &Metadata,
     version: Option<&str>,
 ) -> Result<Vec<u8>, MetadataTooLarge> {
-    let texts = |(key, value): (String, &String)| (key, value.clone());
-    let mut tags: Vec<_> = metadata.tags.iter().collect();
-    tags.sort_by_key(|(key, _)| !ReservedTag::is_essential(key));
-    let mut tags = tags
-        .into_iter()
-        .map(|(key, value)| texts((key.to_string(), value)));
+    let endpoints = metadata
+        .endpoints
+        .iter()
+        .map(|(name, addr)| (name.to_string(), addr.clone()))
+        .collect();
+    let (tags, extra_tags) = split_tags(&metadata.tags);
+
+    // An optional field is left out if it has the value that decoding assumes.
+    let summary = &metadata.founding;
     let encoded = EncodedMetadata {
         name: metadata.name.as_str().to_owned(),
         observer: metadata.role == Role::Observer,
         expect: metadata.expect,
-        endpoints: metadata
-            .endpoints
-            .iter()
-            .map(|(key, value)| texts((key.to_string(), value)))
-            .collect(),
-        tags: tags.by_ref().take(MAX_TAGS).collect(),
-        extra_tags: (metadata.tags.len() > MAX_TAGS).then(|| tags.collect()),
-        cluster_id: metadata.founding.cluster_id,
-        config_index: Some(metadata.founding.config_index).filter(|index| *index > 0),
-        established: Some(true).filter(|_| metadata.founding.established),
-        holds_data: match metadata.founding.attestation {
+        endpoints,
+        tags,
+        extra_tags: (!extra_tags.is_empty()).then_some(extra_tags),
+        cluster_id: summary.cluster_id,
+        config_index: (summary.config_index > 0).then_some(summary.config_index),
+        established: summary.established.then_some(true),
+        holds_data: match summary.attestation {
             Attestation::Silent => None,
             Attestation::Blank => Some(false),
             Attestation::HoldsData => Some(true),
         },
-        server_up: metadata.founding.server_up,
-        named: metadata.founding.named,
-        state_digest: metadata.founding.knowledge,
-        has_no_vote: Some(true).filter(|_| !metadata.founding.may_vote),
-        has_not_voted: Some(true).filter(|_| !metadata.founding.has_voted),
+        server_up: summary.server_up,
+        named: summary.named,
+        state_digest: summary.knowledge,
+        has_no_vote: (!summary.may_vote).then_some(true),
+        has_not_voted: (!summary.has_voted).then_some(true),
         agent_version: version.map(str::to_owned),
     };
+
     let bytes = super::cbor::write(&encoded);
     if bytes.len() > MAX_METADATA {
-        Err(MetadataTooLarge(bytes.len()))
-    } else {
-        Ok(bytes)
+        return Err(MetadataTooLarge(bytes.len()));
     }
+    Ok(bytes)
+}
+
+/// Splits tags into the `MAX_TAGS` that every release reads, and the rest. Essential tags go into the first part.
+fn split_tags(tags: &Tags) -> (BTreeMap<String, String>, BTreeMap<String, String>) {
+    let mut essential_first: Vec<_> = tags.iter().collect();
+    essential_first.sort_by_key(|(key, _)| !ReservedTag::is_essential(key));
+
+    let mut first = BTreeMap::new();
+    let mut rest = BTreeMap::new();
+    for (key, value) in essential_first {
+        if first.len() < MAX_TAGS {
+            first.insert(key.to_string(), value.clone());
+        } else {
+            rest.insert(key.to_string(), value.clone());
+        }
+    }
+    (first, rest)
 }
 
 /// Decodes metadata that this or another version of the agent encoded.
@@ -148,6 +165,7 @@ pub(crate) fn decode_with_version(
     }
     let encoded: EncodedMetadata =
         super::cbor::read(bytes).map_err(|error| MetadataError(error.to_string()))?;
+
     let invalid = |error: crate::node::InvalidName| MetadataError(error.to_string());
     let mut metadata = Metadata {
         name: encoded.name.try_into().map_err(invalid)?,
@@ -175,6 +193,7 @@ pub(crate) fn decode_with_version(
             has_voted: encoded.has_not_voted != Some(true),
         },
     };
+
     let too_many = |what| Err(MetadataError(format!("more {what} than a node may have")));
     if encoded.endpoints.len() > MAX_ENDPOINTS {
         return too_many("endpoints");
@@ -183,25 +202,27 @@ pub(crate) fn decode_with_version(
     if encoded.tags.len() > MAX_TAGS || extra_tags.len() > MAX_EXTRA_TAGS {
         return too_many("tags");
     }
+
     for (name, addr) in encoded.endpoints {
         check_endpoint(&addr).map_err(invalid)?;
-        metadata
-            .endpoints
-            .insert(name.try_into().map_err(invalid)?, addr);
+        let name = name.try_into().map_err(invalid)?;
+        metadata.endpoints.insert(name, addr);
     }
     for (key, value) in extra_tags.into_iter().chain(encoded.tags) {
         check_tag_value(&value).map_err(invalid)?;
-        metadata
-            .tags
-            .insert(key.try_into().map_err(invalid)?, value);
+        let key = key.try_into().map_err(invalid)?;
+        metadata.tags.insert(key, value);
     }
+
+    let version = encoded
+        .agent_version
+        .filter(|text| is_displayable_version(text));
+    Ok((metadata, version.map(Arc::from)))
+}
+
+fn is_displayable_version(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".+-".contains(&byte);
-    let is_version =
-        |text: &String| (1..=MAX_VERSION_LEN).contains(&text.len()) && text.bytes().all(is_allowed);
-    Ok((
-        metadata,
-        encoded.agent_version.filter(is_version).map(Arc::from),
-    ))
+    (1..=MAX_VERSION_LEN).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 #[cfg(test)]

@@ -58,12 +58,17 @@ const MAX_OLD_GENERATIONS: usize = 3;
 /// takes a new identity each time it rejoins. A sender that missed the change would get no ack and declare the old
 /// identity failed.
 pub(crate) fn prober_of_old_generation(payload: &[u8], me: &Peer) -> Option<Peer> {
-    let bumps = (0..me.bump()).rev().take(MAX_OLD_GENERATIONS);
-    let mut messages =
-        bumps.filter_map(|bump| restore(payload, &me.with_generation(me.epoch(), bump)));
-    let message = messages.find(|message| !message.is_empty())?;
-    let header = SwimPacket::decode(&message).ok()?.header;
-    matches!(header.message, MessageType::Ping(_)).then_some(header.src)
+    for bump in (0..me.bump()).rev().take(MAX_OLD_GENERATIONS) {
+        let old_identity = me.with_generation(me.epoch(), bump);
+        let message = restore(payload, &old_identity)?;
+        let is_addressed_to_it = !message.is_empty();
+        if is_addressed_to_it {
+            let header = SwimPacket::decode(&message).ok()?.header;
+            let is_ping = matches!(header.message, MessageType::Ping(_));
+            return is_ping.then_some(header.src);
+        }
+    }
+    None
 }
 
 /// What to do with one received membership update.
@@ -101,33 +106,28 @@ impl<'a> SwimPacket<'a> {
         let mut body = message;
         let header = get_header(&mut body)?;
         let head = &message[..message.len() - body.len()];
+
+        // A message may end after its header.
         let mut rest = body;
         let count = rest.try_get_u16().unwrap_or(0);
+
         let mut updates = Vec::with_capacity(usize::from(count.min(64)));
-        let mut items = None;
         for _ in 0..count {
             let before = rest;
             let Ok(member) = get_member(&mut rest) else {
-                return Ok(Self {
-                    header,
-                    head,
-                    body,
-                    updates,
-                    items,
-                });
+                break;
             };
-            updates.push(EncodedUpdate {
-                member,
-                bytes: &before[..before.len() - rest.len()],
-            });
+            let bytes = &before[..before.len() - rest.len()];
+            updates.push(EncodedUpdate { member, bytes });
         }
-        items.replace(rest);
+
+        let are_updates_well_formed = updates.len() == usize::from(count);
         Ok(Self {
             header,
             head,
             body,
             updates,
-            items,
+            items: are_updates_well_formed.then_some(rest),
         })
     }
 
@@ -138,51 +138,51 @@ impl<'a> SwimPacket<'a> {
         &self,
         classify: impl Fn(&MemberState) -> UpdateDisposition,
     ) -> (FilteredMessage, Vec<MemberState>) {
-        let classified: Vec<_> = self
-            .updates
-            .iter()
-            .map(|update| (update, classify(&update.member)))
-            .collect();
-        let with = |wanted| {
-            classified
-                .iter()
-                .filter(move |(_, disposition)| *disposition == wanted)
-                .map(|(update, _)| *update)
+        let mut kept = Vec::with_capacity(self.updates.len());
+        let mut declarations = Vec::new();
+        let mut has_unproven = false;
+        for update in &self.updates {
+            match classify(&update.member) {
+                UpdateDisposition::Keep => kept.push(update),
+                UpdateDisposition::Declaration => declarations.push(update.member),
+                UpdateDisposition::Unproven => has_unproven = true,
+                UpdateDisposition::Drop => {}
+            }
+        }
+
+        let bytes = match self.items {
+            Some(items) => self.encode_with(&kept, items),
+            // An update is malformed, so the engine will reject the message.
+            None => {
+                declarations.clear();
+                has_unproven = false;
+                [self.head, self.body].concat()
+            }
         };
-        let updates: Vec<_> = with(UpdateDisposition::Keep)
-            .map(|update| update.member)
-            .collect();
-        let affected = updates.iter().map(|member| member.peer.id).collect();
-        let kept = updates.len();
-        let (Some(items), false) = (self.items, kept == classified.len()) else {
-            let bytes = [self.head, self.body].concat();
-            return (
-                FilteredMessage {
-                    bytes,
-                    affected,
-                    updates,
-                    has_unproven: false,
-                },
-                vec![],
-            );
+
+        let filtered = FilteredMessage {
+            bytes,
+            affected: kept.iter().map(|update| update.member.peer.id).collect(),
+            updates: kept.iter().map(|update| update.member).collect(),
+            has_unproven,
         };
-        let declarations = with(UpdateDisposition::Declaration)
-            .map(|update| update.member)
-            .collect();
+        (filtered, declarations)
+    }
+
+    /// Encodes the message with only the `kept` ones of its updates, followed by the encoded `items`.
+    fn encode_with(&self, kept: &[&EncodedUpdate<'_>], items: &[u8]) -> Vec<u8> {
+        if kept.len() == self.updates.len() {
+            return [self.head, self.body].concat();
+        }
+
         let mut bytes = self.head.to_vec();
-        bytes.extend(u16::try_from(kept).unwrap_or(0).to_be_bytes());
-        with(UpdateDisposition::Keep).for_each(|update| bytes.extend_from_slice(update.bytes));
+        let count = u16::try_from(kept.len()).unwrap_or(0);
+        bytes.extend(count.to_be_bytes());
+        for update in kept {
+            bytes.extend_from_slice(update.bytes);
+        }
         bytes.extend_from_slice(items);
-        let has_unproven = with(UpdateDisposition::Unproven).next().is_some();
-        (
-            FilteredMessage {
-                bytes,
-                affected,
-                updates,
-                has_unproven,
-            },
-            declarations,
-        )
+        bytes
     }
 
     /// Removes the items for which `is_redundant` returns true from `filtered`, a result of [`Self::filter_updates`].
@@ -192,14 +192,17 @@ impl<'a> SwimPacket<'a> {
         is_redundant: impl Fn(&[u8]) -> bool,
     ) {
         let Some(mut rest) = self.items else { return };
+
+        // Cut off all items, and append again those that are needed, each with its length prefix.
         filtered.bytes.truncate(filtered.bytes.len() - rest.len());
         for item in self.items() {
-            let encoded;
-            (encoded, rest) = rest.split_at(size_of::<u16>() + item.len());
+            let (encoded, after) = rest.split_at(size_of::<u16>() + item.len());
+            rest = after;
             if !is_redundant(item) {
                 filtered.bytes.extend_from_slice(encoded);
             }
         }
+
         // A truncated item stays, so that the SWIM engine rejects it.
         filtered.bytes.extend_from_slice(rest);
     }

@@ -58,30 +58,51 @@ pub(crate) fn mismatch(
     if response.kind != Kind::Reply {
         return None;
     }
+
     match minicbor::decode(&response.payload).ok()? {
-        VersionReply::Ack => answers_probe.then_some(PeerProtocolMismatch::Older),
-        VersionReply::Unsupported { oldest, .. } => {
-            (oldest > PROTOCOL).then_some(PeerProtocolMismatch::Newer)
+        VersionReply::Ack if answers_probe => Some(PeerProtocolMismatch::Older),
+        VersionReply::Unsupported { oldest, .. } if oldest > PROTOCOL => {
+            Some(PeerProtocolMismatch::Newer)
         }
+        VersionReply::Ack | VersionReply::Unsupported { .. } => None,
     }
 }
 
 /// Detects a push/pull request from an agent of protocol version 1, and returns that agent's advertised address. Such a
 /// request is recognised by field 0 of its first metadata record, which version 2 does not have.
 pub(crate) fn older_sender(request: &[u8]) -> Option<SocketAddr> {
+    // The request is variant 0, an exchange, whose only field is the state.
     let mut decoder = Decoder::new(request);
-    let number = |decoder: &mut Decoder<'_>, number| (decoder.u8().ok()? == number).then_some(());
     decoder.array().ok()?;
-    number(&mut decoder, 0)?;
+    expect_number(&mut decoder, 0)?;
     decoder.array().ok()?;
     decoder.map().ok()?;
-    let [sender, _members, _left] = [0, 1, 2].map(|field| {
-        number(&mut decoder, field)?;
-        decoder.bytes().ok()
-    });
-    number(&mut decoder, 3)?;
-    decoder.array().ok()?.filter(|records| *records > 0)?;
+
+    let sender = read_bytes_field(&mut decoder, 0);
+    let _members = read_bytes_field(&mut decoder, 1);
+    let _leave_messages = read_bytes_field(&mut decoder, 2);
+
+    // Field 3 is the list of metadata records.
+    expect_number(&mut decoder, 3)?;
+    let record_count = decoder.array().ok()??;
+    if record_count == 0 {
+        return None;
+    }
     decoder.map().ok()?;
-    number(&mut decoder, 0)?;
-    Some(get_peer(&mut sender?).ok()?.addr())
+    expect_number(&mut decoder, 0)?;
+
+    let sender = get_peer(&mut sender?).ok()?;
+    Some(sender.addr())
+}
+
+/// Reads a field or variant number. Returns `None` unless it is `expected`.
+fn expect_number(decoder: &mut Decoder<'_>, expected: u8) -> Option<()> {
+    let number = decoder.u8().ok()?;
+    (number == expected).then_some(())
+}
+
+/// Reads a map field that has the given number and holds a byte string.
+fn read_bytes_field<'b>(decoder: &mut Decoder<'b>, number: u8) -> Option<&'b [u8]> {
+    expect_number(decoder, number)?;
+    decoder.bytes().ok()
 }

@@ -225,7 +225,7 @@ impl EncodedState {
 
     /// Decodes only the node that the state comes from.
     pub(crate) fn sender(&self) -> Result<Peer, FrameError> {
-        get_peer(&mut self.sender.as_slice()).map_err(|error| FrameError::new(error.to_string()))
+        get_peer(&mut self.sender.as_slice()).map_err(malformed)
     }
 }
 
@@ -280,14 +280,13 @@ pub(crate) struct SharedState {
 impl SharedState {
     /// Returns a state that only names its sender.
     pub(crate) fn empty(sender: Peer) -> Self {
-        let (members, left, records, absences) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         Self {
             sender,
-            members,
-            left,
-            records,
+            members: Vec::new(),
+            left: Vec::new(),
+            records: Vec::new(),
             strength: SideStrength::default(),
-            absences,
+            absences: Vec::new(),
             is_partial: false,
         }
     }
@@ -310,14 +309,17 @@ impl SharedState {
         if self.records.len() <= MAX_BATCH_ENTRIES {
             return self;
         }
+
         let is_sender_or_reader =
             |record: &Arc<Record>| [self.sender.id, reader].contains(&record.owner());
         let (mut records, mut others): (Vec<_>, Vec<_>) =
             self.records.into_iter().partition(is_sender_or_reader);
+
         let first = start_offset(reader)
             .checked_rem(others.len() as u64)
             .unwrap_or_default();
         others.rotate_left(usize::try_from(first).unwrap_or_default());
+
         records.extend(others);
         records.truncate(MAX_BATCH_ENTRIES);
         Self {
@@ -328,27 +330,32 @@ impl SharedState {
     }
 
     pub(crate) fn encode(&self) -> EncodedState {
-        let (mut sender, mut members, mut left) = (Vec::new(), Vec::new(), Vec::new());
+        let mut sender = Vec::new();
         put_peer(&self.sender, &mut sender);
+
+        let mut members = Vec::new();
         for member in &self.members {
             put_member(member, &mut members);
         }
+
+        let mut left = Vec::new();
         for leave in &self.left {
             put_generation(leave.peer(), &mut left);
             left.extend(leave.seal().to_bytes());
         }
+
+        let absences: Vec<u8> = self
+            .absences
+            .iter()
+            .flat_map(|(_, absence)| encode_absence(*absence))
+            .collect();
+
         EncodedState {
             sender: sender.into(),
             members: members.into(),
             left: left.into(),
             strength: Some(self.strength),
-            absences: Some(
-                self.absences
-                    .iter()
-                    .flat_map(|(_, away)| encode_absence(*away))
-                    .collect::<Vec<_>>()
-                    .into(),
-            ),
+            absences: Some(absences.into()),
             records: LazyRecords::Decoded(self.records.clone()),
             is_partial: self.is_partial.then_some(true),
             is_identity_query: None,
@@ -370,95 +377,106 @@ impl SharedState {
         is_wanted: impl Fn(&UnverifiedProof) -> bool,
         is_news: impl Fn(&Peer) -> bool,
         me: NodeId,
-        reader: &RecordVerifier,
+        verifier: &RecordVerifier,
     ) -> Result<Self, FrameError> {
-        let failed = |error: &dyn std::fmt::Display| FrameError::new(error.to_string());
-        let sender = encoded.sender()?;
-        let strength = encoded.strength.unwrap_or_default();
-        let (members, left, records, away) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let is_partial = encoded.is_partial.unwrap_or_default();
-        let mut state = Self {
-            sender,
-            members,
-            left,
-            records,
-            strength,
-            absences: away,
-            is_partial,
-        };
-        let mut members = encoded.members.as_slice();
-        while !members.is_empty() {
-            if state.members.len() == MAX_STATE_MEMBERS {
-                return Err(failed(
-                    &"the message lists more members than the limit allows",
-                ));
-            }
-            state
-                .members
-                .push(get_member(&mut members).map_err(|error| failed(&error))?);
+        let mut state = Self::empty(encoded.sender()?);
+        state.strength = encoded.strength.unwrap_or_default();
+        state.is_partial = encoded.is_partial.unwrap_or_default();
+        state.members = decode_members(&encoded.members)?;
+        if let Some(absences) = &encoded.absences {
+            state.absences = decode_absences(absences, &state.members);
         }
-        let down = state
-            .members
-            .iter()
-            .filter(|member| member.status == SwimStatus::Down);
-        let away = encoded
-            .absences
-            .as_ref()
-            .map_or(&[][..], |away| away.as_slice())
-            .as_chunks()
-            .0;
-        state.absences = down
-            .map(|member| member.peer.id)
-            .zip(away.iter().copied().map(decode_absence))
-            .collect();
-        let encoded_records = encoded.records.into_encoded();
-        let bytes = encoded_records.len() + encoded.members.len() + encoded.left.len();
-        let max = MAX_VERIFIED
-            .saturating_sub(bytes / BYTES_PER_SIGNATURE)
+
+        // The larger the frame, the less time remains for signatures.
+        let record_bytes = encoded.records.into_encoded();
+        let frame_size = record_bytes.len() + encoded.members.len() + encoded.left.len();
+        let max_signatures = MAX_VERIFIED
+            .saturating_sub(frame_size / BYTES_PER_SIGNATURE)
             .max(MAX_VERIFIED / 8);
-        let encoded_records =
-            metadata_records::read(&encoded_records, MAX_STATE_MEMBERS, start_offset(me))
-                .map_err(|error| failed(&error))?;
-        let mut statements = encoded_records.size_hint().0;
-        let mut left = encoded.left.as_slice();
-        while !left.is_empty() {
-            let peer = get_generation(&mut left).map_err(|error| failed(&error))?;
-            let (seal, rest) = left
-                .split_first_chunk()
-                .ok_or_else(|| failed(&"truncated"))?;
-            left = rest;
+
+        let records = metadata_records::read(&record_bytes, MAX_STATE_MEMBERS, start_offset(me))
+            .map_err(malformed)?;
+
+        // Leave messages may use half of the signatures. The rest of them are still checked for their form and number.
+        let (mut statements, _) = records.size_hint();
+        let mut leave_bytes = encoded.left.as_slice();
+        while !leave_bytes.is_empty() {
+            let (peer, seal) = get_leave(&mut leave_bytes)?;
             statements += 1;
             if statements > MAX_STATE_STATEMENTS {
-                return Err(failed(&"more leave messages than the limit allows"));
+                return Err(FrameError::new("more leave messages than the limit allows"));
             }
-            if state.left.len() == max / 2 {
+
+            if state.left.len() == max_signatures / 2 {
                 state.is_partial = true;
             } else if is_news(&peer) {
-                let leave = reader.verify_leave(peer, SignatureWithKey::from_bytes(seal));
-                state
-                    .left
-                    .push(leave.ok_or_else(|| failed(&"leave message has an invalid signature"))?);
+                let Some(leave) = verifier.verify_leave(peer, seal) else {
+                    return Err(FrameError::new("leave message has an invalid signature"));
+                };
+                state.left.push(leave);
             }
         }
-        let mut verified = state.left.len();
+
         // Skip an invalid record instead of rejecting the whole state, because another version may have different
         // validation rules.
-        for record in encoded_records {
-            let record = record.map_err(|error| failed(&error))?;
+        let mut signatures = state.left.len();
+        for record in records {
+            let record = record.map_err(malformed)?;
             let Some(claimed) = record.claimed().filter(&is_wanted) else {
                 continue;
             };
-            if verified == max {
+            if signatures == max_signatures {
                 state.is_partial = true;
                 break;
             }
-            verified += 1;
-            state
-                .records
-                .extend(reader.read(claimed, record.bytes).ok());
+
+            signatures += 1;
+            if let Ok(verified) = verifier.read(claimed, record.bytes) {
+                state.records.push(verified);
+            }
         }
+
         Ok(state)
     }
+}
+
+fn malformed(error: impl std::fmt::Display) -> FrameError {
+    FrameError::new(error.to_string())
+}
+
+/// Decodes the packed member list of a state.
+fn decode_members(mut bytes: &[u8]) -> Result<Vec<MemberState>, FrameError> {
+    let mut members = Vec::new();
+    while !bytes.is_empty() {
+        if members.len() == MAX_STATE_MEMBERS {
+            return Err(FrameError::new(
+                "the message lists more members than the limit allows",
+            ));
+        }
+        members.push(get_member(&mut bytes).map_err(malformed)?);
+    }
+    Ok(members)
+}
+
+/// Pairs each of the `members` that is down with its time of absence. The times are listed in the same order.
+fn decode_absences(bytes: &[u8], members: &[MemberState]) -> Vec<(NodeId, Duration)> {
+    let (absences, _remainder) = bytes.as_chunks();
+    members
+        .iter()
+        .filter(|member| member.status == SwimStatus::Down)
+        .zip(absences)
+        .map(|(member, absence)| (member.peer.id, decode_absence(*absence)))
+        .collect()
+}
+
+/// Decodes the next leave message of a state, without verifying its signature.
+fn get_leave(bytes: &mut &[u8]) -> Result<(Peer, SignatureWithKey), FrameError> {
+    let peer = get_generation(bytes).map_err(malformed)?;
+    let Some((seal, rest)) = bytes.split_first_chunk() else {
+        return Err(FrameError::new("truncated"));
+    };
+    *bytes = rest;
+    Ok((peer, SignatureWithKey::from_bytes(seal)))
 }
 
 /// Encodes how long a member has been failed or departed, in seconds, overstating it by one to two seconds.

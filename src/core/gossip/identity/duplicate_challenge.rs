@@ -112,14 +112,14 @@ impl Challenge {
         (nonce, to): ([u8; NONCE_LEN], SocketAddr),
         (peer, instance): (Peer, u64),
     ) -> Self {
-        let (peer, dialled) = (encode_identity(&peer).into(), socket_bytes(to).into());
         let unsigned = Self {
             nonce: nonce.into(),
             instance,
-            dialled,
-            identity: peer,
+            dialled: socket_bytes(to).into(),
+            identity: encode_identity(&peer).into(),
             seal: SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]),
         };
+
         let seal = key.sign(Domain::Challenge, cluster, &unsigned.signed_bytes());
         Self { seal, ..unsigned }
     }
@@ -140,7 +140,10 @@ impl Challenge {
         let signer = self
             .seal
             .signer(Domain::Challenge, cluster, &self.signed_bytes());
-        decode_own_identity(&self.identity, own).filter(|_| signer == Ok(own.id()))
+        if signer != Ok(own.id()) {
+            return None;
+        }
+        decode_own_identity(&self.identity, own)
     }
 }
 
@@ -157,7 +160,9 @@ impl PendingChallenges {
         if self.pending.len() >= MAX_PENDING_CHALLENGES && !self.pending.contains_key(&to) {
             return None;
         }
-        let challenge = Challenge::sign(own, cluster, (rng.random(), to), me);
+
+        let nonce = rng.random();
+        let challenge = Challenge::sign(own, cluster, (nonce, to), me);
         self.pending.insert(
             to,
             PendingChallenge {
@@ -171,11 +176,13 @@ impl PendingChallenges {
     /// Notes an incoming challenge to prove possession of this node's key. Returns true if it is one that this process
     /// sent, which means that the process has dialled itself.
     pub(crate) fn record_arrival(&mut self, challenge: &Challenge) -> bool {
-        let mine = self
-            .pending
-            .values_mut()
-            .find(|open| open.challenge == *challenge);
-        mine.map(|open| open.arrived = true).is_some()
+        for pending in self.pending.values_mut() {
+            if pending.challenge == *challenge {
+                pending.arrived = true;
+                return true;
+            }
+        }
+        false
     }
 
     /// Completes the check of whether the process at `to` holds this node's key. `proof` is that process's signed
@@ -190,11 +197,14 @@ impl PendingChallenges {
         let Some(PendingChallenge { challenge, arrived }) = self.pending.remove(&to) else {
             return ChallengeOutcome::Unproven;
         };
-        let duplicate = proof.and_then(|proof| proof.verify(&challenge, own, cluster));
-        match duplicate {
-            Some(_) if arrived => ChallengeOutcome::Myself,
-            Some(duplicate) => ChallengeOutcome::Duplicate(duplicate),
-            None => ChallengeOutcome::Unproven,
+        let Some(responder) = proof.and_then(|proof| proof.verify(&challenge, own, cluster)) else {
+            return ChallengeOutcome::Unproven;
+        };
+
+        if arrived {
+            ChallengeOutcome::Myself
+        } else {
+            ChallengeOutcome::Duplicate(responder)
         }
     }
 }
@@ -207,14 +217,12 @@ impl ChallengeProof {
         challenge: &Challenge,
         duplicate: &DuplicateProcess,
     ) -> Self {
-        let peer = encode_identity(&duplicate.peer);
-        let seal = key.sign(
-            Domain::Proof,
-            cluster,
-            &content(challenge, &peer, duplicate),
-        );
+        let identity = encode_identity(&duplicate.peer);
+        let signed_bytes = proof_signed_bytes(challenge, &identity, duplicate);
+        let seal = key.sign(Domain::Proof, cluster, &signed_bytes);
+
         Self {
-            identity: peer.into(),
+            identity: identity.into(),
             instance: duplicate.instance,
             has_stopped: duplicate.has_stopped,
             seal,
@@ -228,23 +236,15 @@ impl ChallengeProof {
         own: &NodeKey,
         cluster: &ClusterName,
     ) -> Option<DuplicateProcess> {
-        let Self {
-            identity: bytes,
-            instance,
-            has_stopped,
-            seal,
-        } = self;
-        let duplicate = DuplicateProcess {
-            peer: decode_own_identity(&bytes, own)?,
-            instance,
-            has_stopped,
+        let responder = DuplicateProcess {
+            peer: decode_own_identity(&self.identity, own)?,
+            instance: self.instance,
+            has_stopped: self.has_stopped,
         };
-        let signer = seal.signer(
-            Domain::Proof,
-            cluster,
-            &content(challenge, &bytes, &duplicate),
-        );
-        (signer == Ok(own.id())).then_some(duplicate)
+
+        let signed_bytes = proof_signed_bytes(challenge, &self.identity, &responder);
+        let signer = self.seal.signer(Domain::Proof, cluster, &signed_bytes);
+        (signer == Ok(own.id())).then_some(responder)
     }
 }
 
@@ -261,20 +261,18 @@ fn decode_own_identity(mut bytes: &[u8], own: &NodeKey) -> Option<Peer> {
 
 /// Returns the bytes that a proof signs: nonce, dialled address, challenger's and responder's instance ids, stopped
 /// flag and responder's identity.
-fn content(challenge: &Challenge, peer: &[u8], duplicate: &DuplicateProcess) -> Vec<u8> {
-    let Challenge {
-        nonce,
-        instance,
-        dialled,
-        ..
-    } = challenge;
-    let numbers = [instance.to_be_bytes(), duplicate.instance.to_be_bytes()].concat();
+fn proof_signed_bytes(
+    challenge: &Challenge,
+    identity: &[u8],
+    responder: &DuplicateProcess,
+) -> Vec<u8> {
     [
-        &nonce[..],
-        &dialled[..],
-        &numbers,
-        &[u8::from(duplicate.has_stopped)],
-        peer,
+        &challenge.nonce[..],
+        &challenge.dialled[..],
+        &challenge.instance.to_be_bytes(),
+        &responder.instance.to_be_bytes(),
+        &[u8::from(responder.has_stopped)],
+        identity,
     ]
     .concat()
 }

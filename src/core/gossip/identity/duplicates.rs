@@ -81,10 +81,15 @@ impl DuplicateTracker {
     /// Returns the identity by which this process is compared with a duplicate. An original that has outbid its copy
     /// must not seem the later of the two. Once the duplicate has stopped, it needs the current epoch to resume above it.
     pub(crate) fn compared_identity(&self, me: Peer) -> Peer {
-        let is_decided = self.other.as_ref().is_some_and(|other| other.has_stopped);
-        self.first_epoch
-            .filter(|_| !is_decided)
-            .map_or(me, |epoch| me.with_generation(epoch, 0))
+        let has_duplicate_stopped = self.other.as_ref().is_some_and(|other| other.has_stopped);
+        if has_duplicate_stopped {
+            return me;
+        }
+
+        match self.first_epoch {
+            Some(epoch) => me.with_generation(epoch, 0),
+            None => me,
+        }
     }
 
     /// Decides how to react when another process with this node's key announces a later start timestamp (epoch).
@@ -97,19 +102,23 @@ impl DuplicateTracker {
         quiet: Duration,
         now: Instant,
     ) -> EpochConflict {
-        if let Some(known) = self
-            .superseded
-            .as_mut()
-            .filter(|known| known.instance == instance)
+        if let Some(known) = &mut self.superseded
+            && known.instance == instance
         {
-            if known.raised_at.is_some_and(|at| now < at + quiet) {
+            let is_in_quiet_period = known.raised_at.is_some_and(|at| now < at + quiet);
+            if is_in_quiet_period {
                 return EpochConflict::StillRunning(false);
             }
-            if epoch > known.epoch {
+
+            let has_raised_again = epoch > known.epoch;
+            if has_raised_again {
+                let is_first_time = known.raised_at.is_none();
                 known.epoch = epoch;
-                return EpochConflict::StillRunning(known.raised_at.replace(now).is_none());
+                known.raised_at = Some(now);
+                return EpochConflict::StillRunning(is_first_time);
             }
         }
+
         self.superseded = Some(SupersededGeneration {
             instance,
             epoch,
@@ -135,18 +144,19 @@ impl DuplicateTracker {
             });
             return DuplicateChange::Found(duplicate, is_news);
         }
-        match &mut self.other {
-            Some(other) if other.at == to => {
-                other.missed += 1;
-                if other.missed < MAX_MISSED_CHALLENGES {
-                    return DuplicateChange::Unchanged;
-                }
-                let last = other.epoch;
-                self.other = None;
-                DuplicateChange::Gone(last)
-            }
-            Some(_) | None => DuplicateChange::Unchanged,
+
+        // A missing proof counts only at the address of the known duplicate.
+        let Some(other) = self.other.as_mut().filter(|other| other.at == to) else {
+            return DuplicateChange::Unchanged;
+        };
+        other.missed += 1;
+        if other.missed < MAX_MISSED_CHALLENGES {
+            return DuplicateChange::Unchanged;
         }
+
+        let last_epoch = other.epoch;
+        self.other = None;
+        DuplicateChange::Gone(last_epoch)
     }
 }
 

@@ -12,7 +12,9 @@ use std::{
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
-    duplicate_challenge::{Challenge, ChallengeOutcome, ChallengeProof, Challenger},
+    duplicate_challenge::{
+        Challenge, ChallengeOutcome, ChallengeProof, Challenger, DuplicateProcess,
+    },
     duplicates::{DuplicateChange, EpochConflict},
     peer::Peer,
     signed_record::{GenerationProof, Record},
@@ -36,7 +38,7 @@ use crate::{
         },
         sync::{
             anti_entropy::spare_rumour_capacity,
-            partition_recovery,
+            partition_recovery::PartitionCheck,
             relay::MAX_RELAYED_PER_MERGE,
             rumours::{self, Rumour},
         },
@@ -72,23 +74,30 @@ impl GossipComponents {
         out: &mut Vec<Action>,
         now: Instant,
     ) {
-        let (theirs, state) = (claim.peer, claim.status);
-        if !self.epoch_limit.allows(theirs.epoch(), now) {
-            return self.link.count_refused();
+        let claimed = claim.peer;
+        if !self.epoch_limit.allows(claimed.epoch(), now) {
+            self.link.count_refused();
+            return;
         }
+
         let me = self.swim.me();
-        let is_present = theirs == me;
+        let is_current_generation = claimed == me;
+        let is_current_run = claimed.epoch() == me.epoch();
+        let has_other_addr = claimed.addr() != me.addr();
+
         // Another process used this same generation at a different address, and peers would keep sending to that
         // address.
-        let is_taken = is_present && theirs.addr() != me.addr();
-        if is_taken || (theirs.epoch() == me.epoch() && theirs.is_later_than(&me)) {
-            self.advance_epoch_past(theirs.epoch());
-        } else if is_present {
+        let is_generation_taken = is_current_generation && has_other_addr;
+        let is_later_rejoin = is_current_run && claimed.is_later_than(&me);
+        if is_generation_taken || is_later_rejoin {
+            self.advance_epoch_past(claimed.epoch());
+        } else if is_current_generation {
             self.swim.apply(claim, Dissemination::Gossiped);
         }
-        if theirs.addr() != me.addr() && theirs.epoch() != me.epoch() && state != SwimStatus::Down {
+
+        if has_other_addr && !is_current_run && claim.status != SwimStatus::Down {
             // This is either this node's former address or a running duplicate. A challenge shows which.
-            out.push(Action::Challenge(theirs.addr()));
+            out.push(Action::Challenge(claimed.addr()));
         }
     }
 
@@ -101,34 +110,37 @@ impl GossipComponents {
         out: &mut Vec<Action>,
         now: Instant,
     ) {
-        let (peer, me) = (proof.peer(), self.swim.me());
-        if !self.epoch_limit.allows(peer.epoch(), now) {
-            return self.link.count_refused();
+        let other = proof.peer();
+        let me = self.swim.me();
+        if !self.epoch_limit.allows(other.epoch(), now) {
+            self.link.count_refused();
+            return;
         }
-        let is_foreign = self.local_key.record_foreign(proof);
-        if is_foreign {
+
+        let is_first_unrecorded_run = self.local_key.record_foreign(proof);
+        if is_first_unrecorded_run {
             out.push(Action::Emit(Event::ForeignLife(false)));
         }
-        let is_later = peer.is_later_than(&me);
+
+        // Peers prefer the later generation, so this node outbids it unless that process keeps doing the same.
+        let is_later = other.is_later_than(&me);
         if is_later {
-            let (instance, quiet) = (
-                proof.claimed().instance,
-                self.timing.probe_period * QUIET_PERIODS,
-            );
-            match self
-                .local_key
-                .duplicates
-                .resolve_conflict(instance, peer.epoch(), quiet, now)
-            {
-                EpochConflict::Supersede => self.advance_epoch_past(peer.epoch()),
-                EpochConflict::StillRunning(true) => {
-                    out.push(Action::Emit(Event::ForeignLife(true)))
+            let instance = proof.claimed().instance;
+            let quiet = self.timing.probe_period * QUIET_PERIODS;
+            let duplicates = &mut self.local_key.duplicates;
+            match duplicates.resolve_conflict(instance, other.epoch(), quiet, now) {
+                EpochConflict::Supersede => self.advance_epoch_past(other.epoch()),
+                EpochConflict::StillRunning(is_first_time) => {
+                    if is_first_time {
+                        out.push(Action::Emit(Event::ForeignLife(true)));
+                    }
                 }
-                EpochConflict::StillRunning(false) => {}
             }
         }
-        if (is_later || is_foreign) && peer.addr() != me.addr() {
-            out.push(Action::Challenge(peer.addr()));
+
+        let may_be_running = is_later || is_first_unrecorded_run;
+        if may_be_running && other.addr() != me.addr() {
+            out.push(Action::Challenge(other.addr()));
         }
     }
 
@@ -139,42 +151,43 @@ impl GossipComponents {
         if epoch >= Epoch::LAST {
             return;
         }
-        self.local_key
-            .duplicates
-            .record_epoch(self.swim.me().epoch());
-        let epoch = Epoch::next(Some(epoch), self.swim.me().epoch().0);
+
+        let me = self.swim.me();
+        self.local_key.duplicates.record_epoch(me.epoch());
+        let epoch = Epoch::next(Some(epoch), me.epoch().0);
         tracing::warn!(
             %epoch,
             "peers have recorded a start timestamp for this node that is newer than its current one; advancing the \
              timestamp so that they accept this node"
         );
+
         self.events.push_back(Event::SaveEpoch(epoch));
-        self.swim
-            .change_identity(self.swim.me().with_generation(epoch, 0));
+        self.swim.change_identity(me.with_generation(epoch, 0));
         // This cannot fail: the epoch does not affect the size of the metadata.
         let _fits = self.write_metadata(self.own_metadata().clone());
     }
 
     /// Restarts the SWIM engine under the new identity `me`, so that this node can rejoin the cluster. The engine
-    /// starts with the members that are active now, plus those in `there`, which come from the other side of a
-    /// partition. Members that this node had marked as failed are dropped, because they may only have been unreachable.
+    /// starts with the members that are active now, plus those from the `other_side` of a partition. Members that this
+    /// node had marked as failed are dropped, because they may only have been unreachable.
     pub(crate) fn renew(
         &mut self,
         me: Peer,
-        there: Vec<MemberState>,
+        mut other_side: Vec<MemberState>,
         out: &mut Vec<Action>,
         now: Instant,
     ) {
-        let rng = StdRng::seed_from_u64(self.timers.rng().random());
         // A peer's member list is not enough: each generation must be proven by its own node's signature.
-        let is_acceptable = |member: &MemberState| {
+        other_side.retain(|member| {
             self.members.is_proven(&member.peer) && !self.members.is_forgotten(&member.peer)
-        };
-        let there = there.into_iter().filter(is_acceptable).collect();
+        });
+
+        let rng = StdRng::seed_from_u64(self.timers.rng().random());
         self.timers.cancel_foca_timers();
-        self.swim.restart(me, there, &self.timing, rng);
+        self.swim.restart(me, other_side, &self.timing, rng);
         self.detector.clear_suspicions();
         self.partition.record_renewal(now);
+
         out.extend([
             Action::BroadcastMetadata(me),
             Action::Gossip,
@@ -185,9 +198,12 @@ impl GossipComponents {
     /// Asks the process at `to` to prove that it holds this node's key. This is rate-limited, because the address came
     /// from an untrusted peer.
     pub(crate) fn challenge_untrusted(&mut self, to: SocketAddr, now: Instant) {
-        if !self.link.is_pending(to, DialPurpose::DuplicateCheck)
-            && self.link.dials().try_take_untrusted_token(now)
-        {
+        if self.link.is_pending(to, DialPurpose::DuplicateCheck) {
+            return;
+        }
+
+        let is_allowed = self.link.dials().try_take_untrusted_token(now);
+        if is_allowed {
             self.challenge(to);
         }
     }
@@ -195,34 +211,32 @@ impl GossipComponents {
     /// Challenges the process at `to` to prove that it holds this node's key. Works even after this node has stopped
     /// because of a duplicate.
     pub(crate) fn challenge(&mut self, to: SocketAddr) {
-        if !self.link.is_pending(to, DialPurpose::DuplicateCheck)
-            && let Some(challenge) = self
-                .local_key
-                .challenge(to, self.swim.me(), self.timers.rng())
-        {
-            let request = Request::Challenge(challenge);
-            self.link.queue_request(
-                to,
-                DialPurpose::DuplicateCheck,
-                DialContent::Payload(cbor::write(&request)),
-            );
+        if self.link.is_pending(to, DialPurpose::DuplicateCheck) {
+            return;
         }
+        let me = self.swim.me();
+        let Some(challenge) = self.local_key.challenge(to, me, self.timers.rng()) else {
+            return;
+        };
+
+        let content = DialContent::encode(&Request::Challenge(challenge));
+        self.link
+            .queue_request(to, DialPurpose::DuplicateCheck, content);
     }
 
     /// Answers a request to prove that this process holds this node's key. Only a requester that holds the same key
     /// gets an answer, and it gets one even after this node has stopped gossiping. A requester that is not yet known as
     /// a duplicate of this node is asked for the same proof.
     pub(crate) fn answer_challenge(&mut self, challenge: &Challenge) -> Option<ChallengeProof> {
-        match self.local_key.challenger(challenge)? {
-            Challenger::Myself => {}
-            Challenger::Duplicate(_) if self.local_key.duplicates.addr().is_some() => {}
-            Challenger::Duplicate(peer) => self.challenge(peer.addr()),
+        let challenger = self.local_key.challenger(challenge)?;
+        if let Challenger::Duplicate(peer) = challenger
+            && self.local_key.duplicates.addr().is_none()
+        {
+            self.challenge(peer.addr());
         }
-        Some(self.local_key.prove(
-            challenge,
-            self.swim.me(),
-            self.phase != GossipPhase::Running,
-        ))
+
+        let has_stopped = self.phase != GossipPhase::Running;
+        Some(self.local_key.prove(challenge, self.swim.me(), has_stopped))
     }
 
     /// Handles the response, or lack of one, after the process at `to` was asked to prove that it holds this node's
@@ -234,61 +248,79 @@ impl GossipComponents {
     pub(crate) fn handle_proof(
         &mut self,
         to: SocketAddr,
-        answer: Option<&OpenedPacket<'_>>,
+        response: Option<&OpenedPacket<'_>>,
         now: Instant,
     ) {
-        let reply = answer.filter(|opened| opened.kind == Kind::Reply);
-        let proof = match reply.and_then(|opened| cbor::read(&opened.payload).ok()) {
-            Some(Reply::Proof(proof)) => Some(proof),
-            _ => None,
-        };
+        let proof = response.and_then(decode_proof);
         let outcome = self.local_key.end_challenge(to, proof);
         if outcome == ChallengeOutcome::Myself {
             self.joining.mark_own(to);
         }
-        let (me, mut out) = (self.swim.me(), Vec::new());
+
+        let mut out = Vec::new();
         match self.local_key.duplicates.record_outcome(to, outcome) {
             DuplicateChange::Found(duplicate, is_news) => {
-                let stops = self.phase == GossipPhase::Running
-                    && self.local_key.is_later_than(&me, &duplicate)
-                    && !duplicate.has_stopped;
-                if stops {
-                    self.phase = GossipPhase::Duplicate;
-                    self.timers.clear();
-                    self.detector.clear_suspicions();
-                }
-                if duplicate.has_stopped
-                    && self.phase == GossipPhase::Running
-                    && duplicate.peer.epoch() >= me.epoch()
-                {
-                    self.advance_epoch_past(duplicate.peer.epoch());
-                }
-                if is_news || stops {
-                    self.timers.schedule_after(
-                        now,
-                        TimerDelay::Exactly(self.timing.probe_period),
-                        TimerEvent::DuplicateCheck,
-                    );
-                    out.push(Action::Emit(Event::DuplicateId {
-                        addr: to,
-                        stopped: stops,
-                    }));
-                }
+                self.handle_duplicate(to, &duplicate, is_news, &mut out, now);
             }
-            DuplicateChange::Gone(last) => {
-                out.push(Action::Emit(Event::DuplicateGone));
-                if self.phase == GossipPhase::Duplicate {
-                    self.phase = GossipPhase::Running;
-                    self.advance_epoch_past(last.max(me.epoch()));
-                    self.renew(self.swim.me(), vec![], &mut out, now);
-                    self.start_timers(now);
-                }
+            DuplicateChange::Gone(last_epoch) => {
+                self.handle_duplicate_gone(last_epoch, &mut out, now)
             }
             DuplicateChange::Unchanged => {}
         }
+
         self.actions.push_front(out);
         self.dispatch(now);
         self.finish_input(now);
+    }
+
+    /// Reacts to the proof that another process, at `addr`, holds this node's key. `is_news` is true for its first one.
+    fn handle_duplicate(
+        &mut self,
+        addr: SocketAddr,
+        duplicate: &DuplicateProcess,
+        is_news: bool,
+        out: &mut Vec<Action>,
+        now: Instant,
+    ) {
+        let me = self.swim.me();
+        let is_running = self.phase == GossipPhase::Running;
+
+        let must_stop =
+            is_running && !duplicate.has_stopped && self.local_key.is_later_than(&me, duplicate);
+        if must_stop {
+            self.phase = GossipPhase::Duplicate;
+            self.timers.clear();
+            self.detector.clear_suspicions();
+        }
+
+        // Peers may still remember the epoch of the process that has stopped.
+        if is_running && duplicate.has_stopped && duplicate.peer.epoch() >= me.epoch() {
+            self.advance_epoch_past(duplicate.peer.epoch());
+        }
+
+        // Start the periodic check of the duplicate. Stopping has cancelled any earlier timer for it.
+        if is_news || must_stop {
+            let delay = TimerDelay::Exactly(self.timing.probe_period);
+            self.timers
+                .schedule_after(now, delay, TimerEvent::DuplicateCheck);
+            out.push(Action::Emit(Event::DuplicateId {
+                addr,
+                stopped: must_stop,
+            }));
+        }
+    }
+
+    /// Reports that the duplicate is gone. If this node had stopped for it, it resumes above both their epochs.
+    fn handle_duplicate_gone(&mut self, last_epoch: Epoch, out: &mut Vec<Action>, now: Instant) {
+        out.push(Action::Emit(Event::DuplicateGone));
+        if self.phase != GossipPhase::Duplicate {
+            return;
+        }
+
+        self.phase = GossipPhase::Running;
+        self.advance_epoch_past(last_epoch.max(self.swim.me().epoch()));
+        self.renew(self.swim.me(), vec![], out, now);
+        self.start_timers(now);
     }
 
     /// Returns false if a SWIM message must be ignored because a sender could use it to direct traffic to an arbitrary
@@ -319,11 +351,10 @@ impl GossipComponents {
         if peer.id == self.swim.me().id {
             return;
         }
+
         self.members.mark_forgotten(peer);
-        if let Some(known) = self
-            .members
-            .peer(&peer.id)
-            .filter(|known| self.members.is_forgotten(known))
+        if let Some(known) = self.members.peer(&peer.id)
+            && self.members.is_forgotten(&known)
         {
             self.swim.forget(known);
         }
@@ -332,8 +363,13 @@ impl GossipComponents {
     /// Checks whether an operator has removed `peer` with the `forget` command. If so, returns the action that tells
     /// the peer that it is marked as down, which makes it rejoin under a new identity.
     pub(crate) fn notify_forgotten(&self, peer: Peer) -> Option<Action> {
-        let answer = || Action::Send(peer, SwimMessage::update(MemberState::down(peer)));
-        self.members.is_forgotten(&peer).then(answer)
+        if !self.members.is_forgotten(&peer) {
+            return None;
+        }
+        Some(Action::Send(
+            peer,
+            SwimMessage::update(MemberState::down(peer)),
+        ))
     }
 
     /// Removes unacceptable members from the membership state received from a peer: those whose start time is
@@ -345,6 +381,7 @@ impl GossipComponents {
             self.actions.push_front([notification]);
             return None;
         }
+
         state
             .members
             .retain(|member| !self.members.is_forgotten(&member.peer));
@@ -363,13 +400,15 @@ impl GossipComponents {
     /// Removes long-gone members from the membership state received from a peer, so that members that this node has
     /// already deleted are not added back. Voters, and members that are still in the local table, are kept.
     fn drop_reaped(&self, state: &mut SharedState) {
-        let reaped = self.timing.reap_failed.max(self.timing.reap_left);
-        let is_news = |id: &NodeId| !self.members.contains(id) && !self.partition.is_voter(id);
-        let expired = state
-            .absences
-            .iter()
-            .filter(|(id, away)| *away >= reaped && is_news(id));
-        let expired: BTreeSet<_> = expired.map(|(id, _)| *id).collect();
+        let retention = self.timing.reap_failed.max(self.timing.reap_left);
+
+        let mut expired = BTreeSet::new();
+        for (id, absence) in &state.absences {
+            if *absence >= retention && !self.members.contains(id) && !self.partition.is_voter(id) {
+                expired.insert(*id);
+            }
+        }
+
         state
             .members
             .retain(|member| !expired.contains(&member.peer.id));
@@ -377,20 +416,21 @@ impl GossipComponents {
 
     /// Records how long failed or departed members have been gone according to a peer, and schedules their removal if
     /// they have been gone long enough.
-    pub(crate) fn record_absence(&mut self, away: Vec<(NodeId, Duration)>, now: Instant) {
-        for (id, away) in away {
-            let peer = now
-                .checked_sub(away)
-                .and_then(|since| self.members.backdate_absence(id, since));
-            peer.into_iter()
-                .for_each(|peer| self.timers.schedule(now, TimerEvent::Reap(peer)));
+    pub(crate) fn record_absence(&mut self, absences: Vec<(NodeId, Duration)>, now: Instant) {
+        for (id, absence) in absences {
+            let Some(since) = now.checked_sub(absence) else {
+                continue;
+            };
+            if let Some(peer) = self.members.backdate_absence(id, since) {
+                self.timers.schedule(now, TimerEvent::Reap(peer));
+            }
         }
     }
 
     /// Removes a failed or departed member from the member table once it has been absent long enough. A voter is kept
     /// as long as it is a voter, so that it shows as missing.
     pub(crate) fn reap(&mut self, peer: Peer, out: &mut Vec<Action>, now: Instant) {
-        let after = match self.members.liveness(&peer) {
+        let retention = match self.members.liveness(&peer) {
             MemberLiveness::Failed => self.timing.reap_failed,
             MemberLiveness::Left => self.timing.reap_left,
             MemberLiveness::Unknown
@@ -398,15 +438,17 @@ impl GossipComponents {
             | MemberLiveness::Alive { .. }
             | MemberLiveness::Suspect { .. } => return,
         };
-        let away = self.members.absent_for(&peer, now);
-        if away < after {
+
+        let absence = self.members.absent_for(&peer, now);
+        if absence < retention {
+            let remaining = retention - absence;
             self.timers
-                .schedule(now + (after - away), TimerEvent::Reap(peer));
+                .schedule(now + remaining, TimerEvent::Reap(peer));
         } else if self.partition.is_voter(&peer.id) {
-            self.timers.schedule(
-                now + self.timing.min_reap_delay() / 24,
-                TimerEvent::Reap(peer),
-            );
+            // With the default retention, check every hour whether it is still a voter.
+            let recheck_after = self.timing.min_reap_delay() / 24;
+            self.timers
+                .schedule(now + recheck_after, TimerEvent::Reap(peer));
         } else {
             out.push(Action::RemoveDown(peer));
         }
@@ -431,11 +473,13 @@ impl GossipComponents {
     pub(crate) fn state_for(&mut self, before: Option<Arc<Record>>, now: Instant) -> SharedState {
         self.dispatch(now);
         let mut state = self.shared_state();
-        let is_former = |before: &Arc<Record>| {
-            let current = self.members.record(&before.owner());
-            current.is_some_and(|current| current.stamp().epoch != before.stamp().epoch)
-        };
-        state.records.extend(before.filter(is_former));
+
+        if let Some(before) = before
+            && let Some(current) = self.members.record(&before.owner())
+            && current.stamp().epoch != before.stamp().epoch
+        {
+            state.records.push(before);
+        }
         state
     }
 
@@ -456,22 +500,23 @@ impl GossipComponents {
     /// updates, because an update is accepted only if this node already has that member's signature over its start time
     /// and address.
     pub(crate) fn process_records(&mut self, packet: &SwimPacket<'_>, now: Instant) {
-        let (src, me) = (packet.header.src, self.swim.me().id);
+        let sender = packet.header.src;
         for item in packet.items() {
-            let is_news =
-                |(owner, stamp): (Peer, _)| owner.id != me && self.wants_record(owner.id, stamp);
-            if rumours::peek_proof(item).is_some_and(is_news)
-                && let Ok(rumour) = rumours::read(item, &src, self.swim.verifier())
+            let Some((owner, stamp)) = rumours::peek_proof(item) else {
+                continue;
+            };
+
+            // Only a new record is worth verifying.
+            if self.wants_record(owner.id, stamp)
+                && let Ok(rumour) = rumours::read(item, &sender, self.swim.verifier())
             {
                 self.handle_rumour(rumour, now);
             }
-            if let Some((owner, stamp)) = rumours::peek_proof(item)
-                && self
-                    .members
-                    .record(&owner.id)
-                    .is_some_and(|record| record.stamp() == stamp)
-            {
-                self.anti_entropy.relay().record_sender(owner.id, src.id);
+
+            // If the sender has the latest record, that need not be relayed back to it.
+            let stored = self.members.record(&owner.id);
+            if stored.is_some_and(|record| record.stamp() == stamp) {
+                self.anti_entropy.relay().record_sender(owner.id, sender.id);
             }
         }
     }
@@ -492,19 +537,20 @@ impl GossipComponents {
         if state.records.len() > MAX_RELAYED_PER_MERGE {
             return Vec::new();
         }
-        let relayed = state
-            .records
-            .iter()
-            .filter(|record| record.owner() != self.swim.me().id)
-            .filter_map(|record| {
-                let mut members = [MemberState::alive(state.sender)]
-                    .into_iter()
-                    .chain(state.members.iter().copied());
-                let owner = members.find(|member| member.peer.id == record.owner())?;
-                (owner.status == SwimStatus::Alive && self.should_relay(&owner.peer, record))
-                    .then_some(owner)
-            });
-        relayed.collect()
+
+        let mut relayed = Vec::new();
+        for record in &state.records {
+            if record.owner() == self.swim.me().id {
+                continue;
+            }
+            let Some(owner) = find_member(state, record.owner()) else {
+                continue;
+            };
+            if owner.status == SwimStatus::Alive && self.should_relay(&owner.peer, record) {
+                relayed.push(owner);
+            }
+        }
+        relayed
     }
 
     /// Merges the membership state received from a peer. Returns whether the sender was another node, this node itself,
@@ -515,88 +561,111 @@ impl GossipComponents {
         dissemination: Dissemination,
         now: Instant,
     ) -> StateSender {
-        let (me, sender) = (self.swim.me(), state.sender);
-        if sender.id == me.id {
-            // Compare the address too: this node's reply to itself may have been in flight when it started a new
-            // generation.
-            let myself = sender == me || sender.addr() == me.addr();
-            if myself {
-                return StateSender::Myself;
-            }
-            // Any host can claim this node's id, so the process at that address must prove it first.
-            self.challenge_untrusted(sender.addr(), now);
-            return StateSender::Duplicate;
+        let me = self.swim.me();
+        let sender = state.sender;
+        if sender.id != me.id {
+            self.merge_peer_state(state, dissemination, now);
+            return StateSender::Peer;
         }
+
+        // Compare the address too: this node's reply to itself may have been in flight when it started a new
+        // generation.
+        if sender == me || sender.addr() == me.addr() {
+            return StateSender::Myself;
+        }
+
+        // Any host can claim this node's id, so the process at that address must prove it first.
+        self.challenge_untrusted(sender.addr(), now);
+        StateSender::Duplicate
+    }
+
+    /// Stores the records in another node's state, and queues the actions that merge its members. They are not merged
+    /// if the sender is outdated, forgotten or unproven, or was on the other side of a partition.
+    fn merge_peer_state(&mut self, state: SharedState, dissemination: Dissemination, now: Instant) {
+        let me = self.swim.me().id;
+        let sender = state.sender;
+
         // This state is from an earlier generation of the sender, which has since corrected it or will do so from this
         // node's reply.
-        if self
-            .members
-            .peer(&sender.id)
-            .is_some_and(|known| known.is_later_than(&sender))
-        {
-            return StateSender::Peer;
+        let known_sender = self.members.peer(&sender.id);
+        if known_sender.is_some_and(|known| known.is_later_than(&sender)) {
+            return;
         }
         let Some(mut state) = self.filter_state(state, now) else {
-            return StateSender::Peer;
+            return;
         };
-        let has_own_record = state
+
+        // Whether to relay a record depends on the one that it replaces, so decide before storing them.
+        let has_sender_record = state
             .records
             .iter()
             .any(|record| record.owner() == sender.id);
-        let relayed = if dissemination == Dissemination::Gossiped {
-            self.members_to_relay(&state)
-        } else {
-            Vec::new()
+        let relayed = match dissemination {
+            Dissemination::Gossiped => self.members_to_relay(&state),
+            Dissemination::LocalOnly => Vec::new(),
         };
         self.store_records(std::mem::take(&mut state.records));
         if !self.members.is_proven(&sender) {
             self.link.count_refused();
-            return StateSender::Peer;
+            return;
         }
+
         let mut out = Vec::new();
-        if self
-            .partition
-            .resolve(&state, &gossip_context!(self, now), &mut out)
-            == partition_recovery::PartitionCheck::Partitioned
-        {
+        let context = gossip_context!(self, now);
+        let check = self.partition.resolve(&state, &context, &mut out);
+        if check == PartitionCheck::Partitioned {
             self.actions.push_front(out);
-            return StateSender::Peer;
+            return;
         }
-        let SharedState {
-            members,
-            left,
-            absences: away,
-            ..
-        } = state;
+
         self.members.record_contact(sender, now);
-        out.extend(
-            left.into_iter()
-                .filter(|left| left.peer().id != me.id)
-                .map(Action::RecordLeave),
-        );
-        let is_relayed = relayed.iter().any(|member| member.peer == sender);
+        for leave in state.left {
+            if leave.peer().id != me {
+                out.push(Action::RecordLeave(leave));
+            }
+        }
+
+        // The sender's new record is either relayed or gossiped.
+        let is_sender_relayed = relayed.iter().any(|member| member.peer == sender);
         out.extend(relayed.into_iter().map(Action::Relay));
-        if has_own_record && !is_relayed && spare_rumour_capacity(self.swim.backlog()) > 0 {
+        if has_sender_record && !is_sender_relayed && spare_rumour_capacity(self.swim.backlog()) > 0
+        {
             out.push(Action::BroadcastMetadata(sender));
         }
-        out.push(Action::AddMember(MemberState::new(
-            sender,
-            0,
-            SwimStatus::Alive,
-        )));
-        let (mine, others): (Vec<_>, Vec<_>) = members
-            .into_iter()
-            .partition(|member| member.peer.id == me.id);
-        let others = others
-            .into_iter()
-            .filter(|member| self.members.is_proven(&member.peer))
-            .collect();
-        out.extend([
-            Action::MergeMembers(others, dissemination),
-            Action::RecordAbsence(away),
-        ]);
-        out.extend(mine.into_iter().take(1).map(Action::HandleOwnEntry));
+        out.push(Action::AddMember(MemberState::alive(sender)));
+
+        let mut members = state.members;
+        let own_entry = members.iter().copied().find(|member| member.peer.id == me);
+        members.retain(|member| member.peer.id != me && self.members.is_proven(&member.peer));
+        out.push(Action::MergeMembers(members, dissemination));
+        out.push(Action::RecordAbsence(state.absences));
+        if let Some(own_entry) = own_entry {
+            out.push(Action::HandleOwnEntry(own_entry));
+        }
+
         self.actions.push_front(out);
-        StateSender::Peer
     }
+}
+
+/// Returns the proof in the response to a challenge, if it holds one.
+fn decode_proof(response: &OpenedPacket<'_>) -> Option<ChallengeProof> {
+    if response.kind != Kind::Reply {
+        return None;
+    }
+    let Ok(Reply::Proof(proof)) = cbor::read(&response.payload) else {
+        return None;
+    };
+    Some(proof)
+}
+
+/// Returns a node's entry in a peer's state. The peer itself counts as alive.
+fn find_member(state: &SharedState, id: NodeId) -> Option<MemberState> {
+    if state.sender.id == id {
+        return Some(MemberState::alive(state.sender));
+    }
+    state
+        .members
+        .iter()
+        .copied()
+        .find(|member| member.peer.id == id)
 }

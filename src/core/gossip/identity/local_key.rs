@@ -114,7 +114,12 @@ impl LocalKey {
         let is_known = self
             .previous_epoch
             .is_some_and(|previous_epoch| generation.stamp().epoch <= previous_epoch);
-        !is_known && !std::mem::replace(&mut self.has_seen_foreign, true)
+        if is_known || self.has_seen_foreign {
+            return false;
+        }
+
+        self.has_seen_foreign = true;
+        true
     }
 
     /// Creates a challenge for the process at `to`, or returns `None` if too many are pending.
@@ -124,19 +129,14 @@ impl LocalKey {
         me: Peer,
         rng: &mut StdRng,
     ) -> Option<Challenge> {
-        let Self {
-            key,
-            cluster,
-            instance,
-            ..
-        } = self;
         self.challenges
-            .begin(to, (me, *instance), (key, cluster), rng)
+            .begin(to, (me, self.instance), (&self.key, &self.cluster), rng)
     }
 
     /// Identifies the sender of a challenge. Returns `None` unless the sender holds this node's key.
     pub(crate) fn challenger(&mut self, challenge: &Challenge) -> Option<Challenger> {
-        if self.challenges.record_arrival(challenge) {
+        let is_own_challenge = self.challenges.record_arrival(challenge);
+        if is_own_challenge {
             return Some(Challenger::Myself);
         }
         challenge
@@ -156,16 +156,13 @@ impl LocalKey {
         } else {
             self.duplicates.compared_identity(peer)
         };
-        ChallengeProof::sign(
-            &self.key,
-            &self.cluster,
-            challenge,
-            &DuplicateProcess {
-                peer,
-                instance: self.instance,
-                has_stopped,
-            },
-        )
+
+        let this_process = DuplicateProcess {
+            peer,
+            instance: self.instance,
+            has_stopped,
+        };
+        ChallengeProof::sign(&self.key, &self.cluster, challenge, &this_process)
     }
 
     /// Finishes asking the process at `to` to prove that it holds this node's key, and checks the signature that it sent,
@@ -181,15 +178,14 @@ impl LocalKey {
     /// Returns true if this process started later than `duplicate`, another process with the same node key. The later
     /// one must stop gossiping. Ties are broken by address and then by instance id.
     pub(crate) fn is_later_than(&self, me: &Peer, duplicate: &DuplicateProcess) -> bool {
-        (
-            self.duplicates.compared_identity(*me).epoch(),
-            me.addr(),
-            self.instance,
-        ) > (
+        let own_epoch = self.duplicates.compared_identity(*me).epoch();
+        let ours = (own_epoch, me.addr(), self.instance);
+        let theirs = (
             duplicate.peer.epoch(),
             duplicate.peer.addr(),
             duplicate.instance,
-        )
+        );
+        ours > theirs
     }
 
     /// Returns true if a metadata record has this node's id but was written by another process.

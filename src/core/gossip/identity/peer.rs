@@ -49,7 +49,7 @@ impl Peer {
     /// has rejoined in that run after being declared failed. Only the IP, the port and 48 bits of the epoch are kept; a
     /// larger epoch is clamped to [`Epoch::LAST`].
     pub fn new(id: NodeId, addr: SocketAddr, epoch: Epoch, bump: u16) -> Self {
-        let order = epoch.min(Epoch::LAST).0 << 16 | u64::from(bump);
+        let order = (epoch.min(Epoch::LAST).0 << 16) | u64::from(bump);
         PeerSlot {
             order: order.to_be_bytes(),
             ip: addr.ip(),
@@ -174,14 +174,16 @@ pub(crate) fn get_generation(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
     let mut id = [0; NodeId::LEN];
     bytes.try_copy_to_slice(&mut id)?;
     let id = NodeId::try_from(id).map_err(|_| PeerError::Invalid("nil id"))?;
+
     let mut order = [0; EPOCH_BYTES + 2];
     bytes.try_copy_to_slice(&mut order)?;
-    Ok(PeerSlot {
+
+    let slot = PeerSlot {
         order,
         ip: Ipv4Addr::UNSPECIFIED.into(),
         port: [0; 2],
-    }
-    .with_id(id))
+    };
+    Ok(slot.with_id(id))
 }
 
 /// Encodes a peer with its address: 31 bytes for IPv4, 43 for IPv6.
@@ -217,12 +219,13 @@ pub(crate) fn get_peer(bytes: &mut impl Buf) -> Result<Peer, PeerError> {
             "address that is not a valid destination",
         ));
     }
-    Ok(PeerSlot {
+
+    let slot = PeerSlot {
         ip,
         port: port.to_be_bytes(),
         ..slot
-    }
-    .with_id(id))
+    };
+    Ok(slot.with_id(id))
 }
 
 #[cfg(test)]

@@ -133,21 +133,17 @@ impl Record {
         claimed: UnverifiedProof,
         bytes: &[u8],
     ) -> Result<Arc<Self>, MetadataError> {
-        let generation = GenerationProof::verify(
-            cluster,
-            UnverifiedProof {
-                digest: Sha256::digest(bytes).into(),
-                ..claimed
-            },
-        )?;
+        // The digest is not transmitted. Computing it here makes the signature cover these bytes.
+        let digest = Sha256::digest(bytes).into();
+        let generation = GenerationProof::verify(cluster, UnverifiedProof { digest, ..claimed })?;
+
         let (metadata, agent_version) = decode_with_version(bytes)?;
-        Ok(Self {
+        Ok(Arc::new(Self {
             generation,
             bytes: bytes.to_vec(),
             metadata: metadata.into(),
             agent_version,
-        }
-        .into())
+        }))
     }
 
     /// Encodes and signs a node's own metadata record.
@@ -169,6 +165,7 @@ impl Record {
         )
     }
 
+    /// As [`Self::write`], but the record names the given version of the agent.
     pub(super) fn write_as(
         agent_version: &str,
         key: &NodeKey,
@@ -176,31 +173,28 @@ impl Record {
         (addr, stamp, instance): (SocketAddr, Stamp, u64),
         metadata: Metadata,
     ) -> Result<Arc<Self>, MetadataTooLarge> {
-        let encode =
-            |version| encode_with_version(&metadata, version).map(|bytes| (bytes, version));
         // Omit the agent version if the metadata would otherwise exceed the size limit.
-        let (bytes, version) = encode(Some(agent_version)).or_else(|_| encode(None))?;
-        let (digest, seal) = (
-            Sha256::digest(&bytes).into(),
-            SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]),
-        );
+        let (bytes, agent_version) = match encode_with_version(&metadata, Some(agent_version)) {
+            Ok(bytes) => (bytes, Some(Arc::from(agent_version))),
+            Err(_) => (encode_with_version(&metadata, None)?, None),
+        };
+
         let unsigned = UnverifiedProof {
             owner: key.id(),
             addr,
             stamp,
             instance,
-            digest,
-            seal,
+            digest: Sha256::digest(&bytes).into(),
+            seal: SignatureWithKey::from_bytes(&[0; SignatureWithKey::LEN]),
         };
         let seal = key.sign(Domain::Life, cluster, &unsigned.signed_bytes());
-        let generation = GenerationProof(UnverifiedProof { seal, ..unsigned });
-        Ok(Self {
-            generation,
+
+        Ok(Arc::new(Self {
+            generation: GenerationProof(UnverifiedProof { seal, ..unsigned }),
             bytes,
             metadata: metadata.into(),
-            agent_version: version.map(Arc::from),
-        }
-        .into())
+            agent_version,
+        }))
     }
 
     /// Returns the signed statement with which the node that owns this metadata proves its start timestamp and address.

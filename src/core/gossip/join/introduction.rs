@@ -133,21 +133,21 @@ impl Introductions {
 
     /// Records how current the seeds are, and dials the unknown nodes that a provider has now confirmed.
     pub(super) fn set_listings(&mut self, listings: SeedListings, out: &mut Vec<Action>) {
-        let confirmed = |known: &Self| -> BTreeSet<_> {
-            let unknown_nodes = known.unknown_nodes.iter();
-            unknown_nodes
-                .filter(|(addr, it)| known.is_confirmed(**addr, it))
-                .map(|(addr, _)| *addr)
-                .collect()
-        };
-        let before = confirmed(self);
+        let confirmed_before = self.confirmed_addrs();
         self.listings = listings;
-        out.extend(
-            confirmed(self)
-                .difference(&before)
-                .copied()
-                .map(Action::exchange),
-        );
+
+        for addr in self.confirmed_addrs().difference(&confirmed_before) {
+            out.push(Action::exchange(*addr));
+        }
+    }
+
+    /// Returns the addresses that a provider has listed since an unknown node was first seen there.
+    fn confirmed_addrs(&self) -> BTreeSet<SocketAddr> {
+        self.unknown_nodes
+            .iter()
+            .filter(|(addr, unknown)| self.is_confirmed(**addr, unknown))
+            .map(|(addr, _)| *addr)
+            .collect()
     }
 
     /// Returns true if the providers should be polled again because of an answer since the last call.
@@ -171,21 +171,38 @@ impl Introductions {
         source: AddressSource,
         context: &GossipContext<'_>,
     ) -> bool {
-        let is_fresh = |at: &Instant| {
-            context.now < *at + FRESH_LISTING
-                && !context
-                    .members
-                    .had_member_at(addr, LISTING_LAG, context.now)
+        if self.trusts_unidentified(addr, context) {
+            return true;
+        }
+
+        match source {
+            AddressSource::Operator => true,
+            AddressSource::Provider => self.is_listing_current(addr, context),
+            AddressSource::Memory => false,
+        }
+    }
+
+    /// Returns true if `addr` was cached without a node id, and still stands in for a member of the previous run.
+    fn trusts_unidentified(&self, addr: SocketAddr, context: &GossipContext<'_>) -> bool {
+        let has_met_member = context.members.last_contact().is_some();
+        let is_head_start_over = self
+            .trust_unidentified_at
+            .is_none_or(|at| at <= context.now);
+        self.unidentified.contains(&addr) && !has_met_member && is_head_start_over
+    }
+
+    /// Returns true if a provider's listing of `addr` is about the node that is there now, and not a previous one.
+    fn is_listing_current(&self, addr: SocketAddr, context: &GossipContext<'_>) -> bool {
+        let Some(listed_at) = self.listings.listed_at.get(&addr) else {
+            // A seed without a listing time never becomes outdated.
+            return true;
         };
-        let stands_in = self.unidentified.contains(&addr)
-            && context.members.last_contact().is_none()
-            && self
-                .trust_unidentified_at
-                .is_none_or(|at| at <= context.now);
-        stands_in
-            || source == AddressSource::Operator
-            || source == AddressSource::Provider
-                && self.listings.listed_at.get(&addr).is_none_or(is_fresh)
+
+        let is_fresh = context.now < *listed_at + FRESH_LISTING;
+        is_fresh
+            && !context
+                .members
+                .had_member_at(addr, LISTING_LAG, context.now)
     }
 
     /// Returns true if this node may exchange its member list with the node `id`, which has answered at `addr`.
@@ -200,37 +217,52 @@ impl Introductions {
         if self.knows(id, context) || self.introduces_anyone_at(addr, source, context) {
             return true;
         }
-        let (now, is_seed) = (context.now, source == AddressSource::Provider);
-        let seen = self
+
+        let is_seed = source == AddressSource::Provider;
+        let earlier = self
             .unknown_nodes
             .get(&addr)
             .copied()
-            .filter(|it| it.id == id);
-        if is_seed && seen.is_some_and(|it| self.is_confirmed(addr, &it)) {
+            .filter(|unknown| unknown.id == id);
+        if is_seed && earlier.is_some_and(|unknown| self.is_confirmed(addr, &unknown)) {
             return true;
         }
-        if seen.is_none() && !is_seed {
-            tracing::info!(%addr, %id, "an unknown agent has taken over a member's address; ignoring it");
+
+        if earlier.is_none() {
+            if !is_seed {
+                tracing::info!(
+                    %addr, %id,
+                    "an unknown agent has taken over a member's address; ignoring it"
+                );
+            }
+            self.make_room_for_unknown_node();
         }
-        if seen.is_none() && self.unknown_nodes.len() >= MAX_UNKNOWN_NODES {
-            let oldest = self
-                .unknown_nodes
-                .iter()
-                .min_by_key(|(_, it)| it.last_seen)
-                .map(|(addr, _)| *addr);
-            self.unknown_nodes.retain(|addr, _| Some(*addr) != oldest);
+
+        let unknown = UnknownNode {
+            id,
+            first_seen: earlier.map_or(context.now, |unknown| unknown.first_seen),
+            last_seen: context.now,
+        };
+        self.unknown_nodes.insert(addr, unknown);
+        if is_seed {
+            self.needs_poll = true;
         }
-        let first_seen = seen.map_or(now, |it| it.first_seen);
-        self.unknown_nodes.insert(
-            addr,
-            UnknownNode {
-                id,
-                first_seen,
-                last_seen: now,
-            },
-        );
-        self.needs_poll |= is_seed;
         false
+    }
+
+    /// Evicts the unknown node that was seen least recently, if the table is full.
+    fn make_room_for_unknown_node(&mut self) {
+        if self.unknown_nodes.len() < MAX_UNKNOWN_NODES {
+            return;
+        }
+
+        let oldest = self
+            .unknown_nodes
+            .iter()
+            .min_by_key(|(_, unknown)| unknown.last_seen);
+        if let Some((&addr, _)) = oldest {
+            self.unknown_nodes.remove(&addr);
+        }
     }
 
     /// Returns true if an unknown node has answered at `addr` so recently that another dial would find the same.
@@ -239,11 +271,12 @@ impl Introductions {
         addr: SocketAddr,
         context: &GossipContext<'_>,
     ) -> bool {
-        self.unknown_nodes.get(&addr).is_some_and(|it| {
-            context.now < it.last_seen + UNKNOWN_NODE_BACKOFF
-                && !self.is_confirmed(addr, it)
-                && !self.knows(it.id, context)
-        })
+        let Some(unknown) = self.unknown_nodes.get(&addr) else {
+            return false;
+        };
+
+        let is_recent = context.now < unknown.last_seen + UNKNOWN_NODE_BACKOFF;
+        is_recent && !self.is_confirmed(addr, unknown) && !self.knows(unknown.id, context)
     }
 
     /// Returns true if `state`, from an agent that does not check whom it dials, was meant for a previous holder of
@@ -257,12 +290,17 @@ impl Introductions {
         has_seeds: bool,
         context: &GossipContext<'_>,
     ) -> bool {
-        let me = context.me();
-        let peers = || state.members.iter().map(|member| member.peer);
         let finds_own_cluster = self.listings.finds_all_hosts || has_seeds;
-        finds_own_cluster
-            && !self.knows(state.sender.id, context)
-            && peers().all(|peer| peer.id != me.id)
-            && peers().any(|peer| peer.addr() == me.addr())
+        if !finds_own_cluster || self.knows(state.sender.id, context) {
+            return false;
+        }
+
+        let me = context.me();
+        let lists_my_id = state.members.iter().any(|member| member.peer.id == me.id);
+        let lists_my_addr = state
+            .members
+            .iter()
+            .any(|member| member.peer.addr() == me.addr());
+        lists_my_addr && !lists_my_id
     }
 }

@@ -44,18 +44,19 @@ impl OlderCallers {
         context: &GossipContext<'_>,
     ) -> bool {
         // A sender that still has a quorum has not lost its only seed.
-        let has_lost_sole_seed = state.strength.majority == QuorumConfidence::default()
-            && self
-                .sole_seed_since
-                .is_some_and(|since| context.now >= since + SOLE_SEED_DELAY);
+        let has_sender_quorum = state.strength.majority != QuorumConfidence::No;
+        let is_sole_seed = self
+            .sole_seed_since
+            .is_some_and(|since| context.now >= since + SOLE_SEED_DELAY);
+        let has_lost_sole_seed = is_sole_seed && !has_sender_quorum;
         if has_lost_sole_seed || shares_seeds(state, seeds, context) {
             return true;
         }
 
-        if self
+        let is_warning_due = self
             .warned_at
-            .is_none_or(|at| context.now >= at + WARNING_INTERVAL)
-        {
+            .is_none_or(|at| context.now >= at + WARNING_INTERVAL);
+        if is_warning_due {
             self.warned_at = Some(context.now);
             tracing::warn!(
                 addr = %state.sender.addr(),

@@ -40,17 +40,15 @@ impl ProtocolChecks {
         is_seed: bool,
         now: Instant,
     ) {
-        if !is_seed
-            && self.incompatible.len() >= MAX_NON_SEEDS
-            && !self.incompatible.contains_key(&addr)
-        {
+        let has_room =
+            self.incompatible.len() < MAX_NON_SEEDS || self.incompatible.contains_key(&addr);
+        if !is_seed && !has_room {
             return;
         }
-        if self
-            .incompatible
-            .insert(addr, (mismatch, now))
-            .is_none_or(|(known, _)| known != mismatch)
-        {
+
+        let previous = self.incompatible.insert(addr, (mismatch, now));
+        let is_news = previous.is_none_or(|(known, _)| known != mismatch);
+        if is_news {
             self.has_changed = true;
             let remedy = mismatch.remedy();
             tracing::warn!(%addr, "cannot gossip with an incompatible agent ({mismatch}): {remedy}");
@@ -74,12 +72,14 @@ impl ProtocolChecks {
         if before == 0 {
             return;
         }
+
         for peer in context.swim.members() {
             let found = self.incompatible.get(&peer.addr());
             if found.is_some_and(|(_, at)| context.members.was_heard_since(&peer.id, *at)) {
                 self.incompatible.remove(&peer.addr());
             }
         }
+
         self.incompatible
             .retain(|addr, (_, at)| seeds.contains(addr) || context.now < *at + NON_SEED_TTL);
         self.has_changed |= self.incompatible.len() != before;

@@ -13,8 +13,11 @@ impl DatacenterKey {
     pub(super) const UNKNOWN: Self = Self(1);
 
     pub(super) fn of(metadata: &Metadata) -> Self {
-        let hash = |name: &str| Self(crc32fast::hash(name.as_bytes()).max(2));
-        datacenter::of(&metadata.tags).map_or(Self::UNNAMED, hash)
+        let Some(name) = datacenter::of(&metadata.tags) else {
+            return Self::UNNAMED;
+        };
+        // The values 0 and 1 are `UNNAMED` and `UNKNOWN`.
+        Self(crc32fast::hash(name.as_bytes()).max(2))
     }
 
     /// Returns false for a member that announces no datacenter.

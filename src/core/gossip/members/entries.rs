@@ -140,62 +140,57 @@ impl MemberEntries {
         let id = seen.peer.id;
         let entry = self.table.get_mut(&id)?;
         let before = entry.snapshot(id);
-        let same_status = before.status == seen.status && before.peer.epoch() == seen.peer.epoch();
-        let same = same_status && before.peer == seen.peer;
-        if same && before.incarnation == seen.incarnation {
+
+        // A restart begins a new status, even if the member was alive before and after it.
+        let has_new_status =
+            before.status != seen.status || before.peer.epoch() != seen.peer.epoch();
+        let is_visible = has_new_status || before.peer != seen.peer;
+        if !is_visible && before.incarnation == seen.incarnation {
             return None;
         }
-        let since = if same_status {
-            before.since
-        } else {
-            seen.since
-        };
-        let after = MemberSnapshot { since, ..*seen };
-        let MemberTableEntry {
-            degraded,
-            datacenter,
-            hash,
-            ..
-        } = *entry;
-        *entry = MemberTableEntry {
-            degraded,
-            datacenter,
-            hash,
-            ..MemberTableEntry::new(&after)
-        };
-        Some((MemberTransition { before, after }, !same))
+
+        entry.slot = seen.peer.slot;
+        entry.status = seen.status;
+        entry.incarnation = seen.incarnation;
+        if has_new_status {
+            entry.since = seen.since;
+        }
+
+        let after = entry.snapshot(id);
+        Some((MemberTransition { before, after }, is_visible))
     }
 
     /// Returns when this generation (start or rejoin) of a member failed or left, or `None` if it is active or not in
     /// the table.
     pub(super) fn absent_since(&self, peer: &Peer) -> Option<Instant> {
-        let entry = self
-            .table
-            .get(&peer.id)
-            .filter(|entry| !entry.status.is_active());
-        entry
-            .filter(|entry| entry.slot.with_id(peer.id) == *peer)
-            .map(|entry| entry.since)
+        let entry = self.table.get(&peer.id)?;
+        if entry.status.is_active() || entry.slot.with_id(peer.id) != *peer {
+            return None;
+        }
+        Some(entry.since)
     }
 
     /// Backdates the time at which a member failed or left, if `since` is significantly earlier. Returns the member's
     /// current gossip identity if the time was changed.
     pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
-        let entry = self
-            .table
-            .get_mut(&id)
-            .filter(|entry| !entry.status.is_active())?;
-        (since + PROPAGATION_TIME < entry.since).then(|| entry.since = since)?;
+        let entry = self.table.get_mut(&id)?;
+        if entry.status.is_active() || since + PROPAGATION_TIME >= entry.since {
+            return None;
+        }
+
+        entry.since = since;
         Some(entry.slot.with_id(id))
     }
 
     /// Sets or clears a member's degraded flag. Returns true if the flag changed.
     pub(super) fn set_degraded(&mut self, id: NodeId, degraded: bool) -> bool {
-        let entry = self
-            .table
-            .get_mut(&id)
-            .filter(|entry| entry.degraded != degraded);
-        entry.map(|entry| entry.degraded = degraded).is_some()
+        let Some(entry) = self.table.get_mut(&id) else {
+            return false;
+        };
+
+        let has_changed = entry.degraded != degraded;
+        entry.degraded = degraded;
+        has_changed
     }
 
     /// Records that a member has changed in a way that API clients can see, and updates the table's version number and
@@ -203,20 +198,28 @@ impl MemberEntries {
     pub(super) fn record_change(&mut self, id: NodeId, record: Option<&Record>) {
         self.changes.insert(id);
         self.index += 1;
-        if let Some(entry) = self.table.get_mut(&id) {
-            entry.datacenter = record.map_or(DatacenterKey::UNKNOWN, |it| {
-                DatacenterKey::of(it.metadata())
-            });
-            let stamp = record.map(Record::stamp);
-            let hash =
-                tcp_messages::entry_hash(&entry.slot.with_id(id), entry.status.is_active(), stamp);
-            self.digest ^= std::mem::replace(&mut entry.hash, hash) ^ hash;
-        }
+
+        let Some(entry) = self.table.get_mut(&id) else {
+            return;
+        };
+        entry.datacenter = match record {
+            Some(record) => DatacenterKey::of(record.metadata()),
+            None => DatacenterKey::UNKNOWN,
+        };
+
+        // XOR takes the old hash out of the digest, and puts the new one in.
+        let peer = entry.slot.with_id(id);
+        let stamp = record.map(Record::stamp);
+        let new_hash = tcp_messages::entry_hash(&peer, entry.status.is_active(), stamp);
+        self.digest ^= entry.hash ^ new_hash;
+        entry.hash = new_hash;
     }
 
     /// Removes a member's entry.
     pub(super) fn remove(&mut self, id: NodeId) {
-        self.digest ^= self.table.remove(&id).map_or(0, |entry| entry.hash);
+        if let Some(entry) = self.table.remove(&id) {
+            self.digest ^= entry.hash;
+        }
         self.record_change(id, None);
     }
 
@@ -266,14 +269,18 @@ pub(super) fn insert_all<V>(
     map: &mut LiteMap<NodeId, V>,
     entries: impl ExactSizeIterator<Item = (NodeId, V)>,
 ) {
+    // Take the map apart to control the capacity of its vector.
     let mut sorted = std::mem::take(map).into_tuple_vec();
     if sorted.capacity() - sorted.len() < entries.len() {
         sorted.reserve_exact(entries.len() + sorted.len() / 8);
     }
     *map = LiteMap::from_sorted_store_unchecked(sorted);
+
     // A single insert shifts half the map on average, whereas a bulk insert sorts all of it.
     if entries.len() <= 4 {
-        entries.for_each(|(id, value)| drop(map.insert(id, value)));
+        for (id, value) in entries {
+            map.insert(id, value);
+        }
     } else {
         map.extend(entries);
     }

@@ -50,8 +50,10 @@ impl MemberLiveness {
 
     /// Returns when the member became suspect, if it is suspect at incarnation `at` or an earlier one.
     pub(crate) fn suspect_since(self, at: u16) -> Option<Instant> {
-        if let Self::Suspect { incarnation, since } = self {
-            Some(since).filter(|_| incarnation <= at)
+        if let Self::Suspect { incarnation, since } = self
+            && incarnation <= at
+        {
+            Some(since)
         } else {
             None
         }

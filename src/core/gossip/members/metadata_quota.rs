@@ -17,7 +17,9 @@ impl MetadataQuota {
     /// Reserves quota for a record that replaces `before`. Returns false if the record is larger than its predecessor
     /// and would exceed the quota.
     pub(super) fn try_reserve(&mut self, record: &Record, before: Option<&Record>) -> bool {
-        let (new, old) = (cost(record), before.map_or(0, cost));
+        let new = cost(record);
+        let old = before.map_or(0, cost);
+
         // Two records from the same owner in one batch are both counted, until the next recount.
         let bytes = (self.0 + new).saturating_sub(old);
         let fits = bytes <= MAX_BYTES || new <= old;

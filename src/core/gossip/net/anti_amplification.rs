@@ -127,20 +127,21 @@ impl AddressValidator {
     /// Handles an address validation item from the node at `addr`. A cookie is stored, to be echoed back. A correct
     /// echo of this node's own cookie validates `addr`. Other items are ignored.
     pub(crate) fn handle_item(&mut self, addr: SocketAddr, item: &[u8]) {
-        match (
-            item.split_first(),
-            item.get(1..).and_then(|rest| rest.try_into().ok()),
-        ) {
-            (Some((&COOKIE, _)), Some(cookie))
-                if self.pending_echoes.len() < MAX_PENDING_ADDRS
-                    || self.pending_echoes.contains_key(&addr) =>
-            {
+        let Some((&tag, bytes)) = item.split_first() else {
+            return;
+        };
+        let Ok(cookie) = Cookie::try_from(bytes) else {
+            return;
+        };
+
+        if tag == COOKIE {
+            let has_room = self.pending_echoes.len() < MAX_PENDING_ADDRS
+                || self.pending_echoes.contains_key(&addr);
+            if has_room {
                 self.pending_echoes.insert(addr, cookie);
             }
-            (Some((&ECHO, _)), Some(cookie)) if cookie == self.cookie(addr) => {
-                self.mark_validated(addr)
-            }
-            _ => {}
+        } else if tag == ECHO && cookie == self.cookie(addr) {
+            self.mark_validated(addr);
         }
     }
 
@@ -160,65 +161,86 @@ impl AddressValidator {
     /// its header, or `None` for nothing. Appends an address validation cookie, and the echo of the recipient's cookie,
     /// if they are needed and fit.
     pub(crate) fn limit(&mut self, to: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
-        let is_known = self.validated.contains(&to);
-        let echo = self.pending_echoes.get(&to).map(|cookie| (ECHO, *cookie));
+        if self.is_validated(to) {
+            let mut whole = copy_with_update_list(message);
+            self.append_echo(to, &mut whole, usize::MAX);
+            return Some(whole);
+        }
+
         let mut fitted = match self.budget {
-            _ if is_known => copy_with_update_list(message),
             Some(budget) => self.limit_reply(budget, to, message)?,
             None => self.limit_unsolicited(to, message),
         };
-        let allowance = self
-            .budget
-            .filter(|_| !is_known)
-            .map_or(usize::MAX, |budget| budget.allowance);
+
+        let allowance = self.budget.map_or(usize::MAX, |budget| budget.allowance);
+        self.append_echo(to, &mut fitted, allowance);
+
         // Pings always carry a cookie, because they get a reply that can echo it.
-        let needs_cookie = is_ping(message)
-            || self
-                .unsolicited
-                .get(&to)
-                .is_some_and(|asked| *asked > ALWAYS_COOKIE_AFTER);
-        let cookie = (!is_known && needs_cookie).then(|| (COOKIE, self.cookie(to)));
-        for (kind, bytes) in echo.into_iter().chain(cookie) {
-            let length = fitted.len() + ITEM_LEN;
-            if length <= MAX_PAYLOAD && self.cost(length) <= allowance {
-                put_item(&[&[kind][..], &bytes].concat(), &mut fitted);
-                if kind == ECHO {
-                    self.pending_echoes.remove(&to);
-                }
-            }
+        let unsolicited = self.unsolicited.get(&to).copied().unwrap_or(0);
+        let needs_cookie = is_ping(message) || unsolicited > ALWAYS_COOKIE_AFTER;
+        if needs_cookie && self.has_room_for_item(&fitted, allowance) {
+            put_cookie_item(COOKIE, self.cookie(to), &mut fitted);
         }
+
         let cost = self.cost(fitted.len());
-        if let Some(budget) = self.budget.as_mut().filter(|_| !is_known) {
+        if let Some(budget) = &mut self.budget {
             budget.allowance = budget.allowance.saturating_sub(cost);
         }
         Some(fitted)
     }
 
+    /// Appends the echo of the cookie that `to` has sent, if one is waiting and fits.
+    fn append_echo(&mut self, to: SocketAddr, message: &mut Vec<u8>, allowance: usize) {
+        let Some(&cookie) = self.pending_echoes.get(&to) else {
+            return;
+        };
+
+        if self.has_room_for_item(message, allowance) {
+            put_cookie_item(ECHO, cookie, message);
+            self.pending_echoes.remove(&to);
+        }
+    }
+
+    /// Returns true if `message` and a cookie or an echo fit in one datagram of at most `allowance` bytes.
+    fn has_room_for_item(&self, message: &[u8], allowance: usize) -> bool {
+        let length = message.len() + ITEM_LEN;
+        length <= MAX_PAYLOAD && self.cost(length) <= allowance
+    }
+
+    /// Returns as much of a reply to an unvalidated address as the budget allows: all of it, its header, or nothing.
     fn limit_reply(
         &mut self,
         budget: ReplyBudget,
         to: SocketAddr,
         message: &[u8],
     ) -> Option<Vec<u8>> {
-        let ReplyBudget { from, allowance } = budget;
-        let is_allowed = from == to || is_relayed(message);
-        let fits = |message: &Vec<u8>| is_allowed && self.cost(message.len()) <= allowance;
-        let fitted = Some(copy_with_update_list(message)).filter(fits);
-        let is_whole = fitted.is_some();
-        let fitted = fitted.or_else(|| strip_to_header(message).filter(fits));
-        self.withheld += u64::from(!is_whole);
-        fitted
+        let is_recipient_allowed = to == budget.from || is_relayed(message);
+        if !is_recipient_allowed {
+            self.withheld += 1;
+            return None;
+        }
+
+        let whole = copy_with_update_list(message);
+        if self.cost(whole.len()) <= budget.allowance {
+            return Some(whole);
+        }
+
+        self.withheld += 1;
+        strip_to_header(message).filter(|header| self.cost(header.len()) <= budget.allowance)
     }
 
+    /// Counts an unprompted message to an unvalidated address. Returns it whole, or after too many only its header.
     fn limit_unsolicited(&mut self, to: SocketAddr, message: &[u8]) -> Vec<u8> {
         if self.unsolicited.len() >= MAX_PENDING_ADDRS && !self.unsolicited.contains_key(&to) {
             self.unsolicited.pop_first();
         }
-        let asked = self.unsolicited.entry(to).or_default();
-        *asked = asked.saturating_add(1);
-        if *asked <= MAX_FULL_MESSAGES {
+
+        let sent = self.unsolicited.entry(to).or_default();
+        *sent = sent.saturating_add(1);
+        if *sent <= MAX_FULL_MESSAGES {
             return copy_with_update_list(message);
         }
+
         self.withheld += 1;
         strip_to_header(message).unwrap_or_else(|| copy_with_update_list(message))
     }
@@ -232,6 +254,11 @@ impl AddressValidator {
 /// Returns true if a piggybacked item is an address validation cookie or its echo.
 pub(crate) fn is_echo_or_cookie(item: &[u8]) -> bool {
     matches!(item, [COOKIE | ECHO, ..])
+}
+
+/// Appends a cookie or an echo, according to `tag`, to a message.
+fn put_cookie_item(tag: u8, cookie: Cookie, message: &mut Vec<u8>) {
+    put_item(&[&[tag][..], &cookie].concat(), message);
 }
 
 /// Copies a message, adding an empty update list if it has none, so that items can be appended.

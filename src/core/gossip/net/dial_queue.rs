@@ -107,7 +107,7 @@ impl DialCategory {
 /// Returns true if only one connection with this purpose may be open to an address at a time. That applies mainly to
 /// transfers of the membership state, where a second one would be redundant. Probes and bootstrap messages are exempt,
 /// because they are small, go only to members, and each one matters.
-fn brings_state(purpose: DialPurpose) -> bool {
+fn is_exclusive(purpose: DialPurpose) -> bool {
     match purpose {
         DialPurpose::JoinRound
         | DialPurpose::OperatorJoin(_)
@@ -124,16 +124,15 @@ fn brings_state(purpose: DialPurpose) -> bool {
 
 impl DialQueue {
     /// Queues a dial. If the queue is full, drops the oldest dial of the category with the most queued.
-    pub(crate) fn push(&mut self, waiting: QueuedDial) {
+    pub(crate) fn push(&mut self, dial: QueuedDial) {
         if self.count_waiting() >= MAX_WAITING {
-            let oldest = self
-                .waiting
-                .iter_mut()
-                .max_by_key(|queue| queue.len())
-                .and_then(VecDeque::pop_front);
-            self.drop_dial(oldest);
+            let longest_queue = self.waiting.iter_mut().max_by_key(|queue| queue.len());
+            if let Some(oldest) = longest_queue.and_then(VecDeque::pop_front) {
+                self.drop_dial(oldest.exchange);
+            }
         }
-        self.waiting[DialCategory::of(waiting.purpose) as usize].push_back(waiting);
+
+        self.waiting[DialCategory::of(dial.purpose) as usize].push_back(dial);
     }
 
     /// Queues a dial at the front of its category, because it continues an exchange already in progress.
@@ -145,15 +144,17 @@ impl DialQueue {
         self.waiting.iter().map(VecDeque::len).sum()
     }
 
-    fn drop_dial(&mut self, waiting: Option<QueuedDial>) {
-        self.dropped_total += u64::from(waiting.is_some());
-        self.dropped.extend(waiting.map(|waiting| waiting.exchange));
+    fn drop_dial(&mut self, exchange: ExchangeId) {
+        self.dropped_total += 1;
+        self.dropped.push_back(exchange);
     }
 
     /// Drops all queued dials.
     pub(crate) fn drop_all(&mut self) {
-        while let Some(waiting) = self.waiting.iter_mut().find_map(VecDeque::pop_front) {
-            self.drop_dial(Some(waiting));
+        for category in DialCategory::ALL {
+            while let Some(dial) = self.waiting[category as usize].pop_front() {
+                self.drop_dial(dial.exchange);
+            }
         }
     }
 
@@ -166,36 +167,52 @@ impl DialQueue {
         {
             return None;
         }
-        let mut categories = DialCategory::ALL.map(|category| {
-            (
-                category != DialCategory::Member,
-                self.count(category),
-                category,
-            )
+
+        // `false` sorts first. Categories with equally many in flight stay in the order of their declaration.
+        let mut by_priority = DialCategory::ALL.map(|category| {
+            let is_non_member = category != DialCategory::Member;
+            (is_non_member, self.count(category), category)
         });
-        categories.sort_unstable();
-        let next = categories.into_iter().find_map(|(.., category)| {
-            let is_allowed = self.has_slot(category);
-            let queue = &mut self.waiting[category as usize];
-            let at = queue.iter().position(|it| {
-                let is_busy = |flight: &ActiveDial| flight.to == it.to && flight.is_exclusive;
-                is_allowed && !(brings_state(it.purpose) && self.in_flight.values().any(is_busy))
-            })?;
-            queue.remove(at)
-        })?;
-        let (brings_state, category) = (brings_state(next.purpose), DialCategory::of(next.purpose));
-        self.in_flight.insert(
-            next.exchange,
-            ActiveDial {
-                to: next.to,
-                is_exclusive: brings_state,
+        by_priority.sort_unstable();
+
+        for (_, _, category) in by_priority {
+            let Some(dial) = self.take_startable(category) else {
+                continue;
+            };
+
+            let active = ActiveDial {
+                to: dial.to,
+                is_exclusive: is_exclusive(dial.purpose),
                 category,
                 bytes: 0,
-            },
-        );
-        Some(next)
+            };
+            self.in_flight.insert(dial.exchange, active);
+            return Some(dial);
+        }
+        None
     }
 
+    /// Removes and returns the first dial of a category that may start now.
+    fn take_startable(&mut self, category: DialCategory) -> Option<QueuedDial> {
+        if !self.has_slot(category) {
+            return None;
+        }
+
+        let queue = &self.waiting[category as usize];
+        let index = queue.iter().position(|dial| !self.is_blocked(dial))?;
+        self.waiting[category as usize].remove(index)
+    }
+
+    /// Returns true if `dial` is exclusive, and must wait for another exclusive connection to the same address.
+    fn is_blocked(&self, dial: &QueuedDial) -> bool {
+        is_exclusive(dial.purpose)
+            && self
+                .in_flight
+                .values()
+                .any(|active| active.to == dial.to && active.is_exclusive)
+    }
+
+    /// Returns true if the concurrency limits of a category allow another connection.
     fn has_slot(&self, category: DialCategory) -> bool {
         let non_member_dials = self
             .in_flight
@@ -273,21 +290,32 @@ struct DialRateLimiter {
 }
 
 impl DialRateLimiter {
+    /// Takes a token and returns true if there is one. Otherwise counts a refusal.
     fn try_take(&mut self, now: Instant) -> bool {
+        self.refill(now);
+
+        if self.granted >= UNTRUSTED_BURST {
+            self.refused += 1;
+            return false;
+        }
+        self.granted += 1;
+        true
+    }
+
+    /// Puts back one token for each whole interval that has passed.
+    fn refill(&mut self, now: Instant) {
         let since = self.since.unwrap_or(now);
-        let passed = now.saturating_duration_since(since);
-        let refilled = u32::try_from(passed.as_millis() / UNTRUSTED_REFILL_INTERVAL.as_millis())
-            .unwrap_or(u32::MAX);
-        self.granted = self.granted.saturating_sub(refilled);
-        self.since = Some(if self.granted == 0 {
-            now
+        let elapsed = now.saturating_duration_since(since);
+        let intervals = elapsed.as_millis() / UNTRUSTED_REFILL_INTERVAL.as_millis();
+        let tokens = u32::try_from(intervals).unwrap_or(u32::MAX);
+        self.granted = self.granted.saturating_sub(tokens);
+
+        // The started interval counts towards the next token, unless the bucket is full.
+        self.since = if self.granted == 0 {
+            Some(now)
         } else {
-            since + UNTRUSTED_REFILL_INTERVAL * refilled
-        });
-        let is_allowed = self.granted < UNTRUSTED_BURST;
-        self.granted += u32::from(is_allowed);
-        self.refused += u64::from(!is_allowed);
-        is_allowed
+            Some(since + UNTRUSTED_REFILL_INTERVAL * tokens)
+        };
     }
 }
 

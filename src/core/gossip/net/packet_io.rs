@@ -117,14 +117,20 @@ impl Link {
     ) -> Option<Datagram<'a>> {
         self.counters.datagrams_in += 1;
         self.counters.bytes_in += datagram.len() as u64;
+
         let opened = if datagram.len() > MAX_DATAGRAM {
             Err(WireError::Foreign)
         } else {
             self.wire.open(datagram)
         };
-        let opened = opened
-            .inspect_err(|error| self.refuse(from, error, now))
-            .ok()?;
+        let opened = match opened {
+            Ok(opened) => opened,
+            Err(error) => {
+                self.refuse(from, &error, now);
+                return None;
+            }
+        };
+
         let freshness = self.wire.check_and_mark(opened.origin);
         if freshness == Freshness::Replayed {
             self.reject_replay(from);
@@ -160,54 +166,65 @@ impl Link {
     ) -> InboundRequest {
         self.counters.exchanges_in += 1;
         self.expects_follow_up = false;
+
         let opened = match self.wire.open_in_place(frame, None) {
-            Ok(opened) if opened.kind == Kind::Request => opened,
-            Ok(OpenedPacket {
-                kind: Kind::Refusal,
-                origin: Some(query),
-                ..
-            }) => {
-                return InboundRequest::Answered(Some(self.wire.seal_name(query)));
-            }
-            Ok(_) => {
-                self.count_refused();
-                return InboundRequest::Answered(None);
-            }
+            Ok(opened) => opened,
             Err(error) => {
                 self.refuse(from, &error, now);
-                if self.is_later_envelope(&error) {
-                    return self.unsupported(None);
-                }
-                let known = matches!(error, WireError::OtherCluster(_));
-                return InboundRequest::Answered(
-                    known.then(|| self.wire.seal_reply(Kind::Refusal, &[], None)),
-                );
+                return self.answer_unreadable(&error);
             }
         };
+
+        // With encryption, a refusal is how a peer asks for the cluster name.
+        if opened.kind == Kind::Refusal
+            && let Some(query) = opened.origin
+        {
+            return InboundRequest::Answered(Some(self.wire.seal_name(query)));
+        }
+        if opened.kind != Kind::Request {
+            self.count_refused();
+            return InboundRequest::Answered(None);
+        }
+
         let ReplayCheck::Fresh(payload) = self.wire.admit_request(&opened) else {
             self.counters.challenged += 1;
             self.expects_follow_up = true;
-            return InboundRequest::Answered(Some(self.wire.seal_reply(
-                Kind::Challenge,
-                &[],
-                opened.origin,
-            )));
+            let challenge = self.wire.seal_reply(Kind::Challenge, &[], opened.origin);
+            return InboundRequest::Answered(Some(challenge));
         };
+
         // Without encryption, accept an advertised address only if its IP matches the connection's source.
-        let is_credible = |addr: &SocketAddr| opened.origin.is_some() || is_same_host(from, *addr);
-        if let Some(addr) = protocol_version::older_sender(payload).filter(is_credible) {
+        let is_encrypted = opened.origin.is_some();
+        if let Some(addr) = protocol_version::older_sender(payload)
+            && (is_encrypted || is_same_host(from, addr))
+        {
             self.count_refused();
             return InboundRequest::Incompatible(addr, PeerProtocolMismatch::Older);
         }
-        match minicbor::decode(payload)
-            .inspect_err(|error| tracing::debug!(%error, "request refused"))
-        {
-            Err(error) if error.is_unknown_variant() => {
-                self.count_refused();
-                self.unsupported(opened.origin)
+
+        match minicbor::decode(payload) {
+            Ok(request) => InboundRequest::Request(Some(request), opened.origin),
+            Err(error) => {
+                tracing::debug!(%error, "request refused");
+                if error.is_unknown_variant() {
+                    self.count_refused();
+                    return self.unsupported(opened.origin);
+                }
+                InboundRequest::Request(None, opened.origin)
             }
-            request => InboundRequest::Request(request.ok(), opened.origin),
         }
+    }
+
+    /// Responds to a request whose envelope was rejected, if the peer has a later version or is in another cluster.
+    fn answer_unreadable(&mut self, error: &WireError) -> InboundRequest {
+        if self.is_later_envelope(error) {
+            return self.unsupported(None);
+        }
+        if matches!(error, WireError::OtherCluster(_)) {
+            let refusal = self.wire.seal_reply(Kind::Refusal, &[], None);
+            return InboundRequest::Answered(Some(refusal));
+        }
+        InboundRequest::Answered(None)
     }
 
     /// Records that the current request is answered with this node's identity, so that the real request follows.
@@ -250,55 +267,65 @@ impl Link {
         let PendingExchange {
             to,
             purpose,
-            packet_id: stamp,
+            packet_id,
             retries,
             recipient,
             ..
         } = self.exchanges.remove(&exchange)?;
         self.dials.end(exchange);
+
+        // The outer error is that of the connection, and the inner one that of the response's envelope.
         let failure = reply.as_ref().err().cloned();
-        let reply = reply.map(|frame| self.open_reply(to, stamp, frame, now));
+        let reply = reply.map(|frame| self.open_reply(to, packet_id, frame, now));
+
         let is_other_cluster = matches!(reply, Ok(Err(WireError::OtherCluster(_))));
+        let was_version_probe = retries.as_ref().is_some_and(RequestRetries::is_probe);
         let mismatch = match &reply {
-            Ok(Ok(opened)) => protocol_version::mismatch(
-                opened,
-                retries.as_ref().is_some_and(RequestRetries::is_probe),
-            ),
-            Ok(Err(error)) => self
-                .is_later_envelope(error)
-                .then_some(PeerProtocolMismatch::Newer),
-            Err(_) => None,
+            Ok(Ok(opened)) => protocol_version::mismatch(opened, was_version_probe),
+            Ok(Err(error)) if self.is_later_envelope(error) => Some(PeerProtocolMismatch::Newer),
+            Ok(Err(_)) | Err(_) => None,
         };
-        let answer = match reply {
-            _ if let Some(it) = mismatch => {
-                Err(format!("incompatible agent ({it}): {}", it.remedy()))
+
+        let response = if let Some(mismatch) = mismatch {
+            Err(format!(
+                "incompatible agent ({mismatch}): {}",
+                mismatch.remedy()
+            ))
+        } else {
+            match reply {
+                Ok(opened) => opened.map_err(|error| error.to_string()),
+                Err(DialError::Closed) if self.wire.keyring().is_some() => {
+                    Err(WRONG_KEY.to_owned())
+                }
+                Err(error) => Err(error.to_string()),
             }
-            Ok(opened) => opened.map_err(|error| error.to_string()),
-            Err(DialError::Closed) if self.wire.keyring().is_some() => Err(WRONG_KEY.to_owned()),
-            Err(error) => Err(error.to_string()),
         };
-        let outcome = match &answer {
-            Ok(opened) if opened.kind == Kind::Challenge => AttemptOutcome::Challenged,
-            _ if failure == Some(DialError::Closed) => AttemptOutcome::Closed,
-            Ok(_) | Err(_) => AttemptOutcome::Final,
+
+        let is_challenge = response
+            .as_ref()
+            .is_ok_and(|opened| opened.kind == Kind::Challenge);
+        let outcome = if is_challenge {
+            AttemptOutcome::Challenged
+        } else if failure == Some(DialError::Closed) {
+            AttemptOutcome::Closed
+        } else {
+            AttemptOutcome::Final
         };
         if let Some(next) = retries.and_then(|retries| retries.next(outcome)) {
-            self.continue_request(
-                QueuedDial {
-                    exchange,
-                    to,
-                    purpose,
-                },
-                DialContent::Retry(next),
-                recipient,
-            );
+            let dial = QueuedDial {
+                exchange,
+                to,
+                purpose,
+            };
+            self.continue_request(dial, DialContent::Retry(next), recipient);
             return None;
         }
+
         Some(FinishedDial {
             to,
             purpose,
             recipient,
-            response: answer,
+            response,
             failure,
             is_other_cluster,
             mismatch,
@@ -314,13 +341,15 @@ impl Link {
         frame: &'a mut [u8],
         now: Instant,
     ) -> Result<OpenedPacket<'a>, WireError> {
-        let opened = self
-            .wire
-            .open_reply(frame, request)
-            .inspect_err(|error| self.refuse(to, error, now))?;
-        self.wire.record_response(to, opened.origin);
-        self.validator.mark_validated(to);
-        Ok(opened)
+        let result = self.wire.open_reply(frame, request);
+        match &result {
+            Ok(opened) => {
+                self.wire.record_response(to, opened.origin);
+                self.validator.mark_validated(to);
+            }
+            Err(error) => self.refuse(to, error, now),
+        }
+        result
     }
 
     /// Decodes a SWIM datagram embedded in a response. It needs no replay check, because the response is known to be
@@ -484,22 +513,16 @@ impl Link {
 
     /// Builds the dial for a request's first attempt, and plans its retries.
     pub(crate) fn open_stream(&mut self, waiting: &QueuedDial, payload: Vec<u8>) -> Dial {
-        let mut untried = self.wire.keys_for(waiting.to);
-        match untried.pop() {
-            Some(key) => self.open_retry(
-                waiting,
-                RequestRetries::new(payload, key, &untried, waiting.purpose),
-            ),
-            None => {
-                let (frame, stamp) = self.wire.seal_request(waiting.to, None, &payload);
-                self.build_dial(
-                    waiting,
-                    frame,
-                    stamp,
-                    RequestRetries::plain(waiting.purpose),
-                )
-            }
-        }
+        let mut keys = self.wire.keys_for(waiting.to);
+        let Some(likeliest_key) = keys.pop() else {
+            // Encryption is off.
+            let (frame, packet_id) = self.wire.seal_request(waiting.to, None, &payload);
+            let retries = RequestRetries::plain(waiting.purpose);
+            return self.build_dial(waiting, frame, packet_id, retries);
+        };
+
+        let retries = RequestRetries::new(payload, likeliest_key, &keys, waiting.purpose);
+        self.open_retry(waiting, retries)
     }
 
     /// Builds the dial for the current attempt of a retryable request.
@@ -508,6 +531,7 @@ impl Link {
         self.build_dial(waiting, frame, stamp, Some(retries))
     }
 
+    /// Builds a dial, and stores what is needed to check its response and to retry it.
     fn build_dial(
         &mut self,
         waiting: &QueuedDial,
@@ -517,11 +541,14 @@ impl Link {
     ) -> Dial {
         let QueuedDial { exchange, to, .. } = *waiting;
         self.counters.exchanges_out += 1;
+
         let kept = retries.as_ref().map_or(0, RequestRetries::kept_bytes);
         self.dials.set_frame_bytes(exchange, frame.len() + kept);
-        if let Some(opened) = self.exchanges.get_mut(&exchange) {
-            (opened.packet_id, opened.retries) = (stamp, retries);
+        if let Some(pending) = self.exchanges.get_mut(&exchange) {
+            pending.packet_id = stamp;
+            pending.retries = retries;
         }
+
         Dial {
             exchange,
             to,
@@ -563,22 +590,22 @@ impl Link {
     /// Nothing is sent to the sender.
     fn refuse(&mut self, from: SocketAddr, error: &WireError, now: Instant) {
         self.count_refused();
-        let is_undecryptable = match error {
-            WireError::OtherCluster(_) => {
-                self.counters.foreign += 1;
-                false
-            }
+
+        let mut is_warning_due = false;
+        match error {
+            WireError::OtherCluster(_) => self.counters.foreign += 1,
             WireError::Encrypted
             | WireError::Plain
             | WireError::UnknownKey(_)
             | WireError::Forged(_)
-            | WireError::Version(_) => true,
-            WireError::Foreign | WireError::Damaged => false,
-        };
-        if is_undecryptable {
-            self.counters.undecryptable += 1;
+            | WireError::Version(_) => {
+                self.counters.undecryptable += 1;
+                is_warning_due = self.record_foreign_sender(from, error, now);
+            }
+            WireError::Foreign | WireError::Damaged => {}
         }
-        if is_undecryptable && self.record_foreign_sender(from, error, now) {
+
+        if is_warning_due {
             tracing::warn!(%from, %error, "packet refused (logged at most once a minute)");
         } else {
             tracing::debug!(%from, %error, "packet refused");
@@ -592,6 +619,7 @@ impl Link {
             why: why.clone(),
             at: now,
         });
+
         let is_due = self
             .last_warning
             .is_none_or(|at| now.saturating_duration_since(at) >= WARNING_INTERVAL);

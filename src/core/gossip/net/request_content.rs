@@ -1,7 +1,10 @@
 //! What an outbound connection sends, and who may answer it.
 
 use super::request_retries::RequestRetries;
-use crate::node::NodeId;
+use crate::{
+    gossip::encoding::{cbor, tcp_messages::Request},
+    node::NodeId,
+};
 
 /// Who may answer a request.
 #[derive(Debug)]
@@ -25,4 +28,11 @@ pub(crate) enum DialContent {
     Payload(Vec<u8>),
     /// A retry of an earlier request.
     Retry(RequestRetries),
+}
+
+impl DialContent {
+    /// Encodes a request that is already complete.
+    pub(crate) fn encode(request: &Request) -> Self {
+        Self::Payload(cbor::write(request))
+    }
 }

@@ -57,19 +57,15 @@ impl RequestRetries {
         others: &[KeyId],
         purpose: DialPurpose,
     ) -> Self {
-        let keys = others
-            .iter()
-            .copied()
-            .chain([key])
-            .filter(|_| may_be_seed(purpose));
-        let queries = keys.clone().map(RequestAttempt::NameQuery);
-        let probes = keys.map(Some).map(RequestAttempt::Probe);
-        let requests = others
-            .iter()
-            .copied()
-            .map(Some)
-            .map(RequestAttempt::Request);
-        let untried = queries.chain(probes).chain(requests).collect();
+        // Attempts are taken from the end: the request under the other keys, then version probes, then name queries.
+        let mut untried = Vec::new();
+        if may_be_seed(purpose) {
+            let all_keys = others.iter().copied().chain([key]);
+            untried.extend(all_keys.clone().map(RequestAttempt::NameQuery));
+            untried.extend(all_keys.map(|key| RequestAttempt::Probe(Some(key))));
+        }
+        untried.extend(others.iter().map(|key| RequestAttempt::Request(Some(*key))));
+
         Self {
             payload,
             attempt: RequestAttempt::Request(Some(key)),
@@ -81,7 +77,11 @@ impl RequestRetries {
     /// Plans what to do if an unencrypted request gets no answer. The request is not repeated, but a peer that may be a
     /// seed is checked for an older protocol version. Returns `None` if there is nothing to try.
     pub(crate) fn plain(purpose: DialPurpose) -> Option<Self> {
-        may_be_seed(purpose).then(|| Self {
+        if !may_be_seed(purpose) {
+            return None;
+        }
+
+        Some(Self {
             payload: Vec::new(),
             attempt: RequestAttempt::Request(None),
             untried: vec![RequestAttempt::Probe(None)],
@@ -96,17 +96,17 @@ impl RequestRetries {
 
     /// Returns the next attempt at the request, given how the current attempt ended, or `None` if there is nothing more
     /// to try.
-    pub(crate) fn next(mut self, answer: AttemptOutcome) -> Option<Self> {
-        match answer {
-            AttemptOutcome::Challenged if self.challenges_left > 0 => Some(Self {
-                challenges_left: self.challenges_left - 1,
-                ..self
-            }),
-            AttemptOutcome::Closed => Some(Self {
-                attempt: self.untried.pop()?,
-                ..self
-            }),
-            AttemptOutcome::Challenged | AttemptOutcome::Final => None,
+    pub(crate) fn next(mut self, outcome: AttemptOutcome) -> Option<Self> {
+        match outcome {
+            AttemptOutcome::Challenged => {
+                self.challenges_left = self.challenges_left.checked_sub(1)?;
+                Some(self)
+            }
+            AttemptOutcome::Closed => {
+                self.attempt = self.untried.pop()?;
+                Some(self)
+            }
+            AttemptOutcome::Final => None,
         }
     }
 

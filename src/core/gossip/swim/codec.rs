@@ -42,6 +42,7 @@ pub(crate) fn put_header(header: &SwimHeader, out: &mut impl BufMut) {
     put_peer(&header.src, out);
     out.put_u16(header.src_incarnation);
     put_generation(&header.dst, out);
+
     let (tag, probe, peer) = match &header.message {
         MessageType::Ping(probe) => (1, Some(probe), None),
         MessageType::Ack(probe) => (2, Some(probe), None),
@@ -67,6 +68,7 @@ pub(crate) fn put_header(header: &SwimHeader, out: &mut impl BufMut) {
         MessageType::Broadcast => (10, None, None),
         MessageType::DeclaredDown => (11, None, None),
     };
+
     out.put_u8(tag);
     if let Some(probe) = probe {
         out.put_u8(*probe);
@@ -81,6 +83,7 @@ pub(crate) fn get_header(bytes: &mut impl Buf) -> Result<SwimHeader, CodecError>
     let src = get_peer(bytes)?;
     let src_incarnation = bytes.try_get_u16()?;
     let dst = get_generation(bytes)?;
+
     let message = match bytes.try_get_u8()? {
         1 => MessageType::Ping(bytes.try_get_u8()?),
         2 => MessageType::Ack(bytes.try_get_u8()?),
@@ -107,6 +110,7 @@ pub(crate) fn get_header(bytes: &mut impl Buf) -> Result<SwimHeader, CodecError>
         11 => MessageType::DeclaredDown,
         _ => return Err(CodecError::Unknown("message")),
     };
+
     Ok(SwimHeader {
         src,
         src_incarnation,
@@ -145,14 +149,21 @@ pub(crate) fn put_item(item: &[u8], message: &mut Vec<u8>) {
     message.put_slice(item);
 }
 
+/// Length of a peer's id and generation, as `put_generation` writes them.
+const GENERATION_LEN: usize = 24;
+/// Length of what precedes a message's destination: the source's generation, address family, IP, port and incarnation.
+const DESTINATION_OFFSET_V4: usize = GENERATION_LEN + 1 + 4 + 2 + 2;
+const DESTINATION_OFFSET_V6: usize = GENERATION_LEN + 1 + 16 + 2 + 2;
+
 /// Returns the offset of the destination field, which follows the source and its incarnation.
 fn destination_offset(message: &[u8]) -> Option<usize> {
-    let source = match message.get(24)? {
-        4 => 24 + 1 + 4 + 2,
-        6 => 24 + 1 + 16 + 2,
+    // The source's address family follows its generation.
+    let offset = match message.get(GENERATION_LEN)? {
+        4 => DESTINATION_OFFSET_V4,
+        6 => DESTINATION_OFFSET_V6,
         _ => return None,
     };
-    (message.len() >= source + 2 + 24).then_some(source + 2)
+    (message.len() >= offset + GENERATION_LEN).then_some(offset)
 }
 
 fn fingerprint(destination: &[u8]) -> [u8; 4] {
@@ -167,27 +178,26 @@ pub(crate) const SHORTENED_BY: usize = 20;
 pub(crate) fn shorten(message: &[u8]) -> Vec<u8> {
     let at = destination_offset(message).expect("the codec produced a valid header");
     let (before, rest) = message.split_at(at);
-    let (destination, after) = rest.split_at(24);
+    let (destination, after) = rest.split_at(GENERATION_LEN);
     [before, &fingerprint(destination), after].concat()
 }
 
 /// Reverses `shorten`. Returns an empty message if the destination is not `me`, or `None` if the input is truncated.
 pub(crate) fn restore(short: &[u8], me: &Peer) -> Option<Vec<u8>> {
-    let mut destination = Vec::with_capacity(24);
-    put_generation(me, &mut destination);
-    let source = if *short.get(24)? == 4 {
-        24 + 1 + 4 + 2
+    let offset = if *short.get(GENERATION_LEN)? == 4 {
+        DESTINATION_OFFSET_V4
     } else {
-        24 + 1 + 16 + 2
+        DESTINATION_OFFSET_V6
     };
-    let (before, rest) = short.split_at_checked(source + 2)?;
-    let (mark, after) = rest.split_first_chunk::<4>()?;
-    let for_me = *mark == fingerprint(&destination);
-    Some(if for_me {
-        [before, &destination, after].concat()
-    } else {
-        Vec::new()
-    })
+    let (before, rest) = short.split_at_checked(offset)?;
+    let (checksum, after) = rest.split_first_chunk::<4>()?;
+
+    let mut destination = Vec::with_capacity(GENERATION_LEN);
+    put_generation(me, &mut destination);
+    if *checksum != fingerprint(&destination) {
+        return Some(Vec::new());
+    }
+    Some([before, &destination, after].concat())
 }
 
 #[cfg(test)]

@@ -140,43 +140,47 @@ impl FocaAdapter {
     }
 
     /// Restarts the SWIM engine under the new identity `me`. It starts with the members that are active now, plus those
-    /// in `there`, which come from the other side of a partition; none of them is gossiped. Members that this node had
+    /// from the `other_side` of a partition; none of them is gossiped. Members that this node had
     /// marked as failed are dropped, because they may only have been unreachable.
     pub(crate) fn restart(
         &mut self,
         me: Peer,
-        there: Vec<MemberState>,
+        other_side: Vec<MemberState>,
         timing: &Timing,
         rng: StdRng,
     ) {
-        let active: Vec<_> = self.active_states().collect();
+        let mut members: Vec<_> = self.active_states().map(without_suspicion).collect();
+        let mut down = Vec::new();
+        for member in other_side {
+            if member.peer.id == me.id {
+                continue;
+            }
+            if member.status == SwimStatus::Down {
+                down.push(member);
+            } else {
+                members.push(without_suspicion(member));
+            }
+        }
+
         // foca never revives a generation once it is marked failed, so active entries take precedence.
-        let others = there.into_iter().filter(|member| member.peer.id != me.id);
-        let (up, down): (Vec<_>, Vec<_>) =
-            others.partition(|member| member.status != SwimStatus::Down);
-        let is_up = |id: &NodeId| active.iter().chain(&up).any(|member| member.peer.id == *id);
-        let down: Vec<_> = down
-            .into_iter()
-            .filter(|member| !is_up(&member.peer.id))
-            .collect();
-        let members = active
-            .into_iter()
-            .chain(up)
-            .map(without_suspicion)
-            .chain(down)
-            .collect();
+        down.retain(|failed| {
+            members
+                .iter()
+                .all(|active| active.peer.id != failed.peer.id)
+        });
+        members.extend(down);
+
         let (handler, rumours) = RumourHandler::new(self.verifier.clone());
         let config = foca_config(timing, self.configured_size);
         self.foca = Foca::with_custom_broadcast(me, config, rng, FocaCodec, handler);
         self.rumours = rumours;
-        (self.last_sent, self.token, self.suspended_gossip) = (
-            SentIdentity {
-                peer: me,
-                incarnation: 0,
-            },
-            0,
-            None,
-        );
+        self.last_sent = SentIdentity {
+            peer: me,
+            incarnation: 0,
+        };
+        self.token = 0;
+        self.suspended_gossip = None;
+
         self.touched.all = true;
         self.apply_all(members, Dissemination::LocalOnly);
     }
@@ -241,6 +245,8 @@ impl FocaAdapter {
             dst: self.me(),
             message: MessageType::Ack(number),
         };
+
+        // The header is followed by an empty list of updates.
         let mut bytes = Vec::new();
         put_header(&header, &mut bytes);
         bytes.put_u16(0);
@@ -318,15 +324,20 @@ impl FocaAdapter {
                 return Some(output);
             }
         }
+
         if let Some((to, bytes)) = self.runtime.to_send() {
             return Some(FocaOutput::Send(self.prepare_outgoing(to, bytes.to_vec())));
         }
+
         while let Some(notification) = self.runtime.to_notify() {
             if let Some(output) = self.convert_notification(&notification) {
                 return Some(output);
             }
         }
-        if std::mem::take(&mut self.needs_shrink) {
+
+        // The queues are empty now, so replacing them loses nothing.
+        if self.needs_shrink {
+            self.needs_shrink = false;
             self.runtime = AccumulatingRuntime::new();
         }
         None
@@ -348,10 +359,14 @@ impl FocaAdapter {
             )),
             Timer::PeriodicGossip(token) => {
                 let timer = SwimTimer::Gossip { token };
-                self.suspended_gossip = self.is_backlog_empty().then_some(timer);
-                self.suspended_gossip
-                    .is_none()
-                    .then_some(FocaOutput::Timer(timer, after))
+                if self.is_backlog_empty() {
+                    // `resume_gossip` hands the timer out once there is something to gossip.
+                    self.suspended_gossip = Some(timer);
+                    None
+                } else {
+                    self.suspended_gossip = None;
+                    Some(FocaOutput::Timer(timer, after))
+                }
             }
             Timer::ChangeSuspectToDown {
                 member_id,
@@ -373,17 +388,22 @@ impl FocaAdapter {
         &mut self,
         notification: &OwnedNotification<Peer>,
     ) -> Option<FocaOutput> {
-        let (about, output) = match *notification {
+        match *notification {
             OwnedNotification::MemberUp(peer) | OwnedNotification::Rename(_, peer) => {
-                (Some(peer.id), Some(FocaOutput::NewGeneration(peer)))
+                self.touched.ids.insert(peer.id);
+                Some(FocaOutput::NewGeneration(peer))
             }
-            OwnedNotification::MemberDown(peer) => (Some(peer.id), None),
-            OwnedNotification::Rejoin(me) => (Some(me.id), Some(FocaOutput::Renewed(me))),
-            OwnedNotification::Idle => (None, Some(FocaOutput::Alone)),
-            OwnedNotification::Active | OwnedNotification::Defunct => (None, None),
-        };
-        self.touched.ids.extend(about);
-        output
+            OwnedNotification::MemberDown(peer) => {
+                self.touched.ids.insert(peer.id);
+                None
+            }
+            OwnedNotification::Rejoin(me) => {
+                self.touched.ids.insert(me.id);
+                Some(FocaOutput::Renewed(me))
+            }
+            OwnedNotification::Idle => Some(FocaOutput::Alone),
+            OwnedNotification::Active | OwnedNotification::Defunct => None,
+        }
     }
 
     /// Post-processes an outgoing message: redirects a ping to the scheduled probe target, and records this node's
@@ -391,23 +411,31 @@ impl FocaAdapter {
     fn prepare_outgoing(&mut self, mut to: Peer, mut bytes: Vec<u8>) -> OutgoingMessage {
         let mut body = bytes.as_slice();
         let mut header = get_header(&mut body).expect("the codec produced a valid header");
+
         if let MessageType::Ping(number) = header.message {
-            let chosen = to;
-            if let Some(target) = self.probe_target.take().filter(|target| *target != chosen) {
-                (to, header.dst) = (target, target);
+            let chosen_by_foca = to;
+            let scheduled_target = self.probe_target.take();
+            if let Some(target) = scheduled_target
+                && target != chosen_by_foca
+            {
+                to = target;
+                header.dst = target;
+
                 let mut ping = Vec::with_capacity(bytes.len());
                 put_header(&header, &mut ping);
                 ping.extend(body);
                 bytes = ping;
             }
-            self.fake_ack(chosen, number);
+            self.fake_ack(chosen_by_foca, number);
         }
+
         let refutes = header.src == self.last_sent.peer
             && header.src_incarnation > self.last_sent.incarnation;
         self.last_sent = SentIdentity {
             peer: header.src,
             incarnation: header.src_incarnation,
         };
+
         OutgoingMessage {
             to,
             header,
@@ -423,8 +451,10 @@ impl FocaAdapter {
 
     /// Returns the members that may have changed since the last call, or `None` if there are none.
     pub(crate) fn take_touched(&mut self) -> Option<TouchedMembers> {
-        let any = self.touched.all || !self.touched.ids.is_empty();
-        any.then(|| std::mem::take(&mut self.touched))
+        if !self.touched.all && self.touched.ids.is_empty() {
+            return None;
+        }
+        Some(std::mem::take(&mut self.touched))
     }
 
     /// Returns the suspended gossip timer for rescheduling, if there is now something to gossip.
@@ -463,6 +493,7 @@ impl FocaAdapter {
     /// Encodes a SWIM message that was built outside the engine.
     pub(crate) fn encode(&self, to: &Peer, swim_message: &SwimMessage) -> Vec<u8> {
         let me = self.me();
+        // foca does not expose its incarnation. It is zero for an identity that has sent nothing yet.
         let src_incarnation = if self.last_sent.peer == me {
             self.last_sent.incarnation
         } else {
@@ -474,6 +505,7 @@ impl FocaAdapter {
             dst: *to,
             message: swim_message.message,
         };
+
         let mut out = Vec::new();
         put_header(&header, &mut out);
         out.put_u16(u16::try_from(swim_message.updates.len()).unwrap_or(0));

@@ -25,11 +25,13 @@ impl AnnouncementPacer {
         after: &Metadata,
         now: Instant,
     ) -> Option<Instant> {
-        let summary = BootstrapSummary {
+        // A change is minor if it leaves the endpoints and the bootstrap summary alone, apart from the latter's digest.
+        let summary_with_old_digest = BootstrapSummary {
             knowledge: before.founding.knowledge,
             ..after.founding
         };
-        let is_minor = summary == before.founding && after.endpoints == before.endpoints;
+        let is_minor =
+            summary_with_old_digest == before.founding && after.endpoints == before.endpoints;
 
         let due = self.announced_at.map(|at| at + INTERVAL);
         self.is_waiting = is_minor && due.is_some_and(|due| now < due);

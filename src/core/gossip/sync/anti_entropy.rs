@@ -81,7 +81,9 @@ impl MissingRecords {
     /// Returns the delay before the next request for missing metadata records. `known` is the number of records that
     /// this node has now. The delay doubles, up to a limit, each time that number has not changed.
     fn next_wait(&mut self, known: usize) -> Duration {
-        let has_changed = std::mem::replace(&mut self.known, known) != known;
+        let has_changed = self.known != known;
+        self.known = known;
+
         self.wait = if has_changed {
             MIN_FETCH_DELAY
         } else {
@@ -152,9 +154,10 @@ impl AntiEntropy {
     /// while it is full, so only syncs spread them.
     pub(crate) fn check_backlog(&mut self, backlog: Backlog, out: &mut Vec<Action>) {
         let is_full = spare_rumour_capacity(backlog) == 0;
-        if is_full != std::mem::replace(&mut self.is_backlog_full, is_full) && is_full {
+        if is_full && !self.is_backlog_full {
             out.push(Action::SyncSoon);
         }
+        self.is_backlog_full = is_full;
     }
 
     /// Schedules a request for a member's metadata, in case it does not arrive by gossip within one round.
@@ -183,7 +186,11 @@ impl AntiEntropy {
         mut wanted: Vec<EntryHash>,
     ) -> Vec<EntryHash> {
         let first = take_batch(&mut wanted);
-        self.pending_sync = (!wanted.is_empty()).then_some((to, wanted));
+        self.pending_sync = if wanted.is_empty() {
+            None
+        } else {
+            Some((to, wanted))
+        };
         first
     }
 
@@ -191,13 +198,14 @@ impl AntiEntropy {
     /// also finishes if the response changed nothing locally (`has_changed` is false), because some differences between
     /// two nodes are not resolved by syncing again.
     pub(crate) fn next_step(&mut self, to: SocketAddr, has_changed: bool) -> Option<SyncStep> {
-        let (_, mut wanted) = self
-            .pending_sync
-            .take_if(|(known, _)| *known == to)
-            .filter(|_| has_changed)?;
+        let (_, mut wanted) = self.pending_sync.take_if(|(peer, _)| *peer == to)?;
+        if !has_changed {
+            return None;
+        }
         if wanted.is_empty() {
             return Some(SyncStep::CompareAgain);
         }
+
         let next = take_batch(&mut wanted);
         self.pending_sync = Some((to, wanted));
         Some(SyncStep::Fetch(next))
@@ -213,16 +221,19 @@ impl AntiEntropy {
         out: &mut Vec<Action>,
     ) -> Option<SocketAddr> {
         self.missing.is_scheduled = false;
-        let lacking = context
+
+        let mut candidates: Vec<_> = context
             .swim
             .members()
-            .filter(|peer| context.members.record(&peer.id).is_none());
-        let lacking: Vec<_> = lacking
+            .filter(|peer| context.members.record(&peer.id).is_none())
             .map(Peer::addr)
-            .chain(self.missing.mentioned_by.take())
             .collect();
+        if let Some(addr) = self.missing.mentioned_by.take() {
+            candidates.push(addr);
+        }
+
         let wait = self.missing.next_wait(context.members.records().count());
-        let chosen = lacking.choose(rng).copied();
+        let chosen = candidates.choose(rng).copied();
         if chosen.is_some() {
             self.schedule_fetch(wait, out);
         }
@@ -230,12 +241,15 @@ impl AntiEntropy {
     }
 
     fn schedule_fetch(&mut self, wait: Duration, out: &mut Vec<Action>) {
-        if !std::mem::replace(&mut self.missing.is_scheduled, true) {
-            out.push(Action::ScheduleAfter(
-                TimerDelay::WideJitter(wait),
-                TimerEvent::FetchRecords,
-            ));
+        if self.missing.is_scheduled {
+            return;
         }
+
+        self.missing.is_scheduled = true;
+        out.push(Action::ScheduleAfter(
+            TimerDelay::WideJitter(wait),
+            TimerEvent::FetchRecords,
+        ));
     }
 }
 
@@ -257,21 +271,24 @@ pub(crate) fn difference(
     members: &MemberTable,
     me: NodeId,
 ) -> SyncDifference {
+    let only_ours = members
+        .hashes()
+        .filter(|(_, hash)| theirs.binary_search(hash).is_err())
+        .map(|(id, _)| id)
+        .collect();
+    let mut only_ours = rotate_to(me, only_ours);
+    let lacking = take_batch(&mut only_ours).into_iter().collect();
+
     let mut ours: Vec<_> = members.hashes().map(|(_, hash)| hash).collect();
     ours.sort_unstable();
-    let lacking = members
-        .hashes()
-        .filter(|(_, hash)| theirs.binary_search(hash).is_err());
-    let mut lacking = rotate_to(me, lacking.map(|(id, _)| id).collect());
-    let wanted = theirs
+    let only_theirs = theirs
         .iter()
         .copied()
-        .filter(|hash| ours.binary_search(hash).is_err());
-    let wanted = rotate_to(tcp_messages::start_offset(me), wanted.collect());
-    SyncDifference {
-        lacking: take_batch(&mut lacking).into_iter().collect(),
-        wanted,
-    }
+        .filter(|hash| ours.binary_search(hash).is_err())
+        .collect();
+    let wanted = rotate_to(tcp_messages::start_offset(me), only_theirs);
+
+    SyncDifference { lacking, wanted }
 }
 
 /// Rotates a sorted list so that it starts at `place` and wraps around.
@@ -288,14 +305,16 @@ fn take_batch<T>(all: &mut Vec<T>) -> Vec<T> {
 
 /// Returns the members whose entry hashes are in `wanted`, which must be sorted.
 pub(crate) fn find_requested(wanted: &[EntryHash], members: &MemberTable) -> BTreeSet<NodeId> {
-    let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else {
+    let Some(&first) = wanted.first() else {
         return BTreeSet::new();
     };
+    let last = wanted[wanted.len() - 1];
+
     // The hashes in one batch lie in a narrow range, so this check avoids the binary search for nearly all entries.
-    let near = members
+    let is_in_range = |hash: &EntryHash| hash.wrapping_sub(first) <= last - first;
+    members
         .hashes()
-        .filter(|(_, hash)| hash.wrapping_sub(*first) <= last - first);
-    near.filter(|(_, hash)| wanted.binary_search(hash).is_ok())
+        .filter(|(_, hash)| is_in_range(hash) && wanted.binary_search(hash).is_ok())
         .map(|(id, _)| id)
         .collect()
 }

@@ -26,52 +26,53 @@ pub(crate) fn merge_members(
     context: &GossipContext<'_>,
     out: &mut Vec<Action>,
 ) {
-    let (mut updates, mut suspects, mut unreached) = (Vec::new(), Vec::new(), Vec::new());
-    let mut capacity = context.members.room();
+    let mut updates = Vec::new();
+    let mut suspects = Vec::new();
+    let mut addrs_to_contact = Vec::new();
+    let mut room_for_members = context.members.room();
+
     for member in theirs {
         if updates.len() == MAX_UPDATES_PER_MERGE {
             break;
         }
+
         let ours = context.members.member_state(&member.peer.id);
         if ours.is_none() {
-            match capacity.checked_sub(1) {
-                Some(left) => capacity = left,
-                None => continue,
+            if room_for_members == 0 {
+                continue;
             }
+            room_for_members -= 1;
         }
+
         // Skip identical entries, because the SWIM engine would scan all members for each.
-        if ours.as_ref() == Some(&member) {
+        if ours == Some(member) {
             continue;
         }
+
         match decide_merge(&member, ours.as_ref()) {
             MergeDecision::Apply(update) => updates.push(update),
             MergeDecision::Suspect(suspect) => suspects.push(suspect),
-            MergeDecision::Contact => unreached.push(member.peer.addr()),
+            MergeDecision::Contact => addrs_to_contact.push(member.peer.addr()),
             MergeDecision::Ignore => {}
         }
     }
+
     let gossip_limit = match dissemination {
         Dissemination::Gossiped => spare_rumour_capacity(context.swim.backlog()),
         Dissemination::LocalOnly => 0,
     };
     let local_only = updates.split_off(gossip_limit.min(updates.len()));
-    out.extend([
-        Action::Apply(updates, Dissemination::Gossiped),
-        Action::Apply(local_only, Dissemination::LocalOnly),
-    ]);
-    out.extend(
-        suspects
-            .into_iter()
-            .take(MAX_SUSPICIONS_PER_MERGE)
-            .map(Action::SuspectDeclared),
-    );
-    let reach = |to| {
-        Action::ScheduleAfter(
-            TimerDelay::UpTo(context.timing.gossip_period),
-            TimerEvent::Exchange(to),
-        )
-    };
-    out.extend(unreached.into_iter().take(MAX_DIALS_PER_MERGE).map(reach));
+    out.push(Action::Apply(updates, Dissemination::Gossiped));
+    out.push(Action::Apply(local_only, Dissemination::LocalOnly));
+
+    for suspect in suspects.into_iter().take(MAX_SUSPICIONS_PER_MERGE) {
+        out.push(Action::SuspectDeclared(suspect));
+    }
+
+    for addr in addrs_to_contact.into_iter().take(MAX_DIALS_PER_MERGE) {
+        let delay = TimerDelay::UpTo(context.timing.gossip_period);
+        out.push(Action::ScheduleAfter(delay, TimerEvent::Exchange(addr)));
+    }
 }
 
 /// The result of merging one entry from a peer's state.
@@ -98,12 +99,15 @@ fn decide_merge(theirs: &MemberState, ours: Option<&MemberState>) -> MergeDecisi
             SwimStatus::Alive | SwimStatus::Down => MergeDecision::Apply(*theirs),
         };
     };
-    let same_generation = theirs.peer == ours.peer;
+
+    // The SWIM engine keeps the later of two generations.
+    if theirs.peer != ours.peer {
+        return MergeDecision::Apply(*theirs);
+    }
+
     match (theirs.status, ours.status) {
-        (SwimStatus::Alive | SwimStatus::Suspect, SwimStatus::Down) if same_generation => {
-            MergeDecision::Contact
-        }
-        (SwimStatus::Down, SwimStatus::Alive) if same_generation => {
+        (SwimStatus::Alive | SwimStatus::Suspect, SwimStatus::Down) => MergeDecision::Contact,
+        (SwimStatus::Down, SwimStatus::Alive) => {
             let incarnation = theirs.incarnation.max(ours.incarnation);
             MergeDecision::Suspect(MemberState::new(
                 ours.peer,
@@ -111,7 +115,7 @@ fn decide_merge(theirs: &MemberState, ours: Option<&MemberState>) -> MergeDecisi
                 SwimStatus::Suspect,
             ))
         }
-        (SwimStatus::Down, SwimStatus::Suspect) if same_generation => MergeDecision::Ignore,
+        (SwimStatus::Down, SwimStatus::Suspect) => MergeDecision::Ignore,
         _ => MergeDecision::Apply(*theirs),
     }
 }

@@ -67,13 +67,18 @@ impl GenerationStatus {
     /// Determines whether an observing node lists `peer` as failed. `known` is the observer's member entry for the same
     /// node id.
     fn of(peer: &Peer, known: Option<&MemberState>) -> Self {
-        match known
-            .filter(|member| member.status == SwimStatus::Down)
-            .map(|member| &member.peer)
-        {
-            Some(known) if known == peer => Self::Down,
-            Some(known) if peer.is_later_than(known) => Self::Renewed,
-            Some(_) | None => Self::Other,
+        let Some(known) = known else {
+            return Self::Other;
+        };
+
+        if known.status != SwimStatus::Down {
+            Self::Other
+        } else if known.peer == *peer {
+            Self::Down
+        } else if peer.is_later_than(&known.peer) {
+            Self::Renewed
+        } else {
+            Self::Other
         }
     }
 }
@@ -95,19 +100,24 @@ pub(crate) enum PartitionCheck {
 /// the lower one stays.
 type SideWeight = (SideStrength, Reverse<NodeId>, Reverse<NodeId>);
 
+/// Returns the weight of a side of a partition, given its `members` and the `representative` that compares for it.
 fn weight(
     strength: SideStrength,
-    alive: impl Iterator<Item = NodeId>,
-    sender: NodeId,
+    members: impl Iterator<Item = MemberState>,
+    representative: NodeId,
 ) -> SideWeight {
-    let least = alive.chain([sender]).min().unwrap_or(sender);
-    (strength, Reverse(least), Reverse(sender))
+    let lowest_id = members
+        .filter(|member| member.status == SwimStatus::Alive)
+        .map(|member| member.peer.id)
+        .fold(representative, NodeId::min);
+    (strength, Reverse(lowest_id), Reverse(representative))
 }
 
 impl PartitionHealer {
     /// Sets the voters of the bootstrapped cluster and the number that a quorum requires.
     pub(crate) fn set_voters(&mut self, voters: Vec<NodeId>, required: usize) {
-        (self.voters, self.required) = (voters, required);
+        self.voters = voters;
+        self.required = required;
     }
 
     /// Returns true if a node is a voter in the bootstrapped cluster.
@@ -116,8 +126,8 @@ impl PartitionHealer {
     }
 
     /// Records that this node declared a member failed, and whether it was isolated at the time.
-    pub(crate) fn record_declaration(&mut self, judge: LocalConnectivity) {
-        self.declared_while_isolated |= judge == LocalConnectivity::CutOff;
+    pub(crate) fn record_declaration(&mut self, connectivity: LocalConnectivity) {
+        self.declared_while_isolated |= connectivity == LocalConnectivity::CutOff;
     }
 
     /// Records that this node has rejoined the cluster under a new identity. Rejoining discards its list of failed
@@ -152,36 +162,49 @@ impl PartitionHealer {
         window: Duration,
         now: Instant,
     ) -> SideStrength {
-        let is_recent = |heard: &LastContact| {
+        // This node was isolated when it declared failures, so its view of the others is unreliable. It also does not
+        // count the peers heard from since, because they belong to the other side.
+        if self.declared_while_isolated {
+            return SideStrength {
+                majority: QuorumConfidence::No,
+                recent_contacts: 1,
+            };
+        }
+
+        let is_recent = |heard: LastContact| {
             heard.at + window >= now
                 && matches!(members.liveness(&heard.peer), MemberLiveness::Alive { .. })
         };
-        let is_heard =
-            |id: &NodeId| *id == me.id || members.heard(id).as_ref().is_some_and(is_recent);
-        let is_alive =
-            |id: &NodeId| *id == me.id || members.status(id) == Some(MemberStatus::Alive);
-        let is_majority = |there: usize| there > 0 && there >= self.required;
-        let certain = self.voters.iter().filter(|voter| is_heard(voter)).count();
-        let possible = self.voters.iter().filter(|voter| is_alive(voter)).count();
-        let majority = match (is_majority(certain), is_majority(possible)) {
-            // This node was isolated when it declared failures, so its view of the others is unreliable.
-            _ if self.declared_while_isolated => QuorumConfidence::No,
-            (true, _) => QuorumConfidence::Certain,
-            (false, true) => QuorumConfidence::Possible,
-            (false, false) => QuorumConfidence::No,
-        };
-        // Such a node also does not count the peers heard from since, because they belong to the other side.
-        let others = members
-            .contacts()
-            .filter(|heard| heard.peer.id != me.id && is_recent(heard));
-        let heard = if self.declared_while_isolated {
-            1
+
+        let mut heard_voters = 0;
+        let mut alive_voters = 0;
+        for voter in &self.voters {
+            let is_me = *voter == me.id;
+            if is_me || members.heard(voter).is_some_and(is_recent) {
+                heard_voters += 1;
+            }
+            if is_me || members.status(voter) == Some(MemberStatus::Alive) {
+                alive_voters += 1;
+            }
+        }
+
+        let required = self.required.max(1);
+        let majority = if heard_voters >= required {
+            QuorumConfidence::Certain
+        } else if alive_voters >= required {
+            QuorumConfidence::Possible
         } else {
-            1 + others.take(MAX_COUNTED_CONTACTS).count()
+            QuorumConfidence::No
         };
+
+        let other_contacts = members
+            .contacts()
+            .filter(|heard| heard.peer.id != me.id && is_recent(*heard))
+            .take(MAX_COUNTED_CONTACTS)
+            .count();
         SideStrength {
             majority,
-            recent_contacts: u32::try_from(heard).unwrap_or(u32::MAX),
+            recent_contacts: u32::try_from(1 + other_contacts).unwrap_or(u32::MAX),
         }
     }
 
@@ -195,63 +218,46 @@ impl PartitionHealer {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) -> PartitionCheck {
+        use GenerationStatus::{Down, Other};
+
         let me = context.me();
-        let ours = GenerationStatus::of(
-            &theirs.sender,
-            context.members.member_state(&theirs.sender.id).as_ref(),
-        );
-        let is_me =
-            |member: &&MemberState| member.peer.id == me.id && member.status == SwimStatus::Down;
-        let mine = GenerationStatus::of(&me, theirs.members.iter().find(is_me));
-        let strength = || {
-            self.side_strength(
-                &me,
-                context.members,
-                context.timing.isolation_timeout(),
-                context.now,
-            )
-        };
-        let lighter = || {
-            let there = theirs
-                .members
-                .iter()
-                .filter(|member| member.status == SwimStatus::Alive);
-            let there = weight(
-                theirs.strength,
-                there.map(|member| member.peer.id),
-                theirs.sender.id,
-            );
-            let here = context
-                .swim
-                .active_states()
-                .filter(|member| member.status == SwimStatus::Alive);
-            weight(strength(), here.map(|member| member.peer.id), me.id) < there
-        };
-        let here = || strength().majority != QuorumConfidence::No;
-        let there = theirs.strength.majority != QuorumConfidence::No;
-        let yields = match (mine, ours) {
-            // Each node declared the other failed, although one may have since learnt this and started a new
-            // generation.
-            (GenerationStatus::Down, GenerationStatus::Down | GenerationStatus::Renewed)
-            | (GenerationStatus::Renewed, GenerationStatus::Down) => lighter(),
+        let our_entry_for_them = context.members.member_state(&theirs.sender.id);
+        let their_down_entry_for_me = theirs
+            .members
+            .iter()
+            .find(|member| member.peer.id == me.id && member.status == SwimStatus::Down);
+
+        let they_see_me = GenerationStatus::of(&me, their_down_entry_for_me);
+        let we_see_them = GenerationStatus::of(&theirs.sender, our_entry_for_them.as_ref());
+        if they_see_me != Down && we_see_them != Down {
+            return PartitionCheck::SameSide;
+        }
+
+        let window = context.timing.isolation_timeout();
+        let our_strength = self.side_strength(&me, context.members, window, context.now);
+        let we_have_quorum = our_strength.majority != QuorumConfidence::No;
+        let they_have_quorum = theirs.strength.majority != QuorumConfidence::No;
+
+        let must_yield = match (they_see_me, we_see_them) {
             // If only one node is considered failed, it was isolated or paused and its view is stale, so it yields. The
             // exception is if only that node has a quorum: then the other node was the isolated one and has since been
             // added as a new member.
-            (GenerationStatus::Down, GenerationStatus::Other) => there || !here(),
-            (GenerationStatus::Other, GenerationStatus::Down) => there && !here(),
-            (GenerationStatus::Renewed, GenerationStatus::Renewed | GenerationStatus::Other)
-            | (GenerationStatus::Other, GenerationStatus::Renewed | GenerationStatus::Other) => {
-                false
+            (Down, Other) => they_have_quorum || !we_have_quorum,
+            (Other, Down) => they_have_quorum && !we_have_quorum,
+            // Each node declared the other failed, although one may have since learnt this and started a new
+            // generation.
+            _ => {
+                let our_weight = weight(our_strength, context.swim.active_states(), me.id);
+                let their_members = theirs.members.iter().copied();
+                let their_weight = weight(theirs.strength, their_members, theirs.sender.id);
+                our_weight < their_weight
             }
         };
-        if yields {
+        if must_yield {
             yield_to_other_side(&me, theirs, out);
         }
-        if mine == GenerationStatus::Down || ours == GenerationStatus::Down {
-            PartitionCheck::Partitioned
-        } else {
-            PartitionCheck::SameSide
-        }
+
+        PartitionCheck::Partitioned
     }
 
     /// Handles the news that a network partition has healed and that another node has reached the member `there` on the
@@ -268,6 +274,7 @@ impl PartitionHealer {
         if !failed.contains(there) {
             return;
         }
+
         let chosen = if failed.len() <= MAX_SMALL_SIDE {
             *there
         } else {
@@ -293,9 +300,13 @@ impl PartitionHealer {
             && let Some(me) = context.me().next_generation()
         {
             tracing::info!(
-                "peers are reachable again; this node is discarding its list of failed members and rejoining"
+                "peers are reachable again; this node is discarding its list of failed members \
+                 and rejoining"
             );
-            out.push(Action::Renew { me, there: vec![] });
+            out.push(Action::Renew {
+                me,
+                other_side: vec![],
+            });
         }
     }
 }
@@ -307,13 +318,11 @@ fn yield_to_other_side(me: &Peer, theirs: &SharedState, out: &mut Vec<Action>) {
         return;
     };
     tracing::info!(with = %theirs.sender.addr(), "peers declared this node failed; it is rejoining");
-    let there = theirs
-        .members
-        .iter()
-        .copied()
-        .chain([MemberState::alive(theirs.sender)])
-        .collect();
-    out.push(Action::Renew { me, there });
+
+    let mut other_side = theirs.members.clone();
+    other_side.push(MemberState::alive(theirs.sender));
+    out.push(Action::Renew { me, other_side });
+
     out.push(Action::Broadcast(Rumour::Healed {
         who: me,
         there: theirs.sender,
@@ -471,10 +480,10 @@ mod tests {
         assert!(contact(&partition).is_empty());
         partition.record_declaration(LocalConnectivity::CutOff);
         let out = contact(&partition);
-        let [Action::Renew { me, there }] = &out[..] else {
+        let [Action::Renew { me, other_side }] = &out[..] else {
             panic!("{out:?}")
         };
-        assert_eq!((me.bump(), there.len()), (1, 0));
+        assert_eq!((me.bump(), other_side.len()), (1, 0));
         partition.record_renewal(view.now);
         assert!(contact(&partition).is_empty() && partition.is_settling(view.now));
     }

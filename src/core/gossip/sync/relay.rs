@@ -28,6 +28,7 @@ pub(crate) const MAX_UNRELAYED_SIZE: usize = 10;
 pub(crate) const MAX_RELAYED_PER_MERGE: usize = 5;
 /// A round has one random recipient per newcomer, up to this number. Several indicate that the neighbours are changing.
 const MAX_RANDOM_RECIPIENTS: usize = 2;
+/// Maximum number of recipients on each side of this node in id order.
 const MAX_PER_DIRECTION: usize = 4;
 /// Earlier agents gossip a record to random members instead, which can miss their neighbours.
 const FIRST_RELAYING_VERSION: MinorVersion = MinorVersion { major: 0, minor: 5 };
@@ -39,14 +40,14 @@ const MAX_RECORD_BYTES: usize = MAX_PAYLOAD - 150;
 /// The records that this node has yet to relay.
 #[derive(Debug, Default)]
 pub(crate) struct RecordRelay {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<WaitingRecord>,
     /// The earliest time of the scheduled round. A timer that fires before it has been superseded.
     next_round: Option<Instant>,
     has_overflowed: bool,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct WaitingRecord {
     owner: NodeId,
     is_newcomer: bool,
     /// The last members that sent this node the record, and so do not need it.
@@ -54,6 +55,7 @@ struct Waiting {
 }
 
 impl RecordRelay {
+    /// Queues the latest record of `owner`, and makes sure that a round is scheduled.
     pub(crate) fn push(
         &mut self,
         owner: NodeId,
@@ -61,23 +63,29 @@ impl RecordRelay {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
-        self.waiting.retain(|it| it.owner != owner);
+        self.waiting.retain(|waiting| waiting.owner != owner);
         if self.waiting.len() < MAX_WAITING {
-            self.waiting.push_back(Waiting {
+            self.waiting.push_back(WaitingRecord {
                 owner,
                 is_newcomer,
                 senders: [owner; 3],
             });
-        } else if !std::mem::replace(&mut self.has_overflowed, true) {
+        } else if !self.has_overflowed {
+            // The records that do not fit are left to anti-entropy.
+            self.has_overflowed = true;
             out.push(Action::SyncSoon);
         }
-        if self
-            .next_round
-            .is_none_or(|at| is_newcomer && at > context.now + context.timing.gossip_period / 2)
-        {
+
+        // A newcomer does not wait for a round that is far off.
+        let gossip_period = context.timing.gossip_period;
+        let needs_round = match self.next_round {
+            None => true,
+            Some(at) => is_newcomer && at > context.now + gossip_period / 2,
+        };
+        if needs_round {
             self.next_round = Some(context.now);
             out.push(Action::ScheduleAfter(
-                TimerDelay::UpTo(context.timing.gossip_period / 4),
+                TimerDelay::UpTo(gossip_period / 4),
                 TimerEvent::Relay,
             ));
         }
@@ -85,7 +93,11 @@ impl RecordRelay {
 
     /// Notes that `sender` has the latest record of `owner`.
     pub(crate) fn record_sender(&mut self, owner: NodeId, sender: NodeId) {
-        if let Some(waiting) = self.waiting.iter_mut().find(|it| it.owner == owner) {
+        if let Some(waiting) = self
+            .waiting
+            .iter_mut()
+            .find(|waiting| waiting.owner == owner)
+        {
             waiting.senders.rotate_right(1);
             waiting.senders[0] = sender;
         }
@@ -98,57 +110,64 @@ impl RecordRelay {
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
-        if self.next_round.is_none_or(|at| context.now < at) {
+        let is_due = self.next_round.is_some_and(|at| at <= context.now);
+        if !is_due {
             return;
         }
         if self.waiting.is_empty() {
             *self = Self::default();
             return;
         }
+
         let batch = self.take_batch(context);
-        let newcomers = batch.iter().filter(|(it, _)| it.is_newcomer).count();
+        let newcomers = batch
+            .iter()
+            .filter(|(record, _)| record.is_newcomer)
+            .count();
+
         // A server that starts changes its record twenty times, and only the last version matters.
-        let halves = if newcomers == 0 && self.waiting.is_empty() {
-            3
+        let pause = if newcomers == 0 && self.waiting.is_empty() {
+            context.timing.gossip_period * 3 / 2
         } else {
-            1
+            context.timing.gossip_period / 2
         };
-        let next_round = self
-            .next_round
-            .insert(context.now + context.timing.gossip_period * halves / 2);
-        out.push(Action::ScheduleAt(*next_round, TimerEvent::Relay));
-        for to in recipients(
-            &Vec::from_iter(batch.iter().map(|(it, _)| it.owner)),
-            newcomers,
-            context,
-            rng,
-        ) {
-            let needed = batch
-                .iter()
-                .filter(|(it, _)| it.owner != to.id && !it.senders.contains(&to.id));
-            let items: Vec<_> = needed.map(|(_, item)| item.clone()).collect();
-            if !items.is_empty() {
-                out.push(Action::Send(
-                    to,
-                    SwimMessage {
-                        items,
-                        ..SwimMessage::header()
-                    },
-                ));
+        let next_round = context.now + pause;
+        self.next_round = Some(next_round);
+        out.push(Action::ScheduleAt(next_round, TimerEvent::Relay));
+
+        let owners: Vec<_> = batch.iter().map(|(record, _)| record.owner).collect();
+        for to in recipients(&owners, newcomers, context, rng) {
+            let mut message = SwimMessage::header();
+            for (record, item) in &batch {
+                let has_record = record.owner == to.id || record.senders.contains(&to.id);
+                if !has_record {
+                    message.items.push(item.clone());
+                }
+            }
+
+            if !message.items.is_empty() {
+                out.push(Action::Send(to, message));
             }
         }
     }
 
-    fn take_batch(&mut self, context: &GossipContext<'_>) -> Vec<(Waiting, Vec<u8>)> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+    /// Removes as many waiting records as fit in one datagram, and returns each with its encoding. Those of members
+    /// that are no longer active are dropped.
+    fn take_batch(&mut self, context: &GossipContext<'_>) -> Vec<(WaitingRecord, Vec<u8>)> {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+
         while let Some(next) = self.waiting.pop_front() {
-            let owner = context
-                .members
-                .peer(&next.owner)
-                .filter(|it| context.members.liveness(it).is_active());
-            let Some((owner, record)) = owner.zip(context.members.record(&next.owner)) else {
+            let Some(owner) = context.members.peer(&next.owner) else {
                 continue;
             };
+            let Some(record) = context.members.record(&next.owner) else {
+                continue;
+            };
+            if !context.members.liveness(&owner).is_active() {
+                continue;
+            }
+
             let item = Rumour::Metadata(owner, record.clone()).encode();
             bytes += size_of::<u16>() + item.len();
             if bytes > MAX_RECORD_BYTES && !batch.is_empty() {
@@ -157,6 +176,7 @@ impl RecordRelay {
             }
             batch.push((next, item));
         }
+
         batch
     }
 }
@@ -169,32 +189,38 @@ fn recipients(
     context: &GossipContext<'_>,
     rng: &mut StdRng,
 ) -> Vec<Peer> {
+    // List the other members in id order, from this node's successor round to its predecessor.
     let me = context.me().id;
     let mut ring: Vec<_> = context
         .members
         .active()
         .filter(|peer| peer.id != me)
         .collect();
-    let before = ring.partition_point(|peer| peer.id < me);
-    ring.rotate_left(before);
-    let relays = |peer: &Peer| {
-        let version = context
-            .members
-            .record(&peer.id)
-            .and_then(|it| MinorVersion::parse(it.agent_version()?));
-        version >= Some(FIRST_RELAYING_VERSION)
-            && !owners.contains(&peer.id)
-            && matches!(context.members.liveness(peer), MemberLiveness::Alive { .. })
-    };
+    let successor = ring.partition_point(|peer| peer.id < me);
+    ring.rotate_left(successor);
+
+    // From each end, take the members up to and including the first that will pass the records on.
     let mut chosen = Vec::new();
     for _direction in 0..2 {
-        let count = ring.iter().position(relays).map_or(ring.len(), |at| at + 1);
+        let first_relay = ring
+            .iter()
+            .position(|peer| will_relay(peer, owners, context));
+        let count = first_relay.map_or(ring.len(), |index| index + 1);
         chosen.extend(ring.drain(..count.min(MAX_PER_DIRECTION)));
         ring.reverse();
     }
-    chosen.extend(
-        ring.into_iter()
-            .sample(rng, newcomers.clamp(1, MAX_RANDOM_RECIPIENTS)),
-    );
+
+    let random_count = newcomers.clamp(1, MAX_RANDOM_RECIPIENTS);
+    chosen.extend(ring.into_iter().sample(rng, random_count));
     chosen
+}
+
+/// Returns true if `peer` can be relied on to relay the records of all `owners`.
+fn will_relay(peer: &Peer, owners: &[NodeId], context: &GossipContext<'_>) -> bool {
+    let record = context.members.record(&peer.id);
+    let version = record.and_then(|record| MinorVersion::parse(record.agent_version()?));
+    let supports_relaying = version.is_some_and(|version| version >= FIRST_RELAYING_VERSION);
+    let is_alive = matches!(context.members.liveness(peer), MemberLiveness::Alive { .. });
+
+    supports_relaying && is_alive && !owners.contains(&peer.id)
 }

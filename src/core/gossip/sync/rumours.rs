@@ -107,9 +107,10 @@ impl Rumour {
         match self {
             Self::Metadata(owner, record) => {
                 put_proof(owner, &record.life().claimed(), &mut out);
-                match self.kind() {
-                    METADATA => out.put_slice(record.bytes()),
-                    _ => out.put_slice(&record.life().claimed().digest),
+                if self.kind() == METADATA {
+                    out.put_slice(record.bytes());
+                } else {
+                    out.put_slice(&record.life().claimed().digest);
                 }
             }
             Self::Announced(owner, generation) => {
@@ -178,18 +179,18 @@ fn put_proof(owner: &Peer, claimed: &UnverifiedProof, out: &mut Vec<u8>) {
 /// Decodes the output of `put_proof`, leaving the digest zeroed.
 fn get_proof(bytes: &mut &[u8]) -> Result<(Peer, UnverifiedProof), PeerError> {
     let (owner, stamp) = get_stamp(bytes)?;
-    let (instance, seal) = (bytes.try_get_u64()?, get_seal(bytes)?);
-    Ok((
-        owner,
-        UnverifiedProof {
-            owner: owner.id,
-            addr: owner.addr(),
-            stamp,
-            instance,
-            digest: [0; DIGEST_LEN],
-            seal,
-        },
-    ))
+    let instance = bytes.try_get_u64()?;
+    let seal = get_seal(bytes)?;
+
+    let proof = UnverifiedProof {
+        owner: owner.id,
+        addr: owner.addr(),
+        stamp,
+        instance,
+        digest: [0; DIGEST_LEN],
+        seal,
+    };
+    Ok((owner, proof))
 }
 
 fn read_accusation(mut bytes: &[u8]) -> Result<Accusation, RumourError> {
@@ -198,6 +199,7 @@ fn read_accusation(mut bytes: &[u8]) -> Result<Accusation, RumourError> {
         .try_copy_to_slice(&mut from)
         .map_err(PeerError::from)?;
     let from = NodeId::try_from(from).map_err(|_| PeerError::Invalid("nil id"))?;
+
     let accused = get_generation(&mut bytes)?;
     let incarnation = bytes.try_get_u16().map_err(PeerError::from)?;
     let refused = bytes.try_get_u8().map_err(PeerError::from)? != 0;
@@ -206,6 +208,7 @@ fn read_accusation(mut bytes: &[u8]) -> Result<Accusation, RumourError> {
     } else {
         Evidence::Silent
     };
+
     Ok(Accusation {
         from,
         accused,
@@ -286,64 +289,30 @@ pub(crate) fn read(
 /// Reads which node and which metadata version a gossiped item is about, without verifying its signature. Returns
 /// `None` if the item is not about metadata.
 pub(crate) fn peek_proof(mut bytes: &[u8]) -> Option<(Peer, Stamp)> {
-    let is_proof = matches!(bytes.try_get_u8().ok()?, METADATA | ANNOUNCED);
-    get_stamp(&mut bytes).ok().filter(|_| is_proof)
+    match bytes.try_get_u8().ok()? {
+        METADATA | ANNOUNCED => get_stamp(&mut bytes).ok(),
+        _ => None,
+    }
 }
 
 /// Decodes only what a rumour is about and its version, which is enough to detect a duplicate. Returns `None` for an
 /// item that is never forwarded, such as a nack.
 fn read_topic(mut bytes: &[u8]) -> Result<Option<RumourKey>, RumourError> {
-    let topic = |id, subject, stamp| {
-        Ok(Some(RumourKey {
-            about: (id, subject),
-            stamp,
-        }))
-    };
-    match bytes.try_get_u8().map_err(PeerError::from)? {
+    let key = match bytes.try_get_u8().map_err(PeerError::from)? {
         METADATA | ANNOUNCED => {
             let (owner, stamp) = get_stamp(&mut bytes)?;
-            topic(owner.id, RumourSubject::Metadata, stamp)
+            RumourKey {
+                about: (owner.id, RumourSubject::Metadata),
+                stamp,
+            }
         }
-        LEFT => {
-            let peer = get_generation(&mut bytes)?;
-            topic(
-                peer.id,
-                RumourSubject::Leave,
-                Stamp {
-                    epoch: peer.epoch(),
-                    version: peer.bump().into(),
-                },
-            )
-        }
-        ACCUSED => {
-            let Accusation {
-                from,
-                accused,
-                incarnation,
-                evidence,
-            } = read_accusation(bytes)?;
-            let version = (u32::from(accused.bump()) << 16 | u32::from(incarnation)) << 1;
-            let worse = u32::from(evidence == Evidence::Refused);
-            let stamp = Stamp {
-                epoch: accused.epoch(),
-                version: version | worse,
-            };
-            topic(accused.id, RumourSubject::Accused(from), stamp)
-        }
-        HEALED => {
-            let who = get_generation(&mut bytes)?;
-            topic(
-                who.id,
-                RumourSubject::Healed,
-                Stamp {
-                    epoch: who.epoch(),
-                    version: who.bump().into(),
-                },
-            )
-        }
-        CHECK | NACK | COORDINATE => Ok(None),
-        kind => Err(RumourError::Kind(kind)),
-    }
+        LEFT => RumourKey::of_generation(&get_generation(&mut bytes)?, RumourSubject::Leave),
+        ACCUSED => RumourKey::of_accusation(&read_accusation(bytes)?),
+        HEALED => RumourKey::of_generation(&get_generation(&mut bytes)?, RumourSubject::Healed),
+        CHECK | NACK | COORDINATE => return Ok(None),
+        kind => return Err(RumourError::Kind(kind)),
+    };
+    Ok(Some(key))
 }
 
 fn get_seal(bytes: &mut &[u8]) -> Result<SignatureWithKey, PeerError> {
@@ -389,6 +358,34 @@ enum RumourSubject {
 }
 
 impl RumourKey {
+    /// Returns the key of a rumour that occurs once per generation of a node.
+    fn of_generation(peer: &Peer, subject: RumourSubject) -> Self {
+        Self {
+            about: (peer.id, subject),
+            stamp: Stamp {
+                epoch: peer.epoch(),
+                version: peer.bump().into(),
+            },
+        }
+    }
+
+    fn of_accusation(accusation: &Accusation) -> Self {
+        // The version orders accusations by rejoin count, then by incarnation, then by the strength of the evidence.
+        let accused = &accusation.accused;
+        let bump = u32::from(accused.bump());
+        let incarnation = u32::from(accusation.incarnation);
+        let is_refused = u32::from(accusation.evidence == Evidence::Refused);
+        let version = (bump << 17) | (incarnation << 1) | is_refused;
+
+        Self {
+            about: (accused.id, RumourSubject::Accused(accusation.from)),
+            stamp: Stamp {
+                epoch: accused.epoch(),
+                version,
+            },
+        }
+    }
+
     /// Returns true if a rumour with this subject and version replaces a queued rumour with the key `other`.
     pub(crate) fn replaces(&self, other: &Self) -> bool {
         self.about == other.about && self.stamp >= other.stamp
@@ -419,16 +416,14 @@ const MAX_PENDING: usize = 64;
 impl RumourHandler {
     /// Creates the handler and the receiver that yields new rumours.
     pub(crate) fn new(reader: RecordVerifier) -> (Self, mpsc::Receiver<Rumour>) {
-        let (heard, pending) = mpsc::sync_channel(MAX_PENDING);
-        (
-            Self {
-                received: heard,
-                reader,
-                newest_metadata: BTreeMap::new(),
-                newest: BTreeMap::new(),
-            },
-            pending,
-        )
+        let (sender, receiver) = mpsc::sync_channel(MAX_PENDING);
+        let handler = Self {
+            received: sender,
+            reader,
+            newest_metadata: BTreeMap::new(),
+            newest: BTreeMap::new(),
+        };
+        (handler, receiver)
     }
 
     fn newest(&self, (node, subject): (NodeId, RumourSubject)) -> Option<&Stamp> {
@@ -466,30 +461,29 @@ impl RumourHandler {
             return Ok(None);
         }
         let topic = read_topic(bytes)?;
+
         let Some(sender) = sender else {
             // Locally queued rumours are not deduplicated, because a refresh repeats the same version.
-            topic
-                .iter()
-                .for_each(|topic| self.remember(topic.about, topic.stamp));
+            if let Some(topic) = &topic {
+                self.remember(topic.about, topic.stamp);
+            }
             return Ok(topic);
         };
+
         // Check for duplicates first: most rumours are repeats, and decoding them would dominate the cost.
-        let repeats = |topic: &RumourKey| {
-            self.newest(topic.about)
-                .is_some_and(|newest| *newest >= topic.stamp)
-        };
-        if topic.as_ref().is_some_and(repeats) {
+        if let Some(topic) = &topic
+            && let Some(newest) = self.newest(topic.about)
+            && *newest >= topic.stamp
+        {
             return Ok(None);
         }
+
         // If the queue is full, drop the rumour, as the network might have done.
-        let is_queued = self
-            .received
-            .try_send(read(bytes, sender, &self.reader)?)
-            .is_ok();
-        topic
-            .iter()
-            .filter(|_| is_queued)
-            .for_each(|topic| self.remember(topic.about, topic.stamp));
+        let rumour = read(bytes, sender, &self.reader)?;
+        let is_queued = self.received.try_send(rumour).is_ok();
+        if is_queued && let Some(topic) = topic {
+            self.remember(topic.about, topic.stamp);
+        }
         Ok(None)
     }
 }

@@ -25,16 +25,13 @@ impl LazyRecords {
     /// Returns a list of one record without an owner, which protocol 2 skips. An agent of protocol 1 cannot decode it,
     /// whereas it would accept an empty list and add the sender as a member.
     pub(super) fn unreadable_in_protocol_1() -> Self {
-        let (empty, seal) = (
-            <&ByteSlice>::from(&[][..]),
-            SignatureWithKey::from_bytes(&[0; _]),
-        );
+        let empty = <&ByteSlice>::from(&[][..]);
         let record = EncodedRecord {
             version: 0,
             bytes: empty,
             peer: empty,
             instance: 0,
-            seal,
+            seal: SignatureWithKey::from_bytes(&[0; _]),
         };
         Self::Encoded(minicbor::to_vec([record]).expect("writing to a vector cannot fail"))
     }
@@ -96,11 +93,16 @@ pub(super) fn read(
             "the message lists more members than the limit allows",
         ));
     }
-    let (mut again, first) = (list.clone(), from.checked_rem(count).unwrap_or_default());
-    let rest = (0..count)
+
+    // Records vary in length, so the starting one is reached by decoding those before it. A second decoder reads
+    // them again after wrapping around.
+    let first = from.checked_rem(count).unwrap_or_default();
+    let mut list_from_start = list.clone();
+    let from_first = (0..count)
         .map(move |_| list.decode())
         .skip(usize::try_from(first).unwrap_or(usize::MAX));
-    Ok(rest.chain((0..first).map(move |_| again.decode())))
+    let before_first = (0..first).map(move |_| list_from_start.decode());
+    Ok(from_first.chain(before_first))
 }
 
 /// The wire format of a node's metadata record, with the node's signature over its start time and address.
@@ -121,28 +123,24 @@ pub(super) struct EncodedRecord<'b> {
 }
 
 impl EncodedRecord<'_> {
+    /// Encodes a verified record.
     fn write<C, W: encode::Write>(
         record: &Record,
         e: &mut Encoder<W>,
         context: &mut C,
     ) -> Result<(), encode::Error<W::Error>> {
-        let UnverifiedProof {
-            stamp,
-            instance,
-            seal,
-            ..
-        } = record.life().claimed();
         let mut peer = Vec::new();
         put_peer(&record.life().peer(), &mut peer);
-        let (bytes, peer) = (record.bytes().into(), peer.as_slice().into());
-        EncodedRecord {
-            version: stamp.version,
-            bytes,
-            peer,
-            instance,
-            seal,
-        }
-        .encode(e, context)
+
+        let proof = record.life().claimed();
+        let encoded = EncodedRecord {
+            version: proof.stamp.version,
+            bytes: record.bytes().into(),
+            peer: peer.as_slice().into(),
+            instance: proof.instance,
+            seal: proof.seal,
+        };
+        encoded.encode(e, context)
     }
 
     /// Returns what the record claims about its owner (id, address, start time and metadata version) with the
@@ -154,15 +152,14 @@ impl EncodedRecord<'_> {
             epoch: owner.epoch(),
             version: self.version,
         };
-        let Self { instance, seal, .. } = *self;
-        let digest = [0; DIGEST_LEN];
+
         Some(UnverifiedProof {
             owner: owner.id,
             addr: owner.addr(),
             stamp,
-            instance,
-            digest,
-            seal,
+            instance: self.instance,
+            digest: [0; DIGEST_LEN],
+            seal: self.seal,
         })
     }
 }
