@@ -107,6 +107,7 @@ pub(crate) async fn run(
         }
         .into());
     }
+
     let result = Box::pin(launch(&args, output, interrupt)).await;
     if let Err(CliError::Exec(error)) = &result
         && args.what.decides()
@@ -122,12 +123,17 @@ async fn launch(
     output: &mut Output<'_>,
     interrupt: impl Future<Output = ()>,
 ) -> Result<Outcome, CliError> {
-    let waited = run_interruptible(Box::pin(wait_for_launch(args, output)), interrupt).await;
-    let (mut command, supervised) = match waited.unwrap_or(Ok(End::Exit(Outcome::Stopped)))? {
+    let Some(end) = run_interruptible(Box::pin(wait_for_launch(args, output)), interrupt).await
+    else {
+        return Ok(Outcome::Stopped);
+    };
+    let (mut command, supervised) = match end? {
         End::Start(command, supervised) => (command, supervised),
         End::Exit(outcome) => return Ok(outcome),
     };
     output.out.flush()?;
+
+    // Either way of running the server returns only on an error.
     let Err(error) = match supervised {
         Some(supervised) => Box::pin(supervisor::run(&command, supervised, &args.at, output)).await,
         None => Err(command.exec()),
@@ -140,53 +146,60 @@ async fn launch(
 }
 
 async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End, CliError> {
-    let (configuration, command, condition) = (&args.configuration, &*args.command, args.what);
-    configuration.check()?;
-    let named = match &args.attest {
-        Some(dir) => Some(dir.clone()),
-        None => configuration.data_dir(command)?,
-    };
-    let dir = if condition.decides() {
-        configuration.choose_data_dir(named, output)?
-    } else {
-        named
-    };
-    if condition.decides() && dir.is_none() && configuration.has_built_in_template() {
-        return Err(NO_DATA_DIR.into());
-    }
-    let (client, waiting) = (
-        &args.at.client()?,
-        &mut WaitProgress::new(args.timeout, output),
-    );
+    args.configuration.check()?;
+    let dir = find_data_dir(args, output)?;
+    let client = args.at.client()?;
+    let mut waiting = WaitProgress::new(args.timeout, output);
+
     let end = match &dir {
         Some(dir) => {
-            let agent_timeout = if condition.decides() {
+            let agent_timeout = if args.what.decides() {
                 args.agent_timeout
             } else {
                 AgentTimeout::Never
             };
             let launcher = Launcher {
-                client,
+                client: &client,
                 dir,
-                command,
-                configuration,
-                condition,
+                command: &args.command,
+                configuration: &args.configuration,
+                condition: args.what,
                 agent_timeout,
                 countdown: Countdown::new(agent_timeout),
                 is_volume_missing: false,
                 installation: None,
-                waiting,
+                waiting: &mut waiting,
             };
             Box::pin(launcher.run()).await
         }
-        None => start_without_data_dir(client, args, waiting).await,
+        None => start_without_data_dir(&client, args, &mut waiting).await,
     };
+
     match end {
+        // Transient errors are retried until `--timeout` expires.
         Err(CliError::Client(error)) if error.is_transient() => {
             Ok(End::Exit(waiting.report_timeout()?))
         }
         end => end,
     }
+}
+
+/// Returns the server's data directory, as `--attest`, the server's command or a template names it.
+fn find_data_dir(args: &ExecArgs, output: &mut Output<'_>) -> Result<Option<PathBuf>, CliError> {
+    let configuration = &args.configuration;
+    let named = match &args.attest {
+        Some(dir) => Some(dir.clone()),
+        None => configuration.data_dir(&args.command)?,
+    };
+    if !args.what.decides() {
+        return Ok(named);
+    }
+
+    let dir = configuration.choose_data_dir(named, output)?;
+    if dir.is_none() && configuration.has_built_in_template() {
+        return Err(NO_DATA_DIR.into());
+    }
+    Ok(dir)
 }
 
 /// Waits as the `wait` command does. A server needs a data directory if its agent has `--server`.
@@ -195,38 +208,44 @@ async fn start_without_data_dir(
     args: &ExecArgs,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<End, CliError> {
-    let (conditions, requester) = if args.what.decides() {
+    let conditions;
+    let requester;
+    if args.what.decides() {
         let info: api::Info = waiting
             .retry(async || client.get_json("/v1/info").await)
             .await?;
         if info.config.server.is_some() {
             return Err(NO_DATA_DIR.into());
         }
-        waiting.note("warning: no data directory is known, so a server that has lost its data may be initialised again; name it with --attest DIR");
-        (
-            args.what.then_bootstrap().collect(),
-            DecisionRequester::Server,
-        )
-    } else if let unmet @ Outcome::TimedOut = clone::wait(client, None, waiting).await? {
-        return Ok(End::Exit(unmet));
+        waiting.note(
+            "warning: no data directory is known, so a server that has lost its data may be \
+             initialised again; name it with --attest DIR",
+        );
+        conditions = args.what.then_bootstrap().collect();
+        requester = DecisionRequester::Server;
     } else {
-        (vec![args.what], DecisionRequester::Launcher(None))
-    };
-    let mut last = None;
+        if let Outcome::TimedOut = clone::wait(client, None, waiting).await? {
+            return Ok(End::Exit(Outcome::TimedOut));
+        }
+        conditions = vec![args.what];
+        requester = DecisionRequester::Launcher(None);
+    }
+
+    let mut last_response = None;
     for condition in conditions {
-        match condition
+        let waited = condition
             .wait(client, &requester, waiting.remaining(), waiting)
-            .await?
-        {
-            ConditionWaitResult::Met(response) => last = Some(response),
-            unmet @ (ConditionWaitResult::TimedOut | ConditionWaitResult::Conflict(_)) => {
-                return Ok(End::Exit(
-                    outcome_if_unmet(&unmet, waiting)?.unwrap_or(Outcome::TimedOut),
-                ));
+            .await?;
+        match waited {
+            ConditionWaitResult::Met(response) => last_response = Some(response),
+            ConditionWaitResult::TimedOut | ConditionWaitResult::Conflict(_) => {
+                let outcome = outcome_if_unmet(&waited, waiting)?;
+                return Ok(End::Exit(outcome.unwrap_or(Outcome::TimedOut)));
             }
         }
     }
-    let decision: Decision = match last {
+
+    let decision: Decision = match last_response {
         Some(response) if args.what.decides() => client.parse(args.what.path(), &response)?,
         _ => {
             waiting
@@ -237,7 +256,8 @@ async fn start_without_data_dir(
     let prepared = decision
         .prepare(
             client,
-            (&args.configuration, &args.command),
+            &args.configuration,
+            &args.command,
             &[],
             None,
             waiting,

@@ -41,19 +41,24 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
     let snapshot = api.handle.snapshot();
-    let verdict = check(&api, &snapshot).await?;
-    Ok(ok_response(json(&OldDataVerdict {
-        server_id: snapshot
-            .founding
-            .server
-            .as_ref()
-            .map(|server| server.report.server_id.to_string()),
-        may_move: verdict.is_ok(),
-        needs_operator: verdict
-            .as_ref()
-            .is_err_and(|it| it.kind == ObstacleKind::Refused),
-        message: verdict.unwrap_or_else(|it| it.detail),
-    })))
+    let server = snapshot.founding.server.as_ref();
+    let server_id = server.map(|server| server.report.server_id.to_string());
+
+    let verdict = match check(&api, &snapshot).await? {
+        Ok(evidence) => OldDataVerdict {
+            server_id,
+            may_move: true,
+            needs_operator: false,
+            message: evidence,
+        },
+        Err(obstacle) => OldDataVerdict {
+            server_id,
+            may_move: false,
+            needs_operator: obstacle.kind == ObstacleKind::Refused,
+            message: obstacle.detail,
+        },
+    };
+    Ok(ok_response(json(&verdict)))
 }
 
 /// Returns the evidence that the old data may be moved aside now, or else the reason why it must stay.
@@ -61,78 +66,87 @@ pub(crate) async fn check(
     api: &Api,
     snapshot: &Snapshot,
 ) -> Result<Result<String, Obstacle>, Stopped> {
-    Ok(
-        match local(api, snapshot).check(&snapshot.founding, snapshot.about.id) {
-            Ok((data, cluster)) => {
-                let verdict = collect_evidence(api, snapshot, data, cluster)
-                    .await?
-                    .check();
-                // The local state may have changed while the other agents were asked.
-                let latest = api.handle.snapshot();
-                local(api, &latest)
-                    .check(&latest.founding, latest.about.id)
-                    .and(verdict)
-            }
-            Err(why) => Err(why),
-        },
-    )
+    let (data, cluster) = match local(api, snapshot).check(&snapshot.founding, snapshot.about.id) {
+        Ok(found) => found,
+        Err(obstacle) => return Ok(Err(obstacle)),
+    };
+
+    let evidence = collect_evidence(api, snapshot, data, cluster).await?;
+    let verdict = evidence.check();
+
+    // The local state may have changed while the other agents were asked.
+    let latest = api.handle.snapshot();
+    if let Err(obstacle) = local(api, &latest).check(&latest.founding, latest.about.id) {
+        return Ok(Err(obstacle));
+    }
+    Ok(verdict)
 }
 
+/// Collects the facts about this host that decide whether its data may be moved aside.
 pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
     let active = api.shared.configuration.now();
-    let (config, driver) = (&*active.config, api.shared.driver.as_ref());
+    let config = &*active.config;
+    let driver = api.shared.driver.as_ref();
+    let operator = &api.handle.operator;
+
     // The reason for the removal may have arrived only with this check.
-    let is_unrecorded = !removal_record::exists(config)
-        && api
-            .handle
-            .operator
+    let is_removal_unrecorded = !removal_record::exists(config)
+        && operator
             .repair
             .get()
             .shared
             .history
             .keeps_out(snapshot.about.id)
             == Some(true);
+    // A StatefulSet runs only the pods that it wants as members.
+    let can_be_kept_out = config.flags.statefulset.is_none();
+    let position = snapshot.myself().and_then(Position::of);
+
     Local {
         lacks_driver: driver.is_none(),
-        is_incompatible: api.handle.operator.launch.host().mismatch(now()).is_some(),
+        is_incompatible: operator.launch.host().mismatch(now()).is_some(),
         lacks_key: config.encrypt_key_file.is_none(),
         is_repair_off: config.replace_failed.0.is_none(),
         is_in_maintenance: window_endpoint::status(api, snapshot).active,
-        // A StatefulSet runs only the pods that it wants as members.
-        is_kept_out: config.flags.statefulset.is_none()
-            && (removal_record::is_in_effect(config) || is_unrecorded),
-        has_diverged: snapshot
-            .myself()
-            .and_then(Position::of)
-            .is_some_and(Position::has_diverged),
-        may_be_running: api.handle.operator.repair.get().server_health.state
-            != LocalServerState::Down,
-        is_unreadable: api.handle.operator.launch.host().is_data_unreadable(now()),
-        has_log_index: driver.is_some_and(|it| it.kind().facts().data.is_some()),
+        is_kept_out: can_be_kept_out
+            && (removal_record::is_in_effect(config) || is_removal_unrecorded),
+        has_diverged: position.is_some_and(Position::has_diverged),
+        may_be_running: operator.repair.get().server_health.state != LocalServerState::Down,
+        is_unreadable: operator.launch.host().is_data_unreadable(now()),
+        has_log_index: driver.is_some_and(|driver| driver.kind().facts().data.is_some()),
     }
 }
 
+/// Asks the other voters' agents which of them leads, and how far their servers have got.
 async fn collect_evidence(
     api: &Api,
     snapshot: &Snapshot,
     data: OldData,
     cluster: &Cluster,
 ) -> Result<Evidence, Stopped> {
-    let is_peer = |member: &&Member| member.id != snapshot.about.id && cluster.has_voter(member.id);
-    let peers: Vec<&Member> = snapshot.membership.active().filter(is_peer).collect();
-    let ids: BTreeSet<NodeId> = peers.iter().map(|peer| peer.id).collect();
-    let leader =
-        tokio::time::timeout(LEADER_TIMEOUT, ask_leader(api, &ids, snapshot.about.id)).await;
-    let reports = api.handle.survey_ways(ids).await?;
-    let responses = Vec::from_iter(peers.into_iter().filter_map(|member| {
-        let report = reports.get(&member.id)?;
-        Some(VoterResponse {
-            member,
-            has_begun: report.server == ReportedServerState::Begun,
-            applied: report.applied,
-        })
-    }));
-    let has_index = reports.values().any(|it| it.applied.is_some());
+    let me = snapshot.about.id;
+    let peers: Vec<&Member> = snapshot
+        .membership
+        .active()
+        .filter(|member| member.id != me && cluster.has_voter(member.id))
+        .collect();
+    let peer_ids: BTreeSet<NodeId> = peers.iter().map(|peer| peer.id).collect();
+
+    let leader = tokio::time::timeout(LEADER_TIMEOUT, ask_leader(api, &peer_ids, me)).await;
+    let reports = api.handle.survey_ways(peer_ids).await?;
+
+    let mut responses = Vec::new();
+    for member in peers {
+        if let Some(report) = reports.get(&member.id) {
+            responses.push(VoterResponse {
+                member,
+                has_begun: report.server == ReportedServerState::Begun,
+                applied: report.applied,
+            });
+        }
+    }
+
+    let has_index = reports.values().any(|report| report.applied.is_some());
     Ok(Evidence::from_responses(
         (data, cluster),
         &snapshot.founding,
@@ -157,6 +171,7 @@ async fn ask_leader(api: &Api, agents: &BTreeSet<NodeId>, me: NodeId) -> Option<
             ChangeResultKind::Made | ChangeResultKind::Waits | ChangeResultKind::Refused => None,
         }
     };
+
     let mut responses: FuturesUnordered<_> = agents.iter().copied().map(ask).collect();
     while let Some(response) = responses.next().await {
         if response.is_some() {

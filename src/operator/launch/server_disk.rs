@@ -41,101 +41,81 @@ pub(crate) async fn put(
     if let Some(index) = report.committed_index {
         api.handle.operator.repair.record_committed(index);
     }
-    let verdict = tokio::task::spawn_blocking(move || handle_report(&api, report));
-    Ok(ok_response(json(&verdict.await.map_err(|_| Stopped)?)))
+
+    let handling = tokio::task::spawn_blocking(move || handle_report(&api, report));
+    let verdict = handling.await.map_err(|_| Stopped)?;
+    Ok(ok_response(json(&verdict)))
 }
 
 /// Compares the report with the volume record, which it updates if the server starts.
 fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
-    let DiskReport {
-        stage,
-        dirs,
-        free_bytes,
-        can_move_data,
-        start_refusal,
-        obstacle,
-        has_data,
-        ..
-    } = report;
-    let (state_dir, snapshot) = (
-        api.shared.configuration.now().config.state_dir.clone(),
-        api.handle.snapshot(),
-    );
+    let state_dir = api.shared.configuration.now().config.state_dir.clone();
+    let snapshot = api.handle.snapshot();
     let file = VOLUMES.path(&state_dir);
     let kind = api
         .shared
         .driver
         .as_deref()
         .map(|driver| driver.kind().facts());
-    let keeps_its_data = (has_data
-        || snapshot
-            .founding
-            .server
-            .as_ref()
-            .is_some_and(|it| it.report.has_state))
-        && !kind.is_some_and(|it| it.takes_place_itself);
-    let (record, unreadable) = match volume_record::read(&state_dir, keeps_its_data) {
+    let rejoins_on_start = kind.is_some_and(|kind| kind.takes_place_itself);
+    let server = snapshot.founding.server.as_ref();
+
+    let has_data = report.has_data || server.is_some_and(|server| server.report.has_state);
+    let is_safe_without_record = has_data && !rejoins_on_start;
+    let (record, record_obstacle) = match volume_record::read(&state_dir, is_safe_without_record) {
         Ok(record) => (record, None),
         Err(error) => (Default::default(), Some(unreadable_record(&file, &error))),
     };
-    let server = kind
-        .filter(|it| it.takes_place_itself)
-        .and(snapshot.founding.server.as_ref());
-    let server = server.map(|it| (it.report.server_id.to_string(), it.report.has_state));
-    // A server that can be recovered alone must be able to start alone.
-    let needs_contact = kind.is_some_and(|it| it.recovery.is_none());
-    let (view, me) = (
-        (
+
+    // Only a server that rejoins by starting is guarded against resuming, so only its id is recorded.
+    let guarded_server = match server {
+        Some(server) if rejoins_on_start => {
+            Some((server.report.server_id.to_string(), server.report.has_state))
+        }
+        Some(_) | None => None,
+    };
+    let mut resume_refusal = None;
+    if let Some((server_id, has_state)) = &guarded_server
+        && *has_state
+    {
+        // A server that can be recovered alone must be able to start alone.
+        let needs_contact = kind.is_some_and(|kind| kind.recovery.is_none());
+        let view = (
             &*snapshot.membership,
             &*snapshot.founding,
             &*snapshot.quorum,
-        ),
-        snapshot.about.id,
-    );
-    let resuming = server.as_ref().filter(|(_, has_state)| *has_state);
-    let refusal = resuming.and_then(|(id, _)| {
-        Resume::of(view, me, record.is_superseded(id), needs_contact)?.refusal(id, &file)
-    });
-    let allows_rebuild = old_data::local(api, &snapshot).allows_rebuild(&snapshot.founding, me);
-    let can_recover = api
-        .handle
-        .operator
-        .backup
-        .link
-        .as_ref()
-        .is_some_and(|link| link.snapshots.is_some());
-    let mut disk = Disk {
-        volume: unreadable.or_else(|| record.find_missing(&dirs, &file)),
-        refusal: refusal.or(start_refusal.map(|why| ObstacleKind::Refused.because(why))),
+        );
+        let is_superseded = record.is_superseded(server_id);
+        let resume = Resume::of(view, snapshot.about.id, is_superseded, needs_contact);
+        resume_refusal = resume.and_then(|resume| resume.refusal(server_id, &file));
+    }
+    let launcher_refusal = report
+        .start_refusal
+        .map(|why| ObstacleKind::Refused.because(why));
+
+    let allows_rebuild =
+        old_data::local(api, &snapshot).allows_rebuild(&snapshot.founding, snapshot.about.id);
+    let backup_link = api.handle.operator.backup.link.as_ref();
+    let can_recover = backup_link.is_some_and(|link| link.snapshots.is_some());
+    let disk = Disk {
+        volume: record_obstacle.or_else(|| record.find_missing(&report.dirs, &file)),
+        refusal: resume_refusal.or(launcher_refusal),
         is_replaceable: allows_rebuild || can_recover,
     };
-    let report = Report {
-        stage,
-        free_bytes,
-        can_move_data: can_move_data && allows_rebuild,
-        obstacle,
+    let host_report = Report {
+        stage: report.stage,
+        free_bytes: report.free_bytes,
+        can_move_data: report.can_move_data && allows_rebuild,
+        obstacle: report.obstacle,
         is_exiting: report.is_exiting,
         installed_version: report.installed_version,
         cluster_version: cluster_version(api).or(report.stored_version),
     };
-    let (now, mut has_start_failed, mut news) = (now(), false, None);
-    api.handle.operator.launch.host.update(|host| {
-        let known = host.obstacle(now);
-        disk = host.handle_report(report, disk.clone(), now);
-        has_start_failed = host.has_start_failed(now);
-        news = host
-            .obstacle(now)
-            .filter(|it| it.kind != ObstacleKind::Delayed && known.as_ref() != Some(it));
-    });
-    if let Some(obstacle) = news {
-        tracing::warn!("the local server cannot start: {}", shown(&obstacle.detail));
-    }
-    if stage.is_starting() && disk.allows_start() {
-        let started = record.after_start(
-            &dirs,
-            mounts::locate(&state_dir).map(|own| own.device).as_deref(),
-            server,
-        );
+    let (disk, has_start_failed) = update_host_history(api, host_report, disk);
+
+    if report.stage.is_starting() && disk.allows_start() {
+        let own_device = mounts::locate(&state_dir).map(|location| location.device);
+        let started = record.after_start(&report.dirs, own_device.as_deref(), guarded_server);
         // A full state directory must not keep a server with intact data from running.
         if started != record
             && let Err(error) = volume_record::write(&state_dir, &started)
@@ -143,9 +123,10 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
             tracing::warn!(%error, "cannot record the server's volumes, so a missing mount would look like a lost disk");
         }
     }
+
     DiskVerdict {
-        missing_volume: disk.volume.map(|it| it.detail),
-        start_refusal: disk.refusal.map(|it| it.detail),
+        missing_volume: disk.volume.map(|obstacle| obstacle.detail),
+        start_refusal: disk.refusal.map(|obstacle| obstacle.detail),
         has_start_failed,
         allows_rebuild,
         clone: api
@@ -162,23 +143,40 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
     }
 }
 
+/// Adds `report` to the host's history, and logs any new obstacle. Returns `disk` as the history amends it, and whether
+/// a start has failed.
+fn update_host_history(api: &Api, report: Report, mut disk: Disk) -> (Disk, bool) {
+    let now = now();
+    let mut has_start_failed = false;
+    let mut old_obstacle = None;
+    let mut new_obstacle = None;
+    api.handle.operator.launch.host.update(|host| {
+        old_obstacle = host.obstacle(now);
+        disk = host.handle_report(report, disk.clone(), now);
+        has_start_failed = host.has_start_failed(now);
+        new_obstacle = host.obstacle(now);
+    });
+
+    if new_obstacle != old_obstacle
+        && let Some(obstacle) = new_obstacle
+        && obstacle.kind != ObstacleKind::Delayed
+    {
+        tracing::warn!("the local server cannot start: {}", shown(&obstacle.detail));
+    }
+    (disk, has_start_failed)
+}
+
 fn recovers_without_store(config: &Config) -> bool {
     config
         .server
         .as_ref()
-        .is_some_and(|it| it.kind().properties().recovers_without_store)
+        .is_some_and(|flag| flag.kind().properties().recovers_without_store)
 }
 
 fn cluster_version(api: &Api) -> Option<MinorVersion> {
-    api.handle
-        .operator
-        .repair
-        .get()
-        .verdict
-        .current
-        .as_ref()?
-        .0
-        .cluster_version
+    let repair = api.handle.operator.repair.get();
+    let (verdict, _) = repair.verdict.current.as_ref()?;
+    verdict.cluster_version
 }
 
 fn unreadable_record(file: &Path, error: &io::Error) -> Obstacle {
@@ -186,8 +184,8 @@ fn unreadable_record(file: &Path, error: &io::Error) -> Obstacle {
     match mounts::disk_fault(error) {
         Some(kind) => kind.because(format!("cannot read {file}: {error}")),
         None => ObstacleKind::Refused.because(format!(
-            "cannot read the record of the server's volumes ({error}): restore it, or delete the agent's {file} to use \
-             the directory as it is"
+            "cannot read the record of the server's volumes ({error}): restore it, or delete the \
+             agent's {file} to use the directory as it is"
         )),
     }
 }

@@ -43,15 +43,14 @@ pub(crate) async fn put(
     body: Body,
 ) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
-    match api
-        .handle
-        .report_status(read_json(&headers, body, BODY_HINT).await?)
-        .await
-    {
+    let status = read_json(&headers, body, BODY_HINT).await?;
+
+    match api.handle.report_status(status).await {
         Err(HandleError::Refused(StatusRefused::Invalid(problem))) => {
             Err(Problem::bad_request(problem))
         }
-        step => Ok(ok_response(json(&ServerStatusResponse { step: step? }))),
+        Err(error) => Err(error.into()),
+        Ok(step) => Ok(ok_response(json(&ServerStatusResponse { step }))),
     }
 }
 
@@ -63,7 +62,9 @@ pub(crate) async fn put_server(
     body: Body,
 ) -> Result<Response, Problem> {
     let (mut response, server_id) = local_server::handle_report(&api, uri, headers, body).await?;
-    if let Some(server_id) = server_id.filter(|_| api.handle.status_link.is_some()) {
+    if let Some(server_id) = server_id
+        && api.handle.status_link.is_some()
+    {
         complete_decision(&api, &server_id, &mut response).await?;
     }
     Ok(ok_response(json(&response)))
@@ -77,12 +78,12 @@ async fn complete_decision(
 ) -> Result<(), Problem> {
     let snapshot = api.handle.snapshot();
     response.endpoints = snapshot.myself().map(|me| me.endpoints.clone());
-    let is_checked = snapshot
-        .founding
-        .server
-        .as_ref()
-        .is_some_and(|it| it.report.has_state && it.report.server_id.to_string() == server_id);
-    if is_checked && let Ok(evidence) = old_data::check(api, &snapshot).await? {
+
+    // The check applies to the data that the snapshot knows, which must be the caller's.
+    let is_callers_data = snapshot.founding.server.as_ref().is_some_and(|server| {
+        server.report.has_state && server.report.server_id.to_string() == server_id
+    });
+    if is_callers_data && let Ok(evidence) = old_data::check(api, &snapshot).await? {
         tracing::info!("the server may move its old data aside, because {evidence}");
         response.move_data_aside = true;
     }

@@ -26,54 +26,67 @@ pub(super) async fn advance(
     found: &DataDirInspection,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Option<Result<(), Obstacle>>, CliError> {
-    let dirs = &server.dirs;
-    let detach = server
+    let detach_tool = server
         .flag()
-        .and_then(|server| server.kind().properties().detach);
-    let move_aside = || {
-        let mut entries = server.entries()?;
-        let mut needed = server.needed_paths(&server.info);
-        // A companion process, such as Sentinel, keeps the original's identity in its configuration.
-        entries.include_configuration(&mut needed);
-        let copies = entries.move_aside(&needed, now())?;
-        Ok(format!(
-            "moved the copied data to {}",
-            old_data::list_copies(&copies)
-        ))
-    };
-    let result = match (&task.detach, detach) {
-        (None, _) if found.has_state => move_aside(),
-        (Some(_), Some(detach)) if !found.has_state => {
-            (detach.install)(dirs).map(|()| "installed the data of the new cluster".to_owned())
-        }
-        (Some(copied), Some(detach)) if *copied == found.server_id => {
+        .and_then(|flag| flag.kind().properties().detach);
+
+    let result = match (&task.detach, detach_tool) {
+        // A rejoin only needs the copied data out of the way.
+        (None, _) if found.has_state => move_aside(server),
+        // The second half of a detach: the copied data is gone, and the new data takes its place.
+        (Some(_), Some(tool)) if !found.has_state => (tool.install)(&server.dirs)
+            .map(|()| "installed the data of the new cluster".to_owned()),
+        // The first half: the new data is written beside the copied data, which then makes way.
+        (Some(copied_id), Some(tool)) if *copied_id == found.server_id => {
             let node: api::LocalAgentInfo = waiting
                 .retry(async || client.get_json("/v1/self").await)
                 .await?;
-            let (place, command) = (dirs.clone(), server.command.clone());
+            let dirs = server.dirs.clone();
+            let command = server.command.clone();
             let movable = server.check_movable();
-            let prepare =
-                move || movable.and_then(|()| (detach.prepare)(&place, &node.endpoints, &command));
-            let prepared = waiting
-                .report_during(tokio::task::spawn_blocking(prepare))
-                .await;
-            prepared
-                .unwrap_or_else(|error| Err(io::Error::from(error)))
-                .and_then(|()| move_aside())
+            let preparing = tokio::task::spawn_blocking(move || {
+                movable?;
+                (tool.prepare)(&dirs, &node.endpoints, &command)
+            });
+
+            match waiting.report_during(preparing).await {
+                Ok(Ok(())) => move_aside(server),
+                Ok(Err(error)) => Err(error),
+                Err(join_error) => Err(io::Error::from(join_error)),
+            }
         }
         _ => return Ok(None),
     };
-    let result = result.map(|message| waiting.note(&message)).map_err(|why| {
-        ObstacleKind::Refused.because(format!(
-            "cannot replace the copied data in {}: {why}",
-            dirs.dir.display()
-        ))
-    });
-    if let Err(obstacle) = &result {
-        waiting.set_reason(&obstacle.detail);
-        waiting
-            .report_during(tokio::time::sleep(RETRY_INTERVAL))
-            .await;
+
+    match result {
+        Ok(message) => {
+            waiting.note(&message);
+            Ok(Some(Ok(())))
+        }
+        Err(why) => {
+            let obstacle = ObstacleKind::Refused.because(format!(
+                "cannot replace the copied data in {}: {why}",
+                server.dirs.dir.display()
+            ));
+            waiting.set_reason(&obstacle.detail);
+            waiting
+                .report_during(tokio::time::sleep(RETRY_INTERVAL))
+                .await;
+            Ok(Some(Err(obstacle)))
+        }
     }
-    Ok(Some(result))
+}
+
+/// Moves the copied data aside, and returns a message that says where it went.
+fn move_aside(server: &LocalServer) -> io::Result<String> {
+    let mut entries = server.entries()?;
+    let mut needed = server.needed_paths(&server.info);
+    // A companion process, such as Sentinel, keeps the original's identity in its configuration.
+    entries.include_configuration(&mut needed);
+
+    let copies = entries.move_aside(&needed, now())?;
+    Ok(format!(
+        "moved the copied data to {}",
+        old_data::list_copies(&copies)
+    ))
 }

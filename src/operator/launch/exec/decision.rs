@@ -36,6 +36,15 @@ pub(super) struct Node {
     pub(super) endpoints: Endpoints,
 }
 
+/// What the templates need from the agent, besides the decision.
+pub(super) struct NodeSettings {
+    pub(super) node: Node,
+    /// The response of `/v1/self` from which `node` was parsed.
+    pub(super) node_json: Value,
+    /// The template variable `running`.
+    pub(super) running: Values,
+}
+
 /// A rendered command, whose configuration files are written.
 pub(super) struct Prepared {
     pub(super) command: Box<Command>,
@@ -72,10 +81,11 @@ impl Decision {
             starts: found.starts,
             unwritten: found.unwritten,
         };
-        let configured = found
-            .configured_cluster
-            .map(|id| format!("&configured_cluster={id}"));
-        let path = format!("/v1/server?launcher=true{}", configured.unwrap_or_default());
+
+        let mut path = "/v1/server?launcher=true".to_owned();
+        if let Some(id) = found.configured_cluster {
+            path += &format!("&configured_cluster={id}");
+        }
         Ok(waiting
             .retry(async || client.put(&path, &request).await)
             .await?)
@@ -86,7 +96,8 @@ impl Decision {
             DecisionName::Bootstrap | DecisionName::Join => Permission::Start,
             DecisionName::Resume => Permission::Resume,
             DecisionName::Wait | DecisionName::Conflict => {
-                Permission::of_wait(self.response.reasons.first().map(|it| &*it.code))
+                let first_reason = self.response.reasons.first();
+                Permission::of_wait(first_reason.map(|reason| &*reason.code))
             }
         }
     }
@@ -100,8 +111,10 @@ impl Decision {
             ..
         } = self.response;
         let reasons = self.values["reasons"].as_array().into_iter().flatten();
-        let causes =
-            Vec::from_iter(reasons.filter_map(|it| it["cause"].as_str().or(it["code"].as_str())));
+        let causes: Vec<&str> = reasons
+            .filter_map(|reason| reason["cause"].as_str().or(reason["code"].as_str()))
+            .collect();
+
         match decision {
             DecisionName::Resume if established && !recover => Assessment::Confirmed,
             DecisionName::Wait => Assessment::of_wait(&causes, cluster_id.is_some()),
@@ -118,17 +131,14 @@ impl Decision {
 
     /// Returns true if both have the same decision, cluster and membership.
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        let [one, other] = [&self.response, &other.response].map(|it| {
-            (
-                it.decision,
-                it.cluster_id,
-                it.me,
-                &it.founders,
-                &it.voters,
-                &it.members,
-            )
-        });
-        one == other
+        let one = &self.response;
+        let other = &other.response;
+        one.decision == other.decision
+            && one.cluster_id == other.cluster_id
+            && one.me == other.me
+            && one.founders == other.founders
+            && one.voters == other.voters
+            && one.members == other.members
     }
 
     pub(super) fn founders(&self) -> &[Founder] {
@@ -137,11 +147,11 @@ impl Decision {
 
     pub(super) fn voter_endpoints(&self) -> Vec<Endpoints> {
         match &self.response.voters {
-            Some(voters) => voters.iter().map(|it| it.endpoints.clone()).collect(),
+            Some(voters) => voters.iter().map(|voter| voter.endpoints.clone()).collect(),
             None => self
                 .founders()
                 .iter()
-                .map(|it| it.endpoints.clone())
+                .map(|founder| founder.endpoints.clone())
                 .collect(),
         }
     }
@@ -151,12 +161,12 @@ impl Decision {
         match &self.response.voters {
             Some(voters) => voters
                 .iter()
-                .filter_map(|it| Some((it.ordinal?, it.endpoints.clone())))
+                .filter_map(|voter| Some((voter.ordinal?, voter.endpoints.clone())))
                 .collect(),
             None => self
                 .founders()
                 .iter()
-                .map(|it| (it.ordinal, it.endpoints.clone()))
+                .map(|founder| (founder.ordinal, founder.endpoints.clone()))
                 .collect(),
         }
     }
@@ -164,40 +174,41 @@ impl Decision {
     /// Returns the endpoints of the servers that should already be running when the local server starts. In a new
     /// cluster, these are the founders with a lower member number. In an existing cluster, they are its members.
     pub(super) fn predecessors(&self) -> Vec<Endpoints> {
-        let Bootstrap {
-            decision,
-            me,
-            members,
-            voters,
-            ..
-        } = &self.response;
-        if *decision == DecisionName::Bootstrap {
-            let earlier = self
+        let response = &self.response;
+        if response.decision == DecisionName::Bootstrap {
+            let Some(own_ordinal) = response.me.and_then(|me| me.ordinal) else {
+                return Vec::new();
+            };
+            return self
                 .founders()
                 .iter()
-                .filter(|it| Some(it.ordinal) < me.and_then(|me| me.ordinal));
-            return earlier.map(|it| it.endpoints.clone()).collect();
+                .filter(|founder| founder.ordinal < own_ordinal)
+                .map(|founder| founder.endpoints.clone())
+                .collect();
         }
+
+        let Some(members) = response.members.as_ref().or(response.voters.as_ref()) else {
+            return Vec::new();
+        };
         members
-            .as_ref()
-            .or(voters.as_ref())
-            .into_iter()
-            .flatten()
-            .map(|it| it.endpoints.clone())
+            .iter()
+            .map(|member| member.endpoints.clone())
             .collect()
     }
 
     /// Returns the endpoints of all voters and of the local server, keyed by member number, such as ZooKeeper's `myid`.
     pub(super) fn endpoints_by_ordinal(&self, node: &Node) -> BTreeMap<u16, Endpoints> {
-        let voters = self
-            .response
-            .voters
-            .iter()
-            .flatten()
-            .map(|it| (it.ordinal, &it.endpoints));
-        let all = voters.chain(self.response.me.map(|me| (me.ordinal, &node.endpoints)));
-        all.filter_map(|(number, endpoints)| Some((number?, endpoints.clone())))
-            .collect()
+        let mut endpoints = BTreeMap::new();
+        for voter in self.response.voters.iter().flatten() {
+            if let Some(ordinal) = voter.ordinal {
+                endpoints.insert(ordinal, voter.endpoints.clone());
+            }
+        }
+
+        if let Some(own_ordinal) = self.response.me.and_then(|me| me.ordinal) {
+            endpoints.insert(own_ordinal, node.endpoints.clone());
+        }
+        endpoints
     }
 
     /// Renders the server's command, and writes its configuration files. Pass `data` if the server already has data.
@@ -205,7 +216,8 @@ impl Decision {
     pub(super) async fn prepare(
         &self,
         client: &Client,
-        (configuration, words): (&ServerConfigArgs, &[OsString]),
+        configuration: &ServerConfigArgs,
+        words: &[OsString],
         variables: &[(&str, Value)],
         data: Option<&DataDir>,
         waiting: &mut WaitProgress<'_, '_>,
@@ -218,57 +230,67 @@ impl Decision {
         {
             waiting.note(&format!("warning: {warning}"));
         }
-        let own: Value = waiting
+
+        let node_json: Value = waiting
             .retry(async || client.get_json("/v1/self").await)
             .await?;
-        let node = Node::deserialize(&own)
-            .map_err(|it| client.invalid_response("/v1/self", it.to_string()))?;
-        let previous = data.and(Some(configuration.outputs()));
-        let running = running_settings::collect(client, &self.response, previous, waiting).await?;
-        self.render(
-            (configuration, words),
-            (node, own, running),
-            variables,
-            data,
-            waiting,
-        )
+        let node = Node::deserialize(&node_json)
+            .map_err(|error| client.invalid_response("/v1/self", error.to_string()))?;
+
+        let previous_files = if data.is_some() {
+            Some(configuration.outputs())
+        } else {
+            None
+        };
+        let running =
+            running_settings::collect(client, &self.response, previous_files, waiting).await?;
+
+        let settings = NodeSettings {
+            node,
+            node_json,
+            running,
+        };
+        self.render(configuration, words, settings, variables, data, waiting)
     }
 
-    /// The part of [`Self::prepare`] that needs no agent. `own` is the response from which `node` was parsed.
+    /// The part of [`Self::prepare`] that needs no agent.
     pub(super) fn render(
         &self,
-        (configuration, words): (&ServerConfigArgs, &[OsString]),
-        (node, own, running): (Node, Value, Values),
+        configuration: &ServerConfigArgs,
+        words: &[OsString],
+        settings: NodeSettings,
         variables: &[(&str, Value)],
         data: Option<&DataDir>,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<Prepared, CliError> {
-        let (mut values, outputs) = (self.values.clone(), configuration.outputs());
-        values["running"] = running.into_iter().collect();
-        let mut renderer = TemplateRenderer::new(values, own, configuration.set());
-        variables
-            .iter()
-            .for_each(|(key, value)| renderer.set(key, value.clone()));
+        let mut values = self.values.clone();
+        values["running"] = settings.running.into_iter().collect();
+        let mut renderer = TemplateRenderer::new(values, settings.node_json, configuration.set());
+        for (key, value) in variables {
+            renderer.set(key, value.clone());
+        }
+
         let (command, warning) =
             configuration.apply(&renderer, words, data.is_some(), waiting.output)?;
+
         if let Some(data) = data {
-            for (path, text) in
-                data.updated_peer_configs(outputs, &self.endpoints_by_ordinal(&node))?
-            {
-                RenderedConfigFile {
+            let endpoints = self.endpoints_by_ordinal(&settings.node);
+            for (path, text) in data.updated_peer_configs(configuration.outputs(), &endpoints)? {
+                let file = RenderedConfigFile {
                     path,
                     text,
                     is_private: false,
-                }
-                .write()?;
+                };
+                file.write()?;
             }
         }
+
         let decision = self.response.decision;
         waiting.notify_starting(decision.as_str(), decision == DecisionName::Join);
         Ok(Prepared {
             command: command.into(),
             warning,
-            endpoints: node.endpoints,
+            endpoints: settings.node.endpoints,
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Describes the server's disk to the agent, which remembers its volumes and counts failed starts.
 
 use std::{
+    collections::BTreeMap,
     path::{self, PathBuf},
     time::Duration,
 };
@@ -40,26 +41,35 @@ pub(super) async fn send(
     report: DiskReport,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<DiskVerdict, ClientError> {
-    let locate = |dir: &PathBuf| {
-        let name: PathBuf = path::absolute(dir).ok()?.components().collect();
-        Some((name.display().to_string(), mounts::locate(dir)?))
-    };
-    let report = || DiskReport {
-        dirs: dirs
-            .log_dir
-            .iter()
-            .chain([&dirs.dir])
-            .filter_map(locate)
-            .collect(),
-        free_bytes: mounts::free_bytes(&dirs.dir).ok(),
-        ..report.clone()
-    };
-    match waiting
-        .retry(async || client.put(PATH, &report()).await)
-        .await
-    {
+    // Each attempt looks at the directories again.
+    let result = waiting
+        .retry(async || client.put(PATH, &with_volumes(report.clone(), dirs)).await)
+        .await;
+    match result {
         // An earlier agent has no such route.
         Err(ClientError::Refused { status: 404, .. }) => Ok(DiskVerdict::default()),
         result => result,
+    }
+}
+
+/// Adds the volume of each of `dirs` to `report`, and the free space on the data's volume.
+fn with_volumes(report: DiskReport, dirs: &ServerDataDirs) -> DiskReport {
+    let mut locations = BTreeMap::new();
+    for dir in [dirs.log_dir.as_ref(), Some(&dirs.dir)]
+        .into_iter()
+        .flatten()
+    {
+        if let Ok(absolute) = path::absolute(dir)
+            && let Some(location) = mounts::locate(dir)
+        {
+            let normalized: PathBuf = absolute.components().collect();
+            locations.insert(normalized.display().to_string(), location);
+        }
+    }
+
+    DiskReport {
+        dirs: locations,
+        free_bytes: mounts::free_bytes(&dirs.dir).ok(),
+        ..report
     }
 }

@@ -12,7 +12,7 @@ use chronik_core::{
 
 use super::{
     copied_data,
-    decision::{Decision, Node},
+    decision::{Decision, Node, Prepared},
     disk_report,
     local_server::{LocalServer, Location, NewerInfo},
     old_data::{self, OldDataCheck},
@@ -111,8 +111,11 @@ impl Round {
     }
 }
 
+/// How the loop continues after a step.
 enum Next {
+    /// Continue this round, with the facts found so far.
     Check,
+    /// Begin a new round, without any facts.
     Round,
     /// The directory must be opened again.
     Reopen,
@@ -121,108 +124,140 @@ enum Next {
 
 impl Launcher<'_, '_, '_> {
     pub(super) async fn run(mut self) -> Result<End, CliError> {
-        let (mut opened, mut round) = (None::<Opened>, Round::default());
+        let mut opened: Option<Opened> = None;
+        let mut round = Round::default();
         loop {
             match Box::pin(self.step(&mut opened, &mut round)).await {
                 Ok(Next::Check) => {}
                 Ok(Next::Round) => round = Round::default(),
-                Ok(Next::Reopen) => (opened, round) = (None, Round::default()),
+                Ok(Next::Reopen) => {
+                    opened = None;
+                    round = Round::default();
+                }
                 Ok(Next::End(end)) => return Ok(end),
+                // Requests fail fast while there is a resume record to fall back on.
                 Err(CliError::Client(error))
                     if self.waiting.fails_fast && !self.waiting.is_expired() =>
                 {
-                    (round.facts.is_agent_unusable, round.agent_problem) =
-                        (true, error.to_string());
+                    round.facts.is_agent_unusable = true;
+                    round.agent_problem = error.to_string();
                 }
                 Err(error) => return Err(error),
             }
         }
     }
 
+    /// Carries out the instruction that follows from this round's facts.
     async fn step(
         &mut self,
         opened: &mut Option<Opened>,
         round: &mut Round,
     ) -> Result<Next, CliError> {
-        Ok(match (launch::decide(&round.facts), opened) {
+        match (launch::decide(&round.facts), opened) {
             (Instruction::Check(Check::Disk), opened) => {
-                self.check_disk(opened.as_mut(), round).await?
+                self.check_disk(opened.as_mut(), round).await
             }
-            (Instruction::Check(Check::Record), _) => Box::pin(self.check_record(round)).await?,
-            (Instruction::StartFromRecord, _) => Box::pin(self.start_from_record(round)).await?,
+            (Instruction::Check(Check::Record), _) => Box::pin(self.check_record(round)).await,
+            (Instruction::StartFromRecord, _) => Box::pin(self.start_from_record(round)).await,
             (Instruction::Wait(obstacle), _) if round.facts.is_agent_unusable => {
-                let detail = format!("{}; {}", round.agent_problem, obstacle.detail);
-                let is_checking = self.countdown.is_check_due(self.waiting.elapsed());
-                let time = if is_checking || round.decision.is_some() {
-                    RECHECK_INTERVAL
-                } else {
-                    RETRY_INTERVAL
-                };
-                self.pause(Obstacle { detail, ..obstacle }, time, Next::Round)
-                    .await?
+                self.wait_for_agent(obstacle, round).await
             }
             // Nothing may touch the directory of a missing volume.
             (Instruction::Wait(obstacle), _) if round.facts.data.is_none() => {
-                self.pause(obstacle, RECHECK_INTERVAL, Next::Reopen).await?
+                self.pause(obstacle, RECHECK_INTERVAL, Next::Reopen).await
             }
-            (_, opened @ None) => {
-                let opened = opened.insert(self.open(&round.verdict).await?);
-                self.await_decision(opened, round).await?
+
+            // Every other instruction needs the directory open.
+            (_, unopened @ None) => {
+                let opened = unopened.insert(self.open(&round.verdict).await?);
+                self.await_decision(opened, round).await
             }
             (Instruction::Check(check), Some(opened)) => {
-                Box::pin(self.check(check, opened, round)).await?
+                Box::pin(self.check(check, opened, round)).await
             }
-            (Instruction::AwaitDecision, Some(opened)) => {
-                self.await_decision(opened, round).await?
-            }
+            (Instruction::AwaitDecision, Some(opened)) => self.await_decision(opened, round).await,
             (Instruction::Wait(obstacle), Some(opened))
                 if opened.found.is_ok() || !self.waiting.is_expired() =>
             {
-                self.wait(obstacle, opened, round).await?
+                self.wait(obstacle, opened, round).await
             }
+            // The data cannot be read, and waiting is useless or has timed out.
             (Instruction::Wait(_) | Instruction::Fail, opened) => {
-                opened.take().map(|it| it.found).transpose()?;
-                Next::Reopen
-            }
-            (Instruction::MoveAside(evidence), Some(opened)) => {
-                let moved = opened
-                    .old_data
-                    .move_aside(&opened.server, &evidence, self.waiting);
-                round.facts.old_data = moved.err().map(Err);
-                if round.facts.old_data.is_some() {
-                    Next::Check
-                } else {
-                    Next::Reopen
+                match opened.take().map(|opened| opened.found) {
+                    Some(Err(error)) => Err(error.into()),
+                    Some(Ok(_)) | None => Ok(Next::Reopen),
                 }
             }
-            (Instruction::Start, Some(opened)) => Box::pin(self.start(opened, round)).await?,
-        })
+            (Instruction::MoveAside(evidence), Some(opened)) => {
+                Ok(self.move_aside(&evidence, opened, round))
+            }
+            (Instruction::Start, Some(opened)) => Box::pin(self.start(opened, round)).await,
+        }
     }
 
+    /// Pauses while the agent gives no decision, and `obstacle` prevents a start without one.
+    async fn wait_for_agent(
+        &mut self,
+        obstacle: Obstacle,
+        round: &Round,
+    ) -> Result<Next, CliError> {
+        let is_checking = self.countdown.is_check_due(self.waiting.elapsed());
+        let time = if is_checking || round.decision.is_some() {
+            RECHECK_INTERVAL
+        } else {
+            RETRY_INTERVAL
+        };
+
+        let detail = format!("{}; {}", round.agent_problem, obstacle.detail);
+        self.pause(Obstacle { detail, ..obstacle }, time, Next::Round)
+            .await
+    }
+
+    /// Moves the old data aside. A failure becomes this round's reason why the data stays.
+    fn move_aside(&mut self, evidence: &str, opened: &mut Opened, round: &mut Round) -> Next {
+        match opened
+            .old_data
+            .move_aside(&opened.server, evidence, self.waiting)
+        {
+            Ok(()) => Next::Reopen,
+            Err(obstacle) => {
+                round.facts.old_data = Some(Err(obstacle));
+                Next::Check
+            }
+        }
+    }
+
+    /// Finds out whether the resume record lets the server start without its agent.
     async fn check_record(&mut self, round: &mut Round) -> Result<Next, CliError> {
+        // The default findings make the server wait.
         let findings = round.facts.record.insert(Findings::default());
         if !self.countdown.is_check_due(self.waiting.elapsed()) {
             return Ok(Next::Check);
         }
+
         old_data::finish_move(self.dir, self.waiting)?;
         round.recorded = RecordedServer::open(self.dir, self.command, self.configuration)?;
-        match &round.recorded {
-            Some(it) if !self.agent_timeout.applies_to(&it.server)? => {
-                ResumeRecord::revoke(self.dir)
-            }
-            Some(it) => {
-                let found = self.waiting.report_during(Box::pin(it.examine())).await;
-                *findings = self.countdown.complete(found, self.waiting.elapsed());
-                if ResumeRecord::read(self.dir).is_none()
-                    && let Some(obstacle) = findings.obstacle()
-                {
-                    self.waiting.note(&format!(
-                        "warning: {}; from now on, it needs its agent",
-                        obstacle.detail
-                    ));
-                }
-            }
-            None => findings.is_other_data = true,
+        let Some(recorded) = &round.recorded else {
+            findings.is_other_data = true;
+            return Ok(Next::Check);
+        };
+        if !self.agent_timeout.applies_to(&recorded.server)? {
+            ResumeRecord::revoke(self.dir);
+            return Ok(Next::Check);
+        }
+
+        let examined = self
+            .waiting
+            .report_during(Box::pin(recorded.examine()))
+            .await;
+        *findings = self.countdown.complete(examined, self.waiting.elapsed());
+
+        let is_revoked = ResumeRecord::read(self.dir).is_none();
+        if is_revoked && let Some(obstacle) = findings.obstacle() {
+            self.waiting.note(&format!(
+                "warning: {}; from now on, it needs its agent",
+                obstacle.detail
+            ));
         }
         Ok(Next::Check)
     }
@@ -231,14 +266,14 @@ impl Launcher<'_, '_, '_> {
         let Some(recorded) = round.recorded.take() else {
             return Ok(Next::Round);
         };
-        let RecordedServer {
-            server, decision, ..
-        } = &recorded;
-        let step = match preconditions::peers(None, server, &server.data.inspect()?, decision).await
-        {
-            Ok(step) => step,
-            Err(obstacle) => return self.pause(obstacle, REPORT_INTERVAL, Next::Round).await,
-        };
+
+        let found = recorded.server.data.inspect()?;
+        let step =
+            match preconditions::peers(None, &recorded.server, &found, &recorded.decision).await {
+                Ok(step) => step,
+                Err(obstacle) => return self.pause(obstacle, REPORT_INTERVAL, Next::Round).await,
+            };
+
         let why = &round.agent_problem;
         self.waiting.note(&format!(
             "warning: restarting the server without the agent's decision: {why}"
@@ -266,10 +301,12 @@ impl Launcher<'_, '_, '_> {
             .waiting
             .retry(async || client.get("/v1/info", Duration::ZERO).await)
             .await?;
-        let NewerInfo { config } = client.parse("/v1/info", &response)?;
-        let info = (client.parse("/v1/info", &response)?, config);
+        let newer: NewerInfo = client.parse("/v1/info", &response)?;
+        let info = client.parse("/v1/info", &response)?;
+
         Ok(Location::new(
             info,
+            newer.config,
             self.dir,
             self.command,
             self.configuration.clone(),
@@ -281,12 +318,15 @@ impl Launcher<'_, '_, '_> {
     async fn open(&mut self, verdict: &DiskVerdict) -> Result<Opened, CliError> {
         old_data::finish_move(self.dir, self.waiting)?;
         let server = Arc::new(self.locate().await?.open(self.command)?);
+        // Fail early if this server does not allow the given `--agent-timeout`.
         self.agent_timeout.applies_to(&server)?;
         running_settings::keep_name(self.client, &server.data, self.waiting).await?;
+
         let found = server.data.inspect();
         if let Ok(found) = &found {
             self.request_decision(found).await?;
         }
+
         Ok(Opened {
             restorer: Restorer::new(server.clone(), verdict.can_recover),
             server,
@@ -303,32 +343,44 @@ impl Launcher<'_, '_, '_> {
         opened: Option<&Opened>,
         round: &mut Round,
     ) -> Result<Option<Next>, CliError> {
-        let record = ResumeRecord::read(self.dir)
-            .filter(|_| self.agent_timeout != AgentTimeout::Never && !self.is_volume_missing);
+        let mut record = ResumeRecord::read(self.dir);
+        if self.agent_timeout == AgentTimeout::Never || self.is_volume_missing {
+            record = None;
+        }
         self.waiting.fails_fast = record.is_some();
+
         let client = self.client;
         let info: serde_json::Value = self
             .waiting
             .retry(async || client.get_json("/v1/info").await)
             .await?;
         let flag = &info["config"]["server"];
-        if record.is_some_and(|it| it.info["config"]["server"] != *flag)
+
+        let differs_from_record =
+            record.is_some_and(|record| record.info["config"]["server"] != *flag);
+        if differs_from_record
             && let Ok(Some(recorded)) =
                 RecordedServer::open(self.dir, self.command, self.configuration)
             && is_other_kind(&recorded.server, &info)
         {
             round.facts.is_agent_unusable = true;
             round.agent_problem = format!(
-                "the agent's --server {flag} does not match the data: correct it, or if it is right, delete {}",
+                "the agent's --server {flag} does not match the data: correct it, or if it is \
+                 right, delete {}",
                 self.dir.join(RESUME_FILE).display()
             );
             return Ok(Some(Next::Check));
         }
-        Ok(opened
-            .filter(|it| it.server.info.config.server.as_deref() != flag.as_str())
-            .map(|_| Next::Reopen))
+
+        if let Some(opened) = opened
+            && opened.server.info.config.server.as_deref() != flag.as_str()
+        {
+            return Ok(Some(Next::Reopen));
+        }
+        Ok(None)
     }
 
+    /// Describes the disk to the agent, and stores its verdict in `round`.
     async fn check_disk(
         &mut self,
         mut opened: Option<&mut Opened>,
@@ -337,104 +389,89 @@ impl Launcher<'_, '_, '_> {
         if let Some(next) = self.check_agent(opened.as_deref(), round).await? {
             return Ok(next);
         }
+
         let (dirs, report) = match &mut opened {
             Some(opened) => (opened.server.dirs.clone(), mem::take(&mut opened.report)),
             None => {
                 let location = self.locate().await?;
-                self.installation = self.installation.take().or_else(|| location.snapshots());
-                (
-                    location.dirs.clone(),
-                    DiskReport {
-                        has_data: location.has_data(),
-                        ..DiskReport::default()
-                    },
-                )
+                if self.installation.is_none() {
+                    self.installation = location.snapshots();
+                }
+                let report = DiskReport {
+                    has_data: location.has_data(),
+                    ..DiskReport::default()
+                };
+                (location.dirs.clone(), report)
             }
         };
         if let Some(installation) = &self.installation {
             round.installed_version = installation.exact_version(self.command);
             round.stored_version = installation.stored_version(&dirs);
         }
+
         let report = round.with_versions(report);
         round.verdict = disk_report::send(self.client, &dirs, report, self.waiting).await?;
+
         self.is_volume_missing = round.verdict.missing_volume.is_some();
         round.facts.disk = Some(round.verdict.disk());
-        if let Some(restorer) = opened.and_then(|it| it.restorer.as_mut()) {
+        if let Some(opened) = opened
+            && let Some(restorer) = &mut opened.restorer
+        {
             restorer.has_store = round.verdict.can_recover;
         }
         Ok(Next::Check)
     }
 
+    /// Makes a check that needs the directory open, and stores its result in the round's facts.
     async fn check(
         &mut self,
         check: Check,
         opened: &mut Opened,
         round: &mut Round,
     ) -> Result<Next, CliError> {
-        let (client, waiting, server, facts) = (
-            self.client,
-            &mut *self.waiting,
-            &*opened.server,
-            &mut round.facts,
-        );
+        let client = self.client;
+        let server = &*opened.server;
+        let facts = &mut round.facts;
+
         match (check, opened.found.as_ref().ok(), &round.decision) {
-            (Check::Data, previous, _) => {
-                let was_readable = previous.is_some();
-                if old_data::finish_move(self.dir, waiting)? {
-                    return Ok(Next::Reopen);
-                }
-                running_settings::keep_name(client, &server.data, waiting).await?;
-                opened.found = server.data.inspect();
-                if opened.found.is_ok() != was_readable {
-                    return Ok(Next::Reopen);
-                }
-                tls::ensure_certificate(server);
-                opened.report.committed_index = server.committed_index();
-                facts.data = Some(symptoms::classify(&opened.found));
-            }
-            (Check::Tasks, found, _) => {
-                let mut result = match opened
-                    .restorer
-                    .as_mut()
-                    .filter(|_| round.verdict.has_recovery_tasks())
-                {
-                    Some(restorer) => Box::pin(restorer.advance(client, waiting)).await?,
-                    None => None,
-                };
-                if let (None, Some((task, found))) =
-                    (&result, round.verdict.clone.as_ref().zip(found))
-                {
-                    result = copied_data::advance(client, task, server, found, waiting).await?;
-                }
-                if result == Some(Ok(())) {
-                    return Ok(Next::Reopen);
-                }
-                facts.tasks = result.or(Some(Ok(())));
-            }
+            (Check::Data, _, _) => return self.check_data(opened, facts).await,
+            (Check::Tasks, _, _) => return self.check_tasks(opened, round).await,
             (Check::Permission, Some(found), _) => {
-                let decision = round.decision.insert(self.request_decision(found).await?);
+                let decision = self.request_decision(found).await?;
                 facts.is_agent_unusable =
                     self.waiting.fails_fast && decision.assessment() == Assessment::Unknown;
                 round.agent_problem = decision.response.why();
+
                 let is_replaced = round.verdict.is_replaced && found.has_state;
-                facts.permission = Some(permission(decision, opened.is_condition_met, is_replaced));
-                if !found.has_state || facts.permission != Some(Permission::DataIsOld) {
+                facts.permission =
+                    Some(permission(&decision, opened.is_condition_met, is_replaced));
+                round.decision = Some(decision);
+
+                let has_old_data =
+                    found.has_state && facts.permission == Some(Permission::DataIsOld);
+                if !has_old_data {
                     opened.old_data = OldDataCheck::default();
                 }
             }
             (Check::OldData, found, _) => {
-                facts.old_data = Some(opened.old_data.ask(client, server, found, waiting).await)
+                facts.old_data = Some(
+                    opened
+                        .old_data
+                        .ask(client, server, found, self.waiting)
+                        .await,
+                );
             }
             (Check::Sync, _, Some(decision)) => {
-                facts.sync = Some(preconditions::sync(client, server, decision, waiting).await?)
+                facts.sync =
+                    Some(preconditions::sync(client, server, decision, self.waiting).await?);
             }
             (Check::Founders, _, Some(decision)) => {
-                facts.founders = Some(preconditions::founders(client, server, decision).await)
+                facts.founders = Some(preconditions::founders(client, server, decision).await);
             }
             (Check::PackageData, Some(found), Some(decision)) => {
-                let result = preconditions::package_data(server, found, decision, waiting);
+                let result = preconditions::package_data(server, found, decision, self.waiting);
                 // An earlier agent shows only this field.
-                opened.report.start_refusal = result.clone().err().map(|it| it.detail);
+                opened.report.start_refusal = result.clone().err().map(|obstacle| obstacle.detail);
                 facts.package_data = Some(result);
             }
             (Check::Peers, Some(found), Some(decision)) => {
@@ -451,6 +488,62 @@ impl Launcher<'_, '_, '_> {
         Ok(Next::Check)
     }
 
+    /// Inspects the data again. Data that has moved, or become readable or unreadable, is reopened.
+    async fn check_data(
+        &mut self,
+        opened: &mut Opened,
+        facts: &mut Facts,
+    ) -> Result<Next, CliError> {
+        let has_moved = old_data::finish_move(self.dir, self.waiting)?;
+        if has_moved {
+            return Ok(Next::Reopen);
+        }
+
+        let server = &*opened.server;
+        running_settings::keep_name(self.client, &server.data, self.waiting).await?;
+
+        let was_readable = opened.found.is_ok();
+        opened.found = server.data.inspect();
+        if opened.found.is_ok() != was_readable {
+            return Ok(Next::Reopen);
+        }
+
+        tls::ensure_certificate(server);
+        opened.report.committed_index = server.committed_index();
+        facts.data = Some(symptoms::classify(&opened.found));
+        Ok(Next::Check)
+    }
+
+    /// Carries out the next task of a recovery, or else of a `clone` command.
+    async fn check_tasks(
+        &mut self,
+        opened: &mut Opened,
+        round: &mut Round,
+    ) -> Result<Next, CliError> {
+        let mut result = None;
+        if round.verdict.has_recovery_tasks()
+            && let Some(restorer) = &mut opened.restorer
+        {
+            result = Box::pin(restorer.advance(self.client, self.waiting)).await?;
+        }
+        if result.is_none()
+            && let Some(task) = &round.verdict.clone
+            && let Ok(found) = &opened.found
+        {
+            result = copied_data::advance(self.client, task, &opened.server, found, self.waiting)
+                .await?;
+        }
+
+        match result {
+            // The task has changed the directory.
+            Some(Ok(())) => return Ok(Next::Reopen),
+            Some(Err(obstacle)) => round.facts.tasks = Some(Err(obstacle)),
+            None => round.facts.tasks = Some(Ok(())),
+        }
+        Ok(Next::Check)
+    }
+
+    /// Notes `obstacle` for the next report to the agent, and waits for the next round.
     async fn wait(
         &mut self,
         mut obstacle: Obstacle,
@@ -462,29 +555,24 @@ impl Launcher<'_, '_, '_> {
             opened.report.stage = LaunchStage::Unreadable;
             match opened.server.check_movable() {
                 Ok(()) => opened.report.can_move_data = true,
-                Err(why) => {
-                    obstacle.detail =
-                        format!("{}; it cannot be rebuilt, because {why}", obstacle.detail)
-                }
+                Err(why) => obstacle.detail += &format!("; it cannot be rebuilt, because {why}"),
             }
         }
+
         // The agent knows its own refusal better.
         if round.verdict.disk().refusal.as_ref() != Some(&obstacle) {
             opened.report.obstacle = Some(obstacle.clone());
         }
+
         if round.facts.permission == Some(Permission::DataIsOld) {
             return self.await_decision(opened, round).await;
         }
-        self.pause(
-            obstacle,
-            if is_unreadable {
-                REPORT_INTERVAL
-            } else {
-                RECHECK_INTERVAL
-            },
-            Next::Round,
-        )
-        .await
+        let time = if is_unreadable {
+            REPORT_INTERVAL
+        } else {
+            RECHECK_INTERVAL
+        };
+        self.pause(obstacle, time, Next::Round).await
     }
 
     async fn pause(
@@ -515,6 +603,7 @@ impl Launcher<'_, '_, '_> {
             Some(restorer) if round.verdict.can_recover => restorer.report_interval(),
             _ => REPORT_INTERVAL,
         };
+
         for condition in self.condition.then_bootstrap() {
             let limit = self.waiting.remaining().unwrap_or(interval).min(interval);
             let waited = condition
@@ -523,6 +612,7 @@ impl Launcher<'_, '_, '_> {
             if let Some(outcome) = outcome_if_unmet(&waited, self.waiting)? {
                 return Ok(Next::End(End::Exit(outcome)));
             }
+
             opened.is_condition_met = matches!(waited, ConditionWaitResult::Met(_));
             if !opened.is_condition_met {
                 break;
@@ -533,113 +623,163 @@ impl Launcher<'_, '_, '_> {
 
     /// Prepares the command, and tells the agent that the server is starting, which it may no longer allow.
     async fn start(&mut self, opened: &mut Opened, round: &mut Round) -> Result<Next, CliError> {
-        let (Ok(found), Some(decision)) = (&opened.found, &round.decision) else {
+        let Ok(found) = &opened.found else {
             return Ok(Next::Round);
         };
-        let (client, waiting, server, verdict) = (
-            self.client,
-            &mut *self.waiting,
-            &opened.server,
-            &round.verdict,
-        );
+        let Some(decision) = &round.decision else {
+            return Ok(Next::Round);
+        };
+        let client = self.client;
+        let server = &opened.server;
+        let verdict = &round.verdict;
+
         // The request may be newer than this round's check of the tasks.
-        if let Some(restorer) = opened
-            .restorer
-            .as_mut()
-            .filter(|_| verdict.has_recovery_tasks())
-            && decision.response.recover
-            && Box::pin(restorer.advance(client, waiting)).await?.is_some()
+        if decision.response.recover
+            && verdict.has_recovery_tasks()
+            && let Some(restorer) = &mut opened.restorer
         {
-            return Ok(Next::Reopen);
+            let task_result = Box::pin(restorer.advance(client, self.waiting)).await?;
+            if task_result.is_some() {
+                return Ok(Next::Reopen);
+            }
         }
-        let args = (&server.configuration, &*server.command);
-        let node: Node = waiting
+
+        let node: Node = self
+            .waiting
             .retry(async || client.get_json("/v1/self").await)
             .await?;
         let tls = ServerTls::prepare(server, &node.endpoints, decision)
             .await?
             .map(Box::new);
-        let variables = tls.as_ref().map_or(&[][..], |it| &it.template_variables);
-        let mut prepared = decision
-            .prepare(
-                client,
-                args,
-                variables,
-                found.has_state.then_some(&server.data),
-                waiting,
-            )
+        let mut prepared = self
+            .prepare_command(server, found, decision, tls.as_deref())
             .await?;
-        let report = DiskReport {
-            stage: if found.has_state {
-                LaunchStage::StartingOnData
-            } else {
-                LaunchStage::StartingEmpty
-            },
-            can_move_data: verdict.has_start_failed
-                && verdict.allows_rebuild
-                && server.check_movable().is_ok(),
-            committed_index: opened.report.committed_index,
-            obstacle: symptoms::observe(server, &prepared),
-            old_copies: Some(space::old_copies(&server.dirs)),
-            ..round.with_versions(DiskReport::default())
-        };
-        if !disk_report::send(client, &server.dirs, report, waiting)
-            .await?
-            .disk()
-            .allows_start()
-        {
+
+        let report = starting_report(opened, round, found.has_state, &prepared);
+        let last_verdict = disk_report::send(client, &server.dirs, report, self.waiting).await?;
+        if !last_verdict.disk().allows_start() {
             return Ok(Next::Reopen);
         }
+
         let starting = server.data.record_start()?;
-        let last = Decision::request(client, &starting, true, waiting).await?;
-        if !last.allows_start() {
+        let last_decision = Decision::request(client, &starting, true, self.waiting).await?;
+        if !last_decision.allows_start() {
             return Ok(Next::Reopen);
         }
-        if !last.is_like(decision) {
+        if !last_decision.is_like(decision) {
             // The agent has already recorded the start, so start with the latest decision.
-            prepared = last
-                .prepare(
-                    client,
-                    args,
-                    variables,
-                    starting.has_state.then_some(&server.data),
-                    waiting,
-                )
+            prepared = self
+                .prepare_command(server, &starting, &last_decision, tls.as_deref())
                 .await?;
         }
-        let companion = preconditions::finish(server, round.start_step.take(), waiting)?;
-        if let Some(restorer) = opened.restorer.as_ref().filter(|_| last.response.recover) {
-            restorer.prepare_in_place(waiting)?;
+
+        let companion = preconditions::finish(server, round.start_step.take(), self.waiting)?;
+        if let Some(restorer) = &opened.restorer {
+            if last_decision.response.recover {
+                restorer.prepare_in_place(self.waiting)?;
+            }
+            if verdict.can_recover {
+                restorer.finish()?;
+            } else if found.has_state {
+                restorer.discard_unused();
+            }
         }
-        match &opened.restorer {
-            Some(restorer) if verdict.can_recover => restorer.finish()?,
-            Some(restorer) if found.has_state => restorer.discard_unused(),
-            _ => {}
-        }
+
         // The agent has accepted this data, and watches it from here on.
         std::fs::remove_file(server.dirs.dir.join(EJECTED_FILE)).ok();
         std::fs::remove_file(server.dirs.dir.join(SUCCESSORS_FILE)).ok();
-        let has_store = verdict.has_recovery_tasks().then_some(verdict.can_recover);
-        let mut restorer = has_store
-            .and_then(|it| Restorer::new(server.clone(), it))
-            .map(Box::new);
-        restorer
-            .iter_mut()
-            .for_each(|it| it.is_in_place = last.response.recover);
-        let recorder = self
-            .agent_timeout
-            .applies_to(server)?
-            .then(|| Recorder::new(server.clone(), &last, has_store, true));
+
         let supervised = Supervised {
-            server: server.clone(),
-            restorer,
             tls,
-            recorder,
             companion,
+            ..self.supervision(server, verdict, &last_decision)?
         };
-        let supervised = (supervised.has_work() || verdict.can_defragment).then_some(supervised);
-        Ok(Next::End(End::Start(prepared.command, supervised)))
+        let must_supervise = supervised.has_work() || verdict.can_defragment;
+        Ok(Next::End(End::Start(
+            prepared.command,
+            must_supervise.then_some(supervised),
+        )))
     }
+
+    /// Renders the server's command from `decision`, and writes its configuration files.
+    async fn prepare_command(
+        &mut self,
+        server: &LocalServer,
+        found: &DataDirInspection,
+        decision: &Decision,
+        tls: Option<&ServerTls>,
+    ) -> Result<Prepared, CliError> {
+        let variables = match tls {
+            Some(tls) => tls.template_variables.as_slice(),
+            None => &[],
+        };
+        let data = found.has_state.then_some(&server.data);
+        decision
+            .prepare(
+                self.client,
+                &server.configuration,
+                &server.command,
+                variables,
+                data,
+                self.waiting,
+            )
+            .await
+    }
+
+    /// Sets up the restorer and the recorder that must run beside the server, if any.
+    fn supervision(
+        &self,
+        server: &Arc<LocalServer>,
+        verdict: &DiskVerdict,
+        decision: &Decision,
+    ) -> Result<Supervised, ExecError> {
+        let mut supervised = Supervised {
+            server: server.clone(),
+            restorer: None,
+            tls: None,
+            recorder: None,
+            companion: None,
+        };
+
+        // This is `None` if the agent directs no recoveries at all.
+        let has_store = verdict.has_recovery_tasks().then_some(verdict.can_recover);
+        if let Some(has_store) = has_store
+            && let Some(mut restorer) = Restorer::new(server.clone(), has_store)
+        {
+            restorer.is_in_place = decision.response.recover;
+            supervised.restorer = Some(Box::new(restorer));
+        }
+
+        if self.agent_timeout.applies_to(server)? {
+            supervised.recorder = Some(Recorder::new(server.clone(), decision, has_store, true));
+        }
+        Ok(supervised)
+    }
+}
+
+/// Returns the disk report which tells the agent that the server is about to start.
+fn starting_report(
+    opened: &Opened,
+    round: &Round,
+    has_data: bool,
+    prepared: &Prepared,
+) -> DiskReport {
+    let server = &opened.server;
+    let stage = if has_data {
+        LaunchStage::StartingOnData
+    } else {
+        LaunchStage::StartingEmpty
+    };
+    let may_need_rebuild = round.verdict.has_start_failed && round.verdict.allows_rebuild;
+
+    round.with_versions(DiskReport {
+        stage,
+        can_move_data: may_need_rebuild && server.check_movable().is_ok(),
+        committed_index: opened.report.committed_index,
+        obstacle: symptoms::observe(server, prepared),
+        old_copies: Some(space::old_copies(&server.dirs)),
+        ..DiskReport::default()
+    })
 }
 
 /// Combines the decision with the condition of `--for`, and with whether a recovery has replaced the data's cluster.

@@ -63,56 +63,60 @@ pub(super) struct LocalServer {
 impl Location {
     /// Selects the driver by the agent's `--server` and, if `uses_defaults`, the templates that the user has not given.
     pub(super) fn new(
-        (mut info, mut settings): (api::Info, NewerSettings),
+        mut info: api::Info,
+        mut settings: NewerSettings,
         dir: &Path,
         command: &[OsString],
         mut configuration: ServerConfigArgs,
         uses_defaults: bool,
     ) -> Result<Self, ExecError> {
-        // Treat a server kind that only a newer agent knows as having no driver.
-        let server = info
-            .config
-            .server
-            .as_ref()
-            .and_then(|server| server.parse::<ServerFlag>().ok());
-        let tls = &mut settings.tls;
-        tls.ca_file = tls
-            .ca_file
-            .take()
-            .filter(|_| uses_defaults)
-            .map(|it| configuration.tls_ca_file.clone().unwrap_or(it));
-        if tls.ca_file.is_some() && info.config.server_ca_file.is_some() {
-            // The agent's own certificate is in its private state directory.
-            let (config, files) = (&mut info.config, pki::host::files(dir));
-            [
-                config.server_ca_file,
-                config.server_cert_file,
-                config.server_key_file,
-            ] = files.map(|it| Some(it.display().to_string()));
+        // Automatic TLS is one of the defaults. This process may see the CA at another path.
+        if !uses_defaults {
+            settings.tls.ca_file = None;
+        } else if settings.tls.ca_file.is_some() && configuration.tls_ca_file.is_some() {
+            settings.tls.ca_file.clone_from(&configuration.tls_ca_file);
         }
-        configuration.secret_variables =
-            secret_sources(&info, tls.ca_file.iter().chain(&settings.backup_key_file))
-                .filter_map(|path| private_file::variable(path).map(OsString::from))
-                .collect();
-        let has_managed_tls = server
+        let has_auto_tls = settings.tls.ca_file.is_some();
+
+        if has_auto_tls && info.config.server_ca_file.is_some() {
+            // The agent's own certificate is in its private state directory.
+            let [ca, cert, key] = pki::host::files(dir);
+            info.config.server_ca_file = Some(ca.display().to_string());
+            info.config.server_cert_file = Some(cert.display().to_string());
+            info.config.server_key_file = Some(key.display().to_string());
+        }
+        configuration.secret_variables = secret_sources(&info, &settings)
+            .filter_map(|path| private_file::variable(path).map(OsString::from))
+            .collect();
+
+        let flag = server_flag(&info);
+        let has_managed_tls = flag
             .as_ref()
-            .is_some_and(|it| it.managed_tls(&tls_files(&info)).is_some());
-        let driver = server.map(|server| server.driver(&Endpoints::new(), &tls_files(&info), None));
+            .is_some_and(|flag| flag.managed_tls(&tls_files(&info)).is_some());
+        let driver = flag.map(|flag| flag.driver(&Endpoints::new(), &tls_files(&info), None));
         let kind = driver.as_ref().map(|driver| driver.kind());
+
         if uses_defaults {
-            let mut values = driver.as_ref().map_or(Ok(Vec::new()), |it| it.values())?;
-            if has_managed_tls && tls.ca_file.is_some() && !tls.allows_plain {
+            let mut values = match &driver {
+                Some(driver) => driver.values()?,
+                None => Vec::new(),
+            };
+            if has_managed_tls && has_auto_tls && !settings.tls.allows_plain {
                 // The scheme of a restored member.
                 values.push(("scheme", "https".to_owned()));
             }
             configuration.apply_defaults(kind, dir, values);
         }
-        configuration.is_managed_otherwise = info.config.server.is_some()
-            && kind.is_none_or(|it| it.properties().templates.is_empty());
+        let has_templates = kind.is_some_and(|kind| !kind.properties().templates.is_empty());
+        configuration.is_managed_otherwise = info.config.server.is_some() && !has_templates;
+
         let log_settings = kind.and_then(|kind| kind.facts().data);
         configuration.set_reported_data_dir(command, dir, log_settings.is_some())?;
-        let log_dir =
-            log_settings.map_or(Ok(None), |names| configuration.log_dir(command, names))?;
+        let log_dir = match log_settings {
+            Some(names) => configuration.log_dir(command, names)?,
+            None => None,
+        };
+
         Ok(Self {
             dirs: ServerDataDirs {
                 dir: dir.to_owned(),
@@ -129,7 +133,7 @@ impl Location {
     pub(super) fn is_inspected(&self) -> bool {
         self.driver
             .as_ref()
-            .is_some_and(|it| it.kind().facts().data.is_some())
+            .is_some_and(|driver| driver.kind().facts().data.is_some())
     }
 
     /// Returns true if the driver finds data, which writes nothing.
@@ -138,17 +142,11 @@ impl Location {
             && self
                 .driver
                 .as_ref()
-                .is_some_and(|it| matches!(it.look(&self.dirs), Ok(Some(_))))
+                .is_some_and(|driver| matches!(driver.look(&self.dirs), Ok(Some(_))))
     }
 
     pub(super) fn snapshots(&self) -> Option<Arc<dyn Snapshots>> {
-        self.info
-            .config
-            .server
-            .as_ref()?
-            .parse::<ServerFlag>()
-            .ok()?
-            .snapshots(&TlsFiles::default())
+        server_flag(&self.info)?.snapshots(&TlsFiles::default())
     }
 
     pub(super) fn open(self, command: &[OsString]) -> Result<LocalServer, ExecError> {
@@ -175,12 +173,7 @@ impl Location {
             }
         };
 
-        let flag = info
-            .config
-            .server
-            .as_ref()
-            .and_then(|server| server.parse::<ServerFlag>().ok());
-        let start_guard = flag.and_then(|flag| flag.start_guard(&tls_files(&info)));
+        let start_guard = server_flag(&info).and_then(|flag| flag.start_guard(&tls_files(&info)));
         Ok(LocalServer {
             dirs,
             data,
@@ -196,7 +189,7 @@ impl Location {
 impl LocalServer {
     /// Returns the agent's `--server`.
     pub(super) fn flag(&self) -> Option<ServerFlag> {
-        self.info.config.server.as_ref()?.parse().ok()
+        server_flag(&self.info)
     }
 
     pub(super) fn managed_tls(&self) -> Option<Arc<dyn ManagedTls>> {
@@ -213,13 +206,13 @@ impl LocalServer {
 
     /// Reads the last committed index from the data, if this kind of server stores one.
     pub(super) fn committed_index(&self) -> Option<u64> {
-        let flag = self
-            .flag()
-            .filter(|flag| flag.kind().properties().has_committed_index)?;
-        flag.snapshots(&TlsFiles::default())?
-            .stored_position(&self.dirs)
-            .ok()?
-            .index
+        let flag = self.flag()?;
+        if !flag.kind().properties().has_committed_index {
+            return None;
+        }
+
+        let snapshots = flag.snapshots(&TlsFiles::default())?;
+        snapshots.stored_position(&self.dirs).ok()?.index
     }
 
     pub(super) fn entries(&self) -> io::Result<DataEntries> {
@@ -234,38 +227,39 @@ impl LocalServer {
 
     /// Returns the agent's own files and the files named in the server's command, none of which may be moved.
     pub(super) fn needed_paths(&self, info: &api::Info) -> Vec<PathBuf> {
-        let words = self
+        let mut needed: Vec<PathBuf> = secret_sources(info, &self.settings)
+            .map(PathBuf::from)
+            .collect();
+        needed.push(PathBuf::from(&info.config.state_dir));
+
+        // An argument names a file either by itself or as `--flag=FILE`.
+        let arguments = self
             .command
             .iter()
             .filter_map(|word| word.to_str()?.rsplit('=').next());
-        let values = self
+        let variables = self
             .configuration
             .set()
             .iter()
             .map(|(_, value)| value.as_str());
-        let named = words
-            .chain(values)
-            .map(PathBuf::from)
-            .filter(|path| path.is_absolute() && path.is_file());
-        secret_sources(
-            info,
-            self.settings
-                .tls
-                .ca_file
-                .iter()
-                .chain(&self.settings.backup_key_file),
-        )
-        .chain([Path::new(&info.config.state_dir)])
-        .map(PathBuf::from)
-        .chain(named)
-        .collect()
+        for path in arguments.chain(variables).map(PathBuf::from) {
+            if path.is_absolute() && path.is_file() {
+                needed.push(path);
+            }
+        }
+        needed
     }
 }
 
-/// Returns the files and variables that hold the agent's secrets: those in `info`, and `newer`.
+/// Returns the agent's `--server`. A kind that only a newer agent knows is treated as having no driver.
+fn server_flag(info: &api::Info) -> Option<ServerFlag> {
+    info.config.server.as_ref()?.parse().ok()
+}
+
+/// Returns the files and variables that hold the agent's secrets.
 fn secret_sources<'a>(
     info: &'a api::Info,
-    newer: impl Iterator<Item = &'a PathBuf>,
+    settings: &'a NewerSettings,
 ) -> impl Iterator<Item = &'a Path> {
     let config = &info.config;
     let released = [
@@ -276,11 +270,10 @@ fn secret_sources<'a>(
         &config.server_cert_file,
         &config.server_key_file,
     ];
-    released
-        .into_iter()
-        .flatten()
-        .map(Path::new)
-        .chain(newer.map(PathBuf::as_path))
+    let newer = [&settings.tls.ca_file, &settings.backup_key_file];
+
+    let released = released.into_iter().flatten().map(Path::new);
+    released.chain(newer.into_iter().flatten().map(PathBuf::as_path))
 }
 
 fn tls_files(info: &api::Info) -> TlsFiles {

@@ -23,7 +23,10 @@ use super::{
     local_server::LocalServer,
     voter_check::{self, OtherVoter},
 };
-use crate::{os::atomic_file, servers::launch::data_dir::EJECTED_FILE};
+use crate::{
+    os::atomic_file,
+    servers::{Identity, launch::data_dir::EJECTED_FILE},
+};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a hung disk may keep the server running.
@@ -51,9 +54,11 @@ pub(super) async fn watch(
     let mut lookout = Lookout::default();
     let mut identity = None;
     loop {
-        let is_due =
-            |it: &AgentView| lookout.is_due(it.voters.iter().map(|it| &*it.name), it.is_supervised);
-        let Ok(view) = agent.wait_for(is_due).await.map(|it| it.clone()) else {
+        let is_due = |view: &AgentView| {
+            let names = view.voters.iter().map(|voter| &*voter.name);
+            lookout.is_due(names, view.is_supervised)
+        };
+        let Ok(view) = agent.wait_for(is_due).await.map(|view| view.clone()) else {
             return std::future::pending().await;
         };
 
@@ -65,37 +70,53 @@ pub(super) async fn watch(
                 .ok()
                 .flatten();
         }
+
         if let Some(me) = &identity {
-            let mut answers = voter_check::ask(&server, Some(me), &view.voters).await;
-            disregard_former_members(&server, &view.voters, &mut answers);
-            let successor = lookout.observe(&answers, view.is_supervised);
-
-            let dir = server.dirs.dir.clone();
-            let must_keep = lookout.may_have_unshared_writes();
+            let successor = check_voters(&server, me, &view, &mut lookout).await;
             if let Some(name) = successor {
-                let cluster = me.group.clone();
-                write(move || {
-                    let remembered =
-                        voter_check::remember(&dir, &cluster, &answers, &BTreeSet::new());
-                    let kept = if must_keep {
-                        keep_data(&dir, true)
-                    } else {
-                        Ok(())
-                    };
-                    kept.and(remembered.map(drop))
-                })
-                .await;
                 return format!("{name} runs another cluster, as after a recovery");
-            }
-
-            // A marker from an earlier run stays until every voter is back.
-            let has_all_voters = answers.iter().all(|it| it.answer == Answer::ListsServer);
-            if !view.is_supervised && (must_keep || has_all_voters) {
-                write(move || keep_data(&dir, must_keep)).await;
             }
         }
         sleep(CHECK_INTERVAL).await;
     }
+}
+
+/// Asks the other voters once, and records the result beside the data. Returns the name of a voter that serves a newer
+/// cluster.
+async fn check_voters(
+    server: &LocalServer,
+    me: &Identity,
+    view: &AgentView,
+    lookout: &mut Lookout,
+) -> Option<String> {
+    let mut answers = voter_check::ask(server, Some(me), &view.voters).await;
+    disregard_former_members(server, &view.voters, &mut answers);
+    let successor = lookout.observe(&answers, view.is_supervised);
+
+    let dir = server.dirs.dir.clone();
+    let must_keep = lookout.may_have_unshared_writes();
+    if successor.is_some() {
+        let cluster = me.group.clone();
+        write(move || {
+            // Both writes are attempted, even if the first fails.
+            let remembered = voter_check::remember(&dir, &cluster, &answers, &BTreeSet::new());
+            if must_keep {
+                keep_data(&dir, true)?;
+            }
+            remembered.map(drop)
+        })
+        .await;
+        return successor;
+    }
+
+    // A marker from an earlier run stays until every voter is back.
+    let has_all_voters = answers
+        .iter()
+        .all(|voter| voter.answer == Answer::ListsServer);
+    if !view.is_supervised && (must_keep || has_all_voters) {
+        write(move || keep_data(&dir, must_keep)).await;
+    }
+    None
 }
 
 /// Without an agent, the list of voters ages. A host that the cluster has since removed may serve any other.
@@ -111,11 +132,11 @@ fn disregard_former_members(
 
         let members = server
             .peer_inspection()
-            .map(|it| it.stored_members(&server.dirs))
+            .map(|peers| peers.stored_members(&server.dirs))
             .unwrap_or_default();
         let is_member = members
             .iter()
-            .any(|(_, it)| voter_check::share_address(it, &voter.endpoints));
+            .any(|(_, endpoints)| voter_check::share_address(endpoints, &voter.endpoints));
         if !members.is_empty() && !is_member {
             found.answer = Answer::Unrelated;
         }

@@ -39,40 +39,62 @@ impl OldDataCheck {
         found: Option<&DataDirInspection>,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<String, Obstacle> {
-        if waiting.elapsed() >= *self.due.get_or_insert(waiting.elapsed() + CHECK_INTERVAL) {
-            let request = async {
-                self.info = Some(client.get_json("/v1/info").await?);
-                client
-                    .get_json::<OldDataVerdict>("/v1/server/old-data")
-                    .await
-            };
-            let limit = waiting.remaining().unwrap_or(Duration::MAX);
-            let response = waiting
-                .report_during(tokio::time::timeout(limit, request))
-                .await;
-            self.due = Some(waiting.elapsed() + CHECK_INTERVAL);
-            // An earlier agent has no such route. Another volume may have been mounted while the agent was checking.
-            if let Ok(Ok(verdict)) = response
-                && found.is_none_or(|found| verdict.server_id.as_ref() == Some(&found.server_id))
-                && server.data.inspect().ok().as_ref() == found
-            {
-                if verdict.may_move {
-                    return Ok(verdict.message);
-                }
-                let kind = if verdict.needs_operator {
-                    ObstacleKind::Refused
-                } else {
-                    ObstacleKind::Delayed
-                };
-                self.keep(kind, &verdict.message, server, waiting);
-            }
+        let elapsed = waiting.elapsed();
+        let due = *self.due.get_or_insert(waiting.elapsed() + CHECK_INTERVAL);
+        if elapsed < due {
+            return Err(self.last_obstacle());
         }
-        let unchecked =
-            "the old data stays until the agent confirms that the cluster can do without it";
-        Err(self
-            .obstacle
-            .clone()
-            .unwrap_or_else(|| ObstacleKind::Delayed.because(unchecked)))
+
+        let verdict = self.request_verdict(client, waiting).await;
+        self.due = Some(waiting.elapsed() + CHECK_INTERVAL);
+        let Some(verdict) = verdict else {
+            return Err(self.last_obstacle());
+        };
+
+        // Another volume may have been mounted while the agent was checking.
+        let is_about_this_data =
+            found.is_none_or(|found| verdict.server_id.as_ref() == Some(&found.server_id));
+        if !is_about_this_data || server.data.inspect().ok().as_ref() != found {
+            return Err(self.last_obstacle());
+        }
+
+        if verdict.may_move {
+            return Ok(verdict.message);
+        }
+        let kind = if verdict.needs_operator {
+            ObstacleKind::Refused
+        } else {
+            ObstacleKind::Delayed
+        };
+        Err(self.keep(kind, &verdict.message, server, waiting))
+    }
+
+    /// Returns `None` if the request times out or fails, as it does with an earlier agent that has no such route.
+    async fn request_verdict(
+        &mut self,
+        client: &Client,
+        waiting: &mut WaitProgress<'_, '_>,
+    ) -> Option<OldDataVerdict> {
+        let request = async {
+            self.info = Some(client.get_json("/v1/info").await?);
+            client
+                .get_json::<OldDataVerdict>("/v1/server/old-data")
+                .await
+        };
+        let limit = waiting.remaining().unwrap_or(Duration::MAX);
+        let response = waiting
+            .report_during(tokio::time::timeout(limit, request))
+            .await;
+        response.ok()?.ok()
+    }
+
+    fn last_obstacle(&self) -> Obstacle {
+        match &self.obstacle {
+            Some(obstacle) => obstacle.clone(),
+            None => ObstacleKind::Delayed.because(
+                "the old data stays until the agent confirms that the cluster can do without it",
+            ),
+        }
     }
 
     pub(super) fn move_aside(
@@ -85,21 +107,27 @@ impl OldDataCheck {
         let moved = server
             .entries()
             .and_then(|entries| entries.move_aside(&needed, now()));
-        let copies = moved.map_err(|why| {
-            let kind = if why.kind() == std::io::ErrorKind::WouldBlock {
-                ObstacleKind::Delayed
-            } else {
-                ObstacleKind::Refused
-            };
-            self.keep(kind, &why.to_string(), server, waiting)
-        })?;
-        waiting.note(&format!(
-            "moved the old data to {}, because {evidence}",
-            list_copies(&copies)
-        ));
-        Ok(())
+
+        match moved {
+            Ok(copies) => {
+                waiting.note(&format!(
+                    "moved the old data to {}, because {evidence}",
+                    list_copies(&copies)
+                ));
+                Ok(())
+            }
+            Err(why) => {
+                let kind = if why.kind() == std::io::ErrorKind::WouldBlock {
+                    ObstacleKind::Delayed
+                } else {
+                    ObstacleKind::Refused
+                };
+                Err(self.keep(kind, &why.to_string(), server, waiting))
+            }
+        }
     }
 
+    /// Records why the data stays, and prints that unless it is the same reason as before.
     fn keep(
         &mut self,
         kind: ObstacleKind,
@@ -111,9 +139,11 @@ impl OldDataCheck {
             "the old data stays in {}, because {why}",
             server.dirs.dir.display()
         ));
-        if self.obstacle.replace(obstacle.clone()).as_ref() != Some(&obstacle) {
+
+        if self.obstacle.as_ref() != Some(&obstacle) {
             waiting.note(&obstacle.detail);
         }
+        self.obstacle = Some(obstacle.clone());
         obstacle
     }
 }
@@ -130,6 +160,7 @@ pub(super) fn finish_move(
         path: dir.to_owned(),
         error,
     })?;
+
     if was_interrupted {
         writeln!(
             waiting.output.err,

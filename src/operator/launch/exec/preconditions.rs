@@ -41,30 +41,32 @@ const STARTUP_SYNC_WINDOW: Duration = Duration::from_secs(5);
 /// addresses have changed. The delay is bounded even if the wall clock jumps.
 pub(super) async fn sync(
     client: &Client,
-    LocalServer {
-        data,
-        configuration,
-        ..
-    }: &LocalServer,
+    server: &LocalServer,
     decision: &Decision,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Result<(), Obstacle>, CliError> {
     let node: Node = waiting
         .retry(async || client.get_json("/v1/self").await)
         .await?;
-    let age = Duration::from_millis(data_dir::unix_ms().saturating_sub(node.epoch))
-        .max(waiting.elapsed());
-    let moved = || {
-        data.updated_peer_configs(
-            configuration.outputs(),
-            &decision.endpoints_by_ordinal(&node),
-        )
-    };
-    if age >= STARTUP_SYNC_WINDOW || !data.rejoins_on_start() && moved()?.is_empty() {
+    let agent_age = Duration::from_millis(data_dir::unix_ms().saturating_sub(node.epoch));
+    if agent_age.max(waiting.elapsed()) >= STARTUP_SYNC_WINDOW {
         return Ok(Ok(()));
     }
+
+    // Stale knowledge matters only if the start would rejoin the cluster or rewrite peer addresses.
+    if !server.data.rejoins_on_start() {
+        let updated_files = server.data.updated_peer_configs(
+            server.configuration.outputs(),
+            &decision.endpoints_by_ordinal(&node),
+        )?;
+        if updated_files.is_empty() {
+            return Ok(Ok(()));
+        }
+    }
+
     Ok(Err(Delayed.because(
-        "the agent has just started and must first learn from the other members whether this server is still a member",
+        "the agent has just started and must first learn from the other members whether this \
+         server is still a member",
     )))
 }
 
@@ -75,49 +77,66 @@ pub(super) async fn founders(
     server: &LocalServer,
     decision: &Decision,
 ) -> Result<(), Obstacle> {
-    let peer = server
+    let response = &decision.response;
+    let is_new_cluster = response.decision == DecisionName::Bootstrap && !response.established;
+    if !is_new_cluster || !server.configuration.has_built_in_template() {
+        return Ok(());
+    }
+
+    let Some(peer_endpoint) = server
         .flag()
-        .and_then(|flag| flag.kind().facts().endpoints.first());
-    let lacks_peer = |endpoints: &Endpoints| peer.is_some_and(|it| it.of(endpoints).is_none());
-    let (response, founders) = (&decision.response, decision.founders());
-    let is_new = response.decision == DecisionName::Bootstrap && !response.established;
-    if !(is_new
-        && server.configuration.has_built_in_template()
-        && founders.iter().any(|it| lacks_peer(&it.endpoints)))
+        .and_then(|flag| flag.kind().facts().endpoints.first())
+    else {
+        return Ok(());
+    };
+    let has_peer_endpoint = |endpoints: &Endpoints| peer_endpoint.of(endpoints).is_some();
+    let founders = decision.founders();
+    if founders
+        .iter()
+        .all(|founder| has_peer_endpoint(&founder.endpoints))
     {
         return Ok(());
     }
-    let is_ready = |id| {
-        response
-            .voters
-            .iter()
-            .flatten()
-            .any(|it| it.id == Some(id) && !lacks_peer(&it.endpoints))
-    };
-    if let Some(late) = founders.iter().find(|it| !is_ready(it.id)) {
-        return Err(Refused.because(format!(
-            "{} announces no server: restart its agent with the same --server and key",
-            late.name
-        )));
+
+    // Agreeing again helps only once every founder announces the endpoint.
+    for founder in founders {
+        let mut voters = response.voters.iter().flatten();
+        let announces_it =
+            voters.any(|voter| voter.id == Some(founder.id) && has_peer_endpoint(&voter.endpoints));
+        if !announces_it {
+            return Err(Refused.because(format!(
+                "{} announces no server: restart its agent with the same --server and key",
+                founder.name
+            )));
+        }
     }
+
     // Concurrent overrides would block each other. Without a key, the other founders must repeat the first one's.
-    let mut missing = response.words.overrides.iter().flat_map(|it| &it.missing);
-    let must_repeat = missing.any(|it| it.id == server.info.id && it.unsaid);
-    if founders[0].id == server.info.id || must_repeat {
-        let founders = founders.iter().map(|it| it.id.to_string()).collect();
+    let is_first = founders[0].id == server.info.id;
+    let must_repeat = response
+        .words
+        .overrides
+        .iter()
+        .flat_map(|pending| &pending.missing)
+        .any(|missing| missing.id == server.info.id && missing.unsaid);
+    if is_first || must_repeat {
         let request = OverrideRequest {
-            founders,
+            founders: founders
+                .iter()
+                .map(|founder| founder.id.to_string())
+                .collect(),
             i_will_lose_data: false,
         };
-        if let Err(error) = client
+        let result = client
             .post::<OverrideResponse>("/v1/bootstrap/override", &request)
-            .await
-        {
+            .await;
+        if let Err(error) = result {
             return Err(Refused.because(format!(
                 "cannot add the initial members' endpoints: {error}"
             )));
         }
     }
+
     let first = &founders[0].name;
     Err(Delayed.because(format!(
         "the initial members were chosen without their endpoints, which `exec` on {first} adds"
@@ -138,6 +157,7 @@ pub(super) fn package_data(
     let Some(subdir) = driver.kind().properties().package_subdir else {
         return Ok(());
     };
+
     let packaged = ServerDataDirs {
         dir: dirs.dir.join(subdir),
         log_dir: None,
@@ -146,16 +166,20 @@ pub(super) fn package_data(
     if !packaged.dir.is_dir() || matches!(driver.look(&packaged), Ok(None)) {
         return Ok(());
     }
-    let (other, own) = (packaged.dir.display(), dirs.dir.display());
-    if decision.response.decision != DecisionName::Bootstrap || found.has_state {
+
+    let other = packaged.dir.display();
+    let own = dirs.dir.display();
+    let creates_cluster = decision.response.decision == DecisionName::Bootstrap && !found.has_state;
+    if !creates_cluster {
         waiting.note(&format!(
             "warning: the server uses {own}, and ignores the data in {other}"
         ));
         return Ok(());
     }
+
     Err(Refused.because(format!(
-        "{other} holds the data of an earlier server, which a new cluster in {own} would not have: move it aside to \
-         start empty, or see \"Adopt Debian's data\" in manual-setup.md"
+        "{other} holds the data of an earlier server, which a new cluster in {own} would not \
+         have: move it aside to start empty, or see \"Adopt Debian's data\" in manual-setup.md"
     )))
 }
 
@@ -171,8 +195,9 @@ pub(super) async fn peers(
     let response = &decision.response;
     let is_joining = !found.has_state && response.decision == DecisionName::Join;
     // A founder that keeps its data in memory looks as if its first start had failed.
-    let may_have_run =
-        found.has_state || response.decision == DecisionName::Bootstrap && response.established;
+    let is_established_founder =
+        response.decision == DecisionName::Bootstrap && response.established;
+    let may_have_run = found.has_state || is_established_founder;
 
     if !found.has_state
         && let Some(why) = server
@@ -236,7 +261,10 @@ async fn check_restart(
         .data
         .restart_blocker(&server.command, &decision.voter_endpoints())
         .await;
-    blocker.map_or(Ok(()), |why| Err(Delayed.because(why)))
+    match blocker {
+        Some(why) => Err(Delayed.because(why)),
+        None => Ok(()),
+    }
 }
 
 /// Refuses to start once a voter has been seen in another cluster. An agent that cannot gossip with it would not know.
@@ -245,36 +273,37 @@ async fn check_successors(
     server: &LocalServer,
     decision: &Decision,
 ) -> Result<(), Obstacle> {
-    let (Some(me), Some(_)) = (server.data.identity(), server.peer_inspection()) else {
+    let Some(me) = server.data.identity() else {
         return Ok(());
     };
+    if server.peer_inspection().is_none() {
+        return Ok(());
+    }
     let dir = &server.dirs.dir;
     let file = dir.join(SUCCESSORS_FILE);
 
-    let answers = voter_check::ask(
-        server,
-        Some(&me),
-        &voter_check::other_voters(server, decision),
-    )
-    .await;
+    let voters = voter_check::other_voters(server, decision);
+    let answers = voter_check::ask(server, Some(&me), &voters).await;
     let agreeing = match client {
         Some(client) if file.exists() => settled_agents(client).await,
         Some(_) | None => BTreeSet::new(),
     };
-    let successors = voter_check::remember(dir, &me.group, &answers, &agreeing).map_err(|error| {
-        Refused.because(format!(
-            "cannot use {}, which records that a voter runs another cluster ({error}): repair the volume, or delete \
-             the file if no recovery has replaced this cluster",
-            file.display()
-        ))
-    })?;
+    let successors =
+        voter_check::remember(dir, &me.group, &answers, &agreeing).map_err(|error| {
+            Refused.because(format!(
+                "cannot use {}, which records that a voter runs another cluster ({error}): repair \
+             the volume, or delete the file if no recovery has replaced this cluster",
+                file.display()
+            ))
+        })?;
 
     let Some(name) = successors.first() else {
         return Ok(());
     };
     Err(Refused.because(format!(
-        "{name} was seen in another etcd cluster or with newer certificates, as after a recovery, so this server could \
-         cause a split brain: see \"A newer cluster\" in restart-without-agent.md, which says when to delete {}",
+        "{name} was seen in another etcd cluster or with newer certificates, as after a \
+         recovery, so this server could cause a split brain: see \"A newer cluster\" in \
+         restart-without-agent.md, which says when to delete {}",
         file.display()
     )))
 }

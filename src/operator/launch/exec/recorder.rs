@@ -80,30 +80,40 @@ impl Recorder {
         }
     }
 
+    /// Tells the lookout whether the agent supervises the server, and who the voters are. `decision` is `None` if the
+    /// agent has not responded.
     fn inform_lookout(&mut self, decision: Option<&Decision>) {
-        let can_decide = decision.is_some_and(|it| it.assessment() != Assessment::Unknown);
-        self.silent_since = if can_decide {
-            None
+        let can_decide =
+            decision.is_some_and(|decision| decision.assessment() != Assessment::Unknown);
+        if can_decide {
+            self.silent_since = None;
         } else {
-            self.silent_since.or(Some(now()))
-        };
+            self.silent_since.get_or_insert(now());
+        }
         let is_given_up = self
             .silent_since
             .is_some_and(|since| now() >= since + AGENT_GRACE);
 
-        let allowing = decision.filter(|it| it.allows_start());
-        let listing = allowing.filter(|it| it.response.config_index > 0);
-        let voters = listing.map(|it| other_voters(&self.server, it));
+        // The configuration index is zero until a server has reported the voters.
+        let voters = decision
+            .filter(|decision| decision.allows_start() && decision.response.config_index > 0)
+            .map(|decision| other_voters(&self.server, decision));
 
         self.agent.send_modify(|view| {
-            view.is_supervised = can_decide || view.is_supervised && !is_given_up;
+            if can_decide {
+                view.is_supervised = true;
+            } else if is_given_up {
+                view.is_supervised = false;
+            }
             if let Some(voters) = voters {
                 view.voters = voters;
             }
         });
     }
 
+    /// Long-polls the decision, and stores or revokes the record. Returns only if the server must stop, with the reason.
     async fn follow_agent(&mut self, api: &ApiFlags) -> String {
+        // Without an index, the next request returns at once.
         let mut index = None;
         loop {
             // A new client reads the API token again, which may have been rotated.
@@ -114,80 +124,108 @@ impl Recorder {
             };
             self.inform_lookout(decision.as_ref());
 
-            if let (Some(client), Some(decision)) = (client, decision) {
-                let (assessment, dir) = (decision.assessment(), self.server.dirs.dir.clone());
+            if let Some(client) = client
+                && let Some(decision) = decision
+            {
                 index = Some(decision.response.index);
+                let assessment = decision.assessment();
                 if assessment.revokes_record() {
-                    self.stored = None;
-                    // A hung disk must not keep signals from reaching the server.
-                    spawn_blocking(move || ResumeRecord::revoke(&dir))
-                        .await
-                        .ok();
+                    self.revoke().await;
                 }
                 if assessment == Assessment::Unsafe && !self.is_confirmed {
                     return decision.response.why();
                 }
                 if assessment == Assessment::Confirmed {
-                    self.is_confirmed = true;
-                    // From here on, the agent knows which voters this server outlives.
-                    let dir = self.server.dirs.dir.clone();
-                    spawn_blocking(move || lookout::keep_data(&dir, false))
-                        .await
-                        .ok();
-                    index = Box::pin(self.store(&client, decision)).await.and(index);
+                    self.confirm().await;
+                    let must_retry = Box::pin(self.store(&client, decision)).await.is_none();
+                    if must_retry {
+                        index = None;
+                    }
                 }
             }
             sleep(PAUSE).await;
         }
     }
 
+    async fn revoke(&mut self) {
+        self.stored = None;
+        let dir = self.server.dirs.dir.clone();
+        // A hung disk must not keep signals from reaching the server.
+        spawn_blocking(move || ResumeRecord::revoke(&dir))
+            .await
+            .ok();
+    }
+
+    /// Notes that the agent agrees with the running server, and removes the lookout's marker.
+    async fn confirm(&mut self) {
+        self.is_confirmed = true;
+        // From here on, the agent knows which voters this server outlives.
+        let dir = self.server.dirs.dir.clone();
+        spawn_blocking(move || lookout::keep_data(&dir, false))
+            .await
+            .ok();
+    }
+
+    /// Writes the record, unless it is up to date.
     /// Returns `None` if it must be tried again soon, because the agent or the server is not ready.
     async fn store(&mut self, client: &Client, decision: Decision) -> Option<()> {
         let info: Value = client.get_json("/v1/info").await.ok()?;
+        if is_other_kind(&self.server, &info) {
+            return Some(());
+        }
+
         let config = info["config"].clone();
-        if is_other_kind(&self.server, &info)
-            || self
-                .stored
-                .as_ref()
-                .is_some_and(|it| it.0.is_like(&decision) && it.1 == config)
+        if let Some((stored_decision, stored_config)) = &self.stored
+            && stored_decision.is_like(&decision)
+            && *stored_config == config
         {
             return Some(());
         }
+
         let node: Value = client.get_json("/v1/self").await.ok()?;
         let servers: api::Members = client.get_json(running_settings::SERVERS_PATH).await.ok()?;
-        let (server, has_store, copy) = (self.server.clone(), self.has_store, decision.clone());
-        let written = spawn_blocking(move || {
+        let server = self.server.clone();
+        let has_store = self.has_store;
+        let Decision { response, values } = decision.clone();
+        let writing = spawn_blocking(move || {
             let outputs = Some(server.configuration.outputs());
             let record = ResumeRecord {
                 version: VERSION,
                 data: DataIdentity::of(&server)?,
                 host: HostIdentity::of(&Node::deserialize(&node).ok()?.endpoints),
-                running: running_settings::of(&servers.members, &copy.response, outputs),
-                decision: copy.values,
+                running: running_settings::of(&servers.members, &response, outputs),
+                decision: values,
                 info,
                 node,
                 has_store,
             };
             let bytes = serde_json::to_vec(&record).ok()?;
-            Some(atomic_file::replace(
-                &server.dirs.dir.join(RESUME_FILE),
-                &bytes,
-                MODE,
-            ))
+            let path = server.dirs.dir.join(RESUME_FILE);
+            Some(atomic_file::replace(&path, &bytes, MODE))
         });
-        match written.await.ok()?? {
+
+        let Ok(Some(written)) = writing.await else {
+            return None;
+        };
+        match written {
             Ok(()) => self.stored = Some((decision, config)),
-            Err(error) if !std::mem::replace(&mut self.has_warned, true) => {
-                let effect = "so the next start may need the agent";
-                writeln!(
-                    io::stderr(),
-                    "chronik-agent: warning: cannot write {RESUME_FILE} ({error}), {effect}"
-                )
-                .ok();
-            }
-            Err(_) => {}
+            Err(error) => self.warn_once(&error),
         }
         Some(())
+    }
+
+    fn warn_once(&mut self, error: &io::Error) {
+        if self.has_warned {
+            return;
+        }
+        self.has_warned = true;
+
+        let effect = "so the next start may need the agent";
+        writeln!(
+            io::stderr(),
+            "chronik-agent: warning: cannot write {RESUME_FILE} ({error}), {effect}"
+        )
+        .ok();
     }
 }
 
@@ -195,7 +233,7 @@ impl Recorder {
 pub(super) fn is_other_kind(server: &LocalServer, info: &Value) -> bool {
     let flag = info["config"]["server"]
         .as_str()
-        .and_then(|it| it.parse::<ServerFlag>().ok());
+        .and_then(|text| text.parse::<ServerFlag>().ok());
     flag.zip(server.flag())
         .is_some_and(|(one, other)| one.kind() != other.kind())
 }
@@ -203,7 +241,6 @@ pub(super) fn is_other_kind(server: &LocalServer, info: &Value) -> bool {
 async fn next_decision(client: &Client, after: Option<u64>) -> Option<Decision> {
     let query = after.map(|index| format!("&index={index}&wait={}s", LONG_POLL.as_secs()));
     let path = format!("{BOOTSTRAP_PEEK_PATH}{}", query.unwrap_or_default());
-    client
-        .parse(&path, &client.get(&path, LONG_POLL).await.ok()?)
-        .ok()
+    let response = client.get(&path, LONG_POLL).await.ok()?;
+    client.parse(&path, &response).ok()
 }

@@ -139,79 +139,63 @@ impl Restorer {
     ) -> Result<Option<Result<(), Obstacle>>, CliError> {
         let journal =
             RestoreJournal::read(&self.server.dirs.dir).map_err(|error| self.file_error(error))?;
-        if let Some(journal) = journal
-            .clone()
-            .filter(|it| it.is_moved && !it.staged.is_installed)
+
+        // An installation that was interrupted is completed without asking the agent.
+        if let Some(journal) = &journal
+            && journal.is_moved
+            && !journal.staged.is_installed
         {
-            self.install(journal)
+            self.install(journal.clone())
                 .map_err(|error| self.file_error(error))?;
             return Ok(Some(Ok(())));
         }
+
         let report = self.describe_stopped();
-        let Instruction {
-            task,
-            is_urgent,
-            last_backup,
-        } = send(client, &report).await.unwrap_or_default();
-        self.is_urgent = Some(is_urgent);
-        if last_backup == Some(LastBackup::Export)
-            && !std::mem::replace(&mut self.has_exported, true)
-        {
+        let instruction = send(client, &report).await.unwrap_or_default();
+        self.is_urgent = Some(instruction.is_urgent);
+
+        if instruction.last_backup == Some(LastBackup::Export) && !self.has_exported {
+            self.has_exported = true;
             let message = waiting.report_during(self.export(client, &report)).await;
             waiting.note(&message);
             return Ok(None);
         }
+        let Some(task) = instruction.task else {
+            return Ok(None);
+        };
+
+        // A local restoration belongs to a recovery without the store.
         let restoration = match &task {
-            Some(Task::Stage(wanted)) => Some(wanted),
-            Some(Task::Install(_) | Task::Stop) => {
-                journal.as_ref().map(|it| &it.staged.restoration)
+            Task::Stage(wanted) => Some(wanted),
+            Task::Install(_) | Task::Stop => {
+                journal.as_ref().map(|journal| &journal.staged.restoration)
             }
-            Some(Task::MoveAside) | None => None,
+            Task::MoveAside => None,
         };
         let is_local = restoration.is_some_and(Restoration::is_local);
-        let is_installed = journal.as_ref().is_some_and(|it| it.staged.is_installed);
-        let order = if let Some(Task::Stage(wanted)) = &task {
-            Some(wanted.order)
-        } else {
+        let is_installed = journal
+            .as_ref()
+            .is_some_and(|journal| journal.staged.is_installed);
+
+        let mut order = None;
+        if let Task::Stage(wanted) = &task {
+            if is_local && !self.can_stage() {
+                // The server starts, and recovers in place.
+                return Ok(None);
+            }
+            order = Some(wanted.order);
+        }
+
+        let is_backing_off = self
+            .failure
+            .as_ref()
+            .is_some_and(|failure| waiting.elapsed() < failure.retry_at);
+        let result = if is_backing_off {
             None
+        } else {
+            self.carry_out(client, task, journal, report, waiting).await
         };
-        let result = match (task, journal) {
-            (Some(Task::Stage(_)), _) if is_local && !self.can_stage() => return Ok(None),
-            _ if self
-                .failure
-                .as_ref()
-                .is_some_and(|it| waiting.elapsed() < it.retry_at) =>
-            {
-                None
-            }
-            (Some(Task::Stage(wanted)), journal)
-                if journal
-                    .as_ref()
-                    .is_none_or(|it| it.staged.restoration != wanted) =>
-            {
-                waiting.note("staging the data as a new cluster");
-                Some(
-                    waiting
-                        .report_during(self.stage(client, wanted, report))
-                        .await,
-                )
-            }
-            (Some(Task::Install(id)), Some(journal))
-                if journal.staged.cluster_id == id && !journal.is_moved =>
-            {
-                Some(self.move_aside(&report).and_then(|moved| {
-                    self.install(journal)
-                        .map(|()| format!("installed the restored data{moved}"))
-                }))
-            }
-            (Some(Task::MoveAside), _) if report.server_id.is_some() || report.is_unreadable => {
-                Some(
-                    self.move_aside(&report)
-                        .map(|moved| format!("a recovery has replaced the cluster{moved}")),
-                )
-            }
-            _ => None,
-        };
+
         match result {
             Some(Ok(message)) => {
                 waiting.note(&message);
@@ -224,28 +208,88 @@ impl Restorer {
             }
             // With a store, the error is printed with the agent's reason to wait.
             Some(Err(error)) => {
-                self.failed_attempts += u32::from(is_local);
-                let retry_at = waiting.elapsed() + RETRY_INTERVAL;
+                if is_local {
+                    self.failed_attempts += 1;
+                }
                 self.failure = Some(Failure {
                     error: error.to_string(),
                     order,
-                    retry_at,
+                    retry_at: waiting.elapsed() + RETRY_INTERVAL,
                 });
             }
             None => {}
         }
-        Ok(is_local.then(|| Err(self.obstacle(is_installed))))
+
+        if is_local {
+            return Ok(Some(Err(self.obstacle(is_installed))));
+        }
+        Ok(None)
+    }
+
+    /// Carries out `task` on the stopped server's data, and returns a message about it. Returns `None` if the task is
+    /// already done, or does not apply.
+    async fn carry_out(
+        &mut self,
+        client: &Client,
+        task: Task,
+        journal: Option<RestoreJournal>,
+        report: LauncherReport,
+        waiting: &mut WaitProgress<'_, '_>,
+    ) -> Option<io::Result<String>> {
+        match task {
+            Task::Stage(wanted) => {
+                let is_staged = journal.is_some_and(|journal| journal.staged.restoration == wanted);
+                if is_staged {
+                    return None;
+                }
+                waiting.note("staging the data as a new cluster");
+                Some(
+                    waiting
+                        .report_during(self.stage(client, wanted, report))
+                        .await,
+                )
+            }
+            Task::Install(cluster_id) => {
+                let journal = journal?;
+                if journal.staged.cluster_id != cluster_id || journal.is_moved {
+                    return None;
+                }
+                Some(self.replace_data(&report, journal))
+            }
+            Task::MoveAside => {
+                let may_have_data = report.server_id.is_some() || report.is_unreadable;
+                if !may_have_data {
+                    return None;
+                }
+                let result = self.move_aside(&report);
+                Some(result.map(|moved| format!("a recovery has replaced the cluster{moved}")))
+            }
+            Task::Stop => None,
+        }
+    }
+
+    /// Moves any data aside, and installs the staged data in its place.
+    fn replace_data(&self, report: &LauncherReport, journal: RestoreJournal) -> io::Result<String> {
+        let moved = self.move_aside(report)?;
+        self.install(journal)?;
+        Ok(format!("installed the restored data{moved}"))
     }
 
     /// Says why a recovery without the store holds the server back.
     fn obstacle(&self, is_installed: bool) -> Obstacle {
-        match &self.failure {
-            Some(it) => ObstacleKind::Refused.because(format!("cannot restore the data: {}", it.error)),
-            None if is_installed => ObstacleKind::Refused.because(
-                "the agent does not accept the restored data, because its state directory is unusable or the recovery \
-                 was cancelled; if the old cluster has a leader again, move this data aside",
-            ),
-            None => ObstacleKind::Delayed.because("the agent is saving the request, or asking the others whether the cluster has a leader"),
+        if let Some(failure) = &self.failure {
+            ObstacleKind::Refused.because(format!("cannot restore the data: {}", failure.error))
+        } else if is_installed {
+            ObstacleKind::Refused.because(
+                "the agent does not accept the restored data, because its state directory is \
+                 unusable or the recovery was cancelled; if the old cluster has a leader again, \
+                 move this data aside",
+            )
+        } else {
+            ObstacleKind::Delayed.because(
+                "the agent is saving the request, or asking the others whether the cluster has \
+                 a leader",
+            )
         }
     }
 
@@ -254,7 +298,10 @@ impl Restorer {
         &self,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<(), ExecError> {
-        waiting.note("recovering under the same cluster id; a new one needs a gossip key, the server's restore tool, space for a copy, and no --cluster-id");
+        waiting.note(
+            "recovering under the same cluster id; a new one needs a gossip key, the server's \
+             restore tool, space for a copy, and no --cluster-id",
+        );
         self.snapshots
             .commit_log(&self.server.dirs)
             .map_err(|error| self.file_error(error))
@@ -269,45 +316,69 @@ impl Restorer {
     /// Reports the running server, and stages a backup beside it if asked to. Returns true if the server must stop.
     pub(super) async fn watch(&mut self, client: &Client) -> bool {
         let report = self.describe();
-        let instruction = send(client, &report).await;
-        self.is_urgent = Some(instruction.as_ref().is_some_and(|it| it.is_urgent));
-        self.is_in_place &= instruction.as_ref().is_none_or(|it| it.task.is_some());
-        match instruction.map(|it| (it.task, it.is_urgent)) {
-            Some((Some(Task::Stop), _)) => return true,
-            Some((Some(Task::Stage(wanted)), _)) if wanted.is_local() => {
-                return !self.is_in_place && self.can_stage();
+        let Some(instruction) = send(client, &report).await else {
+            self.is_urgent = Some(false);
+            return false;
+        };
+        self.is_urgent = Some(instruction.is_urgent);
+
+        let Some(task) = instruction.task else {
+            self.is_in_place = false;
+            if self.has_store && !instruction.is_urgent {
+                self.abandon_restore(&report);
             }
-            Some((Some(Task::Stage(wanted)), _))
-                if wanted.backup.is_some()
-                    && report.failed_order != Some(wanted.order)
-                    && report
-                        .staged
-                        .as_ref()
-                        .is_none_or(|it| it.restoration != wanted) =>
-            {
-                let (order, staged) =
-                    (Some(wanted.order), self.stage(client, wanted, report).await);
-                self.failure = staged.err().map(|it| Failure {
-                    error: it.to_string(),
-                    order,
-                    retry_at: Duration::MAX,
-                });
+            return false;
+        };
+
+        match task {
+            Task::Stop => true,
+            // The server's own data can be staged only once it has stopped.
+            Task::Stage(wanted) if wanted.is_local() => !self.is_in_place && self.can_stage(),
+            Task::Stage(wanted) => {
+                self.stage_beside_server(client, wanted, report).await;
+                false
             }
-            // The restore was given up. Whatever cannot be removed now goes at the next start.
-            Some((None, false))
-                if self.has_store && (self.failure.take().is_some() || report.staged.is_some()) =>
-            {
-                drop(self.finish())
-            }
-            Some(_) | None => {}
+            Task::Install(_) | Task::MoveAside => false,
         }
-        false
+    }
+
+    /// Stages a backup while the server runs. An order that has failed is not tried again.
+    async fn stage_beside_server(
+        &mut self,
+        client: &Client,
+        wanted: Restoration,
+        report: LauncherReport,
+    ) {
+        let has_failed = report.failed_order == Some(wanted.order);
+        let is_staged = report
+            .staged
+            .as_ref()
+            .is_some_and(|staged| staged.restoration == wanted);
+        if wanted.backup.is_none() || has_failed || is_staged {
+            return;
+        }
+
+        let order = wanted.order;
+        let result = self.stage(client, wanted, report).await;
+        self.failure = result.err().map(|error| Failure {
+            error: error.to_string(),
+            order: Some(order),
+            retry_at: Duration::MAX,
+        });
+    }
+
+    /// Cleans up after a restore that was given up. Whatever cannot be removed now goes at the next start.
+    fn abandon_restore(&mut self, report: &LauncherReport) {
+        let failure = self.failure.take();
+        if failure.is_some() || report.staged.is_some() {
+            self.finish().ok();
+        }
     }
 
     /// Reports a step of a shutdown until the agent has nothing more to do in it. Returns a message about any export.
     pub(super) async fn report_shutdown(&self, client: &Client, step: Shutdown) -> Option<String> {
-        let has_data = step == Shutdown::Exited && self.snapshots.can_export();
-        let described = if has_data {
+        let can_export_now = step == Shutdown::Exited && self.snapshots.can_export();
+        let described = if can_export_now {
             self.describe_stopped()
         } else {
             self.describe()
@@ -317,59 +388,69 @@ impl Restorer {
             shutdown: Some(step),
             ..described
         };
-        while send(client, &report).await?.last_backup? == LastBackup::Wait {
+
+        // Without a response, or without a part in a last backup, there is nothing more to do.
+        loop {
+            let instruction = send(client, &report).await?;
+            if instruction.last_backup? != LastBackup::Wait {
+                break;
+            }
             tokio::time::sleep(URGENT_INTERVAL).await;
         }
-        if has_data {
-            Some(self.export(client, &report).await)
-        } else {
-            None
+
+        if !can_export_now {
+            return None;
         }
+        Some(self.export(client, &report).await)
     }
 
     /// Backs up the stopped server's data through the agent, and returns the result as a message.
     async fn export(&self, client: &Client, report: &LauncherReport) -> String {
-        let (snapshots, dirs, command) = (
-            self.snapshots.clone(),
-            self.server.dirs.clone(),
-            self.server.command.clone(),
-        );
-        let chunks = Arc::new(AtomicU64::new(0));
-        let (counter, mut last) = (chunks.clone(), None);
-        let progress = || {
-            let now = Some((
-                mounts::free_bytes(&self.server.dirs.dir).ok(),
-                chunks.load(Ordering::Relaxed),
-            ));
-            if std::mem::replace(&mut last, now).is_some_and(|before| Some(before) != now) {
+        let uploaded_chunks = Arc::new(AtomicU64::new(0));
+        let upload = self.upload_export(client, uploaded_chunks.clone());
+
+        // Writing the export changes the volume's free space, and uploading it counts chunks.
+        let mut previous = None;
+        let measure_progress = || {
+            let free_bytes = mounts::free_bytes(&self.server.dirs.dir).ok();
+            let progress = (free_bytes, uploaded_chunks.load(Ordering::Relaxed));
+            if previous.is_some_and(|previous| previous != progress) {
                 systemd::extend_timeout(EXPORT_STALL_TIMEOUT);
             }
-            now
+            previous = Some(progress);
+            progress
         };
-        let upload = async {
-            let file =
-                tokio::task::spawn_blocking(move || snapshots.export(&dirs, &command)).await??;
-            let data = backup_store::read_file(file)
-                .inspect(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
-            client
-                .upload("/v1/server/recovery/export", data.boxed())
-                .await
-                .map_err(io::Error::other)
-        };
-        let uploaded = unless_stalled(
-            EXPORT_STALL_TIMEOUT,
-            progress,
-            Box::pin(keep_reporting(client, report, upload)),
-        );
-        match uploaded
+
+        let work = Box::pin(keep_reporting(client, report, upload));
+        let result = unless_stalled(EXPORT_STALL_TIMEOUT, measure_progress, work)
             .await
-            .unwrap_or_else(|| Err(io::Error::other("the backup has stalled")))
-        {
+            .unwrap_or_else(|| Err(io::Error::other("the backup has stalled")));
+        match result {
             Ok(BackupEntry { id, .. }) => format!("took the backup {id} of the stopped server"),
             Err(error) => {
                 format!("cannot back up the stopped server, whose data stays on its disk: {error}")
             }
         }
+    }
+
+    /// Exports the data to a file and uploads that to the agent, adding each chunk to `counter`.
+    async fn upload_export(
+        &self,
+        client: &Client,
+        counter: Arc<AtomicU64>,
+    ) -> io::Result<BackupEntry> {
+        let snapshots = self.snapshots.clone();
+        let dirs = self.server.dirs.clone();
+        let command = self.server.command.clone();
+        let file = tokio::task::spawn_blocking(move || snapshots.export(&dirs, &command)).await??;
+
+        let chunks = backup_store::read_file(file).inspect(move |_| {
+            counter.fetch_add(1, Ordering::Relaxed);
+        });
+        client
+            .upload("/v1/server/recovery/export", chunks.boxed())
+            .await
+            .map_err(io::Error::other)
     }
 
     /// Removes what a recovery has left.
@@ -380,9 +461,12 @@ impl Restorer {
     /// Removes a copy that was staged before the store was given up, unless it has begun to replace the data.
     /// A recovery without a store is complete once the server may start.
     pub(super) fn discard_unused(&self) {
-        if RestoreJournal::read(&self.server.dirs.dir).is_ok_and(|journal| {
-            journal.is_none_or(|it| !it.is_moved || it.staged.restoration.is_local())
-        }) {
+        let Ok(journal) = RestoreJournal::read(&self.server.dirs.dir) else {
+            return;
+        };
+        let must_keep = journal
+            .is_some_and(|journal| journal.is_moved && !journal.staged.restoration.is_local());
+        if !must_keep {
             self.finish().ok();
         }
     }
@@ -397,8 +481,7 @@ impl Restorer {
 
     /// Describes the host of a running server.
     fn describe(&self) -> LauncherReport {
-        let (dir, is_urgent) = (&self.server.dirs.dir, self.is_urgent == Some(true));
-        let staged = RestoreJournal::read(dir)
+        let staged = RestoreJournal::read(&self.server.dirs.dir)
             .ok()
             .flatten()
             .map(|journal| journal.staged);
@@ -409,25 +492,20 @@ impl Restorer {
                 ..LauncherReport::default()
             };
         }
-        let tools = self.snapshots.check_tools(&self.server.command);
-        let ready = tools.and_then(|()| {
-            if is_urgent {
-                self.check_movable(true)
-            } else {
-                Ok(())
-            }
-        });
-        let (error, failed_order) = match (ready, &self.failure) {
+
+        let is_urgent = self.is_urgent == Some(true);
+        let mut readiness = self.snapshots.check_tools(&self.server.command);
+        if readiness.is_ok() && is_urgent {
+            readiness = self.check_movable(true);
+        }
+
+        // A present problem takes precedence over the last task's failure.
+        let (error, failed_order) = match (readiness, &self.failure) {
             (Err(error), _) => (Some(error.to_string()), None),
-            (Ok(()), failure) => failure
-                .as_ref()
-                .map_or((None, None), |it| (Some(it.error.clone()), it.order)),
+            (Ok(()), Some(failure)) => (Some(failure.error.clone()), failure.order),
+            (Ok(()), None) => (None, None),
         };
-        let free_bytes = || {
-            mounts::free_bytes(dir)
-                .unwrap_or(u64::MAX)
-                .saturating_sub(self.snapshots.overhead_bytes())
-        };
+
         LauncherReport {
             is_running: true,
             staged,
@@ -436,30 +514,39 @@ impl Restorer {
             version: self.snapshots.version(&self.server.command).map(Into::into),
             can_prepare: true,
             can_export: self.snapshots.can_export() && !self.has_exported,
-            free_bytes: is_urgent.then(free_bytes),
+            free_bytes: is_urgent.then(|| self.bytes_for_staging()),
             ..describe_dirs(&self.server.dirs)
         }
     }
 
+    /// Returns the space that a staged copy may take. Free space that cannot be measured counts as unlimited.
+    fn bytes_for_staging(&self) -> u64 {
+        let free_bytes = mounts::free_bytes(&self.server.dirs.dir).unwrap_or(u64::MAX);
+        free_bytes.saturating_sub(self.snapshots.overhead_bytes())
+    }
+
+    /// Describes the host of a stopped server, and its data.
     fn describe_stopped(&self) -> LauncherReport {
         let found = self.server.data.inspect();
-        let server_id = found
-            .as_ref()
-            .ok()
-            .filter(|it| it.has_state)
-            .map(|it| it.server_id.clone());
-        let position = server_id
-            .as_ref()
-            .filter(|_| self.has_store)
-            .map(|_| self.snapshots.stored_position(&self.server.dirs))
-            .transpose();
-        let is_unreadable = found.is_err() || position.is_err();
-        let StoredPosition { index, log_end } = position.ok().flatten().unwrap_or_default();
+        let mut is_unreadable = found.is_err();
+        let server_id = match found {
+            Ok(found) if found.has_state => Some(found.server_id),
+            Ok(_) | Err(_) => None,
+        };
+
+        let mut position = StoredPosition::default();
+        if server_id.is_some() && self.has_store {
+            match self.snapshots.stored_position(&self.server.dirs) {
+                Ok(stored) => position = stored,
+                Err(_) => is_unreadable = true,
+            }
+        }
+
         LauncherReport {
             server_id,
             is_unreadable,
-            index,
-            log_end,
+            index: position.index,
+            log_end: position.log_end,
             is_running: false,
             ..self.describe()
         }
@@ -470,6 +557,7 @@ impl Restorer {
         if !self.server.dirs.dir.exists() {
             return Ok(());
         }
+
         let entries = self.server.entries()?;
         let needed = self.server.needed_paths(&self.server.info);
         if may_run {
@@ -479,48 +567,51 @@ impl Restorer {
         }
     }
 
+    /// Stages a new cluster beside the data, and keeps reporting to the agent meanwhile.
     async fn stage(
         &mut self,
         client: &Client,
         restoration: Restoration,
-        report: LauncherReport,
+        mut report: LauncherReport,
     ) -> io::Result<String> {
         self.check_movable(report.is_running)?;
-        let report = LauncherReport {
-            staged: None,
-            ..report
-        };
+
+        report.staged = None;
         let mut work = Box::pin(self.prepare(client, restoration));
         if let Ok(result) = timeout(LONG_ATTEMPT, keep_reporting(client, &report, &mut work)).await
         {
             return result;
         }
-        // The recovery is cancelled if the last attempt's error stays.
-        let error = report
-            .error
-            .filter(|_| self.long_attempts >= MAX_LONG_ATTEMPTS);
-        let result = keep_reporting(client, &LauncherReport { error, ..report }, work).await;
+
+        // A long attempt counts as progress. The recovery is cancelled if the last attempt's error stays.
+        if self.long_attempts < MAX_LONG_ATTEMPTS {
+            report.error = None;
+        }
+        let result = keep_reporting(client, &report, work).await;
         self.long_attempts += 1;
         result
     }
 
+    /// Builds the new cluster's data from a backup or from the server's own data, and records it in the journal.
     async fn prepare(&self, client: &Client, restoration: Restoration) -> io::Result<String> {
         let dir = &self.server.dirs.dir;
         RestoreJournal::clear(dir)?;
         let download = restore_journal::download_path(dir)?;
+
         // The server's own data has the agent's user.
         let login = if restoration.is_local() {
             None
         } else {
-            match client
+            let response = client
                 .post_slow("/v1/server/recovery/login", &restoration)
-                .await
-            {
+                .await;
+            match response {
                 // An earlier agent has no such route.
                 Err(ClientError::Refused { status: 404, .. }) => None,
                 login => Some(login.map_err(io::Error::other)?),
             }
         };
+
         if let Some(id) = &restoration.backup {
             let file = File::options()
                 .write(true)
@@ -534,6 +625,7 @@ impl Restorer {
                 io::Error::other(format!("cannot download the backup {id}: {error}"))
             })?;
         }
+
         let node: api::LocalAgentInfo = client
             .get_json("/v1/self")
             .await
@@ -541,7 +633,7 @@ impl Restorer {
         let token = ClusterId::from(rand::random::<[u8; 16]>());
         let job = RestoreJob {
             dirs: self.server.dirs.clone(),
-            snapshot: restoration.backup.as_ref().map(|_| download.clone()),
+            snapshot: restoration.backup.is_some().then(|| download.clone()),
             name: self.server.info.config.node_name.to_string(),
             endpoints: node.endpoints.clone(),
             token: token.to_string(),
@@ -553,16 +645,20 @@ impl Restorer {
         let snapshots = self.snapshots.clone();
         let identity = tokio::task::spawn_blocking(move || snapshots.prepare(&job)).await?;
         fs::remove_file(download).ok();
-        let derived = identity?.and_then(|it| {
-            ClusterId::of_server_data(&self.server.info.config.cluster, &it.server_id(self.kind)?)
-        });
-        let cluster_id = derived.unwrap_or(token);
-        RestoreJournal::new(Staged {
+
+        // If the staged data identifies its server, the cluster id follows from that.
+        let server_id = identity?.and_then(|identity| identity.server_id(self.kind));
+        let cluster_name = &self.server.info.config.cluster;
+        let cluster_id = server_id
+            .and_then(|server_id| ClusterId::of_server_data(cluster_name, &server_id))
+            .unwrap_or(token);
+
+        let journal = RestoreJournal::new(Staged {
             restoration,
             cluster_id,
             is_installed: false,
-        })
-        .write(dir)?;
+        });
+        journal.write(dir)?;
         Ok(format!(
             "staged the restored data as the cluster {cluster_id}"
         ))
@@ -576,6 +672,7 @@ impl Restorer {
         if is_blank || entries.is_empty() {
             return Ok(String::new());
         }
+
         let copies = entries.replace(&self.server.needed_paths(&self.server.info), now())?;
         Ok(format!(
             "; moved the old data to {}",

@@ -53,41 +53,32 @@ impl DataIdentity {
     pub(super) fn of(server: &LocalServer) -> Option<Self> {
         let (server_id, dir) = match &server.data {
             // Unlike an inspection, this does not read the log that a running server is writing.
-            DataDir::DriverInspected { driver, dirs, .. } => (
-                driver
-                    .look(dirs)
-                    .ok()??
-                    .server_id(driver.kind())?
-                    .to_string(),
-                driver.first_filled(dirs),
-            ),
-            DataDir::Generic { dir, .. } => (
-                server
-                    .data
-                    .inspect()
-                    .ok()
-                    .filter(|it| it.has_state)?
-                    .server_id,
-                dir.clone(),
-            ),
+            DataDir::DriverInspected { driver, dirs, .. } => {
+                let identity = driver.look(dirs).ok().flatten()?;
+                let server_id = identity.server_id(driver.kind())?;
+                (server_id.to_string(), driver.first_filled(dirs))
+            }
+            DataDir::Generic { dir, .. } => {
+                let found = server.data.inspect().ok()?;
+                if !found.has_state {
+                    return None;
+                }
+                (found.server_id, dir.clone())
+            }
         };
-        let found = fs::metadata(dir).ok()?;
-        let created = || {
-            u64::try_from(
-                found
-                    .created()
-                    .ok()?
-                    .duration_since(UNIX_EPOCH)
-                    .ok()?
-                    .as_nanos(),
-            )
-            .ok()
-        };
+
+        let metadata = fs::metadata(dir).ok()?;
         Some(Self {
             server_id,
-            directory: created().unwrap_or(found.ino()),
+            directory: creation_nanos(&metadata).unwrap_or(metadata.ino()),
         })
     }
+}
+
+/// Returns a file's creation time in nanoseconds since the Unix epoch, if its file system records one.
+fn creation_nanos(metadata: &fs::Metadata) -> Option<u64> {
+    let since_epoch = metadata.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    u64::try_from(since_epoch.as_nanos()).ok()
 }
 
 impl HostIdentity {
@@ -96,14 +87,14 @@ impl HostIdentity {
             machine: machine_digest(),
             endpoints: endpoints
                 .values()
-                .filter(|it| is_local(it))
+                .filter(|endpoint| is_local(endpoint))
                 .cloned()
                 .collect(),
         }
     }
 
     pub(super) fn is_this_host(&self) -> bool {
-        self.machine == machine_digest() && self.endpoints.iter().all(|it| is_local(it))
+        self.machine == machine_digest() && self.endpoints.iter().all(|endpoint| is_local(endpoint))
     }
 }
 

@@ -29,11 +29,14 @@ pub(super) async fn collect(
     Ok(of(&servers, decision, previous))
 }
 
+/// Returns the voters of an adopted cluster, which is one without founders.
 fn adopted_voters(decision: &api::bootstrap::Bootstrap) -> Option<&[api::bootstrap::Voter]> {
-    decision
-        .voters
-        .as_deref()
-        .filter(|_| decision.founders.as_ref().is_none_or(Vec::is_empty))
+    let is_adopted = decision.founders.as_ref().is_none_or(Vec::is_empty);
+    if is_adopted {
+        decision.voters.as_deref()
+    } else {
+        None
+    }
 }
 
 /// Returns the template variable `running`. `previous` lists the generated files of a server that has data, and is
@@ -46,24 +49,35 @@ pub(super) fn of(
     let Some(voters) = adopted_voters(decision) else {
         return Values::new();
     };
-    let is_voter = |server: &&api::Member| voters.iter().any(|voter| voter.id == Some(server.id));
-    let shared = servers
-        .iter()
-        .filter(is_voter)
-        .map(|voter| Announcement::of(&voter.tags).settings.shared);
-    let shared: Vec<Values> = shared.filter(|values| !values.is_empty()).collect();
-    let common = shared
-        .iter()
-        .max_by_key(|one| shared.iter().filter(|other| other == one).count())
-        .cloned();
+    let common = most_common_settings(servers, voters);
     let Some(previous) = previous else {
         return common.unwrap_or_default();
     };
+
+    // A server with data falls back on what it last ran with, and keeps the settings that are its own.
     let mut values = common
         .or_else(|| read_comment(previous))
         .unwrap_or_default();
     values.extend(local(servers).own);
     values
+}
+
+/// Returns the cluster-wide settings that most voters announce. In a tie, the last voter wins.
+fn most_common_settings(
+    servers: &[api::Member],
+    voters: &[api::bootstrap::Voter],
+) -> Option<Values> {
+    let announced: Vec<Values> = servers
+        .iter()
+        .filter(|server| voters.iter().any(|voter| voter.id == Some(server.id)))
+        .map(|server| Announcement::of(&server.tags).settings.shared)
+        .filter(|values| !values.is_empty())
+        .collect();
+
+    announced
+        .iter()
+        .max_by_key(|one| announced.iter().filter(|other| other == one).count())
+        .cloned()
 }
 
 /// Makes the name under which the server ran its id, if `exec` has never started it.
@@ -101,10 +115,9 @@ fn local(servers: &[api::Member]) -> RunningSettings {
 fn read_comment(files: &[PathBuf]) -> Option<Values> {
     files.iter().find_map(|file| {
         let text = config_file::read_previous(file);
-        serde_json::from_str(
-            text.lines()
-                .find_map(|line| line.strip_prefix(FILE_COMMENT))?,
-        )
-        .ok()
+        let json = text
+            .lines()
+            .find_map(|line| line.strip_prefix(FILE_COMMENT))?;
+        serde_json::from_str(json).ok()
     })
 }

@@ -97,6 +97,7 @@ impl ServerConfigArgs {
             .filter(|template| template.generates_file())
             .count();
         let outputs = self.outputs.len();
+
         match files.cmp(&outputs) {
             std::cmp::Ordering::Equal => Ok(()),
             std::cmp::Ordering::Greater => Err(ExecError::Usage(
@@ -113,11 +114,12 @@ impl ServerConfigArgs {
         }
     }
 
-    /// Returns the template variables given with `--set`.
+    /// Returns the environment variables given with `--env`.
     pub(crate) fn env(&self) -> &[(String, String)] {
         &self.env
     }
 
+    /// Returns the template variables given with `--set`.
     pub(crate) fn set(&self) -> &[(String, String)] {
         &self.set
     }
@@ -142,6 +144,11 @@ impl ServerConfigArgs {
         named: Option<PathBuf>,
         output: &mut Output<'_>,
     ) -> io::Result<Option<PathBuf>> {
+        let is_set = self.set.iter().any(|(key, _)| key == "data_dir");
+        if is_set {
+            return Ok(named);
+        }
+
         let mut files = self
             .templates
             .iter()
@@ -149,10 +156,10 @@ impl ServerConfigArgs {
             .zip(&self.outputs);
         let chooser =
             files.find_map(|(template, file)| Some((template.rules().choose_data_dir?, file)));
-        let is_set = self.set.iter().any(|(key, _)| key == "data_dir");
-        let Some((choose, file)) = chooser.filter(|_| !is_set) else {
+        let Some((choose, file)) = chooser else {
             return Ok(named);
         };
+
         let (dir, note) = choose(named, file, &self.outputs);
         if let Some(note) = note {
             writeln!(output.err, "{note}")?;
@@ -189,16 +196,18 @@ impl ServerConfigArgs {
         words: &[OsString],
         names: LogDirSettings,
     ) -> Result<Option<PathBuf>, ExecError> {
-        let variable = || {
-            std::env::var_os(names.log_dir_variable)
-                .filter(|dir| !dir.is_empty())
-                .map(PathBuf::from)
-        };
-        Ok(match self.directories(words)? {
-            Some((_, directories)) => data_dir::find_dir_setting(&[], &self.set, names.log_dir)
-                .or_else(|| directories.log?.into_path()),
-            None => data_dir::find_dir_setting(words, &self.set, names.log_dir).or_else(variable),
-        })
+        if let Some((_, directories)) = self.directories(words)? {
+            let from_set = data_dir::find_dir_setting(&[], &self.set, names.log_dir);
+            return Ok(from_set.or_else(|| directories.log?.into_path()));
+        }
+
+        if let Some(dir) = data_dir::find_dir_setting(words, &self.set, names.log_dir) {
+            return Ok(Some(dir));
+        }
+        let from_environment = std::env::var_os(names.log_dir_variable);
+        Ok(from_environment
+            .filter(|dir| !dir.is_empty())
+            .map(PathBuf::from))
     }
 
     /// Records that `dir` is the data directory whose state `exec` reports to the agent. Fails if the server's command
@@ -210,15 +219,20 @@ impl ServerConfigArgs {
         dir: &Path,
         is_exact: bool,
     ) -> Result<(), ExecError> {
-        let visible = self
-            .directories(words)?
-            .filter(|(launch, _)| !launch.is_in_container());
-        let used = visible.and_then(|(_, directories)| directories.data);
-        let attested = self.attested.insert(ReportedDataDir {
+        // A path inside a container cannot be compared with one on this host.
+        let used_dir = match self.directories(words)? {
+            Some((launch, directories)) if !launch.is_in_container() => directories.data,
+            Some(_) | None => None,
+        };
+
+        let reported = self.attested.insert(ReportedDataDir {
             dir: dir.to_owned(),
             is_exact,
         });
-        used.map_or(Ok(()), |used| attested.check(&used))
+        match used_dir {
+            Some(used_dir) => reported.check(&used_dir),
+            None => Ok(()),
+        }
     }
 
     /// Fills in what the user has not specified. Without `--template`, selects the built-in templates for this `kind`
@@ -228,25 +242,25 @@ impl ServerConfigArgs {
         &mut self,
         kind: Option<Kind>,
         dir: &Path,
-        values: Vec<(&'static str, String)>,
+        mut values: Vec<(&'static str, String)>,
     ) {
-        let own = kind
-            .map(|kind| kind.properties().templates)
-            .unwrap_or_default();
-        for (key, value) in values
-            .into_iter()
-            .chain([("data_dir", dir.display().to_string())])
-        {
-            if self.set.iter().all(|(known, _)| known != key) {
+        values.push(("data_dir", dir.display().to_string()));
+        for (key, value) in values {
+            let is_set = self.set.iter().any(|(known, _)| known == key);
+            if !is_set {
                 self.set.push((key.to_owned(), value));
             }
         }
-        if self.templates.is_empty() {
-            self.outputs.extend(
-                own.iter()
-                    .filter_map(|template| Some(dir.join(template.output?))),
-            );
-            self.templates = own.iter().map(Template::BuiltIn).collect();
+
+        if self.templates.is_empty()
+            && let Some(kind) = kind
+        {
+            for template in kind.properties().templates {
+                self.templates.push(Template::BuiltIn(template));
+                if let Some(file_name) = template.output {
+                    self.outputs.push(dir.join(file_name));
+                }
+            }
         }
     }
 
@@ -264,30 +278,35 @@ impl ServerConfigArgs {
         if !self.templates.is_empty() || self.is_managed_otherwise || is_waived {
             return Ok(None);
         }
+
         let mut kinds = Kind::ALL
             .iter()
             .filter_map(|kind| Some((*kind, kind.properties().templates.first()?)));
-        let found = kinds.find(|(_, it)| {
-            own_settings::are_missing(&self.unrendered_command(words, it.programs), it)
+        let found = kinds.find(|(_, template)| {
+            let launch = self.unrendered_command(words, template.programs);
+            own_settings::are_missing(&launch, template)
         });
         let Some((kind, template)) = found else {
             return Ok(None);
         };
+
         // A Redis master has no such setting, and RabbitMQ nodes are often joined once they run.
-        let (may_join_later, kind) = (matches!(kind, Kind::Redis | Kind::RabbitMq), kind.word());
+        let may_join_later = matches!(kind, Kind::Redis | Kind::RabbitMq);
+        let kind = kind.word();
         let cause = format!(
             "the command gives {kind} no cluster settings, so it may run as a separate cluster"
         );
         let fix = format!(
-            "start the agents with --server {kind} and `exec` without --for, or add --set cluster_settings=own if it \
-             gets them in another way"
+            "start the agents with --server {kind} and `exec` without --for, or add \
+             --set cluster_settings=own if it gets them in another way"
         );
-        let generated = self
-            .attested
-            .as_ref()
-            .zip(template.output)
-            .map(|(it, file)| it.dir.join(file));
-        if (has_data || may_join_later) && !generated.is_some_and(|file| file.exists()) {
+
+        let generated_file = match (&self.attested, template.output) {
+            (Some(reported), Some(file_name)) => Some(reported.dir.join(file_name)),
+            _ => None,
+        };
+        let may_find_peers = has_data || may_join_later;
+        if may_find_peers && !generated_file.is_some_and(|file| file.exists()) {
             return Ok(Some(format!("{cause}; {fix}")));
         }
         Err(config_error(cause, &fix))
@@ -302,18 +321,20 @@ impl ServerConfigArgs {
         output: &mut Output<'_>,
     ) -> Result<(Command, Option<String>), CliError> {
         let plan = self.plan(renderer, words, has_data)?;
-        plan.notes
-            .iter()
-            .try_for_each(|note| writeln!(output.err, "{note}"))?;
-        plan.files
-            .iter()
-            .try_for_each(config_file::RenderedConfigFile::write)?;
-        plan.warning
-            .iter()
-            .try_for_each(|warning| writeln!(output.err, "chronik-agent: warning: {warning}"))?;
+
+        for note in &plan.notes {
+            writeln!(output.err, "{note}")?;
+        }
+        for file in &plan.files {
+            file.write()?;
+        }
+        if let Some(warning) = &plan.warning {
+            writeln!(output.err, "chronik-agent: warning: {warning}")?;
+        }
         Ok((plan.launch.into_command(), plan.warning))
     }
 
+    /// Renders the command and every template, without writing anything.
     fn plan(
         &self,
         renderer: &TemplateRenderer,
@@ -326,33 +347,37 @@ impl ServerConfigArgs {
             notes: Vec::new(),
             warning: None,
         };
-        let mut outputs = self.outputs.iter();
-        let paired = self.templates.iter().map(|it| {
-            (
-                it,
-                if it.generates_file() {
-                    outputs.next()
-                } else {
-                    None
-                },
-            )
-        });
-        let mut paired: Vec<_> = paired.collect();
-        // The user's templates first: the server's configuration may be one of their outputs.
-        paired.sort_by_key(|(template, _)| !matches!(template, Template::File(_)));
-        for (template, path) in paired {
-            plan.launch.programs = template.rules().programs;
+
+        for (template, path) in self.templates_with_outputs() {
+            let rules = template.rules();
+            plan.launch.programs = rules.programs;
             let mut renderer = renderer.clone();
-            (template.rules().set_defaults)(&plan.launch, &plan.files, &mut renderer)?;
-            self.add_template(
-                &mut plan,
-                template,
-                path.map_or(Path::new(""), PathBuf::as_path),
-                &renderer,
-                has_data,
-            )?;
+            (rules.set_defaults)(&plan.launch, &plan.files, &mut renderer)?;
+            self.add_template(&mut plan, template, path, &renderer, has_data)?;
         }
         Ok(plan)
+    }
+
+    /// Returns the templates in the order of rendering, each with its `--output`, or an empty path if it has none.
+    fn templates_with_outputs(&self) -> Vec<(&Template, &Path)> {
+        let mut outputs = self.outputs.iter();
+        let mut from_user = Vec::new();
+        let mut built_in = Vec::new();
+        for template in &self.templates {
+            let output = if template.generates_file() {
+                outputs.next()
+            } else {
+                None
+            };
+            let path = output.map_or(Path::new(""), PathBuf::as_path);
+            match template {
+                Template::File(_) => from_user.push((template, path)),
+                Template::BuiltIn(_) => built_in.push((template, path)),
+            }
+        }
+
+        // The user's templates first: the server's configuration may be one of their outputs.
+        [from_user, built_in].concat()
     }
 
     /// Renders one template, and adds the resulting files and command changes to `plan`. Nothing is written yet.
@@ -373,32 +398,37 @@ impl ServerConfigArgs {
         let rules = template.rules();
         let (name, text) = template.read()?;
         let rendered = renderer.render(&name, &text);
+
         // A server with data may have written a newer member list to its file than any agent knows, so keep the file.
         // Quorum recovery discards that list.
-        let is_stale = self.rewrite
-            || rules.is_always_rewritten
-            || renderer.is_recovering() && rules.is_rewritten_on_recovery;
+        let is_discarded = renderer.is_recovering() && rules.is_rewritten_on_recovery;
+        let is_stale = self.rewrite || rules.is_always_rewritten || is_discarded;
         let is_kept = has_data && !is_stale && path.exists();
         let text = if is_kept {
             let kept = config_file::read_previous(path);
             if rendered.is_ok_and(|text| text != kept) {
                 let path = path.display();
                 notes.push(format!(
-                    "{path} was not overwritten because the server holds data: pass --rewrite to overwrite it"
+                    "{path} was not overwritten because the server holds data: pass --rewrite \
+                     to overwrite it"
                 ));
             }
             kept
         } else {
             rendered?
         };
+
+        // A variable that the user has set takes precedence over the template's.
         for (name, value) in rules.variables {
-            if !launch.env.contains_key(OsStr::new(name)) {
-                let value = renderer.render(&format!("variable {name}"), value)?;
-                if !value.is_empty() {
-                    launch.env.insert(name.into(), value.into());
-                }
+            if launch.env.contains_key(OsStr::new(name)) {
+                continue;
+            }
+            let value = renderer.render(&format!("variable {name}"), value)?;
+            if !value.is_empty() {
+                launch.env.insert(name.into(), value.into());
             }
         }
+
         let reported_dir = self.attested.as_ref();
         let mut start = ConfigMergeContext {
             launch,
@@ -422,18 +452,22 @@ impl ServerConfigArgs {
                 is_private,
             });
         }
-        for (file_name, text) in rules.initial_files.iter().filter(|_| !has_data) {
-            let dir = data_dir::find_dir_setting(&[], &self.set, "data_dir").unwrap_or_default();
-            let text = renderer.render(&name, text)?;
-            files.push(config_file::RenderedConfigFile {
-                path: dir.join(file_name),
-                text,
-                is_private: false,
-            });
+
+        if !has_data {
+            for (file_name, text) in rules.initial_files {
+                let dir =
+                    data_dir::find_dir_setting(&[], &self.set, "data_dir").unwrap_or_default();
+                let text = renderer.render(&name, text)?;
+                files.push(config_file::RenderedConfigFile {
+                    path: dir.join(file_name),
+                    text,
+                    is_private: false,
+                });
+            }
         }
-        if let Some(instructions) = rules
-            .join_instructions
-            .filter(|_| renderer.needs_admission())
+
+        if let Some(instructions) = rules.join_instructions
+            && renderer.needs_admission()
         {
             notes.push(renderer.render(&name, instructions)?);
         }
@@ -457,17 +491,19 @@ impl ServerConfigArgs {
                 .templates
                 .iter()
                 .any(|selected| selected.rules().name == template.name);
-            if is_selected || self.templates.is_empty() && launch.names_server() {
-                // An output may be the configuration file, and is not rendered yet.
-                let pending = |path: &PathBuf| {
-                    config_file::RenderedConfigFile::private(path.clone(), String::new())
-                };
-                let directories = read(
-                    &launch,
-                    &self.outputs.iter().map(pending).collect::<Vec<_>>(),
-                )?;
-                return Ok(Some((launch, directories)));
+            let is_implied = self.templates.is_empty() && launch.names_server();
+            if !is_selected && !is_implied {
+                continue;
             }
+
+            // An output may be the configuration file, and is not rendered yet.
+            let pending_files: Vec<_> = self
+                .outputs
+                .iter()
+                .map(|path| config_file::RenderedConfigFile::private(path.clone(), String::new()))
+                .collect();
+            let directories = read(&launch, &pending_files)?;
+            return Ok(Some((launch, directories)));
         }
         Ok(None)
     }
@@ -513,23 +549,21 @@ impl ServerConfigArgs {
             argv: rendered,
             ..ServerCommandLine::default()
         };
+
         for (name, value) in std::env::vars_os() {
             let rendered = if self.secret_variables.contains(&name) {
                 value
             } else {
-                render_if_template(
-                    renderer,
-                    &format!("variable {}", name.to_string_lossy()),
-                    &value,
-                )?
+                let place = format!("variable {}", name.to_string_lossy());
+                render_if_template(renderer, &place, &value)?
             };
             launch.env.insert(name, rendered);
         }
+
         for (name, value) in &self.env {
-            launch.env.insert(
-                name.into(),
-                render_if_template(renderer, &format!("--env {name}"), OsStr::new(value))?,
-            );
+            let rendered =
+                render_if_template(renderer, &format!("--env {name}"), OsStr::new(value))?;
+            launch.env.insert(name.into(), rendered);
         }
         Ok(launch)
     }

@@ -1,6 +1,6 @@
 //! Reports the supervised server's volumes, and defragments a spare when the agent asks for that.
 
-use std::{iter::once, path::PathBuf, time::Duration};
+use std::{ffi::OsString, iter::once, path::PathBuf, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
@@ -9,7 +9,11 @@ use crate::{
     cli::{api_flags::ApiFlags, client::KeepAlive},
     disk_space::{DefragStage, OldCopies, SpaceInstruction, SpaceReport, VolumeSpace},
     os::systemd,
-    servers::{ServerDataDirs, capabilities::OfflineDefrag, launch::data_archive},
+    servers::{
+        ServerDataDirs,
+        capabilities::{Defrag, OfflineDefrag},
+        launch::data_archive,
+    },
 };
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,52 +38,43 @@ pub(super) fn old_copies(dirs: &ServerDataDirs) -> OldCopies {
 
 /// Reports until the agent asks for a defragmentation.
 pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentation {
-    let tool = server.flag().and_then(|it| it.defrag(&server.tls_files()));
-    let (mut stored_bytes, mut most_bytes) = (None, None);
+    let tool = server
+        .flag()
+        .and_then(|flag| flag.defrag(&server.tls_files()));
     let keep_alive = KeepAlive::default();
+    let mut stored_bytes = None;
+    let mut peak_bytes = None;
+
     loop {
         for round in 0..LISTING_PERIOD {
             sleep(REPORT_INTERVAL).await;
-            let (tool, dirs, command) = (tool.clone(), server.dirs.clone(), server.command.clone());
+
+            let tool = tool.clone();
+            let dirs = server.dirs.clone();
+            let command = server.command.clone();
+            let lists_files = round == 0;
             // A hung disk must not keep signals from reaching the server.
             let inspection = tokio::task::spawn_blocking(move || {
-                let job = tool
-                    .map(|it| it.prepare_offline(&command, &dirs.dir))
-                    .transpose();
-                let volumes = Vec::from_iter(all(&dirs).map_while(|dir| VolumeSpace::of(dir)));
-                let is_listed = round == 0 && volumes.iter().any(VolumeSpace::is_nearly_full);
-                let (old_copies, error) = (
-                    is_listed.then(|| old_copies(&dirs)),
-                    job.as_ref().err().map(ToString::to_string),
-                );
-                let stored_bytes = if round == 0 {
-                    Some(all(&dirs).map(|dir| data_archive::data_bytes(dir)).sum())
-                } else {
-                    stored_bytes
-                };
-                (
-                    SpaceReport {
-                        volumes,
-                        old_copies,
-                        stored_bytes,
-                        defrag: None,
-                        error,
-                    },
-                    job,
-                )
+                inspect(tool.as_deref(), &command, &dirs, lists_files)
             });
-            let Ok((report, job)) = inspection.await else {
+            let Ok((mut report, job)) = inspection.await else {
                 continue;
             };
-            stored_bytes = report.stored_bytes;
-            if most_bytes.is_some() && stored_bytes > most_bytes {
-                systemd::extend_timeout(START_EXTENSION);
+
+            if let Some(measured) = report.stored_bytes {
+                let peak = peak_bytes.get_or_insert(measured);
+                if measured > *peak {
+                    systemd::extend_timeout(START_EXTENSION);
+                    *peak = measured;
+                }
+                stored_bytes = Some(measured);
             }
-            most_bytes = most_bytes.max(stored_bytes);
-            if send(api, &keep_alive, &report)
-                .await
-                .is_some_and(|it| it.defragment)
-                && let Ok(Some(job)) = job
+            // Between listings, the reports repeat the last measurement.
+            report.stored_bytes = stored_bytes;
+
+            let instruction = send(api, &keep_alive, &report).await;
+            if instruction.is_some_and(|instruction| instruction.defragment)
+                && let Some(job) = job
             {
                 return Defragmentation {
                     job,
@@ -90,6 +85,32 @@ pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentati
     }
 }
 
+/// Measures the volumes, and prepares a defragmentation if `tool` can make one. Blocks.
+fn inspect(
+    tool: Option<&dyn Defrag>,
+    command: &[OsString],
+    dirs: &ServerDataDirs,
+    lists_files: bool,
+) -> (SpaceReport, Option<OfflineDefrag>) {
+    let mut report = SpaceReport::default();
+    let mut job = None;
+    if let Some(tool) = tool {
+        match tool.prepare_offline(command, &dirs.dir) {
+            Ok(prepared) => job = Some(prepared),
+            Err(error) => report.error = Some(error.to_string()),
+        }
+    }
+
+    report.volumes = all(dirs).map_while(|dir| VolumeSpace::of(dir)).collect();
+    if lists_files {
+        if report.volumes.iter().any(VolumeSpace::is_nearly_full) {
+            report.old_copies = Some(old_copies(dirs));
+        }
+        report.stored_bytes = Some(all(dirs).map(|dir| data_archive::data_bytes(dir)).sum());
+    }
+    (report, job)
+}
+
 impl Defragmentation {
     pub(super) async fn run(self, api: &ApiFlags) {
         let mut report = SpaceReport {
@@ -97,6 +118,7 @@ impl Defragmentation {
             defrag: Some(DefragStage::Running),
             ..SpaceReport::default()
         };
+
         let reporting = async {
             let keep_alive = KeepAlive::default();
             loop {
@@ -108,7 +130,9 @@ impl Defragmentation {
             result = self.job => result,
             never = reporting => never,
         };
-        (report.defrag, report.error) = (Some(DefragStage::Finished), result.err());
+
+        report.defrag = Some(DefragStage::Finished);
+        report.error = result.err();
         send(api, &KeepAlive::default(), &report).await;
     }
 }
@@ -124,11 +148,6 @@ async fn send(
     report: &SpaceReport,
 ) -> Option<SpaceInstruction> {
     let client = api.client().ok()?.with_keep_alive(keep_alive);
-    timeout(
-        REPORT_TIMEOUT,
-        Box::pin(client.put("/v1/server/space", report)),
-    )
-    .await
-    .ok()?
-    .ok()
+    let request = Box::pin(client.put("/v1/server/space", report));
+    timeout(REPORT_TIMEOUT, request).await.ok()?.ok()
 }

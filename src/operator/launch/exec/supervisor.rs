@@ -93,6 +93,15 @@ enum Interruption {
     Stop(Signal),
 }
 
+/// Why the server must stop, after which `exec` starts again.
+enum RestartCause {
+    /// etcd rejects the plain clients that it should serve.
+    BadStart,
+    /// A recovery, the agent's decision or a newer cluster forbids it to run. It has this long to stop.
+    Objection(Duration),
+    Defragmentation(space::Defragmentation),
+}
+
 /// Runs `server`, and exits with its status. If the agent has it stopped, starts `exec` again instead.
 pub(super) async fn run(
     server: &Command,
@@ -103,8 +112,10 @@ pub(super) async fn run(
     check_program(server)?;
     let listeners = FORWARDED
         .iter()
-        .map(|it| signal(SignalKind::from_raw(it.as_raw())));
-    let listeners = listeners.collect::<io::Result<Vec<_>>>()?;
+        .map(|forwarded| signal(SignalKind::from_raw(forwarded.as_raw())))
+        .collect::<io::Result<Vec<_>>>()?;
+
+    // The child is this program again, which ties its life to this process and then becomes the server.
     let mut command = this_program();
     command.args(["exec", "--parent", &std::process::id().to_string(), "--"]);
     command.arg(server.get_program()).args(server.get_args());
@@ -113,11 +124,13 @@ pub(super) async fn run(
             .get_envs()
             .filter_map(|(name, value)| Some((name, value?))),
     );
+
     let relay = relay_notifications(notification_socket(&mut command)?);
     let server = Server {
         child: tokio::process::Command::from(command).spawn()?,
         listeners,
     };
+
     let companion = run_companion(supervised.companion.take());
     tokio::select! {
         status = server.supervise(supervised, api, output) => exit_like(status?),
@@ -134,56 +147,72 @@ async fn run_companion(companion: Option<BoxFuture<'static, ()>>) -> Infallible 
 }
 
 impl Server {
+    /// Returns the server's status once it has exited by itself or on a signal. If it must be stopped for another reason,
+    /// replaces this process with a new `exec`.
     async fn supervise(
         mut self,
-        Supervised {
+        supervised: Supervised,
+        api: &ApiFlags,
+        output: &mut Output<'_>,
+    ) -> io::Result<ExitStatus> {
+        let Supervised {
             server,
             mut restorer,
             tls,
             recorder,
             ..
-        }: Supervised,
-        api: &ApiFlags,
-        output: &mut Output<'_>,
-    ) -> io::Result<ExitStatus> {
-        let recovery = Box::pin(await_objection(
+        } = supervised;
+        let bad_starts = std::env::var_os(BAD_STARTS)
+            .and_then(|count| count.to_str()?.parse().ok())
+            .unwrap_or(0);
+
+        let objection = Box::pin(await_objection(
             &server,
             restorer.as_deref_mut(),
             recorder,
             api,
         ));
-        let renewed = tls.zip(self.child.id());
+        let pid = self.child.id();
         let renewal = async {
-            let Some((tls, pid)) = renewed else {
-                return std::future::pending().await;
-            };
-            Box::pin(tls.renew(&server, pid, api, output)).await
+            match (tls, pid) {
+                (Some(tls), Some(pid)) => Box::pin(tls.renew(&server, pid, api, output)).await,
+                _ => std::future::pending().await,
+            }
         };
-        let bad_starts = std::env::var_os(BAD_STARTS)
-            .and_then(|it| it.to_str()?.parse().ok())
-            .unwrap_or(0);
-        let mut is_bad_start = false;
         let watching = async {
             tokio::select! {
                 true = Box::pin(has_started_badly(&server)), if bad_starts < MAX_BAD_STARTS => {
-                    is_bad_start = true;
-                    (SPARE_STOP_TIMEOUT, None)
+                    RestartCause::BadStart
                 }
                 never = renewal => match never {},
-                stop_timeout = recovery => (stop_timeout, None),
-                defragmentation = space::watch(&server, api) => (SPARE_STOP_TIMEOUT, Some(defragmentation)),
+                stop_timeout = objection => RestartCause::Objection(stop_timeout),
+                job = space::watch(&server, api) => RestartCause::Defragmentation(job),
             }
         };
-        let (stop_timeout, defragmentation) = match (self.during(watching).await, &restorer) {
-            (Ok(task), _) => task,
-            (Err(Interruption::Exited(status)), _) => return status,
-            (Err(Interruption::Stop(signal)), Some(restorer)) if restorer.has_store => {
-                return Box::pin(self.shut_down(signal, restorer, api, output)).await;
-            }
-            (Err(Interruption::Stop(signal)), _) => {
-                return self.stop(signal, std::future::pending::<()>).await;
-            }
-        };
+
+        let outcome = self.during(watching).await;
+        match outcome {
+            Ok(cause) => self.restart(cause, bad_starts, api, output).await,
+            Err(Interruption::Exited(status)) => status,
+            Err(Interruption::Stop(signal)) => match &restorer {
+                Some(restorer) if restorer.has_store => {
+                    Box::pin(self.shut_down(signal, restorer, api, output)).await
+                }
+                Some(_) | None => self.stop(signal, std::future::pending::<()>).await,
+            },
+        }
+    }
+
+    /// Stops the server, runs any defragmentation, and replaces this process with a new `exec`. Returns a successful
+    /// status instead if a signal asks `exec` to stop meanwhile.
+    async fn restart(
+        &mut self,
+        cause: RestartCause,
+        bad_starts: u32,
+        api: &ApiFlags,
+        output: &mut Output<'_>,
+    ) -> io::Result<ExitStatus> {
+        let is_bad_start = matches!(cause, RestartCause::BadStart);
         if is_bad_start {
             writeln!(
                 output.err,
@@ -191,6 +220,11 @@ impl Server {
             )
             .ok();
         }
+
+        let stop_timeout = match cause {
+            RestartCause::Objection(stop_timeout) => stop_timeout,
+            RestartCause::BadStart | RestartCause::Defragmentation(_) => SPARE_STOP_TIMEOUT,
+        };
         send_signal(&self.child, Signal::TERM);
         let interruption = self.during(sleep(stop_timeout)).await;
         send_signal(&self.child, Signal::KILL);
@@ -198,20 +232,21 @@ impl Server {
         if let Err(Interruption::Stop(_)) = interruption {
             return Ok(ExitStatus::default());
         }
-        if let Some(defragmentation) = defragmentation {
-            let stopped =
-                async { while !STOPPING.contains(&next_signal(&mut self.listeners).await) {} };
+
+        if let RestartCause::Defragmentation(defragmentation) = cause {
             tokio::select! {
                 biased;
-                () = stopped => return Ok(ExitStatus::default()),
+                () = await_signal(&mut self.listeners, &STOPPING) => return Ok(ExitStatus::default()),
                 () = defragmentation.run(api) => {}
             }
         }
-        let count = is_bad_start.then(|| (BAD_STARTS, (bad_starts + 1).to_string()));
-        Err(this_program()
-            .args(std::env::args_os().skip(1))
-            .envs(count)
-            .exec())
+
+        let mut command = this_program();
+        command.args(std::env::args_os().skip(1));
+        if is_bad_start {
+            command.env(BAD_STARTS, (bad_starts + 1).to_string());
+        }
+        Err(command.exec())
     }
 
     /// Passes on `signal`, and repeats `work` until the server has exited.
@@ -240,18 +275,21 @@ impl Server {
     ) -> io::Result<ExitStatus> {
         let report = async |step| restorer.report_shutdown(&api.client().ok()?, step).await;
         let can_export = restorer.snapshots().can_export();
+
+        // A server whose data cannot be exported after it has stopped is backed up while it still runs.
         if !can_export {
             self.during(timeout(LIVE_BACKUP_TIMEOUT, report(Shutdown::Begun)))
                 .await
                 .ok();
         }
+
         let reporting =
             || async { tokio::join!(report(Shutdown::Begun), sleep(restorer.report_interval())) };
         let status = self.stop(signal, reporting).await;
+
         if can_export {
             // A second Ctrl-C skips the backup. SIGTERM does not, because the kubelet may send it twice.
-            let interrupted =
-                async { while next_signal(&mut self.listeners).await != Signal::INT {} };
+            let interrupted = await_signal(&mut self.listeners, &[Signal::INT]);
             tokio::select! {
                 reported = report(Shutdown::Exited) => {
                     if let Some(message) = reported {
@@ -261,6 +299,7 @@ impl Server {
                 () = interrupted => {}
             }
         }
+
         timeout(FAREWELL_TIMEOUT, report(Shutdown::Finished))
             .await
             .ok();
@@ -300,14 +339,17 @@ async fn await_objection(
         let keep_alive = KeepAlive::default();
         loop {
             // A new client reads the API token again, which may have been rotated.
-            if let Ok(client) = api.client()
-                && Box::pin(restorer.watch(&client.with_keep_alive(&keep_alive))).await
-            {
-                return restorer.snapshots().stop_timeout();
+            if let Ok(client) = api.client() {
+                let client = client.with_keep_alive(&keep_alive);
+                let must_stop = Box::pin(restorer.watch(&client)).await;
+                if must_stop {
+                    return restorer.snapshots().stop_timeout();
+                }
             }
             sleep(restorer.report_interval()).await;
         }
     };
+
     let recording = async {
         let Some(mut recorder) = recorder else {
             return std::future::pending().await;
@@ -321,37 +363,49 @@ async fn await_objection(
         .ok();
         SPARE_STOP_TIMEOUT
     };
+
     let stop_timeout = tokio::select! {
         time = recovery => time,
         time = recording => time,
     };
+
     let dir = server.dirs.dir.clone();
+    let revoking = tokio::task::spawn_blocking(move || ResumeRecord::revoke(&dir));
     // A hung disk must not keep the server running.
-    timeout(
-        FAREWELL_TIMEOUT,
-        tokio::task::spawn_blocking(move || ResumeRecord::revoke(&dir)),
-    )
-    .await
-    .ok();
+    timeout(FAREWELL_TIMEOUT, revoking).await.ok();
     stop_timeout
 }
 
+/// Waits for any signal. `listeners` are in the order of [`FORWARDED`].
 async fn next_signal(listeners: &mut [unix::Signal]) -> Signal {
-    FORWARDED[select_all(listeners.iter_mut().map(|it| Box::pin(it.recv())))
-        .await
-        .1]
+    let receiving = listeners
+        .iter_mut()
+        .map(|listener| Box::pin(listener.recv()));
+    let (_, index, _) = select_all(receiving).await;
+    FORWARDED[index]
+}
+
+/// Waits for one of the `wanted` signals, and discards any others.
+async fn await_signal(listeners: &mut [unix::Signal], wanted: &[Signal]) {
+    loop {
+        let signal = next_signal(listeners).await;
+        if wanted.contains(&signal) {
+            return;
+        }
+    }
 }
 
 /// Replaces this process with `command`, which dies with `parent` as if the two were one process.
 pub(super) fn exec_child(parent: i32, command: &[OsString]) -> io::Result<Infallible> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    match command
-        .split_first()
-        .filter(|_| Pid::as_raw(getppid()) == parent)
+
+    // The signal is not sent for a parent that had already exited.
+    if let Some((program, arguments)) = command.split_first()
+        && Pid::as_raw(getppid()) == parent
     {
-        Some((program, arguments)) => Err(Command::new(program).args(arguments).exec()),
-        None => Err(io::Error::other("its parent has exited")),
+        return Err(Command::new(program).args(arguments).exec());
     }
+    Err(io::Error::other("its parent has exited"))
 }
 
 /// Finds a missing program here, because the child cannot tell the agent.
@@ -383,19 +437,14 @@ fn send_signal(child: &Child, signal: Signal) {
 /// Ends this process so that a service manager sees what became of the server. As for systemd, an end by SIGTERM or SIGINT
 /// is a success.
 fn exit_like(status: ExitStatus) -> ! {
-    let fatal = status
-        .signal()
-        .filter(|it| !STOPPING.map(Signal::as_raw).contains(it));
-    if fatal.is_some() {
+    if let Some(signal) = status.signal()
+        && !STOPPING.map(Signal::as_raw).contains(&signal)
+    {
         // The server's own signal might be handled here, or dump a useless core. PID 1 ignores this one too.
         kill_process(getpid(), Signal::KILL).ok();
+        std::process::exit(128 + signal);
     }
-    std::process::exit(
-        status
-            .code()
-            .or(fatal.map(|signal| 128 + signal))
-            .unwrap_or(0),
-    )
+    std::process::exit(status.code().unwrap_or(0))
 }
 
 /// Gives the server a socket in place of systemd's, which accepts notifications only from the main process.

@@ -52,66 +52,80 @@ pub(super) fn of_error(error: &ExecError) -> Obstacle {
         .because(error.to_string().lines().next().unwrap_or_default())
 }
 
+/// Reads one byte of the unreadable file, to tell missing permissions and a failing disk from damaged data.
 fn of_data(DataError { path, problem }: &DataError) -> Obstacle {
     let detail = format!("cannot read the data in {} ({problem})", path.display());
-    match File::open(path)
-        .and_then(|mut file| file.read(&mut [0]))
-        .err()
-    {
-        Some(error) if error.kind() == ErrorKind::PermissionDenied => ObstacleKind::Refused
-            .because(format!(
-                "{detail}: run `exec` as its owner, or correct its permissions"
-            )),
-        error => error
-            .as_ref()
-            .and_then(mounts::disk_fault)
-            .unwrap_or(ObstacleKind::DataUnreadable)
-            .because(detail),
+    let Err(error) = File::open(path).and_then(|mut file| file.read(&mut [0])) else {
+        return ObstacleKind::DataUnreadable.because(detail);
+    };
+
+    if error.kind() == ErrorKind::PermissionDenied {
+        return ObstacleKind::Refused.because(format!(
+            "{detail}: run `exec` as its owner, or correct its permissions"
+        ));
     }
+    let kind = mounts::disk_fault(&error).unwrap_or(ObstacleKind::DataUnreadable);
+    kind.because(detail)
 }
 
 /// Returns what may make the coming start fail. That does not prevent the start, because the server may be another
 /// user, or have other mounts and ports.
 pub(super) fn observe(server: &LocalServer, prepared: &Prepared) -> Option<Obstacle> {
-    let mut dirs = server.dirs.log_dir.iter().chain([&server.dirs.dir]);
-    dirs.find_map(|dir| of_volume(dir))
-        .or_else(|| {
-            let kind = server.flag()?.kind();
-            // A companion process, such as Sentinel, rightly holds its port.
-            let companions = || {
-                kind.properties()
-                    .templates
-                    .iter()
-                    .filter(|it| it.programs.is_empty())
-            };
-            let own = kind
-                .facts()
-                .endpoints
-                .iter()
-                .filter(|it| !companions().any(|other| it.names[0].ends_with(other.name)));
-            let taken = own
-                .filter_map(|it| it.of(&prepared.endpoints)?.1.parse().ok())
-                .find(|addr| is_in_use(*addr))?;
-            Some(exits_and(&format!("another process listens on {taken}")))
-        })
-        .or_else(|| Some(ObstacleKind::Refused.because(prepared.warning.as_ref()?)))
+    let log_obstacle = server.dirs.log_dir.as_deref().and_then(of_volume);
+    if let Some(obstacle) = log_obstacle.or_else(|| of_volume(&server.dirs.dir)) {
+        return Some(obstacle);
+    }
+
+    if let Some(addr) = address_in_use(server, prepared) {
+        return Some(exits_and(&format!("another process listens on {addr}")));
+    }
+
+    let warning = prepared.warning.as_ref()?;
+    Some(ObstacleKind::Refused.because(warning))
 }
 
+/// Returns the first of the server's own addresses on which another process listens.
+fn address_in_use(server: &LocalServer, prepared: &Prepared) -> Option<SocketAddr> {
+    let kind = server.flag()?.kind();
+    for endpoint in kind.facts().endpoints {
+        // A companion process, such as Sentinel, rightly holds its port.
+        let is_companions = kind.properties().templates.iter().any(|template| {
+            template.programs.is_empty() && endpoint.names[0].ends_with(template.name)
+        });
+        if is_companions {
+            continue;
+        }
+
+        if let Some((_, address)) = endpoint.of(&prepared.endpoints)
+            && let Ok(addr) = address.parse()
+            && is_in_use(addr)
+        {
+            return Some(addr);
+        }
+    }
+    None
+}
+
+/// Returns the obstacle if `dir` is not writable, or its volume is full.
 fn of_volume(dir: &Path) -> Option<Obstacle> {
     let name = dir.display();
     if let Err(error) = access(dir, Access::WRITE_OK).map_err(io::Error::from) {
         let detail = format!("cannot write to {name}: {error}");
-        let denied = (error.kind() == ErrorKind::PermissionDenied)
-            .then(|| exits_and(&format!("`exec` {detail}")));
-        return denied.or_else(|| Some(mounts::disk_fault(&error)?.because(detail)));
-    }
-    // Some file systems report no totals, and so nothing free.
-    let lack = match statvfs(dir).ok()? {
-        it if it.f_files > 0 && it.f_favail == 0 => "no free inodes".to_owned(),
-        it if it.f_blocks > 0 && it.f_bavail.saturating_mul(it.f_frsize) < MIN_FREE_MIB << 20 => {
-            format!("less than {MIN_FREE_MIB} MiB of free space")
+        if error.kind() == ErrorKind::PermissionDenied {
+            return Some(exits_and(&format!("`exec` {detail}")));
         }
-        _ => return None,
+        return mounts::disk_fault(&error).map(|kind| kind.because(detail));
+    }
+
+    let volume = statvfs(dir).ok()?;
+    let free_bytes = volume.f_bavail.saturating_mul(volume.f_frsize);
+    // Some file systems report no totals, and so nothing free.
+    let lack = if volume.f_files > 0 && volume.f_favail == 0 {
+        "no free inodes".to_owned()
+    } else if volume.f_blocks > 0 && free_bytes < (MIN_FREE_MIB << 20) {
+        format!("less than {MIN_FREE_MIB} MiB of free space")
+    } else {
+        return None;
     };
     Some(ObstacleKind::DiskFull.because(format!("the volume of {name} has {lack}")))
 }

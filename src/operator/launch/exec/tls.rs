@@ -46,28 +46,39 @@ pub(super) struct ServerTls {
 
 /// Returns `None` without automatic TLS.
 fn host_certificate(server: &LocalServer, endpoints: &Endpoints) -> Option<HostCertificate> {
-    let (settings, config) = (&server.settings.tls, &server.info.config);
-    let local = server
-        .flag()
-        .and_then(|it| Some(it.address()?.rsplit_once(':')?.0.to_owned()));
+    let settings = &server.settings.tls;
+    let config = &server.info.config;
+    let ca_file = settings.ca_file.clone()?;
+
     let mut names = server_names(&config.cluster, endpoints);
-    names.extend(
-        settings
-            .names
-            .iter()
-            .cloned()
-            .chain(local)
-            .chain([config.node_name.to_string()]),
-    );
+    names.extend(settings.names.iter().cloned());
+    if let Some(flag) = server.flag()
+        && let Some(address) = flag.address()
+        && let Some((host, _port)) = address.rsplit_once(':')
+    {
+        names.push(host.to_owned());
+    }
+    names.push(config.node_name.to_string());
+
     // Any other server would go on presenting its first certificate.
     let is_reloaded = server.managed_tls().is_some() || server.configuration.tls_reload.is_some();
+    let lifetime = is_reloaded.then_some(settings.lifetime.0);
     let dir = std::path::absolute(&server.dirs.dir).unwrap_or_else(|_| server.dirs.dir.clone());
-    Some(HostCertificate::new(
-        settings.ca_file.clone()?,
-        dir,
-        names,
-        is_reloaded.then_some(settings.lifetime.0),
-    ))
+    Some(HostCertificate::new(ca_file, dir, names, lifetime))
+}
+
+/// Returns the CAs that the server was last given to trust.
+fn stored_cas(certificate: &HostCertificate) -> Vec<Certificate> {
+    let [ca_path, _, _] = certificate.files();
+    read_certificates(&ca_path)
+}
+
+/// Returns the CAs that `--tls-ca-file` holds now.
+fn configured_cas(server: &LocalServer) -> Vec<Certificate> {
+    match &server.settings.tls.ca_file {
+        Some(file) => read_certificates(file),
+        None => Vec::new(),
+    }
 }
 
 /// Provides a certificate for the checks before the start, some of which connect to other servers.
@@ -80,8 +91,11 @@ pub(super) fn ensure_certificate(server: &LocalServer) {
         certificate.refresh(|_| true, now());
         return;
     }
+
     // After a rotation that this host has missed, the others reject its certificate.
-    let [last, chain] = [0, 1].map(|at| read_certificates(&certificate.files()[at]));
+    let [ca_path, cert_path, _] = certificate.files();
+    let last = read_certificates(&ca_path);
+    let chain = read_certificates(&cert_path);
     certificate.kept.clone_from(&last);
     certificate.refresh(
         |ca| ca.is_trusted_by(&last) && find_anchor(ca.certificates(), &chain).is_none(),
@@ -91,12 +105,13 @@ pub(super) fn ensure_certificate(server: &LocalServer) {
 
 /// Returns true if a server with `--tls-allow-plain` has come up without serving its plain clients.
 pub(super) async fn has_started_badly(server: &LocalServer) -> bool {
-    let Some(managed) = server
-        .managed_tls()
-        .filter(|_| server.settings.tls.allows_plain)
-    else {
+    let Some(managed) = server.managed_tls() else {
         return false;
     };
+    if !server.settings.tls.allows_plain {
+        return false;
+    }
+
     loop {
         sleep(START_CHECK_INTERVAL).await;
         if let Some(is_lost) = managed.has_lost_plain_clients().await {
@@ -115,18 +130,22 @@ impl ServerTls {
         let Some(mut certificate) = host_certificate(server, endpoints) else {
             return Ok(None);
         };
-        let last = read_certificates(&certificate.files()[0]);
+        let last = stored_cas(&certificate);
         certificate.kept = still_needed(&last, server, decision).await;
+
         // With an unrelated CA, the server would be cut off from the running voters.
         let accepts_any = certificate.kept.is_empty() || !certificate.is_usable(now());
-        let (_, finding) = certificate.refresh(|it| accepts_any || it.is_trusted_by(&last), now());
-        if let Some(finding) = finding.filter(|_| !certificate.is_usable(now())) {
+        let (_, finding) = certificate.refresh(|ca| accepts_any || ca.is_trusted_by(&last), now());
+        if let Some(finding) = finding
+            && !certificate.is_usable(now())
+        {
             let (_, cause, fix) = finding.explain(server.info.config.node_name.as_str());
             return Err(config_error(cause, &fix));
         }
-        certificate.kept = read_certificates(&certificate.files()[0]);
+        certificate.kept = stored_cas(&certificate);
+
         let allows_plain = server.settings.tls.allows_plain;
-        let [ca, cert, key] = certificate.files().map(|it| it.display().to_string());
+        let [ca, cert, key] = certificate.files().map(|path| path.display().to_string());
         let files =
             json!({"ca_file": ca, "cert_file": cert, "key_file": key, "allow_plain": allows_plain});
         let mut tls = Self {
@@ -134,40 +153,52 @@ impl ServerTls {
             plain: None,
             template_variables: vec![("auto_tls", files)],
         };
-        if let Some(managed) = server.managed_tls() {
-            let is_new = decision.response.decision == DecisionName::Bootstrap;
-            let voters = &if is_new {
-                Vec::new()
-            } else {
-                decision.voter_endpoints()
-            };
-            let member = StartingMember {
-                dirs: &server.dirs,
-                endpoints,
-                voters,
-                files: &server.tls_files(),
-                allows_plain,
-            };
-            let schemes = managed.settle_schemes(&member).await;
-            tls.template_variables.extend([
-                (
-                    "scheme",
-                    json!(if schemes.plain.is_some() {
-                        "http"
-                    } else {
-                        "https"
-                    }),
-                ),
-                ("peer_schemes", json!(schemes.listed)),
-                ("peer_url_updated", json!("true")),
-            ]);
-            tls.plain = if allows_plain {
-                Some(Finding::PlainAllowed)
-            } else {
-                schemes.plain.map(Finding::from)
-            };
-        }
+        tls.settle_schemes(server, endpoints, decision).await;
         Ok(Some(tls))
+    }
+
+    /// If the driver manages TLS, has it choose the schemes of the peer URLs, and passes them to the templates.
+    async fn settle_schemes(
+        &mut self,
+        server: &LocalServer,
+        endpoints: &Endpoints,
+        decision: &Decision,
+    ) {
+        let Some(managed) = server.managed_tls() else {
+            return;
+        };
+
+        let allows_plain = server.settings.tls.allows_plain;
+        let is_new_cluster = decision.response.decision == DecisionName::Bootstrap;
+        let voters = if is_new_cluster {
+            Vec::new()
+        } else {
+            decision.voter_endpoints()
+        };
+        let member = StartingMember {
+            dirs: &server.dirs,
+            endpoints,
+            voters: &voters,
+            files: &server.tls_files(),
+            allows_plain,
+        };
+        let schemes = managed.settle_schemes(&member).await;
+
+        let own_scheme = if schemes.plain.is_some() {
+            "http"
+        } else {
+            "https"
+        };
+        self.template_variables.extend([
+            ("scheme", json!(own_scheme)),
+            ("peer_schemes", json!(schemes.listed)),
+            ("peer_url_updated", json!("true")),
+        ]);
+        self.plain = if allows_plain {
+            Some(Finding::PlainAllowed)
+        } else {
+            schemes.plain.map(Finding::from)
+        };
     }
 
     /// Renews the certificate of the server with the process id `pid`, and reports to the agent.
@@ -178,46 +209,71 @@ impl ServerTls {
         api: &ApiFlags,
         output: &mut Output<'_>,
     ) -> Infallible {
-        let (mut needs_reload, mut last) = (false, Vec::new());
+        let mut needs_reload = false;
+        let mut previous_findings = Vec::new();
         loop {
-            let (mut certificate, trusted) =
-                (self.certificate.clone(), self.certificate.kept.clone());
-            // A hung disk must not keep signals from reaching the server.
-            let refreshed = spawn_blocking(move || {
-                let result = certificate.refresh(|it| it.is_trusted_by(&trusted), now());
-                (result, certificate)
-            });
             let mut findings = Vec::new();
-            if let Ok(((is_renewed, finding), certificate)) = refreshed.await {
-                (self.certificate, needs_reload) = (certificate, needs_reload || is_renewed);
-                let is_retired = self.certificate.trusts_retired_ca();
-                findings.extend(finding.or(is_retired.then_some(Finding::RetiredCaTrusted)));
-            }
+            let is_renewed = self.refresh(&mut findings).await;
+            needs_reload |= is_renewed;
+
+            // A reload that fails is repeated in the next round.
             if needs_reload && let Some(command) = &server.configuration.tls_reload {
-                let failure = reload(command, pid).await.err();
-                needs_reload = failure.is_some();
-                findings.extend(failure.map(Finding::ReloadFailed));
+                match reload(command, pid).await {
+                    Ok(()) => needs_reload = false,
+                    Err(why) => findings.push(Finding::ReloadFailed(why)),
+                }
             }
-            findings.extend(self.plain.clone());
-            for finding in findings.iter().filter(|it| !last.contains(*it)) {
-                let (_, message, fix) = finding.explain(server.info.config.node_name.as_str());
-                writeln!(output.err, "chronik-agent: warning: {message}; {fix}").ok();
+            if let Some(plain) = &self.plain {
+                findings.push(plain.clone());
             }
-            last.clone_from(&findings);
-            if let Ok(client) = api.client() {
-                let report = TlsReport {
-                    findings,
-                    trusted: key_ids(&self.certificate.kept),
-                };
-                timeout(
-                    REPORT_TIMEOUT,
-                    Box::pin(client.put::<Value>("/v1/server/tls", &report)),
-                )
-                .await
-                .ok();
+
+            for finding in &findings {
+                if !previous_findings.contains(finding) {
+                    let (_, message, fix) = finding.explain(server.info.config.node_name.as_str());
+                    writeln!(output.err, "chronik-agent: warning: {message}; {fix}").ok();
+                }
             }
+            previous_findings.clone_from(&findings);
+
+            self.report(findings, api).await;
             sleep(server.settings.tls.lifetime.check_interval()).await;
         }
+    }
+
+    /// Renews the certificate if that is due, and adds any problem to `findings`. Returns true if it was renewed.
+    async fn refresh(&mut self, findings: &mut Vec<Finding>) -> bool {
+        let mut certificate = self.certificate.clone();
+        let trusted = self.certificate.kept.clone();
+        // A hung disk must not keep signals from reaching the server.
+        let refreshing = spawn_blocking(move || {
+            let (is_renewed, finding) = certificate.refresh(|ca| ca.is_trusted_by(&trusted), now());
+            (certificate, is_renewed, finding)
+        });
+        let Ok((certificate, is_renewed, finding)) = refreshing.await else {
+            return false;
+        };
+        self.certificate = certificate;
+
+        let trusts_retired_ca = self.certificate.trusts_retired_ca();
+        if let Some(finding) = finding {
+            findings.push(finding);
+        } else if trusts_retired_ca {
+            findings.push(Finding::RetiredCaTrusted);
+        }
+        is_renewed
+    }
+
+    /// Sends `findings` and the trusted CAs to the agent, if it responds.
+    async fn report(&self, findings: Vec<Finding>, api: &ApiFlags) {
+        let Ok(client) = api.client() else {
+            return;
+        };
+        let report = TlsReport {
+            findings,
+            trusted: key_ids(&self.certificate.kept),
+        };
+        let request = Box::pin(client.put::<Value>("/v1/server/tls", &report));
+        timeout(REPORT_TIMEOUT, request).await.ok();
     }
 }
 
@@ -227,29 +283,30 @@ async fn still_needed(
     server: &LocalServer,
     decision: &Decision,
 ) -> Vec<Certificate> {
-    let next = server
-        .settings
-        .tls
-        .ca_file
-        .as_deref()
-        .map(read_certificates)
-        .unwrap_or_default();
-    if last.iter().all(|it| next.contains(it)) {
+    let next = configured_cas(server);
+    if last.iter().all(|ca| next.contains(ca)) {
         return Vec::new();
     }
-    let (voters, files) = (decision.voter_endpoints(), server.tls_files());
-    let has_greeting = server.flag().is_some_and(|it| it.kind() == Kind::Nats);
-    let chains = voters
+
+    let voters = decision.voter_endpoints();
+    let files = server.tls_files();
+    let has_greeting = server.flag().is_some_and(|flag| flag.kind() == Kind::Nats);
+    let handshakes = voters
         .iter()
         .flat_map(Endpoints::values)
-        .map(|it| presented_chain(it, &files, has_greeting));
-    let mut rejected = Vec::from_iter(join_all(chains).await.into_iter().flatten());
-    rejected.retain(|chain| find_anchor(&next, chain).is_none());
+        .map(|address| presented_chain(address, &files, has_greeting));
+    let chains = join_all(handshakes).await;
+
+    let rejected_chains: Vec<_> = chains
+        .into_iter()
+        .flatten()
+        .filter(|chain| find_anchor(&next, chain).is_none())
+        .collect();
     last.iter()
-        .filter(|it| {
-            rejected
+        .filter(|ca| {
+            rejected_chains
                 .iter()
-                .any(|chain| find_anchor(last, chain) == Some(it))
+                .any(|chain| find_anchor(last, chain) == Some(ca))
         })
         .cloned()
         .collect()
@@ -264,29 +321,24 @@ pub(super) async fn serves_under_newer_ca(
     name: &str,
     endpoints: &Endpoints,
 ) -> bool {
-    let (Some(own), Some(peers)) = (
-        host_certificate(server, &Endpoints::new()),
-        server.peer_inspection(),
-    ) else {
+    let Some(own) = host_certificate(server, &Endpoints::new()) else {
         return false;
     };
+    let Some(peers) = server.peer_inspection() else {
+        return false;
+    };
+
     let [ca, cert, key] = own.files();
-    let mut trusted = server
-        .settings
-        .tls
-        .ca_file
-        .as_deref()
-        .map(read_certificates)
-        .unwrap_or_default();
+    let mut trusted = configured_cas(server);
     trusted.extend(read_certificates(&ca));
-    let Some(newest) = trusted.iter().map(|it| it.validity.not_before).max() else {
+    let Some(newest) = trusted.iter().map(|ca| ca.validity.not_before).max() else {
         return false;
     };
 
     let own_name = server.info.config.node_name.as_str();
     let is_named_after_host = read_certificates(&cert)
         .first()
-        .is_some_and(|it| it.has_name(own_name));
+        .is_some_and(|leaf| leaf.has_name(own_name));
     let files = TlsFiles {
         ca: Some(ca),
         cert: Some(cert),
@@ -309,7 +361,9 @@ pub(super) async fn serves_under_newer_ca(
 
     // A rotated CA is always in the chain, signed by its predecessor.
     let is_newer = leaf.subject.contains(HOST_NAME)
-        && issuers.iter().any(|it| it.validity.not_before > newest);
+        && issuers
+            .iter()
+            .any(|issuer| issuer.validity.not_before > newest);
     // An unrelated deployment that has taken over the address has another host name.
     let is_same_host = !is_named_after_host || leaf.has_name(name);
 
@@ -323,10 +377,11 @@ async fn reload(script: &str, pid: u32) -> Result<(), String> {
         .args(["-c", script])
         .env("SERVER_PID", pid.to_string())
         .kill_on_drop(true);
-    match timeout(RELOAD_TIMEOUT, command.status())
-        .await
-        .map_err(|_| "it timed out")?
-    {
+
+    let Ok(result) = timeout(RELOAD_TIMEOUT, command.status()).await else {
+        return Err("it timed out".to_owned());
+    };
+    match result {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(status.to_string()),
         Err(error) => Err(error.to_string()),

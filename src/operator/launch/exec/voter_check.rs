@@ -45,10 +45,16 @@ pub(super) fn other_voters(server: &LocalServer, decision: &Decision) -> Vec<Oth
     let response = &decision.response;
     let mut voters = Vec::new();
     for voter in response.voters.iter().flatten() {
-        let name = voter.name.as_ref().map(ToString::to_string);
-        if voter.id != Some(server.info.id)
-            && let Some(name) = name.or_else(|| voter.endpoints.values().next().cloned())
-        {
+        if voter.id == Some(server.info.id) {
+            continue;
+        }
+
+        // A voter without a name is known by its first address.
+        let name = match &voter.name {
+            Some(name) => Some(name.to_string()),
+            None => voter.endpoints.values().next().cloned(),
+        };
+        if let Some(name) = name {
             voters.push(OtherVoter {
                 name,
                 endpoints: voter.endpoints.clone(),
@@ -61,18 +67,15 @@ pub(super) fn other_voters(server: &LocalServer, decision: &Decision) -> Vec<Oth
         && !response.recover
         && let Some(peers) = server.peer_inspection()
     {
-        let listed: Vec<&Endpoints> = response
-            .voters
-            .iter()
-            .flatten()
-            .map(|it| &it.endpoints)
-            .collect();
         for (name, endpoints) in peers.stored_members(&server.dirs) {
-            if !listed.iter().any(|it| share_address(it, &endpoints)) {
+            let mut listed = response.voters.iter().flatten();
+            let is_listed = listed.any(|voter| share_address(&voter.endpoints, &endpoints));
+            if !is_listed {
                 voters.push(OtherVoter { name, endpoints });
             }
         }
     }
+
     voters.retain(|voter| voter.name != server.info.config.node_name.as_str());
     voters
 }
@@ -83,14 +86,14 @@ pub(super) async fn ask(
     me: Option<&Identity>,
     voters: &[OtherVoter],
 ) -> Vec<VoterAnswer> {
-    let answers = join_all(
-        voters
-            .iter()
-            .map(|voter| Box::pin(ask_voter(server, me, voter))),
-    )
-    .await;
-    let named = voters.iter().zip(answers);
-    named
+    let requests = voters
+        .iter()
+        .map(|voter| Box::pin(ask_voter(server, me, voter)));
+    let answers = join_all(requests).await;
+
+    voters
+        .iter()
+        .zip(answers)
         .map(|(voter, answer)| VoterAnswer {
             name: voter.name.clone(),
             answer,
@@ -100,7 +103,10 @@ pub(super) async fn ask(
 
 async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVoter) -> Answer {
     let check_port = || port_check::check(voter.endpoints.values());
-    let (Some(me), Some(peers)) = (me, server.peer_inspection()) else {
+    let Some(me) = me else {
+        return check_port().await;
+    };
+    let Some(peers) = server.peer_inspection() else {
         return check_port().await;
     };
 
@@ -108,20 +114,20 @@ async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVot
         ANSWER_TIMEOUT,
         peers.members_at(&voter.endpoints, &server.command),
     ));
-    let listed = match timeout(PORT_CHECK_DELAY, &mut request).await {
-        Ok(Ok(Some(listed))) => Some(listed),
-        early => {
-            let port = check_port().await;
-            if !port.is_listening() {
-                return port;
-            }
-            if early.is_err() {
-                request.await.ok().flatten()
-            } else {
-                None
-            }
+    let early_result = timeout(PORT_CHECK_DELAY, &mut request).await;
+    let is_pending = early_result.is_err();
+    let mut listed = early_result.ok().and_then(Result::ok).flatten();
+
+    // Without a prompt answer, the ports show whether the voter is running at all.
+    if listed.is_none() {
+        let port = check_port().await;
+        if !port.is_listening() {
+            return port;
         }
-    };
+        if is_pending {
+            listed = request.await.ok().flatten();
+        }
+    }
 
     let Some((cluster, members)) = listed else {
         let has_newer_ca = tls::serves_under_newer_ca(server, &voter.name, &voter.endpoints).await;
@@ -131,8 +137,9 @@ async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVot
             Answer::Open
         };
     };
+
     if cluster == me.group {
-        let lists_server = members.iter().any(|it| it.member == me.member);
+        let lists_server = members.iter().any(|listed| listed.member == me.member);
         return if lists_server {
             Answer::ListsServer
         } else {
@@ -148,7 +155,7 @@ async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVot
             names.push(name);
         }
     }
-    let is_same_voter = members.iter().any(|it| names.contains(&it.name));
+    let is_same_voter = members.iter().any(|listed| names.contains(&listed.name));
     if is_same_voter {
         Answer::Successor
     } else {
@@ -158,7 +165,7 @@ async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVot
 
 pub(super) fn share_address(one: &Endpoints, other: &Endpoints) -> bool {
     one.values()
-        .any(|address| other.values().any(|it| it == address))
+        .any(|address| other.values().any(|candidate| candidate == address))
 }
 
 /// Returns the stored successors of `cluster`.

@@ -8,7 +8,7 @@ use chronik_core::launch::without_agent::Findings;
 use serde::Deserialize as _;
 
 use super::{
-    decision::{Decision, Node, Prepared},
+    decision::{Decision, Node, NodeSettings, Prepared},
     local_server::{LocalServer, Location, NewerInfo},
     recorder::Recorder,
     recovery::Restorer,
@@ -44,13 +44,12 @@ impl FromStr for AgentTimeout {
         match text.trim() {
             "" | "auto" => Ok(Self::Auto),
             "never" => Ok(Self::Never),
-            text => {
-                let time = humantime::parse_duration(text)
-                    .ok()
-                    .filter(|it| !it.is_zero());
-                time.map(Self::After)
-                    .ok_or("write a duration such as 20s, or `never` to wait for the agent")
-            }
+            text => match humantime::parse_duration(text) {
+                Ok(time) if !time.is_zero() => Ok(Self::After(time)),
+                Ok(_) | Err(_) => {
+                    Err("write a duration such as 20s, or `never` to wait for the agent")
+                }
+            },
         }
     }
 }
@@ -59,10 +58,13 @@ impl AgentTimeout {
     /// Returns true if `server` gets a resume record.
     pub(super) fn applies_to(self, server: &LocalServer) -> Result<bool, ExecError> {
         match self {
-            Self::Auto => Ok(server.flag().is_some_and(|it| it.kind().properties().restarts_without_agent)),
+            Self::Auto => Ok(server
+                .flag()
+                .is_some_and(|flag| flag.kind().properties().restarts_without_agent)),
             Self::Never => Ok(false),
             Self::After(_) if server.data.rejoins_on_start() => Err(config_error(
-                "this server cannot restart without its agent, because it would erase its data if it had been removed"
+                "this server cannot restart without its agent, because it would erase its data \
+                 if it had been removed"
                     .to_owned(),
                 "remove --agent-timeout",
             )),
@@ -125,28 +127,40 @@ impl RecordedServer {
         command: &[OsString],
         configuration: &ServerConfigArgs,
     ) -> Result<Option<Self>, ExecError> {
-        let parse = |record: ResumeRecord| {
-            let info = (
-                api::Info::deserialize(&record.info).ok()?,
-                NewerInfo::deserialize(&record.info).ok()?.config,
-            );
-            Some((
-                info,
-                Node::deserialize(&record.node).ok()?,
-                record.decision.clone().try_into().ok()?,
-                record,
-            ))
-        };
-        let Some((info, node, decision, record)) = ResumeRecord::read(dir).and_then(parse) else {
+        let Some(record) = ResumeRecord::read(dir) else {
             return Ok(None);
         };
-        let location = Location::new(info, dir, command, configuration.clone(), true)?;
+        let Ok(info) = api::Info::deserialize(&record.info) else {
+            return Ok(None);
+        };
+        let Ok(newer) = NewerInfo::deserialize(&record.info) else {
+            return Ok(None);
+        };
+        let Ok(node) = Node::deserialize(&record.node) else {
+            return Ok(None);
+        };
+        let Ok(decision) = Decision::try_from(record.decision.clone()) else {
+            return Ok(None);
+        };
+
+        let location = Location::new(
+            info,
+            newer.config,
+            dir,
+            command,
+            configuration.clone(),
+            true,
+        )?;
         if location.is_inspected() && !location.has_data() {
             return Ok(None);
         }
+
         let server = Arc::new(location.open(command)?);
-        let is_same = DataIdentity::of(&server).as_ref() == Some(&record.data);
-        Ok(is_same.then_some(Self {
+        let is_recorded_data = DataIdentity::of(&server).as_ref() == Some(&record.data);
+        if !is_recorded_data {
+            return Ok(None);
+        }
+        Ok(Some(Self {
             server,
             decision,
             node,
@@ -181,11 +195,12 @@ impl RecordedServer {
         }
         if let Some(me) = me {
             let successors = voter_check::remember(dir, &me.group, &answers, &BTreeSet::new());
-            findings.is_replaced |= successors.is_ok_and(|it| it.first().is_some());
+            findings.is_replaced |= successors.is_ok_and(|successors| successors.first().is_some());
         }
         findings
     }
 
+    /// Renders the server's command from the record, and sets up what must run beside the server.
     pub(super) async fn prepare(
         self,
         waiting: &mut WaitProgress<'_, '_>,
@@ -199,31 +214,36 @@ impl RecordedServer {
         let tls = ServerTls::prepare(&server, &node.endpoints, &decision)
             .await?
             .map(Box::new);
-        let variables = tls.as_ref().map_or(&[][..], |it| &it.template_variables);
-        let (args, local) = (
-            (&server.configuration, &*server.command),
-            (node, record.node, record.running),
-        );
-        let prepared = decision.render(args, local, variables, Some(&server.data), waiting)?;
+        let variables = match &tls {
+            Some(tls) => tls.template_variables.as_slice(),
+            None => &[],
+        };
+
+        let settings = NodeSettings {
+            node,
+            node_json: record.node,
+            running: record.running,
+        };
+        let prepared = decision.render(
+            &server.configuration,
+            &server.command,
+            settings,
+            variables,
+            Some(&server.data),
+            waiting,
+        )?;
+
         let restorer = record
             .has_store
-            .and_then(|it| Restorer::new(server.clone(), it))
-            .map(Box::new);
-        let recorder = Some(Recorder::new(
-            server.clone(),
-            &decision,
-            record.has_store,
-            false,
-        ));
-        Ok((
-            prepared,
-            Supervised {
-                server,
-                restorer,
-                tls,
-                recorder,
-                companion: None,
-            },
-        ))
+            .and_then(|has_store| Restorer::new(server.clone(), has_store));
+        let recorder = Recorder::new(server.clone(), &decision, record.has_store, false);
+        let supervised = Supervised {
+            server,
+            restorer: restorer.map(Box::new),
+            tls,
+            recorder: Some(recorder),
+            companion: None,
+        };
+        Ok((prepared, supervised))
     }
 }
