@@ -49,19 +49,14 @@ pub(crate) fn split_list(list: &str) -> impl Iterator<Item = &str> {
 
 /// Removes the brackets around a whole list, as in `[a, b]` or `['a', 'b']`, but not those of an IPv6 address.
 pub(crate) fn without_brackets(list: &str) -> &str {
-    let inner = list
-        .trim()
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'));
-    let begins_with_ipv6 = |inner: &str| {
-        inner
-            .split(']')
-            .next()
-            .is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok())
+    let after_bracket = list.trim().strip_prefix('[');
+    let Some(inner) = after_bracket.and_then(|rest| rest.strip_suffix(']')) else {
+        return list;
     };
-    inner
-        .filter(|inner| !begins_with_ipv6(inner))
-        .unwrap_or(list)
+
+    let first_bracketed = inner.split(']').next().unwrap_or(inner);
+    let begins_with_ipv6 = first_bracketed.parse::<Ipv6Addr>().is_ok();
+    if begins_with_ipv6 { list } else { inner }
 }
 
 /// Returns the `HOST[:PORT]` part of a URL. Text that is not a URL is returned unchanged.
@@ -77,21 +72,23 @@ impl FromStr for Address {
     type Err = AddressFault;
 
     fn from_str(text: &str) -> Result<Self, AddressFault> {
+        // This comes first, because the colons of a bare IPv6 address do not introduce a port.
         if let Ok(ip) = text.parse() {
             return Ok(Self {
                 host: Host::Ip(ip),
                 port: None,
             });
         }
+
         if let Some((host, rest)) = split_bracketed_host(text)? {
-            let port = match rest {
-                "" => None,
-                rest => Some(parse_port(
-                    rest.strip_prefix(':').ok_or(AddressFault::Port)?,
-                )?),
-            };
+            if rest.is_empty() {
+                return Ok(Self { host, port: None });
+            }
+            let port = rest.strip_prefix(':').ok_or(AddressFault::Port)?;
+            let port = Some(parse_port(port)?);
             return Ok(Self { host, port });
         }
+
         let (host, port) = match text.split_once(':') {
             Some((host, port)) => (host, Some(parse_port(port)?)),
             None => (text, None),
@@ -176,25 +173,16 @@ impl FromStr for HostName {
         if name.is_empty() {
             return Err(AddressFault::NoHost);
         }
-        let is_label = |label: &str| {
-            (1..=MAX_LABEL).contains(&label.len())
-                && label
-                    .bytes()
-                    .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
-                && !label.starts_with('-')
-                && !label.ends_with('-')
-        };
-        if name.len() > MAX_NAME || !name.split('.').all(is_label) {
+        if name.len() > MAX_NAME || !name.split('.').all(is_valid_label) {
             return Err(AddressFault::Name);
         }
+
         // No top-level domain is a number: 10.0.0.256 is a mistyped address, not a name.
-        if name
-            .rsplit('.')
-            .next()
-            .is_some_and(|last| last.bytes().all(|b| b.is_ascii_digit()))
-        {
+        let last_label = name.rsplit('.').next().unwrap_or(name);
+        if last_label.bytes().all(|b| b.is_ascii_digit()) {
             return Err(AddressFault::NotIpv4);
         }
+
         Ok(Self(text.to_owned()))
     }
 }
@@ -242,6 +230,15 @@ pub fn parse_port(text: &str) -> Result<NonZeroU16, AddressFault> {
         return Err(AddressFault::Port);
     }
     text.parse().map_err(|_| AddressFault::Port)
+}
+
+/// Returns true if `label` may stand between the dots of a [`HostName`].
+fn is_valid_label(label: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    (1..=MAX_LABEL).contains(&label.len())
+        && label.bytes().all(is_allowed)
+        && !label.starts_with('-')
+        && !label.ends_with('-')
 }
 
 /// Splits a leading `[IPv6]` off `text`, and returns the host and the remainder; `None` if there is no opening bracket.

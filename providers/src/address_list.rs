@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, num::NonZeroU16};
 use serde_json::Value;
 
 use crate::{
-    address::{self, Address},
+    address::{self, Address, AddressFault},
     discover::Seeds,
     resolve_hosts::HostNameResolver,
     sanitize::one_line_excerpt,
@@ -27,7 +27,10 @@ const MAX_REPORTED: usize = 8;
 /// message if the whole file is unusable.
 #[cfg(feature = "file")]
 pub(crate) fn problems(document: &[u8]) -> Vec<String> {
-    ParsedAddressList::read(document).map_or_else(|problem| vec![problem], |listed| listed.warnings)
+    match ParsedAddressList::read(document) {
+        Ok(list) => list.warnings,
+        Err(problem) => vec![problem],
+    }
 }
 
 /// Parses an address list from a file or command and resolves the names in it. If `port` is set, it overrides the port
@@ -48,9 +51,13 @@ pub(crate) async fn seeds(
     if addrs.is_empty() {
         return Ok(Seeds::default());
     }
+
     if port.is_some() {
-        addrs.iter_mut().for_each(|addr| addr.port = port);
+        for addr in &mut addrs {
+            addr.port = port;
+        }
     }
+
     let found = names.look_up(&addrs).await;
     let seeds = found.map_err(|fault| format!("lists no address that can be resolved: {fault}"))?;
     warnings.extend(seeds.warnings);
@@ -81,42 +88,53 @@ impl ParsedAddressList {
     /// empty document is, because it may be half written or come from a program that failed.
     fn read(document: &[u8]) -> Result<Self, String> {
         let text = text::decode_commented(document).map_err(|e| format!("cannot be read: {e}"))?;
-        let mut listed = Self::default();
+
+        let mut list = Self::default();
         if is_json(&text) {
-            if listed.add_json(&parse_json(&text)?)? == 0 {
-                return Ok(listed);
+            let entry_count = list.add_json(&parse_json(&text)?)?;
+            if entry_count == 0 {
+                return Ok(list);
             }
         } else {
             for (line, number) in address::without_brackets(&text).lines().zip(1..) {
-                listed.add_line(line, number);
-                if listed.is_truncated {
+                list.add_line(line, number);
+                if list.is_truncated {
                     break;
                 }
             }
         }
-        if listed.invalid > MAX_REPORTED {
-            listed.warnings.push(format!(
-                "{} more entries are not addresses",
-                listed.invalid - MAX_REPORTED
-            ));
+        list.warn_about_limits();
+
+        if !list.addrs.is_empty() {
+            return Ok(list);
         }
-        if listed.is_truncated {
-            listed.warnings.push(format!(
+        if list.warnings.is_empty() {
+            return Err("lists no address".to_owned());
+        }
+        Err(format!("lists no address: {}", list.warnings.join("; ")))
+    }
+
+    /// Adds a warning for each limit that the document has exceeded.
+    fn warn_about_limits(&mut self) {
+        if self.invalid > MAX_REPORTED {
+            let unreported = self.invalid - MAX_REPORTED;
+            self.warnings
+                .push(format!("{unreported} more entries are not addresses"));
+        }
+        if self.is_truncated {
+            self.warnings.push(format!(
                 "more than {MAX_ADDRS} addresses: only the first {MAX_ADDRS} are used"
             ));
         }
-        match (listed.addrs.is_empty(), listed.warnings.is_empty()) {
-            (true, true) => Err("lists no address".to_owned()),
-            (true, false) => Err(format!("lists no address: {}", listed.warnings.join("; "))),
-            (false, _) => Ok(listed),
-        }
     }
 
+    /// Adds the addresses on one line, which is either a DNS record or a list of addresses.
     fn add_line(&mut self, line: &str, number: usize) {
         let line = without_comment(line);
         // The longest DNS record that is recognised has eight fields.
         let fields: Vec<_> = line.split_whitespace().take(9).collect();
         let is_number = |field: &&str| field.parse::<u16>().is_ok();
+
         match fields[..] {
             // An SRV record from `dig +short`, `dig` or `host`. The target `.` means that the service is not offered.
             [priority, weight, port, target]
@@ -136,88 +154,117 @@ impl ParsedAddressList {
             [_, _, "IN", "CNAME" | "NS", _] => {}
             // The dashes are those of a YAML list.
             _ => {
-                let entries =
-                    address::split_list(line).filter(|entry| !matches!(*entry, "-" | "---"));
-                entries.for_each(|entry| self.add_entry(entry, Some(number)));
+                for entry in address::split_list(line) {
+                    if !matches!(entry, "-" | "---") {
+                        self.add_entry(entry, Some(number));
+                    }
+                }
             }
         }
     }
 
     /// Adds the addresses from a JSON list, and returns the number of entries, valid or not.
     fn add_json(&mut self, list: &Value) -> Result<usize, String> {
-        let fault = "is JSON, but not a list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' \
-         [{\"targets\": […]}]";
-        let mut entries = 0;
-        for item in list.as_array().ok_or(fault)? {
+        let wrong_shape = "is JSON, but not a list of addresses: write [\"10.0.0.1:7946\"], or \
+                           Prometheus' [{\"targets\": […]}]";
+
+        let mut entry_count = 0;
+        for item in list.as_array().ok_or(wrong_shape)? {
+            // An item is either a Prometheus group or a single address.
             let targets = match item.as_object() {
-                // Go encodes an empty list as null.
-                Some(group) if group.get("targets") == Some(&Value::Null) => continue,
-                Some(group) => group
-                    .get("targets")
-                    .and_then(Value::as_array)
-                    .ok_or(fault)?,
+                Some(group) => match group.get("targets") {
+                    Some(Value::Array(targets)) => targets.as_slice(),
+                    // Go encodes an empty list as null.
+                    Some(Value::Null) => continue,
+                    _ => return Err(wrong_shape.to_owned()),
+                },
                 None => std::slice::from_ref(item),
             };
+
             for target in targets {
-                self.add_entry(target.as_str().ok_or(fault)?.trim(), None);
-                entries += 1;
+                let entry = target.as_str().ok_or(wrong_shape)?;
+                self.add_entry(entry.trim(), None);
+                entry_count += 1;
             }
         }
-        Ok(entries)
+        Ok(entry_count)
     }
 
+    /// Adds one address or URL, unless it is invalid, a duplicate, or over the limit.
     fn add_entry(&mut self, entry: &str, line: Option<usize>) {
         if self.is_truncated {
             return;
         }
+
         let entry = address::authority(entry);
-        match entry.parse() {
-            Ok(_) if self.seen.contains(entry) => {}
-            Ok(_) if self.addrs.len() == MAX_ADDRS => self.is_truncated = true,
-            Ok(addr) => {
-                self.seen.insert(entry.to_owned());
-                self.addrs.push(addr);
-            }
-            Err(_) if self.invalid >= MAX_REPORTED => self.invalid += 1,
+        let addr = match entry.parse() {
+            Ok(addr) => addr,
             Err(fault) => {
-                self.invalid += 1;
-                let place = line
-                    .map(|line| format!("line {line}: "))
-                    .unwrap_or_default();
-                let fault = match address::parse_port(entry) {
-                    Ok(_) => "is a number, not an address: write a port as HOST:PORT".to_owned(),
-                    Err(_) => fault.to_string(),
-                };
-                self.warnings
-                    .push(format!("{place}`{}` {fault}", one_line_excerpt(entry)));
+                self.record_invalid(entry, line, fault);
+                return;
             }
+        };
+
+        if self.seen.contains(entry) {
+            return;
         }
+        if self.addrs.len() == MAX_ADDRS {
+            self.is_truncated = true;
+            return;
+        }
+        self.seen.insert(entry.to_owned());
+        self.addrs.push(addr);
+    }
+
+    /// Counts an entry that is not an address, and warns about it if it is among the first [`MAX_REPORTED`].
+    fn record_invalid(&mut self, entry: &str, line: Option<usize>, fault: AddressFault) {
+        self.invalid += 1;
+        if self.invalid > MAX_REPORTED {
+            return;
+        }
+
+        let place = match line {
+            Some(line) => format!("line {line}: "),
+            None => String::new(),
+        };
+        let problem = if address::parse_port(entry).is_ok() {
+            "is a number, not an address: write a port as HOST:PORT".to_owned()
+        } else {
+            fault.to_string()
+        };
+        self.warnings
+            .push(format!("{place}`{}` {problem}", one_line_excerpt(entry)));
     }
 }
 
 /// Removes a comment: from `#` or ` //` to the end of the line, or a whole line that begins with `//` or, as in `dig`,
 /// with `;`.
 fn without_comment(line: &str) -> &str {
-    let line = line.trim_start();
+    let mut line = line.trim_start();
     if line.starts_with(';') || line.starts_with("//") {
         return "";
     }
-    ["#", " //", "\t//"].iter().fold(line, |line, mark| {
-        line.split_once(mark).map_or(line, |(kept, _)| kept)
-    })
+
+    for marker in ["#", " //", "\t//"] {
+        if let Some((before, _)) = line.split_once(marker) {
+            line = before;
+        }
+    }
+    line
 }
 
 fn parse_json(text: &str) -> Result<Value, String> {
-    if text
+    // The values are counted before they are allocated, by the punctuation that precedes them.
+    let estimated_values = text
         .bytes()
         .filter(|byte| matches!(byte, b',' | b'[' | b'{'))
-        .count()
-        > MAX_JSON_VALUES
-    {
+        .count();
+    if estimated_values > MAX_JSON_VALUES {
         return Err(format!(
             "has more than the limit of {MAX_JSON_VALUES} JSON values"
         ));
     }
+
     serde_json::from_str(text).map_err(|e| format!("is not valid JSON: {e}"))
 }
 

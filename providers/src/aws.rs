@@ -32,7 +32,7 @@ use tokio::{sync::watch, time::timeout};
 use self::{
     auto_scaling::AutoScaling,
     env_and_profile::Settings,
-    error::{AwsEndpointInfo, AwsPollError},
+    error::{AwsEndpointInfo, AwsPollError, AwsSessionAction},
     sdk_config::ResolvedConfig,
     spec::{
         AwsQueryTarget, Credentials, Ec2InstanceFilter, EcsTaskFilter, NAME, Query, SCHEMA, Service,
@@ -122,35 +122,38 @@ impl Session {
 
     /// Resolves the region and credentials, and builds a client from them.
     async fn open(spec: &Query) -> Result<Self, AwsPollError> {
-        let (region, endpoint) = (spec.region.as_deref(), spec.endpoint.as_deref());
         let ResolvedConfig {
             sdk,
-            endpoint: given,
+            endpoint: custom_endpoint,
             endpoint_info,
             expiry,
-        } = sdk_config::resolve(spec.target.service(), &spec.credentials, region, endpoint).await?;
+        } = sdk_config::resolve(
+            spec.target.service(),
+            &spec.credentials,
+            spec.region.as_deref(),
+            spec.endpoint.as_deref(),
+        )
+        .await?;
+
         let client = match &spec.target {
             AwsQueryTarget::Instances(filter) => {
-                let config = aws_sdk_ec2::config::Builder::from(&sdk);
-                let config = given
-                    .iter()
-                    .fold(config, |config, url| config.endpoint_url(url));
-                Client::Ec2(
-                    aws_sdk_ec2::Client::from_conf(config.build()),
-                    filter.clone(),
-                )
+                let mut config = aws_sdk_ec2::config::Builder::from(&sdk);
+                if let Some(url) = custom_endpoint {
+                    config = config.endpoint_url(url);
+                }
+                let client = aws_sdk_ec2::Client::from_conf(config.build());
+                Client::Ec2(client, filter.clone())
             }
             AwsQueryTarget::Tasks(filter) => {
-                let config = aws_sdk_ecs::config::Builder::from(&sdk);
-                let config = given
-                    .iter()
-                    .fold(config, |config, url| config.endpoint_url(url));
-                Client::Ecs(
-                    aws_sdk_ecs::Client::from_conf(config.build()),
-                    filter.clone(),
-                )
+                let mut config = aws_sdk_ecs::config::Builder::from(&sdk);
+                if let Some(url) = custom_endpoint {
+                    config = config.endpoint_url(url);
+                }
+                let client = aws_sdk_ecs::Client::from_conf(config.build());
+                Client::Ecs(client, filter.clone())
             }
         };
+
         Ok(Self {
             client,
             endpoint_info,
@@ -178,6 +181,7 @@ impl Provider {
         if let Some(session) = cached {
             return Ok(session);
         }
+
         let session = Session::open(&self.spec).await?;
         self.session.send_replace(Some(session.clone()));
         Ok(session)
@@ -207,10 +211,13 @@ impl Provider {
     /// Returns true if a failed listing can be repeated zone by zone. A custom endpoint for EC2 alone says nothing about
     /// where Auto Scaling is.
     fn can_poll_by_zone(&self) -> bool {
+        if self.spec.target.service() != Service::Ec2 {
+            return false;
+        }
+
         let has_variable = |service: Service| Settings::endpoint_variable(service.name()).is_some();
-        let is_standard = self.spec.endpoint.is_none() && !has_variable(Service::Ec2);
-        self.spec.target.service() == Service::Ec2
-            && (is_standard || has_variable(Service::AutoScaling))
+        let uses_standard_endpoint = self.spec.endpoint.is_none() && !has_variable(Service::Ec2);
+        uses_standard_endpoint || has_variable(Service::AutoScaling)
     }
 
     /// Lists the matching instances among those that Auto Scaling knows.
@@ -223,16 +230,20 @@ impl Provider {
         else {
             return Ok(Seeds::default());
         };
-        let groups = AutoScaling::open(&self.spec.credentials, self.spec.region.as_deref()).await?;
-        let mut zones = BTreeMap::<_, Vec<_>>::new();
-        for (id, instance) in groups.instances(None).await? {
-            zones.entry(instance.zone).or_default().push(id);
+
+        let auto_scaling =
+            AutoScaling::open(&self.spec.credentials, self.spec.region.as_deref()).await?;
+        let mut ids_by_zone = BTreeMap::<_, Vec<_>>::new();
+        for (id, instance) in auto_scaling.instances(None).await? {
+            ids_by_zone.entry(instance.zone).or_default().push(id);
         }
+
         let port = self.port();
-        Ok(instances::list_by_zone(&client, &filter, port, &zones, &endpoint_info).await)
+        Ok(instances::list_by_zone(&client, &filter, port, &ids_by_zone, &endpoint_info).await)
     }
 
-    async fn look_up(
+    /// Returns the state of each instance in `ids` that EC2 knows. ECS tasks are not looked up.
+    async fn instance_states(
         &self,
         ids: &[String],
     ) -> Result<BTreeMap<String, InstanceStateName>, AwsPollError> {
@@ -252,22 +263,15 @@ impl Provider {
         &self,
         request: impl Future<Output = Result<T, AwsPollError>>,
     ) -> Result<T, AwsPollError> {
-        let timed_out = || {
-            AwsPollError::new(
-                FailureKind::Unavailable,
-                &format!("timed out: not all result pages were received within {POLL_TIMEOUT:?}"),
-            )
+        let Ok(result) = timeout(POLL_TIMEOUT, request).await else {
+            let message =
+                format!("timed out: not all result pages were received within {POLL_TIMEOUT:?}");
+            return Err(AwsPollError::new(FailureKind::Unavailable, &message));
         };
-        let result = timeout(POLL_TIMEOUT, request)
-            .await
-            .unwrap_or_else(|_| Err(timed_out()));
-        if matches!(
-            &result,
-            Err(AwsPollError {
-                session: error::AwsSessionAction::Renew,
-                ..
-            })
-        ) {
+
+        if let Err(error) = &result
+            && error.session == AwsSessionAction::Renew
+        {
             self.session.send_replace(None);
         }
         result
@@ -277,23 +281,26 @@ impl Provider {
 #[async_trait]
 impl Discover for Provider {
     async fn discover(&self) -> Result<Seeds, DiscoverError> {
-        let mut result = self.run(Box::pin(self.poll())).await;
-        if let Err(error) = &mut result
-            && error.is_outage
-            && self.can_poll_by_zone()
-        {
-            match self.run(Box::pin(self.poll_by_zone())).await {
-                Ok(seeds) if seeds.addrs.is_empty() => {}
-                Ok(seeds) => return Ok(seeds),
-                Err(second) => {
-                    let message = format!(
-                        "{}; listing through Auto Scaling failed too: {}",
-                        error.message, second.message
-                    );
-                    *error = AwsPollError::new(error.kind, &message);
-                }
-            }
+        let error = match self.run(Box::pin(self.poll())).await {
+            Ok(seeds) => return Ok(seeds),
+            Err(error) => error,
+        };
+        if !error.is_outage || !self.can_poll_by_zone() {
+            return into_discover_result(Err(error));
         }
+
+        // While a zone is disrupted, EC2 may fail to list the region but still describe the instances in other zones.
+        let result = match self.run(Box::pin(self.poll_by_zone())).await {
+            Ok(seeds) if seeds.addrs.is_empty() => Err(error),
+            Ok(seeds) => Ok(seeds),
+            Err(fallback_error) => {
+                let message = format!(
+                    "{}; listing through Auto Scaling failed too: {}",
+                    error.message, fallback_error.message
+                );
+                Err(AwsPollError::new(error.kind, &message))
+            }
+        };
         into_discover_result(result)
     }
 
@@ -307,22 +314,22 @@ impl Discover for Provider {
 
     /// Only `terminated` means gone: EC2 also omits an instance that is very new, or in another account or region.
     async fn presence(&self, ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
-        let states = into_discover_result(self.run(Box::pin(self.look_up(ids))).await)?;
-        let presence = |state| {
-            if state == InstanceStateName::Terminated {
+        let states = into_discover_result(self.run(Box::pin(self.instance_states(ids))).await)?;
+
+        let mut presences = BTreeMap::new();
+        for (id, state) in states {
+            let presence = if state == InstanceStateName::Terminated {
                 Presence::Gone
             } else {
                 Presence::Exists
-            }
-        };
-        Ok(states
-            .into_iter()
-            .map(|(id, state)| (id, presence(state)))
-            .collect())
+            };
+            presences.insert(id, presence);
+        }
+        Ok(presences)
     }
 
     async fn running(&self, ids: &[String]) -> Result<Vec<String>, DiscoverError> {
-        let states = into_discover_result(self.run(Box::pin(self.look_up(ids))).await)?;
+        let states = into_discover_result(self.run(Box::pin(self.instance_states(ids))).await)?;
         Ok(ids
             .iter()
             .filter(|id| states.get(*id) == Some(&InstanceStateName::Running))
@@ -375,13 +382,9 @@ impl Discover for Provider {
             else {
                 return self.poll().await;
             };
-            instances::list(
-                &client,
-                &filter.unless_terminated(),
-                self.port(),
-                &endpoint_info,
-            )
-            .await
+
+            let filter = filter.unless_terminated();
+            instances::list(&client, &filter, self.port(), &endpoint_info).await
         });
         into_discover_result(self.run(request).await)
     }

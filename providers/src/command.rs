@@ -24,40 +24,53 @@ pub(crate) async fn run(
     time_limit: Duration,
     max_bytes: usize,
 ) -> Result<Vec<u8>, String> {
+    // Dropping the group kills its processes.
     let mut group = ShellProcessGroup::start(command, Stdio::piped())
         .map_err(|e| format!("cannot be started (it needs `sh`): {e}"))?;
-    let (output, stderr) = (group.0.stdout.take(), group.0.stderr.take());
-    let outcome = timeout(time_limit, async {
-        let (output, stderr) = tokio::try_join!(read(output, max_bytes), read_tail(stderr))?;
-        let status = group
-            .0
-            .wait()
-            .await
-            .map_err(|e| format!("cannot be waited for: {e}"))?;
-        if status.success() {
-            return Ok(output);
-        }
-        let stderr = last_line(&stderr)
-            .map(|line| format!(": {line}"))
-            .unwrap_or_default();
-        Err(format!("failed ({status}){stderr}"))
-    });
-    outcome.await.unwrap_or_else(|_| {
-        Err(format!(
+
+    match timeout(time_limit, wait_for_output(&mut group, max_bytes)).await {
+        Ok(result) => result,
+        Err(_) => Err(format!(
             "or one of its child processes did not finish within {time_limit:?} and was killed"
-        ))
-    })
+        )),
+    }
+}
+
+/// Reads both outputs of the command to their end, and returns the standard output if it then exits successfully.
+async fn wait_for_output(
+    group: &mut ShellProcessGroup,
+    max_bytes: usize,
+) -> Result<Vec<u8>, String> {
+    let shell = &mut group.0;
+    let stdout = read(shell.stdout.take(), max_bytes);
+    let stderr = read_tail(shell.stderr.take());
+    let (stdout, stderr) = tokio::try_join!(stdout, stderr)?;
+
+    let status = shell
+        .wait()
+        .await
+        .map_err(|e| format!("cannot be waited for: {e}"))?;
+    if status.success() {
+        return Ok(stdout);
+    }
+
+    match last_line(&stderr) {
+        Some(line) => Err(format!("failed ({status}): {line}")),
+        None => Err(format!("failed ({status})")),
+    }
 }
 
 async fn read(output: Option<impl AsyncRead + Unpin>, max_bytes: usize) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     if let Some(output) = output {
+        // One byte more shows whether the limit is exceeded.
         let read = output
             .take(max_bytes as u64 + 1)
             .read_to_end(&mut bytes)
             .await;
         read.map_err(|e| format!("cannot be read: {e}"))?;
     }
+
     if bytes.len() > max_bytes {
         return Err(format!(
             "printed more than {} MiB and was killed",
@@ -69,10 +82,11 @@ async fn read(output: Option<impl AsyncRead + Unpin>, max_bytes: usize) -> Resul
 
 /// Reads a stream to its end, and returns only the last bytes.
 async fn read_tail(output: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, String> {
-    let mut end = Vec::new();
+    let mut tail = Vec::new();
     let Some(mut output) = output else {
-        return Ok(end);
+        return Ok(tail);
     };
+
     let mut buffer = [0; STDERR_TAIL_BYTES];
     loop {
         let length = output
@@ -80,10 +94,12 @@ async fn read_tail(output: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, St
             .await
             .map_err(|e| format!("cannot be read: {e}"))?;
         if length == 0 {
-            return Ok(end);
+            return Ok(tail);
         }
-        end.extend_from_slice(&buffer[..length]);
-        end.drain(..end.len().saturating_sub(STDERR_TAIL_BYTES));
+
+        tail.extend_from_slice(&buffer[..length]);
+        let excess = tail.len().saturating_sub(STDERR_TAIL_BYTES);
+        tail.drain(..excess);
     }
 }
 

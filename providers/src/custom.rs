@@ -52,16 +52,22 @@ impl CustomProvider {
     /// Validates the values of a spec.
     pub(crate) fn read(&self, mut keys: Keys) -> Result<Arc<dyn Source>, SpecError> {
         let port = keys.take_port()?;
+
+        // The secrets are taken first, so that they are not among the plain values.
         let mut secrets = BTreeMap::new();
         for key in self.schema.secrets {
-            secrets.extend(SecretSource::take(&mut keys, key)?.map(|source| (*key, source)));
+            if let Some(source) = SecretSource::take(&mut keys, key)? {
+                secrets.insert(*key, source);
+            }
         }
-        let values = self
-            .schema
-            .keys
-            .iter()
-            .filter_map(|key| Some((*key, keys.take_optional(key)?)))
-            .collect();
+
+        let mut values = BTreeMap::new();
+        for key in self.schema.keys {
+            if let Some(value) = keys.take_optional(key) {
+                values.insert(*key, value);
+            }
+        }
+
         Ok(Arc::new(CustomSource {
             provider: self.clone(),
             values,
@@ -84,6 +90,7 @@ impl Source for CustomSource {
         for (key, source) in &self.secrets {
             values.insert(key, source.read(key)?.expose().to_owned());
         }
+
         let options = Options {
             values,
             port: self.port.map_or(default_port, NonZeroU16::get),

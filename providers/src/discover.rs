@@ -1,4 +1,4 @@
-//! Defines the interface between a provider and its caller: the poll method, its results, and the poll intervals.
+//! Defines [`Discover`], the trait through which a provider is polled, with its results, errors and poll intervals.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -135,8 +135,12 @@ impl Seeds {
     /// Appends the addresses that are not listed yet.
     pub fn extend(&mut self, addrs: impl IntoIterator<Item = SocketAddr>) {
         let mut listed: BTreeSet<_> = self.addrs.iter().copied().collect();
-        self.addrs
-            .extend(addrs.into_iter().filter(|addr| listed.insert(*addr)));
+        for addr in addrs {
+            let is_new = listed.insert(addr);
+            if is_new {
+                self.addrs.push(addr);
+            }
+        }
     }
 }
 

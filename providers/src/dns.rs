@@ -28,6 +28,7 @@ use self::{
     spec::{DnsSearchMode, DnsSourceSpec, NAME, Query, SCHEMA, SRV_SCHEMA},
 };
 use crate::{
+    address::Address,
     discover::{Cadence, Discover, DiscoverError, FailureKind, Seeds},
     registration::{Registration, Source},
     sanitize::one_line,
@@ -77,35 +78,19 @@ struct Provider {
 impl Provider {
     /// Performs the DNS lookup. Re-reads `/etc/resolv.conf` each time, so that changes take effect.
     async fn poll(&self) -> Result<DnsLookupResult, String> {
-        let conf = match &self.records.resolver {
-            Some(_) if self.records.search_mode != DnsSearchMode::Search => None,
-            _ => Some(ResolvConf::read().await?),
+        let Some(resolver) = &self.records.resolver else {
+            let conf = ResolvConf::read().await?;
+            let servers = server_pool(conf.servers.clone(), conf.transport);
+            return self.look_up_each(&servers, Some(&conf)).await;
         };
-        let (addrs, transport) = match (&self.records.resolver, &conf) {
-            (Some(server), _) => {
-                let ips = timeout(RESOLVER_LOOKUP_TIMEOUT, server.host.lookup())
-                    .await
-                    .unwrap_or_else(|late| Err(late.into()));
-                let ips = ips.map_err(|e| {
-                    format!("the resolver {} cannot be looked up: {e}", server.host)
-                })?;
-                let port = server.port_or(DNS_PORT);
-                (
-                    ips.into_iter()
-                        .map(|ip| SocketAddr::new(ip, port))
-                        .collect(),
-                    Transport::Udp,
-                )
-            }
-            (None, Some(conf)) => (conf.servers.clone(), conf.transport),
-            (None, None) => (Vec::new(), Transport::Udp),
+
+        // The spec names its own name server, so the file is needed only for its search list.
+        let conf = if self.records.search_mode == DnsSearchMode::Search {
+            Some(ResolvConf::read().await?)
+        } else {
+            None
         };
-        let servers = NameServerPool::new(
-            Arc::new(SocketDnsNetwork),
-            transport,
-            DEFAULT_TIMEOUTS,
-            addrs,
-        );
+        let servers = server_pool(resolver_addrs(resolver).await?, Transport::Udp);
         self.look_up_each(&servers, conf.as_ref()).await
     }
 
@@ -118,10 +103,11 @@ impl Provider {
         let DnsSourceSpec {
             query, search_mode, ..
         } = &self.records;
-        let names = conf.map_or_else(
-            || vec![query.name().clone()],
-            |conf| search_list::candidate_names(query.name(), *search_mode, conf),
-        );
+        let names = match conf {
+            Some(conf) => search_list::candidate_names(query.name(), *search_mode, conf),
+            None => vec![query.name().clone()],
+        };
+
         let mut errors = Vec::new();
         for name in names {
             match look_up(&query.with_name(name), servers, self.default_port).await {
@@ -129,6 +115,7 @@ impl Provider {
                 Err(error) => errors.push(error),
             }
         }
+
         search_list::combine_errors(errors).map_err(|error| match (error, conf) {
             (DnsLookupError::NotFound(message), Some(conf)) => {
                 search_list::add_search_hint(message, query.name(), *search_mode, conf)
@@ -136,6 +123,29 @@ impl Provider {
             (error, _) => error.message().to_owned(),
         })
     }
+}
+
+/// Resolves the name server that the spec names, with the system resolver.
+async fn resolver_addrs(resolver: &Address) -> Result<Vec<SocketAddr>, String> {
+    let ips = timeout(RESOLVER_LOOKUP_TIMEOUT, resolver.host.lookup())
+        .await
+        .unwrap_or_else(|elapsed| Err(elapsed.into()))
+        .map_err(|e| format!("the resolver {} cannot be looked up: {e}", resolver.host))?;
+
+    let port = resolver.port_or(DNS_PORT);
+    Ok(ips
+        .into_iter()
+        .map(|ip| SocketAddr::new(ip, port))
+        .collect())
+}
+
+fn server_pool(addrs: Vec<SocketAddr>, transport: Transport) -> NameServerPool {
+    NameServerPool::new(
+        Arc::new(SocketDnsNetwork),
+        transport,
+        DEFAULT_TIMEOUTS,
+        addrs,
+    )
 }
 
 async fn look_up(
@@ -159,6 +169,7 @@ fn into_discover_result(found: Result<DnsLookupResult, String>) -> Result<Seeds,
         kind: FailureKind::Unavailable,
         message: one_line(&e),
     })?;
+
     let mut seeds = Seeds {
         valid_for: found.min_ttl.map(|ttl| Duration::from_secs(ttl.into())),
         warnings: found

@@ -23,22 +23,28 @@ fn expand(path: &Path, home: Option<&Path>) -> Result<PathBuf, String> {
         return Ok(path.to_owned());
     };
     let text = unquoted(written.trim());
-    if (text == written && !text.starts_with(['~', '$'])) || path.symlink_metadata().is_ok() {
+    let needs_expansion = text.starts_with(['~', '$']);
+
+    let is_plain = text == written && !needs_expansion;
+    if is_plain || path.symlink_metadata().is_ok() {
         return Ok(path.to_owned());
     }
-    let (first, rest) = text.split_once('/').unwrap_or((text, ""));
-    let unexpanded = |why| {
-        Err(format!(
-            "begins with `{first}`, {why}; write the absolute path"
-        ))
-    };
-    match (first, home.filter(|home| home.is_absolute())) {
-        ("~" | "$HOME" | "${HOME}", Some(home)) => Ok(home.join(rest.trim_start_matches('/'))),
-        ("~" | "$HOME" | "${HOME}", None) => unexpanded("but HOME is not set"),
-        _ if first.starts_with(['~', '$']) => unexpanded("which is not expanded"),
-        _ if text.is_empty() => Err("is blank".to_owned()),
-        _ => Ok(text.into()),
+    if text.is_empty() {
+        return Err("is blank".to_owned());
     }
+    if !needs_expansion {
+        return Ok(text.into());
+    }
+
+    let (first, rest) = text.split_once('/').unwrap_or((text, ""));
+    let unexpanded = |why| format!("begins with `{first}`, {why}; write the absolute path");
+    if !matches!(first, "~" | "$HOME" | "${HOME}") {
+        return Err(unexpanded("which is not expanded"));
+    }
+    let Some(home) = home.filter(|home| home.is_absolute()) else {
+        return Err(unexpanded("but HOME is not set"));
+    };
+    Ok(home.join(rest.trim_start_matches('/')))
 }
 
 #[cfg(test)]

@@ -91,20 +91,24 @@ impl Provider {
         let path = self.spec.path.clone();
         let Ok(permit) = Arc::clone(&self.read_permit).try_acquire_owned() else {
             return Err(format!(
-                "{} is still being read by an earlier poll: is the disk that holds the file responding?",
+                "{} is still being read by an earlier poll: is the disk that holds the file \
+                 responding?",
                 path.display()
             ));
         };
-        let read = tokio::task::spawn_blocking(move || {
-            let read = read(&path);
+
+        // The thread holds the permit, because it goes on if this poll is cancelled.
+        let reader = tokio::task::spawn_blocking(move || {
+            let result = read(&path);
             drop(permit);
-            read
+            result
         });
-        let document = read.await.map_err(|e| e.to_string())?;
-        let shown = self.spec.path.display();
-        let document = document.map_err(|fault| format!("{shown} {fault}"))?;
+        let result = reader.await.map_err(|e| e.to_string())?;
+
+        let with_path = |problem: String| format!("{} {problem}", self.spec.path.display());
+        let document = result.map_err(with_path)?;
         let seeds = address_list::seeds(&document, self.spec.port, &self.resolver).await;
-        seeds.map_err(|fault| format!("{shown} {fault}"))
+        seeds.map_err(with_path)
     }
 }
 

@@ -70,32 +70,29 @@ struct PodSpec {
 
 impl PodSpec {
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
-        let kubeconfig: Option<PathBuf> = keys
-            .take_optional("kubeconfig")
-            .map(|path| {
-                expand_path(&path).map_err(|problem| keys.bad_value("kubeconfig", &path, problem))
-            })
-            .transpose()?;
+        let kubeconfig: Option<PathBuf> = match keys.take_optional("kubeconfig") {
+            Some(text) => {
+                let path = expand_path(&text);
+                Some(path.map_err(|problem| keys.bad_value("kubeconfig", &text, problem))?)
+            }
+            None => None,
+        };
+
         let namespace = keys.take_optional("namespace");
-        if let Some(namespace) = namespace.as_deref().filter(|name| !is_object_name(name)) {
-            return Err(keys.bad_value(
-                "namespace",
-                namespace,
-                "use lower-case letters, digits and `-`",
-            ));
+        if let Some(namespace) = &namespace
+            && !is_object_name(namespace)
+        {
+            let remedy = "use lower-case letters, digits and `-`";
+            return Err(keys.bad_value("namespace", namespace, remedy));
         }
+
         let host_network = keys.take_bool("host_network")?.unwrap_or(false);
-        let (labels, fields) = (
-            keys.take_optional("label_selector"),
-            keys.take_optional("field_selector"),
-        );
-        let node_zones = keys.take_bool("node_zones")?.unwrap_or(false);
         let query = PodQuery {
             kubeconfig,
             namespace,
-            labels,
-            fields,
-            node_zones,
+            labels: keys.take_optional("label_selector"),
+            fields: keys.take_optional("field_selector"),
+            node_zones: keys.take_bool("node_zones")?.unwrap_or(false),
         };
         Ok(Self {
             query,
@@ -116,12 +113,10 @@ impl Source for PodSpec {
     }
 
     fn check_files(&self) -> Result<Vec<String>, String> {
-        self.query
-            .kubeconfig
-            .as_deref()
-            .map(client::read_kubeconfig)
-            .transpose()
-            .map(|_| Vec::new())
+        if let Some(path) = &self.query.kubeconfig {
+            client::read_kubeconfig(path)?;
+        }
+        Ok(Vec::new())
     }
 }
 
@@ -171,11 +166,14 @@ fn pending(pods: &BTreeMap<String, Pod>) -> Vec<String> {
 fn seeds(pods: &BTreeMap<String, Pod>, host_network: bool, port: u16) -> Seeds {
     let mut seeds = Seeds::default();
     for pod in pods.values().filter(|pod| !pod.has_ended()) {
-        let Some(ip) = (if host_network { pod.host_ip } else { pod.ip }) else {
+        let ip = if host_network { pod.host_ip } else { pod.ip };
+        let Some(ip) = ip else {
             continue;
         };
+
         let addr = SocketAddr::new(ip, port);
-        if seeds.instances.insert(addr, pod.instance.clone()).is_none() {
+        let previous = seeds.instances.insert(addr, pod.instance.clone());
+        if previous.is_none() {
             seeds.addrs.push(addr);
         }
     }

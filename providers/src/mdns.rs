@@ -58,49 +58,28 @@ struct Browser {
 
 impl Browser {
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
-        let given = keys.take_required("service", "service=_chronik._udp")?;
-        let services = match given
-            .trim_end_matches('.')
-            .trim_start_matches('_')
-            .split('.')
-            .collect::<Vec<_>>()[..]
-        {
-            [name] if !name.is_empty() => ["tcp", "udp"]
-                .map(|protocol| format!("_{name}._{protocol}.local."))
-                .into(),
-            [name, protocol @ ("_tcp" | "_udp")] if !name.is_empty() => {
-                vec![format!("_{name}.{protocol}.local.")]
-            }
-            _ => {
-                let remedy = "is not a service type: write NAME, _NAME._tcp or _NAME._udp";
-                return Err(keys.bad_value("service", &given, remedy));
-            }
+        let service = keys.take_required("service", "service=_chronik._udp")?;
+        let Some(services) = service_types(&service) else {
+            let remedy = "is not a service type: write NAME, _NAME._tcp or _NAME._udp";
+            return Err(keys.bad_value("service", &service, remedy));
         };
-        if let Some(domain) = keys
-            .take_optional("domain")
-            .filter(|domain| domain.trim_matches('.') != "local")
+
+        if let Some(domain) = keys.take_optional("domain")
+            && domain.trim_matches('.') != "local"
         {
             let remedy = "is not served by multicast DNS: write domain=local, or use provider=srv";
             return Err(keys.bad_value("domain", &domain, remedy));
         }
-        let timeout = keys.take_optional("timeout").map(|text| {
-            let timeout = humantime::parse_duration(&text)
-                .ok()
-                .filter(|it| !it.is_zero() && *it <= MAX_TIMEOUT);
-            timeout.ok_or_else(|| {
-                keys.bad_value("timeout", &text, "is not a duration of up to 25s: write 5s")
-            })
-        });
-        let timeout = timeout.transpose()?.unwrap_or(DEFAULT_TIMEOUT);
-        let (v4, v6) = (
-            keys.take_bool("v4")?.unwrap_or(true),
-            keys.take_bool("v6")?.unwrap_or(true),
-        );
+
+        let timeout = take_timeout(&mut keys)?;
+
+        let v4 = keys.take_bool("v4")?.unwrap_or(true);
+        let v6 = keys.take_bool("v6")?.unwrap_or(true);
         if !v4 && !v6 {
-            return Err(
-                keys.conflict("v4 and v6 are both false, so no address could be found: enable one")
-            );
+            let problem = "v4 and v6 are both false, so no address could be found: enable one";
+            return Err(keys.conflict(problem));
         }
+
         Ok(Self {
             services,
             timeout,
@@ -120,17 +99,17 @@ impl Browser {
 
     async fn browse(&self) -> mdns_sd::Result<Seeds> {
         let daemon = Daemon(ServiceDaemon::new()?);
-        let found = try_join_all(
-            self.services
-                .iter()
-                .map(|service| self.collect(&daemon.0, service)),
-        )
-        .await?;
+        let queries = self
+            .services
+            .iter()
+            .map(|service| self.collect(&daemon.0, service));
+        let found = try_join_all(queries).await?;
+
         // The local responder also answers on the loopback interface, where the agent may not listen.
         let (loopback, others): (Vec<_>, Vec<_>) = found
             .into_iter()
             .flatten()
-            .partition(|it| it.ip().is_loopback());
+            .partition(|addr| addr.ip().is_loopback());
         let mut seeds = Seeds::default();
         seeds.extend(if others.is_empty() { loopback } else { others });
         Ok(seeds)
@@ -142,7 +121,9 @@ impl Browser {
         daemon: &ServiceDaemon,
         service: &str,
     ) -> mdns_sd::Result<BTreeSet<SocketAddr>> {
-        let (events, mut addrs) = (daemon.browse(service)?, BTreeSet::new());
+        let events = daemon.browse(service)?;
+
+        let mut addrs = BTreeSet::new();
         let receive = async {
             while let Ok(event) = events.recv_async().await {
                 let ServiceEvent::ServiceResolved(service) = event else {
@@ -157,9 +138,35 @@ impl Browser {
                 addrs.extend(ips.map(|ip| SocketAddr::new(ip, port)));
             }
         };
+
         // Multicast DNS has no last response, so the timeout is the normal end.
         tokio::time::timeout(self.timeout, receive).await.ok();
         Ok(addrs)
+    }
+}
+
+/// Returns the DNS-SD service types that `service` names. Without a protocol, it names both TCP and UDP.
+fn service_types(service: &str) -> Option<Vec<String>> {
+    let service = service.trim_end_matches('.').trim_start_matches('_');
+    let labels: Vec<_> = service.split('.').collect();
+    match labels[..] {
+        ["", ..] => None,
+        [name] => Some(vec![
+            format!("_{name}._tcp.local."),
+            format!("_{name}._udp.local."),
+        ]),
+        [name, protocol @ ("_tcp" | "_udp")] => Some(vec![format!("_{name}.{protocol}.local.")]),
+        _ => None,
+    }
+}
+
+fn take_timeout(keys: &mut Keys) -> Result<Duration, SpecError> {
+    let Some(text) = keys.take_optional("timeout") else {
+        return Ok(DEFAULT_TIMEOUT);
+    };
+    match humantime::parse_duration(&text) {
+        Ok(timeout) if !timeout.is_zero() && timeout <= MAX_TIMEOUT => Ok(timeout),
+        _ => Err(keys.bad_value("timeout", &text, "is not a duration of up to 25s: write 5s")),
     }
 }
 

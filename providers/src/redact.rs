@@ -25,17 +25,18 @@ const KEY_ID_LENGTH: usize = 20;
 pub(crate) fn mask(text: &str) -> String {
     let mut masked = String::with_capacity(text.len());
     let mut rest = text;
-    let mut before = ' ';
+    let mut previous = ' ';
     while let Some(next) = rest.chars().next() {
         // Match names only at the start of a word: in `IncompleteSignature: …`, what follows is an explanation, not a
         // signature.
-        let begins = !before.is_ascii_alphanumeric();
-        before = next;
+        let is_word_start = !previous.is_ascii_alphanumeric();
+        previous = next;
+
         if starts_with_key_id(rest) {
             masked.push_str(REDACTED);
             rest = &rest[KEY_ID_LENGTH..];
-        } else if let Some(NamedCredential { name, value }) =
-            parse_named_credential(rest).filter(|_| begins)
+        } else if is_word_start
+            && let Some(NamedCredential { name, value }) = parse_named_credential(rest)
         {
             masked.push_str(name);
             masked.push_str(REDACTED);
@@ -63,22 +64,34 @@ struct NamedCredential<'a> {
     value: &'a str,
 }
 
+/// Parses a credential such as `Signature=abc` or `SessionToken": "abc`, if `text` begins with one.
 fn parse_named_credential(text: &str) -> Option<NamedCredential<'_>> {
-    let is_first = |name: &&&str| {
-        text.get(..name.len())
-            .is_some_and(|first| first.eq_ignore_ascii_case(name))
-    };
-    let (_, rest) = text.split_at(CREDENTIAL_NAMES.iter().find(is_first)?.len());
-    let value = rest.trim_start_matches(['"', '\'', ' ', ':', '=', '>']);
-    let assignment = &rest[..rest.len() - value.len()];
+    let name = CREDENTIAL_NAMES.into_iter().find(|name| {
+        let start = text.get(..name.len());
+        start.is_some_and(|start| start.eq_ignore_ascii_case(name))
+    })?;
+    let after_name = &text[name.len()..];
+
     // Require a separator, because ordinary prose may also contain a word such as "signature".
-    assignment.contains(['=', ':', '>']).then_some(())?;
-    let ends = |c: char| {
-        c.is_whitespace() || matches!(c, '"' | '\'' | ',' | ';' | '&' | '<' | ')' | ']' | '}')
-    };
-    let (name, value) = text.split_at(text.len() - value.len());
-    let value = &value[..value.find(ends).unwrap_or(value.len())];
-    (!value.is_empty()).then_some(NamedCredential { name, value })
+    let from_value = after_name.trim_start_matches(['"', '\'', ' ', ':', '=', '>']);
+    let value_start = text.len() - from_value.len();
+    let separators = &text[name.len()..value_start];
+    if !separators.contains(['=', ':', '>']) {
+        return None;
+    }
+
+    let value_length = from_value.find(ends_value).unwrap_or(from_value.len());
+    if value_length == 0 {
+        return None;
+    }
+    Some(NamedCredential {
+        name: &text[..value_start],
+        value: &from_value[..value_length],
+    })
+}
+
+fn ends_value(c: char) -> bool {
+    c.is_whitespace() || matches!(c, '"' | '\'' | ',' | ';' | '&' | '<' | ')' | ']' | '}')
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Defines how a provider plugs into the registry: the keys that it accepts, and the source that it builds from their
-//! values.
+//! Defines [`Registration`], a provider's entry in the registry: the keys that it accepts, and the [`Source`] that it
+//! builds from their values.
 
 use std::sync::Arc;
 

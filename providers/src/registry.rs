@@ -115,17 +115,14 @@ impl Registry {
     ) {
         let connect =
             Arc::new(move |options: &Options| Ok(Box::new(connect(options)?) as Box<dyn Discover>));
-        self.custom.insert(
-            0,
-            CustomProvider {
-                schema: Schema {
-                    provider: name,
-                    keys,
-                    secrets,
-                },
-                connect,
-            },
-        );
+        let schema = Schema {
+            provider: name,
+            keys,
+            secrets,
+        };
+
+        // The first provider with a name is the one that is used.
+        self.custom.insert(0, CustomProvider { schema, connect });
     }
 
     /// Parses a spec like [`Spec::parse`], but also accepts the registered providers.
@@ -175,6 +172,7 @@ impl Spec {
         if text.trim().is_empty() {
             return Err(SpecError::Empty);
         }
+
         if !text.contains('=') {
             let pair = Pair {
                 key: static_list::ADDRS.to_owned(),
@@ -182,11 +180,14 @@ impl Spec {
             };
             return Self::read(&static_list::REGISTRATION, vec![pair]);
         }
+
         let mut pairs = pairs::parse_spec(text).map_err(|error| syntax_error(custom, error))?;
-        let provider = pairs.iter().position(|pair| pair.key == "provider");
-        let provider = pairs
-            .remove(provider.ok_or(SpecError::NoProvider { known: &NAMES })?)
-            .value;
+        let Some(index) = pairs.iter().position(|pair| pair.key == "provider") else {
+            return Err(SpecError::NoProvider { known: &NAMES });
+        };
+        let provider = pairs.remove(index).value;
+
+        // A registered provider replaces a built-in one of the same name.
         if let Some(custom) = custom
             .iter()
             .find(|custom| custom.schema.provider == provider)
@@ -196,7 +197,10 @@ impl Spec {
         let registration = ENABLED_PROVIDERS
             .iter()
             .find(|built| built.schema.provider == provider);
-        Self::read(registration.ok_or_else(|| unavailable(provider))?, pairs)
+        match registration {
+            Some(registration) => Self::read(registration, pairs),
+            None => Err(unavailable(provider)),
+        }
     }
 
     /// Creates a `provider=static` spec with these addresses.
@@ -205,6 +209,7 @@ impl Spec {
     /// Fails if an address cannot be a seed (for example, it has port 0), or if there are too many addresses.
     pub fn of_addrs(addrs: &[SocketAddr]) -> Result<Self, SpecError> {
         let source = static_list::from_addrs(addrs)?;
+
         let value = addrs
             .iter()
             .map(ToString::to_string)
@@ -336,7 +341,9 @@ impl std::str::FromStr for Spec {
 }
 
 fn schema_of(custom: &[CustomProvider], provider: &str) -> Option<Schema> {
-    let built_in = ENABLED_PROVIDERS.iter().map(|built| *built.schema);
+    let built_in = ENABLED_PROVIDERS
+        .iter()
+        .map(|registration| *registration.schema);
     custom
         .iter()
         .map(|custom| custom.schema)
@@ -351,13 +358,14 @@ fn syntax_error(custom: &[CustomProvider], error: SpecSyntaxError) -> SpecError 
         fault,
         before,
     } = error;
+
     if let GrammarFault::EqualsInValue { key } | GrammarFault::DuplicateKey { key } = &fault
         && key != "provider"
         && let Some(provider) = before.iter().find(|pair| pair.key == "provider")
-        && let Some(Err(unknown)) =
-            schema_of(custom, &provider.value).map(|schema| schema.check(key, &before))
+        && let Some(schema) = schema_of(custom, &provider.value)
+        && let Err(unknown_key) = schema.check(key, &before)
     {
-        return unknown;
+        return unknown_key;
     }
     SpecError::Grammar { column, fault }
 }
@@ -366,24 +374,24 @@ fn syntax_error(custom: &[CustomProvider], error: SpecSyntaxError) -> SpecError 
 fn unavailable(provider: String) -> SpecError {
     if let Some((provider, client)) = THROUGH_EXEC.into_iter().find(|(name, _)| *name == provider) {
         let problem = format!(
-            "this go-discover provider is not built in: use provider=exec command=\"{client} …\", with arguments that \
-             print the servers' addresses"
+            "this go-discover provider is not built in: use provider=exec \
+             command=\"{client} …\", with arguments that print the servers' addresses"
         );
         return SpecError::Conflict { provider, problem };
     }
-    match NAMES.into_iter().find(|name| *name == provider) {
-        Some(provider) => SpecError::NotBuilt {
+
+    if let Some(provider) = NAMES.into_iter().find(|name| *name == provider) {
+        return SpecError::NotBuilt {
             provider,
             feature: feature(provider),
-        },
-        None => {
-            let hint = hints::for_provider(&provider).or_else(|| nearest(&provider, NAMES));
-            SpecError::UnknownProvider {
-                hint,
-                provider,
-                known: &NAMES,
-            }
-        }
+        };
+    }
+
+    let hint = hints::for_provider(&provider).or_else(|| nearest(&provider, NAMES));
+    SpecError::UnknownProvider {
+        hint,
+        provider,
+        known: &NAMES,
     }
 }
 

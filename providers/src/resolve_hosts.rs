@@ -64,6 +64,8 @@ impl HostNameResolver {
         let answers = self
             .gather(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS))
             .await;
+
+        // The answers arrive in any order, but the seeds keep the order of the list.
         let mut answers = BTreeMap::from_iter(answers);
         let mut seeds = Seeds::default();
         for (index, addr) in list.iter().enumerate() {
@@ -76,6 +78,7 @@ impl HostNameResolver {
                 )),
             }
         }
+
         if seeds.addrs.is_empty() {
             Err(seeds.warnings.join("; "))
         } else {
@@ -89,30 +92,33 @@ impl HostNameResolver {
         &self,
         lookups: impl Stream<Item = IndexedHostLookup>,
     ) -> Vec<IndexedHostLookup> {
-        let (mut lookups, mut answers) = (pin!(lookups), vec![]);
-        let all = async {
+        let mut lookups = pin!(lookups);
+        let mut answers = Vec::new();
+
+        let receive_all = async {
             while let Some(answer) = lookups.next().await {
                 answers.push(answer);
             }
         };
-        let are_slow = timeout(self.soft_timeout, all).await.is_err();
-        let were_slow = self.was_slow.swap(are_slow, Ordering::Relaxed);
-        if are_slow {
-            let more = async {
-                let mut has_address = answers.iter().any(|(_, answer)| answer.is_ok());
-                while were_slow || !has_address {
-                    let Some(answer) = lookups.next().await else {
-                        break;
-                    };
-                    has_address |= answer.1.is_ok();
-                    answers.push(answer);
-                }
-            };
-            // On timeout, keep the results received so far.
-            timeout(self.hard_timeout.saturating_sub(self.soft_timeout), more)
-                .await
-                .ok();
+        let is_slow = timeout(self.soft_timeout, receive_all).await.is_err();
+        let was_slow = self.was_slow.swap(is_slow, Ordering::Relaxed);
+        if !is_slow {
+            return answers;
         }
+
+        let receive_more = async {
+            let mut has_address = answers.iter().any(|(_, result)| result.is_ok());
+            while was_slow || !has_address {
+                let Some((index, result)) = lookups.next().await else {
+                    break;
+                };
+                has_address |= result.is_ok();
+                answers.push((index, result));
+            }
+        };
+        // On timeout, keep the results received so far.
+        let remaining = self.hard_timeout.saturating_sub(self.soft_timeout);
+        timeout(remaining, receive_more).await.ok();
         answers
     }
 }

@@ -55,11 +55,14 @@ impl SecretSource {
                 problem: problem.to_owned(),
             })
         };
+
         if value == REDACTED {
             return fault(
-                "this is the placeholder for a redacted secret: give the secret, env:NAME or file:PATH",
+                "this is the placeholder for a redacted secret: give the secret, env:NAME or \
+                 file:PATH",
             );
         }
+
         match value.split_once(':') {
             Some(("env", "")) => fault("env: has no variable name: write env:NAME"),
             Some(("env", name)) => Ok(Self::Env(name.to_owned())),
@@ -78,7 +81,8 @@ impl SecretSource {
             key: key.to_owned(),
             problem,
         };
-        let found = match self {
+
+        let value = match self {
             Self::Given(secret) => return Ok(secret.clone()),
             Self::Env(name) => read_env(name).map_err(fault)?,
             Self::File(path) => crate::text::read(path, crate::text::SECRET_LIMIT)
@@ -86,14 +90,15 @@ impl SecretSource {
                 .trim()
                 .to_owned(),
         };
-        if found.is_empty() {
+
+        if value.is_empty() {
             return Err(fault(match self {
                 Self::Env(name) => format!("the environment variable {name} is empty"),
                 Self::File(path) => format!("{} is empty", path.display()),
                 Self::Given(_) => "the value is empty".to_owned(),
             }));
         }
-        Ok(Secret(found))
+        Ok(Secret(value))
     }
 }
 

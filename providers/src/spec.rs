@@ -17,8 +17,8 @@ pub(crate) const REDACTED: &str = "<redacted>";
 pub(crate) fn print(f: &mut impl fmt::Write, schema: &Schema, pairs: &[Pair]) -> fmt::Result {
     pairs::print(f, "provider", schema.provider)?;
     for Pair { key, value } in pairs {
-        let is_pointer = value.starts_with("env:") || value.starts_with("file:");
-        let is_secret = schema.secrets.contains(&key.as_str()) && !is_pointer;
+        let is_reference = value.starts_with("env:") || value.starts_with("file:");
+        let is_secret = schema.secrets.contains(&key.as_str()) && !is_reference;
         f.write_char(' ')?;
         pairs::print(f, key, if is_secret { REDACTED } else { value })?;
     }

@@ -56,60 +56,67 @@ struct StaticSourceSpec(Vec<Address>);
 impl StaticSourceSpec {
     /// Parses `addrs`, a list of addresses separated by commas or whitespace.
     fn read(mut keys: Keys) -> Result<Self, SpecError> {
-        let text = keys.take_required(ADDRS, "addrs=10.0.0.1:7946,node-2.example.com")?;
+        let list = keys.take_required(ADDRS, "addrs=10.0.0.1:7946,node-2.example.com")?;
+
         let mut addrs = Vec::new();
-        for addr in address::split_list(address::without_brackets(&text)).map(address::authority) {
-            let read: Address = addr.parse().map_err(|fault| match other_meaning(addr) {
-                Some(remedy) => keys.bad_value(ADDRS, addr, remedy),
-                None => keys.bad_value(ADDRS, addr, fault),
+        for entry in address::split_list(address::without_brackets(&list)) {
+            let text = address::authority(entry);
+            let addr: Address = text.parse().map_err(|fault| match other_meaning(text) {
+                Some(remedy) => keys.bad_value(ADDRS, text, remedy),
+                None => keys.bad_value(ADDRS, text, fault),
             })?;
-            if let Some(remedy) = invalid_address_message(&read) {
-                return Err(keys.bad_value(ADDRS, addr, remedy));
+            if let Some(remedy) = invalid_address_message(&addr) {
+                return Err(keys.bad_value(ADDRS, text, remedy));
             }
-            addrs.push(read);
+            addrs.push(addr);
         }
+
         if addrs.is_empty() {
-            return Err(keys.bad_value(
-                ADDRS,
-                &text,
-                "lists no address: write addrs=HOST:PORT,HOST",
-            ));
+            let remedy = "lists no address: write addrs=HOST:PORT,HOST";
+            return Err(keys.bad_value(ADDRS, &list, remedy));
         }
-        match too_many_message(addrs.len()) {
-            Some(problem) => Err(keys.conflict(problem)),
-            None => Ok(Self(addrs)),
+        if let Some(problem) = too_many_message(addrs.len()) {
+            return Err(keys.conflict(problem));
         }
+        Ok(Self(addrs))
     }
 }
 
 /// Creates a `static` source from addresses that are already parsed.
 pub(crate) fn from_addrs(addrs: &[SocketAddr]) -> Result<Arc<dyn Source>, SpecError> {
-    let checked = |addr: &SocketAddr| {
-        let bad = |remedy| SpecError::BadValue {
-            provider: NAME,
-            key: ADDRS.to_owned(),
-            value: addr.to_string(),
-            remedy,
-        };
-        let port =
-            NonZeroU16::new(addr.port()).ok_or_else(|| bad(AddressFault::Port.to_string()))?;
-        let read = Address {
-            host: Host::Ip(addr.ip()),
-            port: Some(port),
-        };
-        match invalid_address_message(&read) {
-            Some(remedy) => Err(bad(remedy)),
-            None => Ok(read),
-        }
-    };
-    match too_many_message(addrs.len()) {
-        Some(problem) => Err(SpecError::Conflict {
+    if let Some(problem) = too_many_message(addrs.len()) {
+        return Err(SpecError::Conflict {
             provider: NAME,
             problem,
-        }),
-        None => Ok(Arc::new(StaticSourceSpec(
-            addrs.iter().map(checked).collect::<Result<_, _>>()?,
-        ))),
+        });
+    }
+
+    let addresses = addrs
+        .iter()
+        .map(to_seed_address)
+        .collect::<Result<_, _>>()?;
+    Ok(Arc::new(StaticSourceSpec(addresses)))
+}
+
+/// Converts a socket address, and fails if it cannot be a seed.
+fn to_seed_address(addr: &SocketAddr) -> Result<Address, SpecError> {
+    let bad_value = |remedy| SpecError::BadValue {
+        provider: NAME,
+        key: ADDRS.to_owned(),
+        value: addr.to_string(),
+        remedy,
+    };
+
+    let Some(port) = NonZeroU16::new(addr.port()) else {
+        return Err(bad_value(AddressFault::Port.to_string()));
+    };
+    let address = Address {
+        host: Host::Ip(addr.ip()),
+        port: Some(port),
+    };
+    match invalid_address_message(&address) {
+        Some(remedy) => Err(bad_value(remedy)),
+        None => Ok(address),
     }
 }
 
@@ -118,33 +125,33 @@ fn other_meaning(word: &str) -> Option<&'static str> {
     let is_network = word
         .split_once('/')
         .is_some_and(|(ip, _)| ip.parse::<IpAddr>().is_ok());
+
     if word.starts_with("provider:") {
         Some("is not an address: write a spec with `=`, as in provider=NAME KEY=VALUE")
     } else if word.starts_with(['/', '~']) || word.starts_with("./") || word.starts_with("file:/") {
         Some("is a path: to read addresses from a file, write provider=file path=FILE")
     } else if word.starts_with('$') {
         Some("is a variable, which is not expanded here: write its value")
+    } else if is_network {
+        Some("is a network, which is not scanned: list the addresses of a few of its hosts")
     } else {
-        is_network.then_some(
-            "is a network, which is not scanned: list the addresses of a few of its hosts",
-        )
+        None
     }
 }
 
 /// Returns a warning if a host name in the valid `list` was probably meant as something else.
 pub(crate) fn doubt(list: &str, providers: &[&str]) -> Option<String> {
-    address::split_list(list)
-        .map(address::authority)
-        .find_map(|name| {
-            let fix = if name == "provider" || providers.contains(&name) {
-                "for a provider, write provider=NAME KEY=VALUE".to_owned()
-            } else if name.starts_with('_') && name.contains("._") {
-                format!("for its SRV records, write provider=dns name={name}")
-            } else {
-                return None;
-            };
-            Some(format!("`{name}` is read as a host name: {fix}"))
-        })
+    for name in address::split_list(list).map(address::authority) {
+        let fix = if name == "provider" || providers.contains(&name) {
+            "for a provider, write provider=NAME KEY=VALUE".to_owned()
+        } else if name.starts_with('_') && name.contains("._") {
+            format!("for its SRV records, write provider=dns name={name}")
+        } else {
+            continue;
+        };
+        return Some(format!("`{name}` is read as a host name: {fix}"));
+    }
+    None
 }
 
 /// Returns an error message, with the fix, if `addr` cannot identify a reachable host.
@@ -157,9 +164,12 @@ fn invalid_address_message(addr: &Address) -> Option<String> {
 }
 
 fn too_many_message(count: usize) -> Option<String> {
-    let problem =
-        || format!("addrs lists {count} addresses: {MAX_ADDRS} at most, and a few are enough");
-    (count > MAX_ADDRS).then(problem)
+    if count <= MAX_ADDRS {
+        return None;
+    }
+    Some(format!(
+        "addrs lists {count} addresses: {MAX_ADDRS} at most, and a few are enough"
+    ))
 }
 
 impl Source for StaticSourceSpec {

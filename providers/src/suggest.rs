@@ -37,16 +37,20 @@ pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
 #[must_use]
 pub fn misspelling_of<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = normalize(word);
-    let is_close = |known: &&str| {
-        let known = normalize(known);
-        let typos = if word.len().max(known.len()) < 7 {
-            1
-        } else {
-            2
-        };
-        strsim::osa_distance(&word, &known) <= typos || word.len() > 3 && known.starts_with(&word)
-    };
-    nearest(&word, known.into_iter().filter(is_close))
+    let candidates = known
+        .into_iter()
+        .filter(|known| is_typo_or_abbreviation(&word, &normalize(known)));
+    nearest(&word, candidates)
+}
+
+/// Compares two normalised words.
+fn is_typo_or_abbreviation(word: &str, known: &str) -> bool {
+    let is_short = word.len().max(known.len()) < 7;
+    let max_typos = if is_short { 1 } else { 2 };
+
+    let is_typo = strsim::osa_distance(word, known) <= max_typos;
+    let is_abbreviation = word.len() > 3 && known.starts_with(word);
+    is_typo || is_abbreviation
 }
 
 fn normalize(word: &str) -> String {

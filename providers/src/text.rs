@@ -68,13 +68,14 @@ pub fn decode_pem(bytes: &[u8]) -> io::Result<String> {
 /// # Errors
 /// Reading fails, or there are more than `limit` bytes.
 pub fn read_into(source: impl Read, limit: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
-    if source
+    // One byte more shows whether the limit is exceeded.
+    let length = source
         .take((limit as u64).saturating_add(1))
-        .read_to_end(bytes)?
-        <= limit
-    {
+        .read_to_end(bytes)?;
+    if length <= limit {
         return Ok(());
     }
+
     let (size, unit) = if limit >= 1 << 20 {
         (limit >> 20, "MiB")
     } else {
@@ -106,6 +107,7 @@ fn open_pipe(path: &Path) -> io::Result<File> {
     let (sender, opened) = mpsc::sync_channel(1);
     let pipe = path.to_owned();
     thread::Builder::new().spawn(move || sender.send(File::open(pipe)).ok())?;
+
     opened.recv_timeout(WRITER_TIMEOUT).unwrap_or_else(|_| {
         // Releases the thread, if the pipe's permissions allow it. Opening both ends never blocks.
         File::options().read(true).write(true).open(path).ok();
@@ -121,12 +123,19 @@ fn open_pipe(path: &Path) -> io::Result<File> {
 /// # Errors
 /// Names the file type.
 pub fn require_regular(metadata: &Metadata) -> io::Result<()> {
-    let kind = match metadata.file_type() {
-        kind if kind.is_file() => return Ok(()),
-        kind if kind.is_dir() => "directory",
-        kind if kind.is_fifo() => "pipe",
-        kind if kind.is_socket() => "socket",
-        _ => "device",
+    let file_type = metadata.file_type();
+    if file_type.is_file() {
+        return Ok(());
+    }
+
+    let kind = if file_type.is_dir() {
+        "directory"
+    } else if file_type.is_fifo() {
+        "pipe"
+    } else if file_type.is_socket() {
+        "socket"
+    } else {
+        "device"
     };
     Err(io::Error::new(
         ErrorKind::InvalidInput,
@@ -155,46 +164,58 @@ pub fn decode_commented(bytes: &[u8]) -> io::Result<String> {
     decode_lossy(bytes, |line| line.trim_start().starts_with('#'))
 }
 
+/// Implements [`decode`]. In the lines that `may_be_invalid` accepts, invalid UTF-8 is replaced instead of rejected.
 fn decode_lossy(bytes: &[u8], may_be_invalid: fn(&str) -> bool) -> io::Result<String> {
     let converted = from_utf16(bytes)?;
     let mut rest = converted.as_ref().map_or(bytes, String::as_bytes);
+
     let mut text = String::with_capacity(rest.len());
     let mut number = 0;
     while !rest.is_empty() {
         number += 1;
-        let end = rest
+        let line_length = rest
             .iter()
             .position(|byte| matches!(byte, b'\n' | b'\r'))
             .unwrap_or(rest.len());
-        let (raw, ending) = rest.split_at(end);
-        if raw.contains(&0) {
+        let (raw_line, after_line) = rest.split_at(line_length);
+        if raw_line.contains(&0) {
             let problem =
                 format!("line {number} has a NUL byte, so it is binary or not all UTF-8 text");
             return Err(invalid(problem));
         }
-        let decoded = String::from_utf8_lossy(raw);
+
+        // The text is copied only if invalid bytes had to be replaced.
+        let decoded = String::from_utf8_lossy(raw_line);
+        let is_invalid = matches!(decoded, Cow::Owned(_));
         // Concatenated files have a mark at the start of each part.
         let line = decoded.trim_start_matches(BOM);
-        if matches!(decoded, Cow::Owned(_)) && !may_be_invalid(line) {
-            return Err(invalid(format!(
-                "line {number} is not valid UTF-8; save it as UTF-8"
-            )));
+        if is_invalid && !may_be_invalid(line) {
+            let problem = format!("line {number} is not valid UTF-8; save it as UTF-8");
+            return Err(invalid(problem));
         }
+
         text.push_str(line);
-        text.extend(ending.first().map(|_| '\n'));
-        rest = match ending {
-            // The first form is CRLF that was converted to CRLF again.
-            [b'\r', b'\r', b'\n', rest @ ..] | [b'\r', b'\n', rest @ ..] | [_, rest @ ..] => rest,
-            [] => ending,
-        };
+        if !after_line.is_empty() {
+            text.push('\n');
+        }
+        rest = skip_line_ending(after_line);
     }
     Ok(text)
+}
+
+/// Removes the line ending that `bytes` begins with, unless it is empty.
+fn skip_line_ending(bytes: &[u8]) -> &[u8] {
+    match bytes {
+        // The first form is CRLF that was converted to CRLF again.
+        [b'\r', b'\r', b'\n', rest @ ..] | [b'\r', b'\n', rest @ ..] | [_, rest @ ..] => rest,
+        [] => bytes,
+    }
 }
 
 /// Decodes UTF-16, which is recognised by its byte order mark or by two leading ASCII characters. `None` for anything
 /// else.
 fn from_utf16(bytes: &[u8]) -> io::Result<Option<String>> {
-    let unit = match bytes {
+    let to_code_unit = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
             return Err(invalid("it is encoded as UTF-32; save it as UTF-8"));
         }
@@ -202,11 +223,15 @@ fn from_utf16(bytes: &[u8]) -> io::Result<Option<String>> {
         [0xfe, 0xff, ..] | [0, 1..=127, 0, 1..=127, ..] => u16::from_be_bytes,
         _ => return Ok(None),
     };
-    let (pairs, odd) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    let text = text.ok().filter(|_| odd.is_empty());
-    text.map(Some)
-        .ok_or_else(|| invalid("it begins as UTF-16 but is not valid UTF-16; save it as UTF-8"))
+
+    let (pairs, leftover) = bytes.as_chunks();
+    let code_units = pairs.iter().copied().map(to_code_unit);
+    match char::decode_utf16(code_units).collect::<Result<String, _>>() {
+        Ok(text) if leftover.is_empty() => Ok(Some(text)),
+        _ => Err(invalid(
+            "it begins as UTF-16 but is not valid UTF-16; save it as UTF-8",
+        )),
+    }
 }
 
 fn invalid(problem: impl Into<String>) -> io::Error {
@@ -230,11 +255,10 @@ pub fn abridged(text: &str, limit: usize) -> Cow<'_, str> {
     if text.len() <= limit {
         return text.into();
     }
-    let (head, tail) = (
-        text.floor_char_boundary(limit / 2),
-        text.ceil_char_boundary(text.len() - limit / 2),
-    );
-    format!("{}…{}", &text[..head], &text[tail..]).into()
+
+    let head_end = text.floor_char_boundary(limit / 2);
+    let tail_start = text.ceil_char_boundary(text.len() - limit / 2);
+    format!("{}…{}", &text[..head_end], &text[tail_start..]).into()
 }
 
 #[cfg(test)]

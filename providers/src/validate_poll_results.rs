@@ -103,13 +103,10 @@ impl ValidatingProvider {
         &self,
         request: impl Future<Output = Result<T, DiscoverError>>,
     ) -> Result<T, DiscoverError> {
-        let timed_out = |_| {
-            self.failure(
-                FailureKind::Unavailable,
-                &format!("no answer within {:?}", self.timeout),
-            )
+        let Ok(result) = timeout(self.timeout, request).await else {
+            let message = format!("no answer within {:?}", self.timeout);
+            return Err(self.failure(FailureKind::Unavailable, &message));
         };
-        let result = timeout(self.timeout, request).await.map_err(timed_out)?;
         result.map_err(|error| self.failure(error.kind, &error.message))
     }
 }
@@ -148,17 +145,15 @@ impl Discover for ValidatingProvider {
     }
 
     async fn remains(&self, id: &str, volumes: &[String]) -> Result<Option<String>, DiscoverError> {
-        Ok(self
-            .limit(self.provider.remains(id, volumes))
-            .await?
-            .as_deref()
-            .map(truncate_message))
+        let remains = self.limit(self.provider.remains(id, volumes)).await?;
+        Ok(remains.as_deref().map(truncate_message))
     }
 
     async fn inventory(&self) -> Result<Seeds, DiscoverError> {
         let unavailable = |problem: String| self.failure(FailureKind::Unavailable, &problem);
-        let seeds =
-            check(self.limit(self.provider.inventory()).await?, self.reach).map_err(unavailable)?;
+        let seeds = self.limit(self.provider.inventory()).await?;
+        let seeds = check(seeds, self.reach).map_err(unavailable)?;
+
         match seeds.warnings.first() {
             Some(warning) => Err(unavailable(format!(
                 "the list may be incomplete: {warning}"
@@ -179,51 +174,58 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         instances,
     } = seeds;
     let listed = addrs.len();
-    let mut elsewhere = BTreeSet::new();
+
     let mut seen = BTreeSet::new();
-    let mut good = Vec::new();
-    for addr in addrs {
-        let addr = to_canonical_addr(addr);
-        if !seen.insert(addr) {
+    let mut usable = Vec::new();
+    let mut other_family = BTreeSet::new();
+    for addr in addrs.into_iter().map(to_canonical_addr) {
+        let is_new = seen.insert(addr);
+        if !is_new {
             continue;
         }
-        match (invalid_seed_reason(addr.ip()), addr.port()) {
-            (Some(fault), _) => warnings.push(format!("{} {fault}: ignored", addr.ip())),
-            (None, 0) => warnings.push(format!("{addr} has the invalid port 0: ignored")),
-            (None, _) if reach.contains(addr.ip()) => good.push(addr),
-            (None, _) => {
-                elsewhere.insert(addr);
-            }
+
+        if let Some(reason) = invalid_seed_reason(addr.ip()) {
+            warnings.push(format!("{} {reason}: ignored", addr.ip()));
+        } else if addr.port() == 0 {
+            warnings.push(format!("{addr} has the invalid port 0: ignored"));
+        } else if reach.contains(addr.ip()) {
+            usable.push(addr);
+        } else {
+            other_family.insert(addr);
         }
     }
-    if good.len() > MAX_ADDRS {
+
+    if usable.len() > MAX_ADDRS {
+        let count = usable.len();
         warnings.push(format!(
-            "{} addresses: only the first {MAX_ADDRS} are used",
-            good.len()
+            "{count} addresses: only the first {MAX_ADDRS} are used"
         ));
-        good.truncate(MAX_ADDRS);
+        usable.truncate(MAX_ADDRS);
     }
     limit_warnings(&mut warnings);
-    if listed > 0 && good.is_empty() {
+
+    if listed > 0 && usable.is_empty() {
         return Err(no_usable_address_message(
             listed,
-            elsewhere.first(),
+            other_family.first(),
             reach,
             &warnings,
         ));
     }
-    if !elsewhere.is_empty() {
+    if !other_family.is_empty() {
         tracing::debug!(
-            ?elsewhere,
+            elsewhere = ?other_family,
             "ignoring addresses of an IP family that the socket cannot reach"
         );
     }
+
     let instances = instances
         .into_iter()
-        .map(|(addr, instance)| (to_canonical_addr(addr), instance));
-    let instances = instances.filter(|(addr, _)| seen.contains(addr)).collect();
+        .map(|(addr, instance)| (to_canonical_addr(addr), instance))
+        .filter(|(addr, _)| seen.contains(addr))
+        .collect();
     Ok(Seeds {
-        addrs: good,
+        addrs: usable,
         valid_for,
         warnings,
         instances,
@@ -233,21 +235,23 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
 /// Builds the error message for a list in which no address is usable.
 fn no_usable_address_message(
     listed: usize,
-    elsewhere: Option<&SocketAddr>,
+    other_family: Option<&SocketAddr>,
     reach: Reach,
     warnings: &[String],
 ) -> String {
     let mut reasons = warnings.to_vec();
-    if let Some(first) = elsewhere {
+    if let Some(first) = other_family {
         let (this, other) = if reach == Reach::V4 {
             ("IPv4", "IPv6")
         } else {
             ("IPv6", "IPv4")
         };
         reasons.push(format!(
-            "this agent listens only on {this}, but {first} is {other}: choose a --bind of that family, or [::] for both"
+            "this agent listens only on {this}, but {first} is {other}: choose a --bind of \
+             that family, or [::] for both"
         ));
     }
+
     format!(
         "none of the {listed} addresses listed can be a seed: {}",
         reasons.join("; ")

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use aws_sdk_autoscaling::{Client, types::Instance};
+use aws_sdk_autoscaling::{
+    Client,
+    types::{AutoScalingInstanceDetails, Instance},
+};
 
 use super::{
     error::{AwsEndpointInfo, AwsPollError},
@@ -13,6 +16,9 @@ use crate::discover::FailureKind;
 
 /// Maximum number of pages in a listing, at 50 instances each.
 const MAX_PAGES: usize = 200;
+
+/// The processes of a group that take part in replacing an unhealthy instance.
+const REPLACEMENT_PROCESSES: [&str; 4] = ["Launch", "Terminate", "HealthCheck", "ReplaceUnhealthy"];
 
 /// An instance as its Auto Scaling group sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,11 +67,12 @@ impl AutoScaling {
             None,
         ))
         .await?;
-        let config = aws_sdk_autoscaling::config::Builder::from(&resolved.sdk);
-        let config = resolved
-            .endpoint
-            .iter()
-            .fold(config, |it, url| it.endpoint_url(url));
+
+        let mut config = aws_sdk_autoscaling::config::Builder::from(&resolved.sdk);
+        if let Some(url) = &resolved.endpoint {
+            config = config.endpoint_url(url);
+        }
+
         Ok(Self {
             client: Client::from_conf(config.build()),
             endpoint: resolved.endpoint_info,
@@ -83,31 +90,22 @@ impl AutoScaling {
             .set_instance_ids(ids)
             .into_paginator()
             .send();
+
         let mut found = BTreeMap::new();
         for _ in 0..MAX_PAGES {
             let Some(page) = pages.next().await else {
                 return Ok(found);
             };
             let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))?;
-            found.extend(
-                page.auto_scaling_instances
-                    .into_iter()
-                    .flatten()
-                    .filter_map(|it| {
-                        let instance = GroupInstance {
-                            is_unhealthy: has_health(it.health_status(), "Unhealthy"),
-                            group: it.auto_scaling_group_name?,
-                            zone: it.availability_zone.unwrap_or_default(),
-                            state: it.lifecycle_state.unwrap_or_default(),
-                        };
-                        Some((it.instance_id?, instance))
-                    }),
-            );
+            let instances = page.auto_scaling_instances.unwrap_or_default();
+            found.extend(instances.into_iter().filter_map(to_group_instance));
         }
+
         let message = format!("Auto Scaling returned too many pages: stopped after {MAX_PAGES}");
         Err(AwsPollError::new(FailureKind::Unavailable, &message))
     }
 
+    /// Returns how `group` would treat a report that `instance` is unhealthy.
     pub(super) async fn state(
         &self,
         group: &str,
@@ -117,40 +115,37 @@ impl AutoScaling {
             .client
             .describe_auto_scaling_groups()
             .auto_scaling_group_names(group);
-        let found = Box::pin(request.send()).await;
-        let found = found.map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))?;
-        let Some(group) = found.auto_scaling_groups().first() else {
+        let response = Box::pin(request.send()).await;
+        let response = response.map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))?;
+        let Some(group) = response.auto_scaling_groups().first() else {
             return Ok(GroupState::Changing);
         };
-        let serves = |it: &Instance| {
-            it.lifecycle_state()
-                .is_some_and(|state| state.as_str() == "InService")
-                && has_health(it.health_status(), "Healthy")
-        };
-        let is_settled = group.desired_capacity() == group.instances().len().try_into().ok()
-            && group.instances().iter().all(serves)
-            && group
-                .instances()
-                .iter()
-                .any(|it| it.instance_id() == Some(instance));
-        let mut suspended = group
+
+        if let Some(policy) = group.availability_zone_impairment_policy()
+            && policy.zonal_shift_enabled() != Some(false)
+        {
+            return Ok(GroupState::MayBeShifted);
+        }
+
+        let is_replacement_suspended = group
             .suspended_processes()
             .iter()
-            .filter_map(|it| it.process_name());
-        let zones = group.availability_zone_impairment_policy();
-        Ok(
-            if zones.is_some_and(|policy| policy.zonal_shift_enabled() != Some(false)) {
-                GroupState::MayBeShifted
-            } else if suspended.any(|name| {
-                ["Launch", "Terminate", "HealthCheck", "ReplaceUnhealthy"].contains(&name)
-            }) {
-                GroupState::Suspended
-            } else if is_settled {
-                GroupState::Settled
-            } else {
-                GroupState::Changing
-            },
-        )
+            .filter_map(|process| process.process_name())
+            .any(|name| REPLACEMENT_PROCESSES.contains(&name));
+        if is_replacement_suspended {
+            return Ok(GroupState::Suspended);
+        }
+
+        let members = group.instances();
+        let has_desired_capacity = group.desired_capacity() == i32::try_from(members.len()).ok();
+        let has_instance = members
+            .iter()
+            .any(|member| member.instance_id() == Some(instance));
+        if has_desired_capacity && has_instance && members.iter().all(is_healthy_and_in_service) {
+            Ok(GroupState::Settled)
+        } else {
+            Ok(GroupState::Changing)
+        }
     }
 
     pub(super) async fn set_unhealthy(&self, instance: &str) -> Result<(), AwsPollError> {
@@ -174,8 +169,7 @@ impl AutoScaling {
         let request = self
             .client
             .complete_lifecycle_action()
-            .auto_scaling_group_name(group);
-        let request = request
+            .auto_scaling_group_name(group)
             .lifecycle_hook_name(hook)
             .instance_id(instance)
             .lifecycle_action_result("CONTINUE");
@@ -184,6 +178,24 @@ impl AutoScaling {
             .map(drop)
             .map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))
     }
+}
+
+/// Returns an instance's id and description; `None` if the response lacks its id or its group.
+fn to_group_instance(details: AutoScalingInstanceDetails) -> Option<(String, GroupInstance)> {
+    let instance = GroupInstance {
+        is_unhealthy: has_health(details.health_status(), "Unhealthy"),
+        group: details.auto_scaling_group_name?,
+        zone: details.availability_zone.unwrap_or_default(),
+        state: details.lifecycle_state.unwrap_or_default(),
+    };
+    Some((details.instance_id?, instance))
+}
+
+fn is_healthy_and_in_service(instance: &Instance) -> bool {
+    let is_in_service = instance
+        .lifecycle_state()
+        .is_some_and(|state| state.as_str() == "InService");
+    is_in_service && has_health(instance.health_status(), "Healthy")
 }
 
 /// Compares a health status, whose case differs between operations.

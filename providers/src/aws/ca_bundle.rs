@@ -22,43 +22,23 @@ pub(crate) struct AwsCaBundle {
 impl AwsCaBundle {
     /// Reads and validates the custom CA bundle, if one is configured.
     pub(crate) fn read(settings: &Settings) -> Result<Self, AwsPollError> {
-        let from_profile = || {
-            Some((
-                "ca_bundle of the profile",
-                settings.value("ca_bundle")?.to_owned(),
-            ))
-        };
-        let named = env_var("AWS_CA_BUNDLE")
-            .map(|path| ("AWS_CA_BUNDLE", path))
-            .or_else(from_profile);
-        let Some((name, path)) = named else {
+        let Some((setting, path)) = custom_bundle_path(settings) else {
             return Ok(Self {
                 client: None,
                 location: "/etc/ssl/certs/ca-certificates.crt".to_owned(),
             });
         };
-        let fault = |message: String| {
-            AwsPollError::new(FailureKind::Rejected, &format!("{name}: {path} {message}"))
-        };
-        let pem = crate::text::read_bytes(std::path::Path::new(&path), crate::text::PEM_LIMIT);
-        let pem = pem.map_err(|e| fault(format!("cannot be read: {e}")))?;
-        let certificates = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
-        let certificates =
-            certificates.map_err(|e| fault(format!("is not a valid certificate bundle: {e}")))?;
-        let bad = certificates
-            .iter()
-            .position(|der| webpki::anchor_from_trusted_cert(der).is_err());
-        match bad {
-            Some(position) => Err(fault(format!(
-                "has an unreadable certificate at position {}",
-                position + 1
-            ))),
-            None if certificates.is_empty() => Err(fault("has no certificate in it".to_owned())),
-            None => Ok(Self {
-                client: Some(client(pem)?),
-                location: format!("{name}={path}"),
-            }),
-        }
+
+        let pem = read_valid_bundle(&path).map_err(|problem| {
+            AwsPollError::new(
+                FailureKind::Rejected,
+                &format!("{setting}: {path} {problem}"),
+            )
+        })?;
+        Ok(Self {
+            client: Some(client(pem)?),
+            location: format!("{setting}={path}"),
+        })
     }
 
     /// Makes an SDK configuration use the custom CA bundle, if there is one.
@@ -76,6 +56,37 @@ impl AwsCaBundle {
             None => config,
         }
     }
+}
+
+/// Returns the name of the setting that selects a custom CA bundle, and the bundle's path.
+fn custom_bundle_path(settings: &Settings) -> Option<(&'static str, String)> {
+    if let Some(path) = env_var("AWS_CA_BUNDLE") {
+        return Some(("AWS_CA_BUNDLE", path));
+    }
+    let path = settings.value("ca_bundle")?;
+    Some(("ca_bundle of the profile", path.to_owned()))
+}
+
+/// Reads a PEM file and checks its certificates, because the SDK panics on an invalid bundle.
+fn read_valid_bundle(path: &str) -> Result<Vec<u8>, String> {
+    let pem = crate::text::read_bytes(std::path::Path::new(path), crate::text::PEM_LIMIT)
+        .map_err(|e| format!("cannot be read: {e}"))?;
+
+    let certificates = CertificateDer::pem_slice_iter(&pem)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|e| format!("is not a valid certificate bundle: {e}"))?;
+    if certificates.is_empty() {
+        return Err("has no certificate in it".to_owned());
+    }
+
+    for (certificate, position) in certificates.iter().zip(1..) {
+        if webpki::anchor_from_trusted_cert(certificate).is_err() {
+            return Err(format!(
+                "has an unreadable certificate at position {position}"
+            ));
+        }
+    }
+    Ok(pem)
 }
 
 fn client(pem: Vec<u8>) -> Result<SharedHttpClient, AwsPollError> {

@@ -29,32 +29,38 @@ pub(crate) async fn run(command: &str) -> Result<Credentials, String> {
     run_with_timeout(command, PROCESS_TIMEOUT).await
 }
 
-async fn run_with_timeout(command: &str, time: Duration) -> Result<Credentials, String> {
+async fn run_with_timeout(command: &str, limit: Duration) -> Result<Credentials, String> {
+    // Dropping the group kills its processes.
     let mut group = ShellProcessGroup::start(command, Stdio::null())
         .map_err(|e| format!("cannot be started: {e}"))?;
-    let output = group.0.stdout.take();
-    let outcome = timeout(time, async {
-        let output = read(output)
-            .await
-            .map_err(|e| format!("cannot be read: {e}"))?;
-        let status = group
-            .0
-            .wait()
-            .await
-            .map_err(|e| format!("cannot be waited for: {e}"))?;
-        if status.success() {
-            parse(&output)
-        } else {
-            Err(format!(
-                "failed ({status}); run it by hand to see why (its output is not logged because it may contain secrets)"
-            ))
-        }
-    });
-    outcome.await.unwrap_or_else(|_| {
-        Err(format!(
-            "printed no credentials within {time:?} and was killed"
-        ))
-    })
+
+    match timeout(limit, wait_for_credentials(&mut group)).await {
+        Ok(result) => result,
+        Err(_) => Err(format!(
+            "printed no credentials within {limit:?} and was killed"
+        )),
+    }
+}
+
+/// Reads the command's output, and parses it once the command has exited successfully.
+async fn wait_for_credentials(group: &mut ShellProcessGroup) -> Result<Credentials, String> {
+    let shell = &mut group.0;
+    let output = read(shell.stdout.take())
+        .await
+        .map_err(|e| format!("cannot be read: {e}"))?;
+
+    let status = shell
+        .wait()
+        .await
+        .map_err(|e| format!("cannot be waited for: {e}"))?;
+    if !status.success() {
+        return Err(format!(
+            "failed ({status}); run it by hand to see why (its output is not logged because it may \
+             contain secrets)"
+        ));
+    }
+
+    parse(&output)
 }
 
 async fn read(output: Option<impl AsyncRead + Unpin>) -> std::io::Result<Vec<u8>> {
@@ -67,36 +73,37 @@ async fn read(output: Option<impl AsyncRead + Unpin>) -> std::io::Result<Vec<u8>
 
 /// Parses `{"Version": 1, "AccessKeyId": …, "SecretAccessKey": …, "SessionToken": …, "Expiration": …}`.
 fn parse(output: &[u8]) -> Result<Credentials, String> {
-    let printed: serde_json::Value = serde_json::from_slice(output).map_err(|e| {
+    let json: serde_json::Value = serde_json::from_slice(output).map_err(|e| {
         format!(
             "printed invalid JSON: line {}, column {}",
             e.line(),
             e.column()
         )
     })?;
-    if printed["Version"] != 1 {
+    if json["Version"] != 1 {
         return Err("printed no `\"Version\": 1`".to_owned());
     }
-    let text = |key: &str| printed[key].as_str().filter(|text| !text.is_empty());
-    let need = |key: &str| text(key).ok_or_else(|| format!("printed no `{key}`"));
-    let expiry = match text("Expiration") {
-        Some(text) => {
-            let time = DateTime::from_str(text, DateTimeFormat::DateTimeWithOffset);
-            let time = time
-                .ok()
-                .and_then(|time| std::time::SystemTime::try_from(time).ok());
-            Some(time.ok_or("printed an invalid `Expiration` time")?)
-        }
+
+    let optional = |key: &str| json[key].as_str().filter(|text| !text.is_empty());
+    let required = |key: &str| optional(key).ok_or_else(|| format!("printed no `{key}`"));
+    let expiry = match optional("Expiration") {
+        Some(text) => Some(parse_time(text).ok_or("printed an invalid `Expiration` time")?),
         None => None,
     };
-    let token = text("SessionToken").map(str::to_owned);
+
     Ok(Credentials::new(
-        need("AccessKeyId")?,
-        need("SecretAccessKey")?,
-        token,
+        required("AccessKeyId")?,
+        required("SecretAccessKey")?,
+        optional("SessionToken").map(str::to_owned),
         expiry,
         "credential_process",
     ))
+}
+
+/// Parses an RFC 3339 time.
+fn parse_time(text: &str) -> Option<std::time::SystemTime> {
+    let time = DateTime::from_str(text, DateTimeFormat::DateTimeWithOffset).ok()?;
+    time.try_into().ok()
 }
 
 #[cfg(test)]

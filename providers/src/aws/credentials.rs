@@ -82,12 +82,11 @@ pub(crate) async fn find(
 pub(crate) fn read(keys: &AccessKeys) -> Result<Credentials, SpecError> {
     let id = keys.id.read("access_key_id")?;
     let secret = keys.secret.read("secret_access_key")?;
-    let token = keys
-        .token
-        .as_ref()
-        .map(|token| token.read("session_token"))
-        .transpose()?;
-    let token = token.map(|token| token.expose().to_owned());
+    let token = match &keys.token {
+        Some(source) => Some(source.read("session_token")?.expose().to_owned()),
+        None => None,
+    };
+
     Ok(Credentials::new(
         id.expose(),
         secret.expose(),
@@ -107,107 +106,117 @@ fn profile_error(name: &str, reason: &str) -> AwsPollError {
 impl CredentialSources<'_> {
     /// Tries each source in the standard order, and returns the first credentials found.
     async fn first_available(&self) -> Result<Credentials, AwsPollError> {
-        let half = match read_env_credentials() {
+        let partial_key = match read_env_credentials() {
             Ok(credentials) => return Ok(credentials),
-            Err(half) => half,
+            Err(problem) => problem,
         };
-        let profile = match self.profile().await? {
+
+        let profile_failure = match self.profile().await? {
             Ok(credentials) => return Ok(credentials),
             Err(reason) => reason,
         };
+
         if let Some(credentials) = self.web_identity().await? {
             return Ok(credentials);
         }
         if let Some(credentials) = self.container().await? {
             return Ok(credentials);
         }
+
+        let metadata_failure = match self.instance_metadata().await? {
+            Ok(credentials) => return Ok(credentials),
+            Err(reason) => reason,
+        };
+
+        Err(self.no_credentials_error(partial_key, profile_failure, &metadata_failure))
+    }
+
+    /// Loads the credentials of this EC2 instance's role.
+    async fn instance_metadata(&self) -> Result<CredentialLookup, AwsPollError> {
         let client = self
             .metadata
             .clone()
-            .map_err(|it| AwsPollError::new(FailureKind::Rejected, &it))?;
+            .map_err(|problem| AwsPollError::new(FailureKind::Rejected, &problem))?;
         let provider = ImdsCredentialsProvider::builder()
             .configure(&self.config())
             .imds_client(client)
             .build();
-        let metadata = match query_source("instance metadata", &provider).await? {
-            Ok(credentials) => return Ok(credentials),
-            Err(reason) => reason,
-        };
-        Err(self.no_credentials_error(half, profile, &metadata))
+        query_source("instance metadata", &provider).await
     }
 
     /// Builds the error for when no source has AWS credentials. The message quotes the failure of the source that the
-    /// user apparently meant to use: a partly set access key (`half`) or a named profile. Otherwise it quotes the
+    /// user apparently meant to use: a partly set access key or a named profile. Otherwise it quotes the
     /// failure of instance metadata, which is tried last.
     fn no_credentials_error(
         &self,
-        half: Option<String>,
-        profile: String,
-        metadata: &str,
+        partial_key: Option<String>,
+        profile_failure: String,
+        metadata_failure: &str,
     ) -> AwsPollError {
-        if let Some(half) = half {
-            return AwsPollError::new(
-                FailureKind::Rejected,
-                &format!("{half}, and no other source has credentials"),
-            );
+        if let Some(problem) = partial_key {
+            let message = format!("{problem}, and no other source has credentials");
+            return AwsPollError::new(FailureKind::Rejected, &message);
         }
+
         let reason = match &self.settings.profile {
-            ProfileName::Named(_) => profile,
-            ProfileName::Default => add_hop_limit_hint(metadata),
+            ProfileName::Named(_) => profile_failure,
+            ProfileName::Default => add_hop_limit_hint(metadata_failure),
         };
         let permission = self.service.permission();
         let message = format!(
-            "no credentials in the spec, the AWS_* environment, a profile, a web identity, ECS or instance metadata: give the \
-             instance a role that allows {permission}"
+            "no credentials in the spec, the AWS_* environment, a profile, a web identity, ECS or \
+             instance metadata: give the instance a role that allows {permission} ({reason})"
         );
-        AwsPollError::new(FailureKind::Rejected, &format!("{message} ({reason})"))
+        AwsPollError::new(FailureKind::Rejected, &message)
     }
 
     /// Loads credentials from the AWS profile. Most profiles are left to the SDK. A `credential_process` command is run
     /// by this crate instead, because the SDK would not kill a command that hangs.
     async fn profile(&self) -> Result<CredentialLookup, AwsPollError> {
-        let name = self.settings.profile.as_str();
-        if let Err(broken) = &self.settings.profiles {
-            let message = format!("the AWS configuration files cannot be parsed: {broken}");
+        if let Err(problem) = &self.settings.profiles {
+            let message = format!("the AWS configuration files cannot be parsed: {problem}");
             return Err(AwsPollError::new(FailureKind::Rejected, &message));
         }
+
         match self.settings.credential_source() {
             Some(ProfileCredentialSource::Process {
                 command,
                 profile,
                 roles,
             }) => {
-                let source_name = format!("the credential_process of the profile `{profile}`");
-                let printed = credential_process::run(&command).await;
-                let printed = printed.map_err(|e| {
-                    AwsPollError::new(FailureKind::Unavailable, &format!("{source_name} {e}"))
+                let credentials = credential_process::run(&command).await.map_err(|e| {
+                    let message = format!("the credential_process of the profile `{profile}` {e}");
+                    AwsPollError::new(FailureKind::Unavailable, &message)
                 })?;
-                self.assume_roles(printed, &roles).await.map(Ok)
+                self.assume_roles(credentials, &roles).await.map(Ok)
             }
             Some(ProfileCredentialSource::Login { profile }) => {
                 let message = format!(
-                    "the profile `{profile}` needs an interactive login (SSO), which is not supported: give it \
-                     a role or access keys"
+                    "the profile `{profile}` needs an interactive login (SSO), which is not \
+                     supported: give it a role or access keys"
                 );
                 Err(AwsPollError::new(FailureKind::Rejected, &message))
             }
-            None => {
-                let provider = ProfileFileCredentialsProvider::builder()
-                    .configure(&self.config())
-                    .profile_files(self.settings.files.clone())
-                    .profile_name(name)
-                    .build();
-                let source_name = if self.settings.has_role() {
-                    format!(
-                        "{}, called to assume the role of the profile `{name}`,",
-                        self.settings.describe_sts()
-                    )
-                } else {
-                    format!("the profile `{name}`")
-                };
-                query_source(&source_name, &provider).await
-            }
+            None => self.profile_through_sdk().await,
         }
+    }
+
+    /// Lets the SDK load the credentials of the AWS profile.
+    async fn profile_through_sdk(&self) -> Result<CredentialLookup, AwsPollError> {
+        let name = self.settings.profile.as_str();
+        let provider = ProfileFileCredentialsProvider::builder()
+            .configure(&self.config())
+            .profile_files(self.settings.files.clone())
+            .profile_name(name)
+            .build();
+
+        let source_name = if self.settings.has_role() {
+            let sts = self.settings.describe_sts();
+            format!("{sts}, called to assume the role of the profile `{name}`,")
+        } else {
+            format!("the profile `{name}`")
+        };
+        query_source(&source_name, &provider).await
     }
 
     /// Assumes each role in turn through STS, starting from `credentials`.
@@ -217,14 +226,14 @@ impl CredentialSources<'_> {
         roles: &[Role],
     ) -> Result<Credentials, AwsPollError> {
         for role in roles {
+            let variant = self.settings.sts_variant();
             let loader = aws_config::defaults(BehaviorVersion::latest())
                 .region(self.region.clone())
-                .no_credentials();
-            let variant = self.settings.sts_variant();
-            let loader = loader
+                .no_credentials()
                 .use_dual_stack(variant.dual_stack)
                 .use_fips(variant.fips);
             let config = self.trust.apply(loader).load().await;
+
             let mut provider = AssumeRoleProvider::builder(&role.arn).configure(&config);
             if let Some(name) = &role.session_name {
                 provider = provider.session_name(name);
@@ -232,6 +241,7 @@ impl CredentialSources<'_> {
             if let Some(id) = &role.external_id {
                 provider = provider.external_id(id);
             }
+
             let source_name = format!(
                 "{}, called to assume the role {},",
                 self.settings.describe_sts(),
@@ -256,6 +266,7 @@ impl CredentialSources<'_> {
             return Err(AwsPollError::new(FailureKind::Rejected, &message));
         }
         check_file("AWS_WEB_IDENTITY_TOKEN_FILE", &path)?;
+
         let provider = WebIdentityTokenCredentialsProvider::builder()
             .configure(&self.config())
             .build();
@@ -268,28 +279,26 @@ impl CredentialSources<'_> {
 
     /// Loads the credentials of an ECS task or an EKS pod.
     async fn container(&self) -> Result<Option<Credentials>, AwsPollError> {
-        let relative = env_var("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
-        let url = match (relative, env_var("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
-            (Some(path), _) => format!("http://169.254.170.2{path}"),
-            (None, Some(url)) => url,
-            (None, None) => return Ok(None),
+        let url = if let Some(path) = env_var("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
+            format!("http://169.254.170.2{path}")
+        } else if let Some(url) = env_var("AWS_CONTAINER_CREDENTIALS_FULL_URI") {
+            url
+        } else {
+            return Ok(None);
         };
         if let Some(path) = env_var("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
             check_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", &path)?;
         }
-        let config = self.config();
-        let config = if url.starts_with("https:") {
-            config
-        } else {
-            config.with_http_client(proxy::client_without_proxy())
-        };
+
+        // Without TLS, a proxy could see the role's keys.
+        let mut config = self.config();
+        if !url.starts_with("https:") {
+            config = config.with_http_client(proxy::client_without_proxy());
+        }
+
         let provider = EcsCredentialsProvider::builder().configure(&config).build();
-        query_source(
-            &format!("the container's credential service at {url}"),
-            &provider,
-        )
-        .await
-        .map(Result::ok)
+        let source_name = format!("the container's credential service at {url}");
+        query_source(&source_name, &provider).await.map(Result::ok)
     }
 
     fn config(&self) -> ProviderConfig {
@@ -308,62 +317,64 @@ fn read_env_credentials() -> Result<Credentials, Option<String>> {
     let id = env_var("AWS_ACCESS_KEY_ID");
     let secret = env_var("AWS_SECRET_ACCESS_KEY").or_else(|| env_var("SECRET_ACCESS_KEY"));
     let token = env_var("AWS_SESSION_TOKEN");
-    let half = |set, missing| {
-        Err(Some(format!(
-            "{set} is set, but the credentials are incomplete: set {missing} too"
-        )))
-    };
-    match (id, secret, &token) {
+
+    let (set, missing) = match (id, secret, &token) {
         (Some(id), Some(secret), _) => {
-            let [id, secret] = [id, secret].map(|half| half.trim().to_owned());
             let token = token.map(|token| token.trim().to_owned());
-            Ok(Credentials::new(id, secret, token, None, "environment"))
+            return Ok(Credentials::new(
+                id.trim(),
+                secret.trim(),
+                token,
+                None,
+                "environment",
+            ));
         }
-        (Some(_), None, _) => half("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
-        (None, Some(_), _) => half("AWS_SECRET_ACCESS_KEY", "AWS_ACCESS_KEY_ID"),
-        (None, None, Some(_)) => half(
+        (None, None, None) => return Err(None),
+        (Some(_), None, _) => ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
+        (None, Some(_), _) => ("AWS_SECRET_ACCESS_KEY", "AWS_ACCESS_KEY_ID"),
+        (None, None, Some(_)) => (
             "AWS_SESSION_TOKEN",
             "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         ),
-        (None, None, None) => Err(None),
-    }
+    };
+    Err(Some(format!(
+        "{set} is set, but the credentials are incomplete: set {missing} too"
+    )))
 }
 
 /// Queries one credential source. Fails if the source is configured but does not supply credentials.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "the SDK may add kinds of failure"
-)]
 async fn query_source(
     source_name: &str,
     provider: &impl ProvideCredentials,
 ) -> Result<CredentialLookup, AwsPollError> {
-    use FailureKind::{Rejected, Unavailable};
-    let fail =
-        |kind, message: &str| Err(AwsPollError::new(kind, &format!("{source_name} {message}")));
-    let Ok(answer) = timeout(SOURCE_TIMEOUT, provider.provide_credentials()).await else {
-        return fail(
-            Unavailable,
-            &format!("returned no credentials within {SOURCE_TIMEOUT:?}: is there a route to it?"),
+    let Ok(response) = timeout(SOURCE_TIMEOUT, provider.provide_credentials()).await else {
+        let message = format!(
+            "{source_name} returned no credentials within {SOURCE_TIMEOUT:?}: is there a route to \
+             it?"
         );
+        return Err(AwsPollError::new(FailureKind::Unavailable, &message));
     };
-    let error = match answer {
+    let error = match response {
         Ok(credentials) => return Ok(Ok(credentials)),
         Err(error) => error,
     };
-    let text = format_error_chain(&error);
-    match error {
-        CredentialsError::CredentialsNotLoaded(_) => {
-            Ok(Err(text.trim_start_matches(NOT_ENABLED).to_owned()))
-        }
-        CredentialsError::InvalidConfiguration(_) => {
-            fail(Rejected, &format!("is misconfigured ({text})"))
-        }
-        _ if REJECTION_CODES.iter().any(|code| text.contains(code)) => {
-            fail(Rejected, &format!("refused the request ({text})"))
-        }
-        _ => fail(Unavailable, &format!("returned no credentials ({text})")),
+
+    // A source that is not configured is no failure: the caller may try the next one.
+    let details = format_error_chain(&error);
+    if matches!(error, CredentialsError::CredentialsNotLoaded(_)) {
+        let reason = details.trim_start_matches(NOT_ENABLED).to_owned();
+        return Ok(Err(reason));
     }
+
+    let (kind, problem) = if matches!(error, CredentialsError::InvalidConfiguration(_)) {
+        (FailureKind::Rejected, "is misconfigured")
+    } else if REJECTION_CODES.iter().any(|code| details.contains(code)) {
+        (FailureKind::Rejected, "refused the request")
+    } else {
+        (FailureKind::Unavailable, "returned no credentials")
+    };
+    let message = format!("{source_name} {problem} ({details})");
+    Err(AwsPollError::new(kind, &message))
 }
 
 /// Appends a hint to an instance metadata error if it is a timeout. The usual cause is that the instance's metadata hop
@@ -371,7 +382,8 @@ async fn query_source(
 pub(crate) fn add_hop_limit_hint(reason: &str) -> String {
     if reason.contains("timeout") || reason.contains("timed out") {
         return format!(
-            "{reason}; in a container, the instance's metadata hop limit (HttpPutResponseHopLimit) must be 2"
+            "{reason}; in a container, the instance's metadata hop limit \
+             (HttpPutResponseHopLimit) must be 2"
         );
     }
     reason.to_owned()

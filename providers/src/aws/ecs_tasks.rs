@@ -15,25 +15,28 @@ use super::{
     spec::EcsTaskFilter,
 };
 use crate::{
-    discover::{FailureKind, Instance as Facts, Seeds},
+    discover::{FailureKind, Instance as InstanceInfo, Seeds},
     sanitize::one_line_excerpt,
 };
 
 /// Maximum number of API calls per poll, the same as the page limit for EC2 instances.
 const MAX_CALLS: usize = 200;
 
+/// Maximum number of tasks that one `DescribeTasks` call accepts.
+const MAX_TASKS_PER_CALL: usize = 100;
+
 /// The state of one poll: the task filter, and the number of API calls made so far.
 struct EcsTaskPoll<'a> {
     client: &'a Client,
     filter: &'a EcsTaskFilter,
-    way: &'a AwsEndpointInfo,
+    endpoint: &'a AwsEndpointInfo,
     calls: usize,
 }
 
 /// The accumulated results of the tasks read so far.
 #[derive(Default)]
 struct EcsTaskListing {
-    instances: BTreeMap<SocketAddr, Facts>,
+    instances: BTreeMap<SocketAddr, InstanceInfo>,
     /// Number of tasks that are running or have an address.
     tasks: usize,
     /// Number of tasks that have an address, but none of the requested type.
@@ -46,23 +49,24 @@ pub(crate) async fn list(
     client: &Client,
     filter: &EcsTaskFilter,
     port: u16,
-    way: &AwsEndpointInfo,
+    endpoint: &AwsEndpointInfo,
 ) -> Result<Seeds, AwsPollError> {
     let mut poll = EcsTaskPoll {
         client,
         filter,
-        way,
+        endpoint,
         calls: 0,
     };
     let clusters = match &filter.cluster {
         Some(cluster) => vec![cluster.clone()],
         None => poll.clusters().await?,
     };
+
     let mut listing = EcsTaskListing::default();
     for cluster in clusters {
         let arns = poll.list_task_arns(&cluster).await?;
-        for arns in arns.chunks(100) {
-            for task in poll.describe(&cluster, arns).await? {
+        for batch in arns.chunks(MAX_TASKS_PER_CALL) {
+            for task in poll.describe(&cluster, batch).await? {
                 listing.add(&task, filter, port);
             }
         }
@@ -74,15 +78,19 @@ impl EcsTaskPoll<'_> {
     /// Counts an API call, and fails if it or its next page exceeds the limit: an endpoint that paginates endlessly is broken.
     fn count_call(&mut self, next_token: Option<&str>) -> Result<(), AwsPollError> {
         self.calls += 1;
-        if self.calls + usize::from(next_token.is_some_and(|next| !next.is_empty())) > MAX_CALLS {
-            let fix = match self.filter.cluster {
-                Some(_) => "check that the endpoint is an ECS API",
-                None => "add ecs_cluster=NAME, so that the other clusters are not searched",
-            };
-            let message = format!("ECS returned too many pages: stopped after {MAX_CALLS}; {fix}");
-            return Err(AwsPollError::new(FailureKind::Unavailable, &message));
+
+        let has_next_page = next_token.is_some_and(|token| !token.is_empty());
+        let calls_needed = self.calls + usize::from(has_next_page);
+        if calls_needed <= MAX_CALLS {
+            return Ok(());
         }
-        Ok(())
+
+        let fix = match self.filter.cluster {
+            Some(_) => "check that the endpoint is an ECS API",
+            None => "add ecs_cluster=NAME, so that the other clusters are not searched",
+        };
+        let message = format!("ECS returned too many pages: stopped after {MAX_CALLS}; {fix}");
+        Err(AwsPollError::new(FailureKind::Unavailable, &message))
     }
 
     async fn clusters(&mut self) -> Result<Vec<String>, AwsPollError> {
@@ -94,8 +102,9 @@ impl EcsTaskPoll<'_> {
             .into_paginator()
             .stop_on_duplicate_token(false)
             .send();
+
         while let Some(page) = pages.next().await {
-            let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?;
+            let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, self.endpoint))?;
             self.count_call(page.next_token())?;
             clusters.extend(page.cluster_arns.unwrap_or_default());
         }
@@ -108,14 +117,15 @@ impl EcsTaskPoll<'_> {
             .client
             .list_tasks()
             .cluster(cluster)
-            .desired_status(DesiredStatus::Running);
-        let request = request.set_family(self.filter.family.clone());
+            .desired_status(DesiredStatus::Running)
+            .set_family(self.filter.family.clone());
         let mut pages = request
             .into_paginator()
             .stop_on_duplicate_token(false)
             .send();
+
         while let Some(page) = pages.next().await {
-            let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?;
+            let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, self.endpoint))?;
             self.count_call(page.next_token())?;
             arns.extend(page.task_arns.unwrap_or_default());
         }
@@ -128,26 +138,21 @@ impl EcsTaskPoll<'_> {
         arns: &[String],
     ) -> Result<Vec<Task>, AwsPollError> {
         self.count_call(None)?;
+
         let request = self
             .client
             .describe_tasks()
             .cluster(cluster)
             .set_tasks(Some(arns.to_vec()));
         let response = request.include(TaskField::Tags).send().await;
-        Ok(response
-            .map_err(|e| AwsPollError::from_sdk_error(&e, self.way))?
-            .tasks
-            .unwrap_or_default())
+        let response = response.map_err(|e| AwsPollError::from_sdk_error(&e, self.endpoint))?;
+        Ok(response.tasks.unwrap_or_default())
     }
 }
 
 impl EcsTaskListing {
+    /// Records a task's address, if the task has started and has all the tags in `filter`.
     fn add(&mut self, task: &Task, filter: &EcsTaskFilter, port: u16) {
-        let has = |(key, value): (&String, &String)| {
-            task.tags()
-                .iter()
-                .any(|tag| tag.key() == Some(key) && tag.value() == Some(value))
-        };
         let addrs = addrs(task);
         // A task stays pending while its server's container waits for the agent, so it counts once it has an address.
         let has_started = match task.last_status() {
@@ -155,16 +160,20 @@ impl EcsTaskListing {
             Some("PROVISIONING" | "PENDING" | "ACTIVATING") => !addrs.is_empty(),
             _ => false,
         };
-        if !filter.tags.iter().all(has) || !has_started {
+        let has_all_tags = filter
+            .tags
+            .iter()
+            .all(|(key, value)| has_tag(task, key, value));
+        if !has_started || !has_all_tags {
             return;
         }
+
         self.tasks += 1;
-        match addrs.iter().find(|ip| filter.addr_type.matches(**ip)) {
-            Some(ip) => drop(
-                self.instances
-                    .insert((*ip, port).into(), describe_task(task)),
-            ),
-            None => self.with_other_address += usize::from(!addrs.is_empty()),
+        if let Some(ip) = addrs.iter().find(|ip| filter.addr_type.matches(**ip)) {
+            self.instances
+                .insert(SocketAddr::new(*ip, port), describe_task(task));
+        } else if !addrs.is_empty() {
+            self.with_other_address += 1;
         }
     }
 
@@ -175,19 +184,21 @@ impl EcsTaskListing {
             with_other_address,
         } = self;
         let without_address = tasks.saturating_sub(instances.len() + with_other_address);
+
         let mut warnings = Vec::new();
         if without_address > 0 {
             warnings.push(format!(
-                "{without_address} of {tasks} tasks have no address of their own: run them in the network mode awsvpc, \
-                 or look for their instances with service=ec2"
+                "{without_address} of {tasks} tasks have no address of their own: run them in the \
+                 network mode awsvpc, or look for their instances with service=ec2"
             ));
         }
         if with_other_address > 0 {
             warnings.push(format!(
-                "{with_other_address} of {tasks} tasks have only addresses of another type: addr_type=public_v6 \
-                 selects IPv6, and addr_type=private_v4 IPv4"
+                "{with_other_address} of {tasks} tasks have only addresses of another type: \
+                 addr_type=public_v6 selects IPv6, and addr_type=private_v4 IPv4"
             ));
         }
+
         let addrs = instances.keys().copied().collect();
         Seeds {
             addrs,
@@ -200,29 +211,38 @@ impl EcsTaskListing {
 
 /// Returns the addresses of a task's own network interface.
 fn addrs(task: &Task) -> Vec<IpAddr> {
-    let details = task
-        .attachments()
+    let mut texts = Vec::new();
+    for attachment in task.attachments() {
+        for detail in attachment.details() {
+            if matches!(detail.name(), Some("privateIPv4Address" | "ipv6Address"))
+                && let Some(text) = detail.value()
+            {
+                texts.push(text);
+            }
+        }
+    }
+
+    for container in task.containers() {
+        let interfaces = container.network_interfaces().iter();
+        texts.extend(interfaces.filter_map(|interface| interface.ipv6_address()));
+    }
+
+    texts.iter().filter_map(|text| text.parse().ok()).collect()
+}
+
+fn has_tag(task: &Task, key: &str, value: &str) -> bool {
+    task.tags()
         .iter()
-        .flat_map(|attachment| attachment.details());
-    let attached =
-        details.filter(|it| matches!(it.name(), Some("privateIPv4Address" | "ipv6Address")));
-    let interfaces = task
-        .containers()
-        .iter()
-        .flat_map(|container| container.network_interfaces());
-    let texts = attached
-        .filter_map(|it| it.value())
-        .chain(interfaces.filter_map(|it| it.ipv6_address()));
-    texts.filter_map(|text| text.parse().ok()).collect()
+        .any(|tag| tag.key() == Some(key) && tag.value() == Some(value))
 }
 
 /// Returns the id, state and availability zone of a task.
-fn describe_task(task: &Task) -> Facts {
+fn describe_task(task: &Task) -> InstanceInfo {
     let id = task
         .task_arn()
         .and_then(|arn| arn.rsplit('/').next())
         .unwrap_or_default();
-    Facts {
+    InstanceInfo {
         id: one_line_excerpt(id),
         state: one_line_excerpt(&task.last_status().unwrap_or_default().to_lowercase()),
         zone: task

@@ -146,16 +146,16 @@ impl Settings {
     /// if it were given both.
     pub(crate) fn endpoint_variant(&self, is_custom: bool) -> EndpointVariant {
         let is_standard = !is_custom && self.value("endpoint_url").is_none();
-        let is_on = |name| {
-            is_standard
-                && self
-                    .setting(name)
-                    .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
-        };
         EndpointVariant {
-            dual_stack: is_on("AWS_USE_DUALSTACK_ENDPOINT"),
-            fips: is_on("AWS_USE_FIPS_ENDPOINT"),
+            dual_stack: is_standard && self.is_enabled("AWS_USE_DUALSTACK_ENDPOINT"),
+            fips: is_standard && self.is_enabled("AWS_USE_FIPS_ENDPOINT"),
         }
+    }
+
+    /// Returns true if a variable, or else the profile's setting for it, is `true`.
+    fn is_enabled(&self, variable: &str) -> bool {
+        self.setting(variable)
+            .is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
     }
 
     /// Returns the kind of endpoint for the Security Token Service.
@@ -181,39 +181,38 @@ impl Settings {
         let mut name = self.profile.as_str();
         for _ in 0..MAX_SOURCES {
             let profile = self.get(name)?;
-            let role = profile.get("role_arn");
-            let source = profile
-                .get("source_profile")
-                .filter(|source| *source != name);
-            if let (Some(arn), Some(source)) = (role, source) {
-                let get = |key| profile.get(key).map(str::to_owned);
-                let (session_name, external_id) = (get("role_session_name"), get("external_id"));
+
+            // This profile assumes a role with the credentials of another.
+            if let Some(arn) = profile.get("role_arn")
+                && let Some(source_profile) = profile.get("source_profile")
+                && source_profile != name
+            {
                 roles.push(Role {
                     arn: arn.to_owned(),
-                    session_name,
-                    external_id,
+                    session_name: profile.get("role_session_name").map(str::to_owned),
+                    external_id: profile.get("external_id").map(str::to_owned),
                 });
-                name = source;
+                name = source_profile;
                 continue;
             }
-            let has = |key| profile.get(key).is_some();
-            let profile_name = name.to_owned();
-            if has("web_identity_token_file") || has("credential_source") {
+
+            // The chain ends here. The SDK handles every source but a login and a command.
+            let has_key = |key: &str| profile.get(key).is_some();
+            if has_key("web_identity_token_file") || has_key("credential_source") {
                 return None;
             }
-            if ["sso_start_url", "sso_session", "login_session"]
-                .into_iter()
-                .any(has)
-            {
+            if has_key("sso_start_url") || has_key("sso_session") || has_key("login_session") {
                 return Some(ProfileCredentialSource::Login {
-                    profile: profile_name,
+                    profile: name.to_owned(),
                 });
             }
             let command = profile.get("credential_process")?.to_owned();
+
+            // The role nearest to the command is assumed first.
             roles.reverse();
             return Some(ProfileCredentialSource::Process {
                 command,
-                profile: profile_name,
+                profile: name.to_owned(),
                 roles,
             });
         }
@@ -227,29 +226,29 @@ impl Settings {
 
 /// Returns the shared configuration files named in the environment, or else the default ones.
 fn files() -> EnvConfigFiles {
+    // The SDK's "default" file is the one that the variable names, if it is set. A blank variable counts as unset here,
+    // so the file in `~/.aws` is then added by its path.
     let mut files = EnvConfigFiles::builder();
-    for (variable, file, kind) in [
-        ("AWS_CONFIG_FILE", "config", EnvConfigFileKind::Config),
-        (
-            "AWS_SHARED_CREDENTIALS_FILE",
-            "credentials",
-            EnvConfigFileKind::Credentials,
-        ),
-    ] {
-        if !is_blank(variable) {
-            files = match kind {
-                EnvConfigFileKind::Credentials => files.include_default_credentials_file(true),
-                _ => files.include_default_config_file(true),
-            };
-        } else if let Some(path) = default_file_path(file).filter(|path| path.exists()) {
-            files = files.with_file(kind, path);
-        }
+
+    if !is_blank("AWS_CONFIG_FILE") {
+        files = files.include_default_config_file(true);
+    } else if let Some(path) = existing_home_file("config") {
+        files = files.with_file(EnvConfigFileKind::Config, path);
     }
+
+    if !is_blank("AWS_SHARED_CREDENTIALS_FILE") {
+        files = files.include_default_credentials_file(true);
+    } else if let Some(path) = existing_home_file("credentials") {
+        files = files.with_file(EnvConfigFileKind::Credentials, path);
+    }
+
     files.build()
 }
 
-fn default_file_path(file: &str) -> Option<PathBuf> {
-    Some(PathBuf::from(env_var("HOME")?).join(".aws").join(file))
+/// Returns the path of a file in `~/.aws`, if it exists.
+fn existing_home_file(name: &str) -> Option<PathBuf> {
+    let path = PathBuf::from(env_var("HOME")?).join(".aws").join(name);
+    path.exists().then_some(path)
 }
 
 #[cfg(test)]

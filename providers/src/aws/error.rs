@@ -11,6 +11,7 @@ use aws_sdk_ec2::{
     operation::RequestId,
     primitives::{DateTime, DateTimeFormat},
 };
+use aws_smithy_runtime_api::client::result::DispatchFailure;
 
 use super::{proxy, spec::Service};
 use crate::{
@@ -84,42 +85,28 @@ impl AwsPollError {
         endpoint: &AwsEndpointInfo,
     ) -> Self {
         use FailureKind::{Rejected, Unavailable};
-        let (text, name) = (format_error_chain(error), endpoint.service.name());
-        let unreachable = |why: &str| match proxy::describe_proxy(&endpoint.url) {
-            Some(proxy) => (
-                Unavailable,
-                format!("{name} cannot be reached through {proxy}: check the proxy and NO_PROXY"),
-            ),
-            None => (Unavailable, format!("{name} cannot be reached: {why}")),
-        };
+
+        let details = format_error_chain(error);
+        let name = endpoint.service.name();
         let (kind, message) = match error {
-            SdkError::ServiceError(service) => {
-                let raw = service.raw();
-                let skew = raw.headers().get("date").and_then(Skew::from_date_header);
+            SdkError::ServiceError(service_error) => {
+                let response = service_error.raw();
+                let skew = response
+                    .headers()
+                    .get("date")
+                    .and_then(Skew::from_date_header);
                 return from_error_response(
-                    service.err(),
-                    (raw.status().as_u16(), error.request_id()),
+                    service_error.err(),
+                    response.status().as_u16(),
+                    error.request_id(),
                     skew,
                     endpoint.service,
                 );
             }
             SdkError::TimeoutError(_) => (Unavailable, format!("no answer from {name} in time")),
-            SdkError::DispatchFailure(e) if e.is_timeout() => {
-                unreachable("is there a route to it (NAT gateway, VPC endpoint)?")
+            SdkError::DispatchFailure(failure) => {
+                classify_dispatch_failure(failure, &details, endpoint)
             }
-            SdkError::DispatchFailure(e) if e.is_io() && text.contains(BAD_CERTIFICATE) => {
-                let bundle = &endpoint.bundle;
-                let message = format!(
-                    "the certificate of {name} is not trusted: is there a CA bundle at {bundle}, or a proxy in between? \
-                     Set AWS_CA_BUNDLE to use your own bundle"
-                );
-                (Unavailable, message)
-            }
-            SdkError::DispatchFailure(e) if e.is_io() => unreachable("check region and endpoint"),
-            SdkError::DispatchFailure(e) if e.is_user() => {
-                (Rejected, "the request cannot be made".to_owned())
-            }
-            SdkError::DispatchFailure(_) => (Unavailable, format!("the request to {name} failed")),
             SdkError::ResponseError(_) => (
                 Unavailable,
                 format!("the response from {name} was interrupted"),
@@ -127,10 +114,53 @@ impl AwsPollError {
             SdkError::ConstructionFailure(_) => (Rejected, "the request cannot be made".to_owned()),
             _ => (Unavailable, format!("the request to {name} failed")),
         };
+
         Self {
             is_outage: matches!(error, SdkError::TimeoutError(_)),
-            ..Self::new(kind, &format!("{message} ({text})"))
+            ..Self::new(kind, &format!("{message} ({details})"))
         }
+    }
+}
+
+/// Categorises and describes a request that could not be sent. `details` is the SDK's own message.
+fn classify_dispatch_failure(
+    failure: &DispatchFailure,
+    details: &str,
+    endpoint: &AwsEndpointInfo,
+) -> (FailureKind, String) {
+    let name = endpoint.service.name();
+    if failure.is_user() {
+        return (
+            FailureKind::Rejected,
+            "the request cannot be made".to_owned(),
+        );
+    }
+
+    let message = if failure.is_timeout() {
+        let hint = "is there a route to it (NAT gateway, VPC endpoint)?";
+        describe_unreachable(endpoint, hint)
+    } else if failure.is_io() && details.contains(BAD_CERTIFICATE) {
+        let bundle = &endpoint.bundle;
+        format!(
+            "the certificate of {name} is not trusted: is there a CA bundle at {bundle}, or a \
+             proxy in between? Set AWS_CA_BUNDLE to use your own bundle"
+        )
+    } else if failure.is_io() {
+        describe_unreachable(endpoint, "check region and endpoint")
+    } else {
+        format!("the request to {name} failed")
+    };
+    (FailureKind::Unavailable, message)
+}
+
+/// Describes a failure to connect. Points to the proxy if one is used, and otherwise gives `hint`.
+fn describe_unreachable(endpoint: &AwsEndpointInfo, hint: &str) -> String {
+    let name = endpoint.service.name();
+    match proxy::describe_proxy(&endpoint.url) {
+        Some(proxy) => {
+            format!("{name} cannot be reached through {proxy}: check the proxy and NO_PROXY")
+        }
+        None => format!("{name} cannot be reached: {hint}"),
     }
 }
 
@@ -164,14 +194,16 @@ impl Skew {
 
     /// Returns an error message if the skew is large enough for the service to reject requests.
     fn error_message(self, service: Service) -> Option<String> {
+        if self.amount <= MAX_SKEW {
+            return None;
+        }
+
         let minutes = self.amount.as_secs() / 60;
         let direction = if self.is_behind { "behind" } else { "ahead of" };
-        (self.amount > MAX_SKEW).then(|| {
-            format!(
-                "this host's clock is {minutes} min {direction} {}'s: set it with NTP",
-                service.name()
-            )
-        })
+        Some(format!(
+            "this host's clock is {minutes} min {direction} {}'s: set it with NTP",
+            service.name()
+        ))
     }
 }
 
@@ -186,49 +218,41 @@ fn now() -> SystemTime {
 /// Creates a failure from an error response.
 fn from_error_response<E: ProvideErrorMetadata + Error + 'static>(
     error: &E,
-    (status, request_id): (u16, Option<&str>),
+    status: u16,
+    request_id: Option<&str>,
     skew: Option<Skew>,
     service: Service,
 ) -> AwsPollError {
-    use FailureKind::{Rejected, Unavailable};
     let name = service.name();
     let Some(code) = error.code() else {
-        let sentence =
-            format!("the answer is not from {name}: is the endpoint wrong, or a proxy in between?");
-        return AwsPollError::new(
-            Unavailable,
-            &format!("{sentence} (HTTP {status}: {})", format_error_chain(error)),
+        let details = format_error_chain(error);
+        let text = format!(
+            "the answer is not from {name}: is the endpoint wrong, or a proxy in between? \
+             (HTTP {status}: {details})"
         );
+        return AwsPollError::new(FailureKind::Unavailable, &text);
     };
+
     let message = error.message().unwrap_or("no message");
-    let (kind, session, sentence) = match classify_error_code(code, status, message, service) {
-        // A rejection caused by clock skew rarely says so, but the response's `Date` header reveals it.
-        AwsErrorClass {
-            kind: Rejected,
-            session,
-            message: sentence,
-        } if sentence.contains("credentials") => {
-            let clock = skew.and_then(|skew| skew.error_message(service));
-            (
-                Rejected,
-                session,
-                clock.unwrap_or_else(|| sentence.into_owned()),
-            )
-        }
-        AwsErrorClass {
-            kind,
-            session,
-            message: sentence,
-        } => (kind, session, sentence.into_owned()),
+    let class = classify_error_code(code, status, message, service);
+
+    // A rejection caused by clock skew rarely says so, but the response's `Date` header reveals it.
+    let mut summary = class.message;
+    if class.may_be_clock_skew
+        && let Some(skew_message) = skew.and_then(|skew| skew.error_message(service))
+    {
+        summary = skew_message.into();
+    }
+
+    let request = match request_id {
+        Some(id) => format!(", request {id}"),
+        None => String::new(),
     };
-    let id = request_id
-        .map(|id| format!(", request {id}"))
-        .unwrap_or_default();
-    let text = format!("{sentence} ({code}: {message}, HTTP {status}{id})");
+    let text = format!("{summary} ({code}: {message}, HTTP {status}{request})");
     AwsPollError {
-        session,
-        is_outage: kind == Unavailable,
-        ..AwsPollError::new(kind, &text)
+        session: class.session,
+        is_outage: class.kind == FailureKind::Unavailable,
+        ..AwsPollError::new(class.kind, &text)
     }
 }
 
@@ -237,89 +261,95 @@ struct AwsErrorClass {
     kind: FailureKind,
     session: AwsSessionAction,
     message: Cow<'static, str>,
+    /// True if the error blames the credentials, which a wrong clock also makes AWS do.
+    may_be_clock_skew: bool,
+}
+
+impl AwsErrorClass {
+    /// An error after which the client is reused.
+    fn keep_session(kind: FailureKind, message: impl Into<Cow<'static, str>>) -> Self {
+        Self {
+            kind,
+            session: AwsSessionAction::Keep,
+            message: message.into(),
+            may_be_clock_skew: false,
+        }
+    }
+
+    /// A rejection after which the credentials are resolved again.
+    fn renew_session(message: impl Into<Cow<'static, str>>) -> Self {
+        Self {
+            kind: FailureKind::Rejected,
+            session: AwsSessionAction::Renew,
+            message: message.into(),
+            may_be_clock_skew: false,
+        }
+    }
+
+    /// A rejection of the credentials themselves.
+    fn bad_credentials(message: &'static str) -> Self {
+        Self {
+            may_be_clock_skew: true,
+            ..Self::renew_session(message)
+        }
+    }
 }
 
 fn classify_error_code(code: &str, status: u16, message: &str, service: Service) -> AwsErrorClass {
-    use AwsSessionAction::{Keep, Renew};
     use FailureKind::{Rejected, Throttled, Unavailable};
-    let is_clock_error = ["Signature expired", "not yet current"]
-        .iter()
-        .any(|words| message.contains(words));
-    let (kind, session, text) = match code {
+    const WRONG_CLOCK: &str = "this host's clock is wrong: set it with NTP";
+
+    let mentions_clock =
+        message.contains("Signature expired") || message.contains("not yet current");
+    match code {
         "UnauthorizedOperation" | "AccessDenied" | "AccessDeniedException" => {
-            let text = format!(
-                "not allowed: the role or user needs the permission {}",
-                service.permission()
-            );
-            return AwsErrorClass {
-                kind: Rejected,
-                session: Renew,
-                message: text.into(),
-            };
+            let permission = service.permission();
+            let text = format!("not allowed: the role or user needs the permission {permission}");
+            AwsErrorClass::renew_session(text)
         }
-        "ExpiredToken" | "ExpiredTokenException" | "RequestExpired" => (
-            Rejected,
-            Renew,
-            "the credentials have expired, or this host's clock is wrong",
-        ),
-        "RequestInTheFuture" | "RequestTimeTooSkewed" => (
-            Rejected,
-            Renew,
-            "this host's clock is wrong: set it with NTP",
-        ),
-        "SignatureDoesNotMatch" | "InvalidSignatureException" if is_clock_error => (
-            Rejected,
-            Renew,
-            "this host's clock is wrong: set it with NTP",
-        ),
-        "AuthFailure" => {
-            let text = "the credentials are wrong: check access key, secret and session token, and this host's clock";
-            (Rejected, Renew, text)
+        "ExpiredToken" | "ExpiredTokenException" | "RequestExpired" => {
+            let text = "the credentials have expired, or this host's clock is wrong";
+            AwsErrorClass::bad_credentials(text)
         }
-        "InvalidClientTokenId" | "SignatureDoesNotMatch" | "InvalidSignatureException" => (
-            Rejected,
-            Renew,
-            "the credentials are wrong: check access key, secret and session token",
-        ),
-        "UnrecognizedClientException" | "IncompleteSignature" | "MissingAuthenticationToken" => (
-            Rejected,
-            Renew,
-            "the credentials are wrong: check access key, secret and session token",
-        ),
-        "OptInRequired" => (
-            Rejected,
-            Keep,
-            "this account may not use the region: enable it, or check region= in the spec",
-        ),
-        "RequestLimitExceeded" | "Throttling" | "ThrottlingException" | "EC2ThrottledException" => {
-            (
-                Throttled,
-                Keep,
-                "the account has exceeded its API rate limit",
-            )
+        "RequestInTheFuture" | "RequestTimeTooSkewed" => AwsErrorClass::renew_session(WRONG_CLOCK),
+        "SignatureDoesNotMatch" | "InvalidSignatureException" if mentions_clock => {
+            AwsErrorClass::renew_session(WRONG_CLOCK)
         }
-        "RequestThrottled" | "TooManyRequestsException" | "SlowDown" => (
-            Throttled,
-            Keep,
-            "the account has exceeded its API rate limit",
+        "AuthFailure" => AwsErrorClass::bad_credentials(
+            "the credentials are wrong: check access key, secret and session token, and this \
+             host's clock",
         ),
+        "InvalidClientTokenId"
+        | "SignatureDoesNotMatch"
+        | "InvalidSignatureException"
+        | "UnrecognizedClientException"
+        | "IncompleteSignature"
+        | "MissingAuthenticationToken" => {
+            let text = "the credentials are wrong: check access key, secret and session token";
+            AwsErrorClass::bad_credentials(text)
+        }
+        "OptInRequired" => {
+            let text =
+                "this account may not use the region: enable it, or check region= in the spec";
+            AwsErrorClass::keep_session(Rejected, text)
+        }
+        "RequestLimitExceeded"
+        | "Throttling"
+        | "ThrottlingException"
+        | "EC2ThrottledException"
+        | "RequestThrottled"
+        | "TooManyRequestsException"
+        | "SlowDown" => {
+            AwsErrorClass::keep_session(Throttled, "the account has exceeded its API rate limit")
+        }
         _ => {
-            let (kind, fault) = if status >= 500 {
+            let (kind, problem) = if status >= 500 {
                 (Unavailable, "reported a server error")
             } else {
                 (Rejected, "refused the request")
             };
-            return AwsErrorClass {
-                kind,
-                session: Keep,
-                message: format!("{} {fault}", service.name()).into(),
-            };
+            AwsErrorClass::keep_session(kind, format!("{} {problem}", service.name()))
         }
-    };
-    AwsErrorClass {
-        kind,
-        session,
-        message: text.into(),
     }
 }
 

@@ -19,7 +19,7 @@ use super::{
     spec::{AddrType, Ec2InstanceFilter},
 };
 use crate::{
-    discover::{FailureKind, Instance as Facts, Seeds},
+    discover::{FailureKind, Instance as InstanceInfo, Seeds},
     sanitize::one_line_excerpt,
 };
 
@@ -39,7 +39,7 @@ const MAX_WARNINGS: usize = 16;
 /// The accumulated results of the pages read so far.
 #[derive(Default)]
 struct Ec2InstanceListing {
-    ips: BTreeMap<IpAddr, Facts>,
+    ips: BTreeMap<IpAddr, InstanceInfo>,
     /// Number of EC2 instances read so far.
     instances: usize,
     /// Number of instances without an address of the requested type.
@@ -57,36 +57,38 @@ pub(crate) async fn list(
     port: u16,
     endpoint: &AwsEndpointInfo,
 ) -> Result<Seeds, AwsPollError> {
-    let mut listing = Ec2InstanceListing::default();
-    let mut tokens = BTreeSet::new();
     let request = client.describe_instances().set_filters(Some(filters(spec)));
     let mut pages = request.into_paginator().page_size(spec.page_size).send();
+
+    let mut listing = Ec2InstanceListing::default();
+    let mut seen_tokens = BTreeSet::new();
     while let Some(page) = pages.next().await {
         let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, endpoint))?;
-        for instance in page
-            .reservations()
-            .iter()
-            .flat_map(|reservation| reservation.instances())
-        {
-            listing.add(instance, spec.addr_type);
+        for reservation in page.reservations() {
+            for instance in reservation.instances() {
+                listing.add(instance, spec.addr_type);
+            }
         }
+
         // The paginator stops silently at a repeated token, and does not notice a longer cycle.
-        if page
-            .next_token
-            .is_some_and(|next| !next.is_empty() && !tokens.insert(next))
-        {
-            listing
-                .warnings
-                .push("EC2 gave the same page token twice: the list may be incomplete".to_owned());
-            break;
+        if let Some(token) = page.next_token.filter(|token| !token.is_empty()) {
+            let is_new = seen_tokens.insert(token);
+            if !is_new {
+                let warning = "EC2 gave the same page token twice: the list may be incomplete";
+                listing.warnings.push(warning.to_owned());
+                break;
+            }
         }
-        if tokens.len() == MAX_PAGES {
+
+        if seen_tokens.len() == MAX_PAGES {
             let message = format!(
-                "EC2 returned too many pages: stopped after {MAX_PAGES}; check that the endpoint is an EC2 API"
+                "EC2 returned too many pages: stopped after {MAX_PAGES}; check that the endpoint \
+                 is an EC2 API"
             );
             return Err(AwsPollError::new(FailureKind::Unavailable, &message));
         }
     }
+
     Ok(listing.into_seeds(spec.addr_type, port))
 }
 
@@ -99,31 +101,34 @@ pub(crate) async fn list_by_zone(
     zones: &BTreeMap<String, Vec<String>>,
     endpoint: &AwsEndpointInfo,
 ) -> Seeds {
-    let (mut names, mut requests) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut request_zones = Vec::new();
     for (zone, ids) in zones {
-        for ids in ids.chunks(MAX_IDS) {
-            names.push(one_line_excerpt(zone));
-            requests.push(timeout(
-                BY_ID_TIMEOUT,
-                by_id(client, ids.to_vec(), Some(filters(spec)), endpoint),
-            ));
+        for batch in ids.chunks(MAX_IDS) {
+            let request = by_id(client, batch.to_vec(), Some(filters(spec)), endpoint);
+            requests.push(timeout(BY_ID_TIMEOUT, request));
+            request_zones.push(one_line_excerpt(zone));
         }
     }
+    let results = join_all(requests).await;
+
     let mut listing = Ec2InstanceListing::default();
     listing.warnings.push(format!(
         "{}: EC2 cannot list the whole region, so only instances in Auto Scaling groups are found",
         Seeds::PARTIAL
     ));
-    for (zone, result) in names.into_iter().zip(join_all(requests).await) {
-        match result {
-            Ok(Ok(found)) => found
-                .iter()
-                .for_each(|instance| listing.add(instance, spec.addr_type)),
-            Ok(Err(_)) | Err(_) => listing
+    for (zone, result) in request_zones.into_iter().zip(results) {
+        let Ok(Ok(instances)) = result else {
+            listing
                 .warnings
-                .push(format!("EC2 cannot list the instances in {zone}")),
+                .push(format!("EC2 cannot list the instances in {zone}"));
+            continue;
+        };
+        for instance in &instances {
+            listing.add(instance, spec.addr_type);
         }
     }
+
     listing.into_seeds(spec.addr_type, port)
 }
 
@@ -143,12 +148,15 @@ pub(super) async fn by_id(
             Ok(page) => return Ok(instances_of(page.reservations)),
             Err(error) => error,
         };
-        let unknown = error
-            .message()
-            .filter(|_| error.code() == Some("InvalidInstanceID.NotFound"));
-        let count = ids.len();
-        ids.retain(|id| !unknown.is_some_and(|message| message.contains(id.as_str())));
-        if ids.len() == count {
+
+        // One unknown id fails the whole request, so repeat it without the ids that the error names.
+        let count_before = ids.len();
+        if error.code() == Some("InvalidInstanceID.NotFound")
+            && let Some(message) = error.message()
+        {
+            ids.retain(|id| !message.contains(id.as_str()));
+        }
+        if ids.len() == count_before {
             return Err(AwsPollError::from_sdk_error(&error, endpoint));
         }
     }
@@ -159,7 +167,7 @@ fn instances_of(reservations: Option<Vec<Reservation>>) -> Vec<Instance> {
     reservations
         .into_iter()
         .flatten()
-        .filter_map(|it| it.instances)
+        .filter_map(|reservation| reservation.instances)
         .flatten()
         .collect()
 }
@@ -176,100 +184,135 @@ pub(crate) async fn states(
         .set_values(Some(ids.to_vec()))
         .build();
     let page = client.describe_instances().filters(filter).send().await;
-    let found = match page.map_err(|e| AwsPollError::from_sdk_error(&e, endpoint)) {
+
+    let instances = match page.map_err(|e| AwsPollError::from_sdk_error(&e, endpoint)) {
         Ok(page) => instances_of(page.reservations),
         // One instance in a disrupted zone must not hide the others.
         Err(error) if error.is_outage => {
-            let requests = ids.iter().map(|id| {
-                timeout(
-                    BY_ID_TIMEOUT,
-                    by_id(client, vec![id.clone()], None, endpoint),
-                )
-            });
-            let found: Vec<_> = join_all(requests)
-                .await
-                .into_iter()
-                .filter_map(|it| it.ok()?.ok())
-                .flatten()
-                .collect();
-            Some(found).filter(|found| !found.is_empty()).ok_or(error)?
+            let instances = describe_separately(client, ids, endpoint).await;
+            if instances.is_empty() {
+                return Err(error);
+            }
+            instances
         }
         Err(error) => return Err(error),
     };
-    let state = |it: &Instance| Some((it.instance_id()?.to_owned(), it.state()?.name()?.clone()));
-    Ok(found.iter().filter_map(state).collect())
+
+    Ok(instances.iter().filter_map(id_and_state).collect())
 }
 
+/// Describes each instance in a request of its own, and omits those whose request fails or times out.
+async fn describe_separately(
+    client: &Client,
+    ids: &[String],
+    endpoint: &AwsEndpointInfo,
+) -> Vec<Instance> {
+    let requests = ids.iter().map(|id| {
+        let request = by_id(client, vec![id.clone()], None, endpoint);
+        timeout(BY_ID_TIMEOUT, request)
+    });
+
+    let mut instances = Vec::new();
+    for result in join_all(requests).await {
+        if let Ok(Ok(found)) = result {
+            instances.extend(found);
+        }
+    }
+    instances
+}
+
+fn id_and_state(instance: &Instance) -> Option<(String, InstanceStateName)> {
+    let id = instance.instance_id()?;
+    let state = instance.state()?.name()?;
+    Some((id.to_owned(), state.clone()))
+}
+
+/// Returns the EC2 filters that select the tags and states in `spec`.
 pub(super) fn filters(spec: &Ec2InstanceFilter) -> Vec<Filter> {
-    let tags = spec
-        .tags
-        .iter()
-        .map(|(key, value)| Filter::builder().name(format!("tag:{key}")).values(value));
-    let states = spec
-        .states
-        .iter()
-        .map(|state| state.as_str().to_owned())
-        .collect();
-    let states = Filter::builder()
+    let mut filters = Vec::new();
+    for (key, value) in &spec.tags {
+        let tag_filter = Filter::builder().name(format!("tag:{key}")).values(value);
+        filters.push(tag_filter.build());
+    }
+
+    let states = spec.states.iter().map(|state| state.as_str().to_owned());
+    let state_filter = Filter::builder()
         .name("instance-state-name")
-        .set_values(Some(states));
-    tags.chain([states]).map(|filter| filter.build()).collect()
+        .set_values(Some(states.collect()));
+    filters.push(state_filter.build());
+    filters
 }
 
 impl Ec2InstanceListing {
+    /// Records the instance's addresses of type `addr_type`, or counts it as having none.
     fn add(&mut self, instance: &Instance, addr_type: AddrType) {
         self.instances += 1;
-        let texts = addrs(instance, addr_type);
-        let mut bare = true;
-        for text in texts {
-            match text.parse() {
-                Ok(ip) if addr_type.matches(ip) => {
-                    bare = false;
-                    self.insert(ip, describe_instance(instance));
-                }
-                Ok(_) => {}
-                Err(_) if self.warnings.len() < MAX_WARNINGS => {
-                    let id = one_line_excerpt(instance.instance_id().unwrap_or("an instance"));
-                    self.warnings.push(format!(
-                        "{id} has the address `{}`, which is invalid",
-                        one_line_excerpt(text)
-                    ));
-                }
-                Err(_) => {}
+
+        let mut has_address = false;
+        for text in addrs(instance, addr_type) {
+            let Ok(ip) = text.parse() else {
+                let id = one_line_excerpt(instance.instance_id().unwrap_or("an instance"));
+                let text = one_line_excerpt(text);
+                self.warn(format!("{id} has the address `{text}`, which is invalid"));
+                continue;
+            };
+            if addr_type.matches(ip) {
+                has_address = true;
+                self.insert(ip, describe_instance(instance));
             }
         }
-        self.without_address += usize::from(bare);
-        self.with_only_v6 += usize::from(bare && !addrs(instance, AddrType::PublicV6).is_empty());
+
+        if !has_address {
+            self.without_address += 1;
+            if !addrs(instance, AddrType::PublicV6).is_empty() {
+                self.with_only_v6 += 1;
+            }
+        }
     }
 
     /// Records the instance at `ip`. VPCs can overlap, and an address that several instances have identifies none.
-    fn insert(&mut self, ip: IpAddr, facts: Facts) {
-        let known = self.ips.entry(ip).or_insert_with(|| facts.clone());
-        if known.id != facts.id
-            && !std::mem::take(known).id.is_empty()
-            && self.warnings.len() < MAX_WARNINGS
-        {
-            self.warnings.push(format!(
-                "several instances have the address {ip}, so its instance and zone are unknown: use another tag in each VPC"
+    fn insert(&mut self, ip: IpAddr, info: InstanceInfo) {
+        let known = self.ips.entry(ip).or_insert_with(|| info.clone());
+        if known.id == info.id {
+            return;
+        }
+
+        // The address stays a seed, with an empty description, which also shows that the warning has been given.
+        let is_first_conflict = !known.id.is_empty();
+        *known = InstanceInfo::default();
+        if is_first_conflict {
+            self.warn(format!(
+                "several instances have the address {ip}, so its instance and zone are unknown: \
+                 use another tag in each VPC"
             ));
+        }
+    }
+
+    /// Adds a warning, unless there are [`MAX_WARNINGS`] already.
+    fn warn(&mut self, warning: String) {
+        if self.warnings.len() < MAX_WARNINGS {
+            self.warnings.push(warning);
         }
     }
 
     fn into_seeds(mut self, addr_type: AddrType, port: u16) -> Seeds {
         if self.without_address > 0 {
-            let (bare, all, kind) = (self.without_address, self.instances, addr_type.name());
             // Instances in an IPv6-only subnet have no address in a private range: EC2 treats all their addresses as
             // public.
             let hint = match self.with_only_v6 {
                 0 => String::new(),
-                some => format!(
-                    "; {some} of them have an IPv6 address: addr_type=public_v6 selects those"
+                count => format!(
+                    "; {count} of them have an IPv6 address: addr_type=public_v6 selects those"
                 ),
             };
             self.warnings.push(format!(
-                "{bare} of {all} instances have no {kind} address{hint}"
+                "{} of {} instances have no {} address{hint}",
+                self.without_address,
+                self.instances,
+                addr_type.name()
             ));
         }
+
         let instances = self
             .ips
             .into_iter()
@@ -286,7 +329,7 @@ impl Ec2InstanceListing {
 }
 
 /// Returns the id, state and availability zone of an instance.
-fn describe_instance(instance: &Instance) -> Facts {
+fn describe_instance(instance: &Instance) -> InstanceInfo {
     let state = instance
         .state()
         .and_then(|state| state.name())
@@ -294,7 +337,7 @@ fn describe_instance(instance: &Instance) -> Facts {
     let zone = instance
         .placement()
         .and_then(|placement| placement.availability_zone());
-    Facts {
+    InstanceInfo {
         id: one_line_excerpt(instance.instance_id().unwrap_or_default()),
         state: one_line_excerpt(state),
         zone: zone.filter(|zone| !zone.is_empty()).map(one_line_excerpt),
@@ -308,7 +351,7 @@ fn addrs(instance: &Instance, addr_type: AddrType) -> Vec<&str> {
         AddrType::PrivateV6 | AddrType::PublicV6 => {
             let interfaces = instance.network_interfaces().iter();
             interfaces
-                .flat_map(|i| i.ipv6_addresses())
+                .flat_map(|interface| interface.ipv6_addresses())
                 .filter_map(|addr| addr.ipv6_address())
                 .collect()
         }
@@ -389,12 +432,15 @@ mod tests {
             .for_each(|instance| listing.add(&instance.build(), AddrType::PrivateV4));
         let seeds = listing.into_seeds(AddrType::PrivateV4, 1);
         let zone = Some("eu-central-1a".to_owned());
-        let known = Facts {
+        let known = InstanceInfo {
             id: "i-1".to_owned(),
             state: "running".to_owned(),
             zone,
         };
-        let instances = [("10.0.0.1:1", known), ("10.0.0.2:1", Facts::default())];
+        let instances = [
+            ("10.0.0.1:1", known),
+            ("10.0.0.2:1", InstanceInfo::default()),
+        ];
         assert_eq!(
             seeds.instances,
             instances

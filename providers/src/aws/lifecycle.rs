@@ -35,17 +35,15 @@ impl Ec2Lifecycle {
     /// # Errors
     /// Instance metadata cannot be read.
     pub async fn termination_notice(&self) -> Result<Option<TerminationNotice>, String> {
-        if self
-            .target_state()
-            .await?
-            .is_some_and(|it| it.ends_with("Terminated"))
-        {
+        let target_state = self.target_state().await?;
+        if target_state.is_some_and(|state| state.ends_with("Terminated")) {
             return Ok(Some(TerminationNotice::AutoScaling));
         }
-        Ok(self
-            .spot_termination_time()
-            .await?
-            .map(|_| TerminationNotice::SpotInterruption))
+
+        if self.spot_termination_time().await?.is_some() {
+            return Ok(Some(TerminationNotice::SpotInterruption));
+        }
+        Ok(None)
     }
 
     /// Returns the `time` of the notice that this spot instance will be terminated, such as `2017-09-18T08:22:00Z`, or
@@ -56,8 +54,10 @@ impl Ec2Lifecycle {
     pub async fn spot_termination_time(&self) -> Result<Option<String>, String> {
         let spot = self.read("spot/instance-action").await?.unwrap_or_default();
         let spot: Value = serde_json::from_str(&spot).unwrap_or_default();
-        Ok((spot["action"] == "terminate")
-            .then(|| spot["time"].as_str().unwrap_or_default().to_owned()))
+        if spot["action"] != "terminate" {
+            return Ok(None);
+        }
+        Ok(Some(spot["time"].as_str().unwrap_or_default().to_owned()))
     }
 
     /// Returns the state to which Auto Scaling is taking this instance, such as `InService` or `Warmed:Stopped`.
@@ -91,9 +91,8 @@ impl Ec2Lifecycle {
     #[doc(hidden)]
     pub async fn in_group(&self) -> Result<Option<GroupInstance>, String> {
         let id = self.id().await?;
-        Ok(Self::group_instances(std::slice::from_ref(&id))
-            .await?
-            .remove(&id))
+        let mut instances = Self::group_instances(std::slice::from_ref(&id)).await?;
+        Ok(instances.remove(&id))
     }
 
     /// Looks up 1 to 50 instances by id. Those that are in no group are omitted.

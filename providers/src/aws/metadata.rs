@@ -14,12 +14,16 @@ pub(super) fn client(settings: &Settings) -> MetadataClient {
         settings.setting("AWS_EC2_METADATA_SERVICE_ENDPOINT"),
         settings.setting("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE"),
     )?;
+
     let direct = ProviderConfig::without_region().with_http_client(proxy::client_without_proxy());
     let builder = imds::Client::builder()
         .configure(&direct)
         .endpoint(&endpoint);
     builder.map(imds::client::Builder::build).map_err(|_| {
-        format!("the instance metadata endpoint {endpoint:?} is not a URL: correct AWS_EC2_METADATA_SERVICE_ENDPOINT")
+        format!(
+            "the instance metadata endpoint {endpoint:?} is not a URL: correct \
+             AWS_EC2_METADATA_SERVICE_ENDPOINT"
+        )
     })
 }
 

@@ -26,6 +26,7 @@ pub(crate) fn describe_proxy(url: &str) -> Option<String> {
     let proxy = Matcher::from_env().intercept(&url)?;
     let authority = proxy.uri().authority()?.as_str();
     let host = authority.rsplit('@').next()?;
+
     let (_, names) = VARIABLES
         .iter()
         .find(|(scheme, _)| url.scheme_str() == Some(scheme))?;

@@ -69,11 +69,10 @@ pub(crate) async fn find(
         }
     }
     if let Some(value) = settings.value("region") {
-        return check(
-            &format!("region of the profile `{}`", settings.profile.as_str()),
-            value.to_owned(),
-        );
+        let origin = format!("region of the profile `{}`", settings.profile.as_str());
+        return check(&origin, value.to_owned());
     }
+
     if let Some(region) = fetch_from_ecs().await {
         return Ok(region);
     }
@@ -81,6 +80,8 @@ pub(crate) async fn find(
         Ok(region) => return Ok(region),
         Err(reason) => reason,
     };
+
+    // Configuration files that cannot be parsed may hold the region, so they are reported first.
     let reason = match &settings.profiles {
         Ok(_) => add_hop_limit_hint(&reason),
         Err(broken) => format!("the AWS configuration files cannot be parsed: {broken}"),
@@ -107,6 +108,7 @@ async fn fetch_from_imds(metadata: &MetadataClient) -> Result<Region, String> {
     {
         return Err("AWS_EC2_METADATA_DISABLED disables instance metadata".to_owned());
     }
+
     let region = metadata
         .as_ref()?
         .get(METADATA_PATH)
@@ -144,6 +146,7 @@ async fn fetch_task_region(uri: &str) -> Result<Region, String> {
     let authority = uri
         .authority()
         .ok_or_else(|| format!("{ECS_METADATA} has no host"))?;
+
     let addr = (authority.host(), authority.port_u16().unwrap_or(80));
     let mut stream = TcpStream::connect(addr).await.map_err(|e| e.to_string())?;
     let request = format!(
@@ -154,6 +157,7 @@ async fn fetch_task_region(uri: &str) -> Result<Region, String> {
         .write_all(request.as_bytes())
         .await
         .map_err(|e| e.to_string())?;
+
     let mut response = Vec::new();
     stream
         .take(MAX_ECS_RESPONSE_BYTES)
@@ -172,6 +176,7 @@ pub(super) fn parse_task_region(response: &str) -> Result<Region, String> {
     if status != "200" {
         return Err(format!("HTTP {status}"));
     }
+
     let task: serde_json::Value =
         serde_json::from_str(body).map_err(|e| format!("the response is not valid JSON: {e}"))?;
     let arn = task["TaskARN"]

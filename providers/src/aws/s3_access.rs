@@ -47,16 +47,19 @@ impl S3Access {
         let settings = Settings::read(None).await;
         let trust = AwsCaBundle::read(&settings).map_err(|error| error.message)?;
         let metadata = metadata::client(&settings);
+
         let endpoint = endpoint
             .map(str::to_owned)
-            .or_else(|| Settings::endpoint_variable(service.name()));
-        let endpoint = endpoint.or_else(|| settings.value("endpoint_url").map(str::to_owned));
+            .or_else(|| Settings::endpoint_variable(service.name()))
+            .or_else(|| settings.value("endpoint_url").map(str::to_owned));
         let is_amazon = endpoint.as_deref().is_none_or(region::is_aws_endpoint);
+
         let region = match region {
             Some(region) => Region::new(region.to_owned()),
             // The region of this instance says nothing about a server outside AWS.
             None if !is_amazon => {
-                let found = region::find(&settings, &Err(String::new())).await;
+                let no_metadata = Err(String::new());
+                let found = region::find(&settings, &no_metadata).await;
                 found.unwrap_or(Region::from_static(COMPATIBLE_REGION))
             }
             None => region::find(&settings, &metadata)
@@ -65,6 +68,7 @@ impl S3Access {
         };
         let endpoint = endpoint
             .or_else(|| partition_endpoint(&region, settings.endpoint_variant(false).dual_stack));
+
         let sources = CredentialSources {
             settings: &settings,
             region,
@@ -74,6 +78,7 @@ impl S3Access {
         };
         let found = Box::pin(credentials::find(&Credentials::Chain, &sources)).await;
         let found = found.map_err(|error| error.message)?;
+
         Ok(Self {
             region: sources.region.to_string(),
             endpoint,
@@ -87,12 +92,15 @@ impl S3Access {
     }
 }
 
+/// Returns the S3 endpoint of a region outside `amazonaws.com`, and `None` for the others.
 fn partition_endpoint(region: &Region, is_dual_stack: bool) -> Option<String> {
-    let (host, domain) = (
-        if is_dual_stack { "s3.dualstack" } else { "s3" },
-        region::domain(region),
-    );
-    (domain != region::DEFAULT_DOMAIN).then(|| format!("https://{host}.{region}.{domain}"))
+    let domain = region::domain(region);
+    if domain == region::DEFAULT_DOMAIN {
+        return None;
+    }
+
+    let host = if is_dual_stack { "s3.dualstack" } else { "s3" };
+    Some(format!("https://{host}.{region}.{domain}"))
 }
 
 #[cfg(test)]

@@ -51,6 +51,7 @@ pub(super) async fn resolve(
         Some(region) => Region::new(region.to_owned()),
         None => region::find(&settings, &metadata).await?,
     };
+
     let sources = CredentialSources {
         settings: &settings,
         region: region.clone(),
@@ -60,6 +61,7 @@ pub(super) async fn resolve(
     };
     let credentials = credentials::find(credentials, &sources).await?;
     let expiry = credentials.expiry();
+
     let endpoint = endpoint
         .map(str::to_owned)
         .or_else(|| Settings::endpoint_variable(service.name()));
@@ -74,6 +76,8 @@ pub(super) async fn resolve(
         .retry_config(retries())
         .app_name(AppName::new("chronik-agent").expect("letters and a hyphen are allowed"));
     let sdk = trust.apply(loader).load().await;
+
+    // The SDK chooses the URL itself. This one is only for error messages.
     let url = endpoint
         .clone()
         .or_else(|| sdk.endpoint_url().map(str::to_owned));
@@ -84,6 +88,7 @@ pub(super) async fn resolve(
         bundle: trust.location.clone(),
         service,
     };
+
     Ok(ResolvedConfig {
         sdk,
         endpoint,

@@ -263,6 +263,7 @@ impl Ec2InstanceFilter {
             let problem = "no tag to look for: add tag_key=KEY tag_value=VALUE, or tag.KEY=VALUE";
             return Err(keys.conflict(problem));
         }
+
         Ok(Self {
             tags,
             states: states(keys)?,
@@ -275,18 +276,22 @@ impl Ec2InstanceFilter {
 impl EcsTaskFilter {
     fn read(keys: &mut Keys) -> Result<Self, SpecError> {
         reject_keys(keys, ["states", "page_size"], "ec2")?;
+
         let addr_type = addr_type(keys)?;
         if addr_type == AddrType::PublicV4 {
             return Err(keys.conflict(
                 "ECS does not list the public IPv4 addresses of tasks: leave addr_type out",
             ));
         }
-        let (tags, family) = (tags(keys)?, keys.take_optional("ecs_family"));
+
+        let tags = tags(keys)?;
+        let family = keys.take_optional("ecs_family");
         if tags.is_empty() && family.is_none() {
             let problem =
                 "no task to look for: add ecs_family=NAME, or tag_key=KEY tag_value=VALUE";
             return Err(keys.conflict(problem));
         }
+
         Ok(Self {
             tags,
             cluster: keys.take_optional("ecs_cluster"),
@@ -299,19 +304,21 @@ impl EcsTaskFilter {
 /// Fails if the spec sets one of the keys in `others`. These keys are valid only for `service` (EC2 or ECS), which is
 /// not the service that the spec selects.
 fn reject_keys(keys: &mut Keys, others: [&'static str; 2], service: &str) -> Result<(), SpecError> {
-    match others
-        .into_iter()
-        .find(|key| keys.take_optional(key).is_some())
-    {
-        Some(key) => Err(keys.conflict(format!(
-            "{key} belongs to service={service}: leave it out, or change service"
-        ))),
-        None => Ok(()),
+    for key in others {
+        let value = keys.take_optional(key);
+        if value.is_some() {
+            return Err(keys.conflict(format!(
+                "{key} belongs to service={service}: leave it out, or change service"
+            )));
+        }
     }
+    Ok(())
 }
 
+/// Takes the tags to look for: every `tag.KEY=VALUE`, and the one that `tag_key` and `tag_value` give.
 fn tags(keys: &mut Keys) -> Result<BTreeMap<String, String>, SpecError> {
     let mut tags = keys.take_prefixed("tag.");
+
     match (keys.take_optional("tag_key"), keys.take("tag_value")) {
         (Some(key), Some(value)) => {
             if tags.contains_key(&key) {
@@ -336,6 +343,7 @@ fn states(keys: &mut Keys) -> Result<Vec<InstanceStateName>, SpecError> {
     let Some(list) = keys.take_optional("states") else {
         return Ok(vec![InstanceStateName::Running]);
     };
+
     let mut states = Vec::new();
     for name in list.split(',').map(str::trim) {
         let state = InstanceStateName::try_parse(name).map_err(|_| {
@@ -373,25 +381,25 @@ fn endpoint(keys: &mut Keys) -> Result<Option<String>, SpecError> {
     let Some(url) = keys.take_optional("endpoint") else {
         return Ok(None);
     };
-    let uri = url.parse::<http::Uri>().ok();
-    let is_good = uri.is_some_and(|uri| {
-        let has_user = uri
-            .authority()
-            .is_some_and(|authority| authority.as_str().contains('@'));
-        matches!(uri.scheme_str(), Some("http" | "https"))
-            && uri.host().is_some_and(|host| !host.is_empty())
-            && uri.query().is_none()
-            && !has_user
-    });
-    if is_good {
-        Ok(Some(url))
-    } else {
-        Err(keys.bad_value(
-            "endpoint",
-            &url,
-            "is not a valid endpoint: write https://HOST[:PORT][/PATH] or http://…",
-        ))
+    if !is_valid_endpoint(&url) {
+        let remedy = "is not a valid endpoint: write https://HOST[:PORT][/PATH] or http://…";
+        return Err(keys.bad_value("endpoint", &url, remedy));
     }
+    Ok(Some(url))
+}
+
+/// Returns true for an HTTP or HTTPS URL with a host, and with neither a user nor a query.
+fn is_valid_endpoint(url: &str) -> bool {
+    let Ok(uri) = url.parse::<http::Uri>() else {
+        return false;
+    };
+
+    let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
+    let has_host = uri.host().is_some_and(|host| !host.is_empty());
+    let has_user = uri
+        .authority()
+        .is_some_and(|authority| authority.as_str().contains('@'));
+    is_http && has_host && !has_user && uri.query().is_none()
 }
 
 fn credentials(keys: &mut Keys) -> Result<Credentials, SpecError> {
@@ -399,6 +407,7 @@ fn credentials(keys: &mut Keys) -> Result<Credentials, SpecError> {
     let id = SecretSource::take(keys, "access_key_id")?;
     let secret = SecretSource::take(keys, "secret_access_key")?;
     let token = SecretSource::take(keys, "session_token")?;
+
     let problem = match (profile, id, secret, token) {
         (None, Some(id), Some(secret), token) => {
             return Ok(Credentials::Keys(AccessKeys { id, secret, token }));
@@ -406,7 +415,8 @@ fn credentials(keys: &mut Keys) -> Result<Credentials, SpecError> {
         (Some(profile), None, None, None) => return Ok(Credentials::Profile(profile)),
         (None, None, None, None) => return Ok(Credentials::Chain),
         (Some(_), ..) => {
-            "profile and access keys are mutually exclusive: keep profile, or access_key_id and secret_access_key"
+            "profile and access keys are mutually exclusive: keep profile, or access_key_id and \
+             secret_access_key"
         }
         (None, Some(_), None, _) => "access_key_id cannot be used alone: add secret_access_key",
         (None, None, Some(_), _) => "secret_access_key cannot be used alone: add access_key_id",
@@ -421,17 +431,15 @@ fn addr_type(keys: &mut Keys) -> Result<AddrType, SpecError> {
     let Some(name) = keys.take_optional("addr_type") else {
         return Ok(AddrType::PrivateV4);
     };
-    AddrType::ALL
+
+    let addr_type = AddrType::ALL
         .into_iter()
-        .find(|addr_type| addr_type.name() == name)
-        .ok_or_else(|| {
-            let known = AddrType::ALL.map(AddrType::name).join(", ");
-            keys.bad_value(
-                "addr_type",
-                &name,
-                format!("is not an address type: the types are {known}"),
-            )
-        })
+        .find(|addr_type| addr_type.name() == name);
+    addr_type.ok_or_else(|| {
+        let known = AddrType::ALL.map(AddrType::name).join(", ");
+        let remedy = format!("is not an address type: the types are {known}");
+        keys.bad_value("addr_type", &name, remedy)
+    })
 }
 
 fn page_size(keys: &mut Keys) -> Result<i32, SpecError> {

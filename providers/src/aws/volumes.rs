@@ -34,16 +34,16 @@ pub(super) async fn list(
             .name("instance-id")
             .set_values(Some(ids.to_vec()))
             .build();
+
         for reservation in reservations(client, vec![filter], endpoint).await? {
             let Some(scope) = scope(client, &reservation) else {
                 continue;
             };
-            found.extend(
-                reservation
-                    .instances()
-                    .iter()
-                    .filter_map(|it| references(&scope, it)),
-            );
+            for instance in reservation.instances() {
+                if let Some((id, references)) = references(&scope, instance) {
+                    found.insert(id, references);
+                }
+            }
         }
     }
     Ok(found)
@@ -57,26 +57,28 @@ pub(super) async fn remains(
     references: &[String],
     endpoint: &AwsEndpointInfo,
 ) -> Result<Option<String>, AwsPollError> {
-    let Some((recorded, volumes)) = parse(id, references) else {
+    let Some((recorded_scope, volumes)) = parse(id, references) else {
         return Ok(Some(format!(
             "the volumes of its instance {id} were not recorded"
         )));
     };
+
     // The owner of any visible instance is the caller's account. Asking STS would need a route to another service.
     let visible = reservations(client, instances::filters(spec), endpoint).await?;
-    let Some(current) = visible
+    let Some(current_scope) = visible
         .iter()
         .find_map(|reservation| scope(client, reservation))
     else {
         return Ok(Some(format!(
-            "EC2 lists no matching instance, so this may not be the account {recorded}"
+            "EC2 lists no matching instance, so this may not be the account {recorded_scope}"
         )));
     };
-    if current != recorded {
+    if current_scope != recorded_scope {
         return Ok(Some(format!(
-            "its instance {id} was in {recorded}, but this agent sees {current}"
+            "its instance {id} was in {recorded_scope}, but this agent sees {current_scope}"
         )));
     }
+
     for instance in instances::by_id(client, vec![id.to_owned()], None, endpoint).await? {
         let state = instance.state().and_then(|state| state.name());
         if state != Some(&InstanceStateName::Terminated) {
@@ -85,6 +87,7 @@ pub(super) async fn remains(
             return Ok(Some(format!("its instance {id} is {state}")));
         }
     }
+
     for volume in volumes {
         if !is_deleted(client, volume, endpoint).await? {
             return Ok(Some(format!("its volume {volume} still exists")));
@@ -98,17 +101,10 @@ async fn reservations(
     filters: Vec<Filter>,
     endpoint: &AwsEndpointInfo,
 ) -> Result<Vec<Reservation>, AwsPollError> {
-    let page = Box::pin(
-        client
-            .describe_instances()
-            .set_filters(Some(filters))
-            .send(),
-    )
-    .await;
-    Ok(page
-        .map_err(|e| AwsPollError::from_sdk_error(&e, endpoint))?
-        .reservations
-        .unwrap_or_default())
+    let request = client.describe_instances().set_filters(Some(filters));
+    let page = Box::pin(request.send()).await;
+    let page = page.map_err(|e| AwsPollError::from_sdk_error(&e, endpoint))?;
+    Ok(page.reservations.unwrap_or_default())
 }
 
 /// Returns `ACCOUNT/REGION`.
@@ -126,66 +122,74 @@ fn scope(client: &Client, reservation: &Reservation) -> Option<String> {
 /// Returns an instance's id and references, unless its volumes are not attached yet or any more.
 fn references(scope: &str, instance: &Instance) -> Option<(String, Vec<String>)> {
     use InstanceStateName::{Running, Stopped, Stopping};
-    let (id, devices) = (instance.instance_id()?, instance.block_device_mappings());
+
+    let id = instance.instance_id()?;
+    let devices = instance.block_device_mappings();
     let has_root =
         !devices.is_empty() || instance.root_device_type() == Some(&DeviceType::InstanceStore);
-    if !has_root || !matches!(instance.state()?.name()?, Running | Stopping | Stopped) {
+    let keeps_volumes_attached = matches!(instance.state()?.name()?, Running | Stopping | Stopped);
+    if !has_root || !keeps_volumes_attached {
         return None;
     }
-    let mut ids = devices
-        .iter()
-        .map(|device| device.ebs()?.volume_id())
-        .collect::<Option<Vec<_>>>()?;
-    ids.sort_unstable();
-    ids.insert(0, id);
-    Some((
-        id.to_owned(),
-        ids.iter().map(|id| format!("{scope}/{id}")).collect(),
-    ))
+
+    let mut volume_ids = Vec::new();
+    for device in devices {
+        volume_ids.push(device.ebs()?.volume_id()?);
+    }
+    volume_ids.sort_unstable();
+
+    let mut references = vec![format!("{scope}/{id}")];
+    references.extend(volume_ids.iter().map(|volume| format!("{scope}/{volume}")));
+    Some((id.to_owned(), references))
 }
 
 /// Returns the scope and the volume ids, if all references are valid and belong to the instance `id`.
 fn parse<'a>(id: &str, references: &'a [String]) -> Option<(&'a str, Vec<&'a str>)> {
-    let mut parts = references
-        .iter()
-        .map(|it| it.rsplit_once('/'))
-        .collect::<Option<Vec<_>>>()?;
-    let (scope, _) = *parts.iter().find(|(_, name)| *name == id)?;
-    parts.retain(|part| *part != (scope, id));
-    let volumes = parts
-        .into_iter()
-        .map(|(of, name)| (of == scope && name.starts_with("vol-")).then_some(name));
-    Some((scope, volumes.collect::<Option<_>>()?))
+    let mut scoped_names = Vec::new();
+    for reference in references {
+        scoped_names.push(reference.rsplit_once('/')?);
+    }
+    let (instance_scope, _) = *scoped_names.iter().find(|(_, name)| *name == id)?;
+
+    let mut volumes = Vec::new();
+    for (scope, name) in scoped_names {
+        if scope != instance_scope {
+            return None;
+        }
+        if name == id {
+            continue;
+        }
+        if !name.starts_with("vol-") {
+            return None;
+        }
+        volumes.push(name);
+    }
+    Some((instance_scope, volumes))
 }
 
 /// Asks for one volume by id, so that its absence is a statement and not just an empty list.
 async fn is_deleted(
     client: &Client,
-    volume: &str,
+    volume_id: &str,
     endpoint: &AwsEndpointInfo,
 ) -> Result<bool, AwsPollError> {
-    match Box::pin(client.describe_volumes().volume_ids(volume).send()).await {
-        Ok(page) => {
-            let found = page
-                .volumes()
-                .iter()
-                .find(|it| it.volume_id() == Some(volume));
-            found
-                .map(|it| it.state() == Some(&VolumeState::Deleted))
-                .ok_or_else(|| {
-                    AwsPollError::new(
-                        FailureKind::Unavailable,
-                        &format!("EC2 did not say whether {volume} exists"),
-                    )
-                })
-        }
-        Err(error) if error.code() == Some("InvalidVolume.NotFound") => Ok(true),
+    let page = match Box::pin(client.describe_volumes().volume_ids(volume_id).send()).await {
+        Ok(page) => page,
+        Err(error) if error.code() == Some("InvalidVolume.NotFound") => return Ok(true),
         Err(error) => {
+            // A denial must name the permission for volumes, not the one for instances.
             let endpoint = AwsEndpointInfo {
                 service: Service::Ec2Volumes,
                 ..endpoint.clone()
             };
-            Err(AwsPollError::from_sdk_error(&error, &endpoint))
+            return Err(AwsPollError::from_sdk_error(&error, &endpoint));
         }
-    }
+    };
+
+    let mut volumes = page.volumes().iter();
+    let Some(volume) = volumes.find(|volume| volume.volume_id() == Some(volume_id)) else {
+        let message = format!("EC2 did not say whether {volume_id} exists");
+        return Err(AwsPollError::new(FailureKind::Unavailable, &message));
+    };
+    Ok(volume.state() == Some(&VolumeState::Deleted))
 }

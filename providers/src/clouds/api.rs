@@ -65,10 +65,16 @@ pub(super) fn client_without_proxy() -> Result<Client, String> {
 fn build(builder: ClientBuilder) -> Result<Client, String> {
     let builder = builder
         .connect_timeout(CONNECT_TIMEOUT)
-        .timeout(REQUEST_TIMEOUT);
-    builder.redirect(redirect::Policy::none()).user_agent("chronik-agent").build().map_err(|error| {
+        .timeout(REQUEST_TIMEOUT)
+        .redirect(redirect::Policy::none())
+        .user_agent("chronik-agent");
+
+    builder.build().map_err(|error| {
         let cause = format_error_chain(&error);
-        format!("cannot set up HTTPS ({cause}): install the system's CA certificates, or set SSL_CERT_FILE")
+        format!(
+            "cannot set up HTTPS ({cause}): install the system's CA certificates, or set \
+             SSL_CERT_FILE"
+        )
     })
 }
 
@@ -117,9 +123,10 @@ impl Api {
         if let Ok(mut path) = url.path_segments_mut() {
             path.pop_if_empty().extend(segments);
         }
-        parameters
-            .iter()
-            .fold(url, |url, (key, value)| with_parameter(&url, key, value))
+        for (key, value) in parameters {
+            url = with_parameter(&url, key, value);
+        }
+        url
     }
 
     /// Reads all pages of a list. One failed page fails the list, because a partial list would lose seeds.
@@ -127,10 +134,12 @@ impl Api {
         for _ in 0..LIST_ATTEMPTS {
             let pages = self.follow_pages::<T>(url.clone()).await?;
             // A deletion can move another machine to a page that was already read.
-            if pages.iter().filter_map(Page::total).is_sorted() {
+            let has_shrunk = !pages.iter().filter_map(Page::total).is_sorted();
+            if !has_shrunk {
                 return Ok(pages);
             }
         }
+
         let message = format!(
             "the list from {} keeps shrinking between pages, so it is read again later",
             self.name
@@ -138,22 +147,32 @@ impl Api {
         Err(ApiError::new(FailureKind::Unavailable, message))
     }
 
+    /// Reads the page at `url`, and then each page that the previous one links to.
     async fn follow_pages<T: Page>(&self, mut url: Url) -> Result<Vec<T>, ApiError> {
-        let (mut pages, mut seen) = (Vec::new(), BTreeSet::new());
-        while pages.len() < MAX_PAGES && seen.insert(url.clone()) {
-            // Only the first page's status says whether the list exists.
-            let page: T = self.json(url.clone()).await.map_err(|error| ApiError {
-                status: error.status.filter(|_| pages.is_empty()),
-                ..error
-            })?;
+        let mut pages = Vec::new();
+        let mut visited = BTreeSet::new();
+        while pages.len() < MAX_PAGES && !visited.contains(&url) {
+            visited.insert(url.clone());
+            let page: T = match self.json(url.clone()).await {
+                Ok(page) => page,
+                Err(mut error) => {
+                    // Only the first page's status says whether the list exists.
+                    if !pages.is_empty() {
+                        error.status = None;
+                    }
+                    return Err(error);
+                }
+            };
+
             let next = page.next(&url).filter(|next| !next.is_empty());
             pages.push(page);
             let Some(next) = next else { return Ok(pages) };
+
             // The token must not be sent to another host.
-            let next = Url::parse(&next)
-                .ok()
-                .filter(|next| next.origin() == self.base.origin());
-            url = next.ok_or_else(|| self.invalid("it links to a next page at another origin"))?;
+            url = match Url::parse(&next) {
+                Ok(next) if next.origin() == self.base.origin() => next,
+                _ => return Err(self.invalid("it links to a next page at another origin")),
+            };
         }
         Err(self.invalid("it has too many pages"))
     }
@@ -168,22 +187,26 @@ impl Api {
         if let Some(cause) = self.pauses.cause(url.path()) {
             return Err(ApiError::new(FailureKind::Throttled, cause));
         }
-        let mut delays = RETRY_DELAYS.into_iter();
+
+        let mut backoffs = RETRY_DELAYS.into_iter();
         loop {
-            let result = self.get_once(url.clone()).await;
-            let Err(ApiError {
-                retry_after: Some(asked),
-                message,
-                ..
-            }) = &result
-            else {
-                return result;
+            let error = match self.get_once(url.clone()).await {
+                Ok(body) => return Ok(body),
+                Err(error) => error,
             };
-            self.pauses.start(url.path(), *asked, message);
-            let Some(delay) = delays.next().filter(|_| *asked <= MAX_RETRY_DELAY) else {
-                return result;
+            let Some(min_delay) = error.retry_after else {
+                return Err(error);
             };
-            tokio::time::sleep(delay.max(*asked)).await;
+
+            // Later polls must observe the delay too, if this one gives up.
+            self.pauses.start(url.path(), min_delay, &error.message);
+            if min_delay > MAX_RETRY_DELAY {
+                return Err(error);
+            }
+            let Some(backoff) = backoffs.next() else {
+                return Err(error);
+            };
+            tokio::time::sleep(backoff.max(min_delay)).await;
         }
     }
 
@@ -199,6 +222,7 @@ impl Api {
             .send()
             .await
             .map_err(|error| self.unreachable(error))?;
+
         let mut body = Vec::new();
         while let Some(chunk) = response
             .chunk()
@@ -210,35 +234,41 @@ impl Api {
             }
             body.extend_from_slice(&chunk);
         }
-        if response.status() == StatusCode::OK {
-            Ok(body)
-        } else {
-            Err(self.refusal(
-                response.status(),
-                retry_after::parse(response.headers()),
-                &body,
-            ))
+
+        if response.status() != StatusCode::OK {
+            let requested_delay = retry_after::parse(response.headers());
+            return Err(self.error_response(response.status(), requested_delay, &body));
         }
+        Ok(body)
     }
 
+    /// Creates the error for a request that got no complete response.
     fn unreachable(&self, error: reqwest::Error) -> ApiError {
-        let (name, origin) = (self.name, self.base.origin().ascii_serialization());
+        let name = self.name;
         if error.is_builder() {
             let message =
                 format!("the token for {name} contains a line break or another invalid character");
             return ApiError::new(FailureKind::Rejected, message);
         }
+
         let is_timeout = error.is_timeout();
         let cause = format_error_chain(&error.without_url());
-        let retry_after = (!is_timeout && !cause.contains("certificate")).then_some(Duration::ZERO);
+        let is_certificate_error = cause.contains("certificate");
         let fix = if cause.contains("CaUsedAsEndEntity") {
             "its certificate is marked as a CA, so give it one with CA:FALSE"
-        } else if cause.contains("certificate") {
+        } else if is_certificate_error {
             "add its CA to the system's certificates, or set SSL_CERT_FILE"
         } else {
             "check the route to it, and HTTPS_PROXY"
         };
+        let origin = self.base.origin().ascii_serialization();
         let message = format!("{name} at {origin} cannot be reached ({cause}): {fix}");
+
+        let retry_after = if is_timeout || is_certificate_error {
+            None
+        } else {
+            Some(Duration::ZERO)
+        };
         ApiError {
             retry_after,
             ..ApiError::new(FailureKind::Unavailable, message)
@@ -246,63 +276,49 @@ impl Api {
     }
 
     fn invalid(&self, problem: &str) -> ApiError {
-        let (name, problem) = (self.name, self.quote(problem));
+        let name = self.name;
+        let problem = self.quote(problem);
         let message = format!(
             "the response from {name} is invalid ({problem}): check the endpoint and any proxy"
         );
         ApiError::new(FailureKind::Unavailable, message)
     }
 
-    fn refusal(&self, status: StatusCode, asked_delay: Option<Duration>, bytes: &[u8]) -> ApiError {
-        let Self {
-            name, permission, ..
-        } = self;
+    /// Creates the error for a response whose status is not 200. `requested_delay` is from its `Retry-After`.
+    fn error_response(
+        &self,
+        status: StatusCode,
+        requested_delay: Option<Duration>,
+        bytes: &[u8],
+    ) -> ApiError {
         let body: Value = serde_json::from_slice(bytes).unwrap_or_default();
-        let text = |pointer| body.pointer(pointer).and_then(Value::as_str);
-        let detail = ["/error/message", "/message", "/errors/0/reason"]
+        let (kind, problem) = self.classify(status, &body);
+
+        // Each cloud has its own place for the error message.
+        let json_detail = ["/error/message", "/message", "/errors/0/reason"]
             .into_iter()
-            .find_map(text);
-        let detail = self.quote(&detail.map_or_else(|| String::from_utf8_lossy(bytes), Into::into));
-        // GCE throttles with 403.
-        let is_rate_limit =
-            text("/error/errors/0/reason").is_some_and(|it| it.ends_with("ateLimitExceeded"));
-        let mut details = body["error"]["details"].as_array().into_iter().flatten();
-        let lacks_scope = details.any(|it| it["reason"] == "ACCESS_TOKEN_SCOPE_INSUFFICIENT");
-        let (kind, problem) = match status.as_u16() {
-            code if code == 429 || is_rate_limit => (
-                FailureKind::Throttled,
-                "is throttling requests, so the agent polls less often".to_owned(),
-            ),
-            401 => (
-                FailureKind::Rejected,
-                format!("rejected the credentials: use valid ones with {permission}"),
-            ),
-            403 if lacks_scope => {
-                let problem = "denied access: give the machine the access scope compute.readonly or cloud-platform";
-                (FailureKind::Rejected, problem.to_owned())
-            }
-            403 => (
-                FailureKind::Rejected,
-                format!("denied access: grant {permission}"),
-            ),
-            300..400 => (
-                FailureKind::Rejected,
-                "sent a redirect: use the final URL in the spec".to_owned(),
-            ),
-            400..500 => (
-                FailureKind::Rejected,
-                "refused the request: check the names in the spec".to_owned(),
-            ),
-            _ => (FailureKind::Unavailable, "failed".to_owned()),
+            .find_map(|pointer| body.pointer(pointer)?.as_str());
+        let detail = match json_detail {
+            Some(detail) => self.quote(detail),
+            None => self.quote(&String::from_utf8_lossy(bytes)),
         };
-        let message = format!("{name} {problem} (HTTP {}: {detail})", status.as_u16());
-        let retry_after = match status.as_u16() {
+        let message = format!(
+            "{} {problem} (HTTP {}: {detail})",
+            self.name,
+            status.as_u16()
+        );
+
+        let retry_after = if kind == FailureKind::Throttled {
             // Without a stated delay, another attempt would only use up more of the quota.
-            _ if kind == FailureKind::Throttled => asked_delay,
-            503 => Some(asked_delay.unwrap_or_default()),
-            500 | 502 | 504 => Some(Duration::ZERO),
-            _ => None,
+            requested_delay
+        } else {
+            match status.as_u16() {
+                503 => Some(requested_delay.unwrap_or_default()),
+                500 | 502 | 504 => Some(Duration::ZERO),
+                _ => None,
+            }
         };
+
         ApiError {
             kind,
             message,
@@ -312,11 +328,43 @@ impl Api {
         }
     }
 
+    /// Returns the category of an error response, and a description that follows the API's name.
+    fn classify(&self, status: StatusCode, body: &Value) -> (FailureKind, String) {
+        // GCE throttles with 403, and the reason `rateLimitExceeded` or `userRateLimitExceeded`.
+        let reason = body
+            .pointer("/error/errors/0/reason")
+            .and_then(Value::as_str);
+        let is_rate_limit = reason.is_some_and(|reason| reason.ends_with("ateLimitExceeded"));
+        if status == StatusCode::TOO_MANY_REQUESTS || is_rate_limit {
+            let problem = "is throttling requests, so the agent polls less often";
+            return (FailureKind::Throttled, problem.to_owned());
+        }
+
+        let mut details = body["error"]["details"].as_array().into_iter().flatten();
+        let lacks_scope =
+            details.any(|detail| detail["reason"] == "ACCESS_TOKEN_SCOPE_INSUFFICIENT");
+        let permission = self.permission;
+        let problem = match status.as_u16() {
+            401 => format!("rejected the credentials: use valid ones with {permission}"),
+            403 if lacks_scope => {
+                "denied access: give the machine the access scope compute.readonly or \
+                 cloud-platform"
+                    .to_owned()
+            }
+            403 => format!("denied access: grant {permission}"),
+            300..400 => "sent a redirect: use the final URL in the spec".to_owned(),
+            400..500 => "refused the request: check the names in the spec".to_owned(),
+            _ => return (FailureKind::Unavailable, "failed".to_owned()),
+        };
+        (FailureKind::Rejected, problem)
+    }
+
     /// Prepares text from the server for a message. A server or proxy may echo the token.
     pub(super) fn quote(&self, text: &str) -> String {
-        let masked = self.token.iter().fold(text.to_owned(), |text, token| {
-            text.replace(token.expose(), REDACTED)
-        });
+        let masked = match &self.token {
+            Some(token) => text.replace(token.expose(), REDACTED),
+            None => text.to_owned(),
+        };
         masked.chars().take(MAX_QUOTED_CHARS).collect()
     }
 }

@@ -94,14 +94,19 @@ struct Scope<'a> {
 impl Scope<'_> {
     fn url(self, path: &[&str], version: &str) -> Url {
         let mut segments = vec!["subscriptions", self.subscription];
-        segments.extend(
-            self.group
-                .into_iter()
-                .flat_map(|group| ["resourceGroups", group]),
-        );
+        if let Some(group) = self.group {
+            segments.extend(["resourceGroups", group]);
+        }
         segments.push("providers");
         segments.extend(path);
         self.api.url(&segments, &[("api-version", version)])
+    }
+
+    /// Returns the URL of a resource of Microsoft.Compute.
+    fn compute_url(self, path: &[&str]) -> Url {
+        let mut segments = vec!["Microsoft.Compute"];
+        segments.extend(path);
+        self.url(&segments, COMPUTE_VERSION)
     }
 
     async fn list(self, path: &[&str], version: &str) -> Result<Vec<Resource>, ApiError> {
@@ -121,89 +126,97 @@ impl Scope<'_> {
 
     /// Reads a resource of Microsoft.Compute. Returns `None` if Azure states that there is none at this path.
     async fn find(self, path: &[&str]) -> Result<Option<Resource>, ApiError> {
-        let is_missing = |error: &ApiError| {
-            error.status == Some(StatusCode::NOT_FOUND)
-                && MISSING
-                    .iter()
-                    .any(|code| error.body["error"]["code"] == *code)
-        };
-        match self
-            .api
-            .json(self.url(&[&["Microsoft.Compute"], path].concat(), COMPUTE_VERSION))
-            .await
-        {
-            Err(error) if is_missing(&error) => Ok(None),
-            result => result.map(Some),
+        match self.api.json(self.compute_url(path)).await {
+            Ok(resource) => Ok(Some(resource)),
+            Err(error) if reports_missing_resource(&error) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
     /// Returns true if a machine that is no longer at `path` may be in another resource group.
     async fn may_have_moved(self, path: &[&str], vm_id: &str) -> Result<bool, ApiError> {
-        let everywhere = Self {
+        let subscription = Self {
             group: None,
             ..self
         };
-        let &[kind, set, _, _] = path else {
-            let machines = everywhere.machines().await?;
-            return Ok(machines
-                .iter()
-                .filter_map(Resource::vm_id)
-                .any(|it| it.eq_ignore_ascii_case(vm_id)));
+
+        // Only the path of a machine in a uniform scale set has four segments.
+        let &[resource_type, set_name, _, _] = path else {
+            let machines = subscription.machines().await?;
+            return Ok(machines.iter().any(|machine| machine.has_vm_id(vm_id)));
         };
+
         // The machines of a uniform scale set move only with it.
-        if self.find(&[kind, set]).await?.is_some() {
+        if self.find(&[resource_type, set_name]).await?.is_some() {
             return Ok(false);
         }
-        let sets = everywhere
-            .list(&["Microsoft.Compute", kind], COMPUTE_VERSION)
+        let sets = subscription
+            .list(&["Microsoft.Compute", resource_type], COMPUTE_VERSION)
             .await?;
-        Ok(sets
-            .iter()
-            .any(|it| it.path().ends_with(&format!("/{}", set.to_lowercase()))))
+        let suffix = format!("/{}", set_name.to_lowercase());
+        Ok(sets.iter().any(|set| set.path().ends_with(&suffix)))
     }
 
+    /// Lists the machines of a scale set. It is read as a uniform one first, and as a flexible one if Azure refuses that.
     async fn list_scale_set(self, name: &str) -> Result<Listing, ApiError> {
-        let path = |kind| ["Microsoft.Compute", "virtualMachineScaleSets", name, kind];
-        match self
-            .list(&path("networkInterfaces"), SCALE_SET_NETWORK_VERSION)
-            .await
-        {
+        let path_of = |children| {
+            [
+                "Microsoft.Compute",
+                "virtualMachineScaleSets",
+                name,
+                children,
+            ]
+        };
+        let interfaces = self
+            .list(&path_of("networkInterfaces"), SCALE_SET_NETWORK_VERSION)
+            .await;
+
+        match interfaces {
             Ok(interfaces) => {
-                return join(
-                    &interfaces,
-                    self.list(&path("virtualMachines"), COMPUTE_VERSION).await,
-                );
+                let machines = self
+                    .list(&path_of("virtualMachines"), COMPUTE_VERSION)
+                    .await;
+                join(&interfaces, machines)
             }
-            Err(error)
-                if matches!(
-                    error.status,
-                    Some(StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST)
-                ) => {}
-            Err(error) => return Err(error),
+            Err(error) => match error.status {
+                Some(StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) => {
+                    self.list_flexible_scale_set(name).await
+                }
+                _ => Err(error),
+            },
         }
-        // A flexible scale set consists of ordinary machines that refer to it.
+    }
+
+    /// Lists a flexible scale set, which consists of ordinary machines that refer to it.
+    async fn list_flexible_scale_set(self, name: &str) -> Result<Listing, ApiError> {
         let suffix = format!("/{}", name.to_lowercase());
         let mut machines = self.machines().await?;
-        machines.retain(|it| {
-            it.reference("virtualMachineScaleSet")
-                .is_some_and(|set| set.ends_with(&suffix))
+        machines.retain(|machine| {
+            let set_path = machine.reference("virtualMachineScaleSet");
+            set_path.is_some_and(|path| path.ends_with(&suffix))
         });
+
         if machines.is_empty() {
             // Tell an empty scale set from a wrong name.
-            let url = self.url(
-                &["Microsoft.Compute", "virtualMachineScaleSets", name],
-                COMPUTE_VERSION,
-            );
-            return self.api.get(url).await.map(|_| Listing::default());
+            let url = self.compute_url(&["virtualMachineScaleSets", name]);
+            self.api.get(url).await?;
+            return Ok(Listing::default());
         }
-        let paths: Vec<_> = machines.iter().map(Resource::path).collect();
+
+        let machine_paths: Vec<_> = machines.iter().map(Resource::path).collect();
         let mut interfaces = self.interfaces().await?;
-        interfaces.retain(|it| {
-            it.reference("virtualMachine")
-                .is_some_and(|machine| paths.contains(&machine))
+        interfaces.retain(|interface| {
+            let machine_path = interface.reference("virtualMachine");
+            machine_path.is_some_and(|path| machine_paths.contains(&path))
         });
         join(&interfaces, Ok(machines))
     }
+}
+
+/// Returns true if Azure has stated that there is no resource at the requested path.
+fn reports_missing_resource(error: &ApiError) -> bool {
+    let code = &error.body["error"]["code"];
+    error.status == Some(StatusCode::NOT_FOUND) && MISSING.iter().any(|missing| code == missing)
 }
 
 /// Lists the addresses of `interfaces`, each with its machine if the machines could be read. A role made for go-discover
@@ -213,25 +226,25 @@ fn join(
     machines: Result<Vec<Resource>, ApiError>,
 ) -> Result<Listing, ApiError> {
     let mut listing = Listing::default();
-    let machines: BTreeMap<_, _> = match machines {
-        Ok(machines) => machines
-            .iter()
-            .filter_map(|it| Some((it.path(), it.instance()?)))
-            .collect(),
-        Err(error) if error.status != Some(StatusCode::UNAUTHORIZED) => {
-            listing.warnings.push(format!(
-                "the machines' ids and zones are unknown: {}",
-                error.message
-            ));
-            BTreeMap::new()
+    let machines = match machines {
+        Ok(machines) => machines,
+        Err(error) if error.status == Some(StatusCode::UNAUTHORIZED) => return Err(error),
+        Err(error) => {
+            let warning = format!("the machines' ids and zones are unknown: {}", error.message);
+            listing.warnings.push(warning);
+            Vec::new()
         }
-        Err(error) => return Err(error),
     };
+
+    let instances_by_path: BTreeMap<_, _> = machines
+        .iter()
+        .filter_map(|machine| Some((machine.path(), machine.instance()?)))
+        .collect();
     for interface in interfaces {
-        let machine = interface
+        let instance = interface
             .reference("virtualMachine")
-            .and_then(|path| machines.get(&path).cloned());
-        listing.add(interface.addresses(), machine);
+            .and_then(|path| instances_by_path.get(&path).cloned());
+        listing.add(interface.addresses(), instance);
     }
     Ok(listing)
 }
@@ -241,8 +254,9 @@ impl Cloud for Azure {
     const PROVIDER: &'static str = "azure";
     const API: &'static str = "Azure";
     const ENDPOINT: &'static str = "https://management.azure.com";
-    const PERMISSION: &'static str = "Microsoft.Network/networkInterfaces/read, Microsoft.Compute/virtualMachines/read \
-        and, for a scale set, Microsoft.Compute/virtualMachineScaleSets/*/read";
+    const PERMISSION: &'static str = "Microsoft.Network/networkInterfaces/read, \
+        Microsoft.Compute/virtualMachines/read and, for a scale set, \
+        Microsoft.Compute/virtualMachineScaleSets/*/read";
     const CONFIRMS_TERMINATION: bool = true;
 
     fn read(keys: &mut Keys) -> Result<Self, SpecError> {
@@ -251,6 +265,7 @@ impl Cloud for Azure {
             .or_else(|| env_var("ARM_SUBSCRIPTION_ID"));
         let subscription =
             subscription.ok_or_else(|| keys.missing("subscription_id", "subscription_id=ID"))?;
+
         let values = ["tag_name", "tag_value", "resource_group", "vm_scale_set"]
             .map(|key| keys.take_optional(key));
         let selection = match values {
@@ -262,6 +277,7 @@ impl Cloud for Azure {
                 ));
             }
         };
+
         Ok(Self {
             subscription,
             selection,
@@ -289,14 +305,14 @@ impl Cloud for Azure {
             subscription: &self.subscription,
             group: None,
         };
+
         match &self.selection {
             Selection::ScaleSet { group, name } => {
-                Scope {
+                let resource_group = Scope {
                     group: Some(group),
                     ..scope
-                }
-                .list_scale_set(name)
-                .await
+                };
+                resource_group.list_scale_set(name).await
             }
             Selection::Tag { name, value } => {
                 let mut interfaces = scope.interfaces().await?;
@@ -308,62 +324,69 @@ impl Cloud for Azure {
 
     /// Reads the machine itself, because a list silently omits what the caller may not read.
     async fn presence(&self, api: &Api, id: &str) -> Result<Presence, ApiError> {
-        let Some((scope, path, vm_id)) = locate(api, id) else {
+        let Some(MachineLocation { scope, path, vm_id }) = locate(api, id) else {
             return Ok(Presence::Unknown);
         };
-        match scope.find(&path).await?.as_ref().map(Resource::vm_id) {
-            Some(None) => return Ok(Presence::Unknown),
-            Some(Some(found)) if found.eq_ignore_ascii_case(vm_id) => return Ok(Presence::Exists),
-            Some(Some(_)) | None => {}
+
+        // The machine at this path may be a new one of the same name.
+        if let Some(machine) = scope.find(&path).await? {
+            if machine.vm_id().is_none() {
+                return Ok(Presence::Unknown);
+            }
+            if machine.has_vm_id(vm_id) {
+                return Ok(Presence::Exists);
+            }
         }
-        Ok(if scope.may_have_moved(&path, vm_id).await? {
-            Presence::Unknown
-        } else {
-            Presence::Gone
-        })
+
+        if scope.may_have_moved(&path, vm_id).await? {
+            return Ok(Presence::Unknown);
+        }
+        Ok(Presence::Gone)
     }
 
     async fn is_running(&self, api: &Api, id: &str) -> Result<bool, ApiError> {
-        let Some((scope, path, vm_id)) = locate(api, id) else {
+        let Some(MachineLocation { scope, path, vm_id }) = locate(api, id) else {
             return Ok(false);
         };
-        let mut url = scope.url(
-            &[&["Microsoft.Compute"], path.as_slice()].concat(),
-            COMPUTE_VERSION,
-        );
+
+        // The power state is part of the instance view.
+        let mut url = scope.compute_url(&path);
         url.query_pairs_mut().append_pair("$expand", "instanceView");
-        let machine = match api.json::<Resource>(url).await {
-            Err(error) if error.status == Some(StatusCode::NOT_FOUND) => return Ok(false),
-            result => result?,
-        };
-        Ok(machine.is_running()
-            && machine
-                .vm_id()
-                .is_some_and(|it| it.eq_ignore_ascii_case(vm_id)))
+
+        match api.json::<Resource>(url).await {
+            Ok(machine) => Ok(machine.is_running() && machine.has_vm_id(vm_id)),
+            Err(error) if error.status == Some(StatusCode::NOT_FOUND) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 }
 
+/// Where a machine was when it was listed.
+struct MachineLocation<'a> {
+    /// The machine's resource group.
+    scope: Scope<'a>,
+    /// The machine's path below Microsoft.Compute.
+    path: Vec<&'a str>,
+    /// The machine's unique id.
+    vm_id: &'a str,
+}
+
 /// Splits an instance id into the machine's resource group, its path there and its unique id.
-fn locate<'a>(api: &'a Api, id: &'a str) -> Option<(Scope<'a>, Vec<&'a str>, &'a str)> {
-    let (subscription, group, path, vm_id) = match id_segments(id)[..] {
-        [subscription, group, name, vm_id] => {
-            (subscription, group, vec!["virtualMachines", name], vm_id)
-        }
-        [subscription, group, set, index, vm_id] => (
-            subscription,
-            group,
-            vec!["virtualMachineScaleSets", set, "virtualMachines", index],
-            vm_id,
-        ),
+fn locate<'a>(api: &'a Api, id: &'a str) -> Option<MachineLocation<'a>> {
+    let segments = id_segments(id);
+    let [subscription, group, ref names @ .., vm_id] = segments[..] else {
+        return None;
+    };
+
+    let path = match *names {
+        [name] => vec!["virtualMachines", name],
+        [set, index] => vec!["virtualMachineScaleSets", set, "virtualMachines", index],
         _ => return None,
     };
-    Some((
-        Scope {
-            api,
-            subscription,
-            group: Some(group),
-        },
-        path,
-        vm_id,
-    ))
+    let scope = Scope {
+        api,
+        subscription,
+        group: Some(group),
+    };
+    Some(MachineLocation { scope, path, vm_id })
 }

@@ -90,10 +90,12 @@ impl Cloud for DigitalOcean {
     const PERMISSION: &'static str = "the scopes droplet:read and tag:read";
 
     fn read(keys: &mut Keys) -> Result<Self, SpecError> {
-        let (tag, region) = (keys.take_optional("tag_name"), keys.take_optional("region"));
+        let tag = keys.take_optional("tag_name");
+        let region = keys.take_optional("region");
         if tag.is_none() && region.is_none() {
             return Err(keys.missing("tag_name", "tag_name=TAG"));
         }
+
         Ok(Self {
             tag,
             region,
@@ -111,33 +113,28 @@ impl Cloud for DigitalOcean {
 
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let mut parameters = vec![("per_page", "200")];
-        parameters.extend(self.tag.as_deref().map(|tag| ("tag_name", tag)));
+        if let Some(tag) = self.tag.as_deref() {
+            parameters.push(("tag_name", tag));
+        }
         let url = api.url(&["v2", "droplets"], &parameters);
+        let pages = api.pages::<Droplets>(url).await?;
+
         let mut listing = Listing::default();
-        for droplet in api
-            .pages::<Droplets>(url)
-            .await?
-            .iter()
-            .flat_map(|page| &page.droplets)
-        {
+        for droplet in pages.iter().flat_map(|page| &page.droplets) {
             let region = &droplet.region.slug;
             if self.region.as_ref().is_some_and(|wanted| wanted != region) {
                 continue;
             }
-            if droplet.status == "active" {
-                let private = droplet
-                    .networks
-                    .v4
-                    .iter()
-                    .find(|network| network.r#type == "private");
-                let instance = instance(&droplet.id.to_string(), &droplet.status, Some(region));
-                listing.add(
-                    private.map(|network| network.ip_address.as_str()),
-                    Some(instance),
-                );
-            } else {
+            if droplet.status != "active" {
                 listing.stopped += 1;
+                continue;
             }
+
+            let mut networks = droplet.networks.v4.iter();
+            let private_network = networks.find(|network| network.r#type == "private");
+            let address = private_network.map(|network| network.ip_address.as_str());
+            let instance = instance(&droplet.id.to_string(), &droplet.status, Some(region));
+            listing.add(address, Some(instance));
         }
         Ok(listing)
     }

@@ -121,28 +121,51 @@ impl Page for AggregatedList {
 impl Gce {
     /// Returns a warning if an outage hides instances that the spec may select.
     fn outage(&self, pages: &[AggregatedList]) -> Option<String> {
-        let scopes = pages.iter().flat_map(|page| &page.items);
-        let warned = scopes
-            .filter(|(_, it)| it.warning["code"] == "UNREACHABLE")
-            .map(|(name, _)| name);
-        let mut hidden: BTreeSet<_> = pages
-            .iter()
-            .flat_map(|page| &page.unreachables)
-            .chain(warned)
-            .map(String::as_str)
-            .collect();
-        hidden.retain(|scope| {
-            scope
-                .rsplit_once("zones/")
-                .is_none_or(|(_, zone)| self.selects_zone(zone))
+        // GCE reports an unreachable scope in a list of its own, or as a warning in that scope.
+        let mut unreachable = BTreeSet::new();
+        for page in pages {
+            unreachable.extend(page.unreachables.iter().map(String::as_str));
+            for (name, scope) in &page.items {
+                if scope.warning["code"] == "UNREACHABLE" {
+                    unreachable.insert(name.as_str());
+                }
+            }
+        }
+
+        // Only a zone that the spec excludes is known to hide nothing.
+        unreachable.retain(|name| match name.rsplit_once("zones/") {
+            Some((_, zone)) => self.selects_zone(zone),
+            None => true,
         });
-        (!hidden.is_empty()).then(|| {
-            let names = Vec::from_iter(hidden).join(", ");
-            format!(
-                "{}: GCE cannot reach {names}; if no server runs there, set zone_pattern",
-                Seeds::PARTIAL
-            )
-        })
+        if unreachable.is_empty() {
+            return None;
+        }
+
+        let names = Vec::from_iter(unreachable).join(", ");
+        Some(format!(
+            "{}: GCE cannot reach {names}; if no server runs there, set zone_pattern",
+            Seeds::PARTIAL
+        ))
+    }
+
+    /// Adds a machine to `listing`, if it has the network tag and is in a selected zone.
+    fn add_if_selected(&self, listing: &mut Listing, project: &str, zone: &str, machine: &Machine) {
+        let has_tag = self
+            .network_tag
+            .as_ref()
+            .is_none_or(|tag| machine.tags.items.contains(tag));
+        if !has_tag || !self.selects_zone(zone) {
+            return;
+        }
+        if machine.status != "RUNNING" {
+            listing.stopped += 1;
+            return;
+        }
+
+        let first_interface = machine.network_interfaces.first();
+        let address = first_interface.and_then(|interface| interface.address.as_deref());
+        let id = format!("{project}/{zone}/{}", machine.id);
+        listing.add(address, Some(instance(&id, &machine.status, Some(zone))));
     }
 
     fn selects_zone(&self, zone: &str) -> bool {
@@ -150,32 +173,68 @@ impl Gce {
     }
 }
 
+/// Takes `label_key` and `label_value`, and returns the API's filter expression for that label.
 fn label_filter(keys: &mut Keys) -> Result<Option<String>, SpecError> {
-    let (key, value) = match (
-        keys.take_optional("label_key"),
-        keys.take_optional("label_value"),
-    ) {
-        (Some(key), Some(value)) => (key, value),
-        (None, None) => return Ok(None),
-        _ => {
-            return Err(
-                keys.conflict("label_key and label_value belong together: give both or neither")
-            );
+    let key = keys.take_optional("label_key");
+    let value = keys.take_optional("label_value");
+
+    match (key, value) {
+        (None, None) => Ok(None),
+        (Some(key), Some(value)) => {
+            check_label_text(keys, "label_key", &key)?;
+            check_label_text(keys, "label_value", &value)?;
+            Ok(Some(format!("labels.{key}=\"{value}\"")))
         }
-    };
-    for (name, text) in [("label_key", &key), ("label_value", &value)] {
-        if !text
-            .chars()
-            .all(|it| it.is_alphanumeric() || matches!(it, '_' | '-'))
-        {
-            return Err(keys.bad_value(
-                name,
-                text,
-                "is not valid in a label: use letters, digits, `_` and `-`",
-            ));
-        }
+        _ => Err(keys.conflict("label_key and label_value belong together: give both or neither")),
     }
-    Ok(Some(format!("labels.{key}=\"{value}\"")))
+}
+
+/// Fails unless `text`, the value of the spec's key `name`, has only characters that a label may have.
+fn check_label_text(keys: &Keys, name: &'static str, text: &str) -> Result<(), SpecError> {
+    if text
+        .chars()
+        .all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'))
+    {
+        return Ok(());
+    }
+    let remedy = "is not valid in a label: use letters, digits, `_` and `-`";
+    Err(keys.bad_value(name, text, remedy))
+}
+
+/// Takes `zone_pattern`, and compiles it so that it must match a zone's whole name.
+fn zone_pattern(keys: &mut Keys) -> Result<Option<Regex>, SpecError> {
+    let Some(pattern) = keys.take_optional("zone_pattern") else {
+        return Ok(None);
+    };
+    let Ok(regex) = Regex::new(&format!("^(?:{pattern})$")) else {
+        let remedy = "is not a regular expression: write one like us-east1-.*";
+        return Err(keys.bad_value("zone_pattern", &pattern, remedy));
+    };
+    Ok(Some(regex))
+}
+
+fn credentials_file(keys: &mut Keys) -> Result<Option<PathBuf>, SpecError> {
+    let Some(text) = keys.take_optional("credentials_file") else {
+        return Ok(None);
+    };
+    let path = expand_path(&text).map_err(|e| keys.bad_value("credentials_file", &text, e))?;
+    Ok(Some(path))
+}
+
+fn instance_url(api: &Api, project: &str, zone: &str, number: &str) -> Url {
+    api.url(
+        &[
+            "compute",
+            "v1",
+            "projects",
+            project,
+            "zones",
+            zone,
+            "instances",
+            number,
+        ],
+        &[],
+    )
 }
 
 #[async_trait]
@@ -188,42 +247,31 @@ impl Cloud for Gce {
     const CONFIRMS_TERMINATION: bool = true;
 
     fn read(keys: &mut Keys) -> Result<Self, SpecError> {
-        let (network_tag, label_filter) = (keys.take_optional("tag_value"), label_filter(keys)?);
+        let network_tag = keys.take_optional("tag_value");
+        let label_filter = label_filter(keys)?;
         if network_tag.is_none() && label_filter.is_none() {
             return Err(keys.conflict(
                 "nothing to look for: add tag_value=TAG, or label_key=KEY label_value=VALUE",
             ));
         }
-        let zones = keys.take_optional("zone_pattern").map(|pattern| {
-            let remedy = "is not a regular expression: write one like us-east1-.*";
-            Regex::new(&format!("^(?:{pattern})$"))
-                .map_err(|_| keys.bad_value("zone_pattern", &pattern, remedy))
-        });
-        let zones = zones.transpose()?;
-        let file = keys.take_optional("credentials_file");
-        let file = file.map(|path| {
-            expand_path(&path).map_err(|e| keys.bad_value("credentials_file", &path, e))
-        });
-        let credentials_file = file.transpose()?;
+
         Ok(Self {
-            project: keys.take_optional("project_name"),
             network_tag,
             label_filter,
-            zones,
-            credentials_file,
+            zones: zone_pattern(keys)?,
+            credentials_file: credentials_file(keys)?,
+            project: keys.take_optional("project_name"),
         })
     }
 
     fn check_secrets(&self) -> Result<(), SpecError> {
-        let read = self
-            .credentials_file
-            .as_deref()
-            .map(credentials::read_file)
-            .transpose();
-        read.map(drop).map_err(|problem| SpecError::Secret {
-            key: "credentials_file".to_owned(),
-            problem,
-        })
+        if let Some(path) = &self.credentials_file {
+            credentials::read_file(path).map_err(|problem| SpecError::Secret {
+                key: "credentials_file".to_owned(),
+                problem,
+            })?;
+        }
+        Ok(())
     }
 
     fn token_source(&self, _: &Url) -> Result<Arc<dyn TokenSource>, String> {
@@ -238,18 +286,17 @@ impl Cloud for Gce {
             Some(project) => project.clone(),
             None => credentials::own_project()
                 .await
-                .map_err(|it| ApiError::new(FailureKind::Rejected, it))?,
+                .map_err(|message| ApiError::new(FailureKind::Rejected, message))?,
         };
+
         let mut parameters = vec![
             ("maxResults", "500"),
             ("returnPartialSuccess", "true"),
             ("fields", FIELDS),
         ];
-        parameters.extend(
-            self.label_filter
-                .as_deref()
-                .map(|filter| ("filter", filter)),
-        );
+        if let Some(filter) = self.label_filter.as_deref() {
+            parameters.push(("filter", filter));
+        }
         let url = api.url(
             &[
                 "compute",
@@ -261,31 +308,16 @@ impl Cloud for Gce {
             ],
             &parameters,
         );
-        let mut listing = Listing::default();
         let pages = api.pages::<AggregatedList>(url).await?;
-        listing.warnings.extend(self.outage(&pages));
-        for page in pages {
-            for (scope, found) in &page.items {
-                let zone = scope.trim_start_matches("zones/");
-                let is_wanted = |machine: &&Machine| {
-                    self.selects_zone(zone)
-                        && self
-                            .network_tag
-                            .as_ref()
-                            .is_none_or(|tag| machine.tags.items.contains(tag))
-                };
-                for machine in found.instances.iter().filter(is_wanted) {
-                    if machine.status != "RUNNING" {
-                        listing.stopped += 1;
-                        continue;
-                    }
-                    let address = machine
-                        .network_interfaces
-                        .first()
-                        .and_then(|it| it.address.as_deref());
-                    let id = format!("{project}/{zone}/{}", machine.id);
-                    listing.add(address, Some(instance(&id, &machine.status, Some(zone))));
-                }
+
+        let mut listing = Listing::default();
+        if let Some(warning) = self.outage(&pages) {
+            listing.warnings.push(warning);
+        }
+        for (name, scope) in pages.iter().flat_map(|page| &page.items) {
+            let zone = name.trim_start_matches("zones/");
+            for machine in &scope.instances {
+                self.add_if_selected(&mut listing, &project, zone, machine);
             }
         }
         Ok(listing)
@@ -296,56 +328,31 @@ impl Cloud for Gce {
         let [project, zone, number] = id_segments(id)[..] else {
             return Ok(Presence::Unknown);
         };
-        let url = api.url(
-            &[
-                "compute",
-                "v1",
-                "projects",
-                project,
-                "zones",
-                zone,
-                "instances",
-                number,
-            ],
-            &[],
-        );
-        // An unknown project or zone gives the same status, but names another resource.
-        let names_instance = |body: &Value| {
-            body["error"]["message"]
-                .as_str()
-                .is_some_and(|text| text.contains(&format!("/instances/{number}")))
+
+        let url = instance_url(api, project, zone, number);
+        let Err(error) = api.json::<Machine>(url).await else {
+            return Ok(Presence::Exists);
         };
-        match api.json::<Machine>(url).await {
-            Ok(_) => Ok(Presence::Exists),
-            Err(error)
-                if error.status == Some(StatusCode::NOT_FOUND) && names_instance(&error.body) =>
-            {
-                Ok(Presence::Gone)
-            }
-            Err(error) => Err(error),
+
+        // An unknown project or zone gives the same status, but names another resource.
+        let message = error.body["error"]["message"].as_str().unwrap_or_default();
+        let names_instance = message.contains(&format!("/instances/{number}"));
+        if error.status == Some(StatusCode::NOT_FOUND) && names_instance {
+            return Ok(Presence::Gone);
         }
+        Err(error)
     }
 
     async fn is_running(&self, api: &Api, id: &str) -> Result<bool, ApiError> {
         let [project, zone, number] = id_segments(id)[..] else {
             return Ok(false);
         };
-        let url = api.url(
-            &[
-                "compute",
-                "v1",
-                "projects",
-                project,
-                "zones",
-                zone,
-                "instances",
-                number,
-            ],
-            &[],
-        );
+
+        let url = instance_url(api, project, zone, number);
         match api.json::<Machine>(url).await {
+            Ok(machine) => Ok(machine.status == "RUNNING"),
             Err(error) if error.status == Some(StatusCode::NOT_FOUND) => Ok(false),
-            result => result.map(|machine| machine.status == "RUNNING"),
+            Err(error) => Err(error),
         }
     }
 }

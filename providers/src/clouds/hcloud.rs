@@ -104,27 +104,26 @@ impl Cloud for Hetzner {
 
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let mut parameters = vec![("per_page", "50")];
-        parameters.extend(
-            self.selector
-                .as_deref()
-                .map(|selector| ("label_selector", selector)),
-        );
-        let pages = api
-            .pages::<Servers>(api.url(&["v1", "servers"], &parameters))
-            .await?;
+        if let Some(selector) = self.selector.as_deref() {
+            parameters.push(("label_selector", selector));
+        }
+        let url = api.url(&["v1", "servers"], &parameters);
+        let pages = api.pages::<Servers>(url).await?;
+
         let mut listing = Listing::default();
         for server in pages.iter().flat_map(|page| &page.servers) {
-            let text = |pointer| server.details.pointer(pointer).and_then(Value::as_str);
-            let location = text("/location/name");
+            let text_at = |pointer| server.details.pointer(pointer).and_then(Value::as_str);
+            let location = text_at("/location/name");
             if self.location.is_some() && self.location.as_deref() != location {
                 continue;
             }
-            if server.status == "running" {
-                let instance = instance(&server.id.to_string(), &server.status, location);
-                listing.add(text(self.address_pointer), Some(instance));
-            } else {
+            if server.status != "running" {
                 listing.stopped += 1;
+                continue;
             }
+
+            let instance = instance(&server.id.to_string(), &server.status, location);
+            listing.add(text_at(self.address_pointer), Some(instance));
         }
         Ok(listing)
     }

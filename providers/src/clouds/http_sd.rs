@@ -91,48 +91,51 @@ struct Provider {
 }
 
 impl Provider {
+    /// Downloads the address list and resolves the names in it.
     async fn poll(&self) -> Result<Seeds, ApiError> {
+        let api = self.api().await?;
+        let body = api.get(self.spec.url.clone()).await?;
+
+        // Problems and warnings quote the response, which may echo the token.
+        let invalid = |problem: &str| {
+            let message = format!("the response {}", api.quote(problem));
+            ApiError::new(FailureKind::Unavailable, message)
+        };
+        if body.len() > address_list::MAX_DOCUMENT_BYTES {
+            return Err(invalid("is larger than 4 MiB"));
+        }
+        let mut seeds = address_list::seeds(&body, self.spec.port, &self.resolver)
+            .await
+            .map_err(|problem| invalid(&problem))?;
+
+        for warning in &mut seeds.warnings {
+            *warning = api.quote(warning);
+        }
+        Ok(seeds)
+    }
+
+    /// Returns the API for one poll, with the token read again.
+    async fn api(&self) -> Result<Api, ApiError> {
         let rejected = |message| ApiError::new(FailureKind::Rejected, message);
-        let api = Api {
-            client: self
-                .client
-                .get_or_try_init(async || api::client())
-                .await
-                .map_err(rejected)?
-                .clone(),
+        let client = self
+            .client
+            .get_or_try_init(async || api::client())
+            .await
+            .map_err(rejected)?;
+        let token = self
+            .spec
+            .read_token()
+            .map_err(|error| rejected(error.to_string()))?;
+
+        let refresh_seconds = CADENCE.settled.as_secs().to_string();
+        Ok(Api {
+            client: client.clone(),
             name: "the HTTP endpoint",
             permission: "access to the URL for the bearer_token",
             base: self.spec.url.clone(),
-            token: self
-                .spec
-                .read_token()
-                .map_err(|error| rejected(error.to_string()))?,
+            token,
             pauses: self.pauses.clone(),
-            header: Some((
-                "X-Prometheus-Refresh-Interval-Seconds",
-                CADENCE.settled.as_secs().to_string(),
-            )),
-        };
-        let invalid = |problem: String| {
-            ApiError::new(
-                FailureKind::Unavailable,
-                format!("the response {}", api.quote(&problem)),
-            )
-        };
-        let body = api.get(self.spec.url.clone()).await?;
-        if body.len() > address_list::MAX_DOCUMENT_BYTES {
-            return Err(invalid("is larger than 4 MiB".to_owned()));
-        }
-        let seeds = address_list::seeds(&body, self.spec.port, &self.resolver)
-            .await
-            .map_err(invalid)?;
-        Ok(Seeds {
-            warnings: seeds
-                .warnings
-                .iter()
-                .map(|warning| api.quote(warning))
-                .collect(),
-            ..seeds
+            header: Some(("X-Prometheus-Refresh-Interval-Seconds", refresh_seconds)),
         })
     }
 }

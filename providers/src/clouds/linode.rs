@@ -88,20 +88,18 @@ fn first_address(entries: &Value) -> Option<&str> {
 
 /// Returns a Linode's networking information, or `None` if it was deleted after it was listed.
 async fn network(api: &Api, machine: &Machine) -> Result<Option<Value>, ApiError> {
-    match api
-        .json(api.url(
-            &["v4", "linode", "instances", &machine.id.to_string(), "ips"],
-            &[],
-        ))
-        .await
-    {
-        Err(error)
-            if error.status == Some(StatusCode::NOT_FOUND) && error.body["errors"].is_array() =>
-        {
-            Ok(None)
-        }
-        result => result.map(Some),
+    let id = machine.id.to_string();
+    let url = api.url(&["v4", "linode", "instances", &id, "ips"], &[]);
+    let error = match api.json(url).await {
+        Ok(network) => return Ok(Some(network)),
+        Err(error) => error,
+    };
+
+    let is_from_linode = error.body["errors"].is_array();
+    if error.status == Some(StatusCode::NOT_FOUND) && is_from_linode {
+        return Ok(None);
     }
+    Err(error)
 }
 
 impl Page for Machines {
@@ -110,8 +108,11 @@ impl Page for Machines {
     }
 
     fn next(&self, current: &Url) -> Option<String> {
-        (self.page < self.pages)
-            .then(|| with_parameter(current, "page", &(self.page + 1).to_string()).into())
+        if self.page >= self.pages {
+            return None;
+        }
+        let next_page = (self.page + 1).to_string();
+        Some(with_parameter(current, "page", &next_page).into())
     }
 }
 
@@ -123,12 +124,14 @@ impl Cloud for Linode {
     const PERMISSION: &'static str = "the scope linodes:read_only";
 
     fn read(keys: &mut Keys) -> Result<Self, SpecError> {
-        let term =
-            |(key, field): (_, &str)| Some((field.to_owned(), keys.take_optional(key)?.into()));
-        let filter: Map<_, _> = [("region", "region"), ("tag_name", "tags")]
-            .into_iter()
-            .filter_map(term)
-            .collect();
+        let mut filter = Map::new();
+        if let Some(region) = keys.take_optional("region") {
+            filter.insert("region".to_owned(), Value::String(region));
+        }
+        if let Some(tag) = keys.take_optional("tag_name") {
+            filter.insert("tags".to_owned(), Value::String(tag));
+        }
+
         Ok(Self {
             filter: Value::from(filter).to_string(),
             address_pointer: keys.take_choice("address_type", &ADDRESS_TYPES)?,
@@ -145,35 +148,30 @@ impl Cloud for Linode {
     }
 
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
-        let filtered = Api {
+        let filtered_api = Api {
             header: Some(("X-Filter", self.filter.clone())),
             ..api.clone()
         };
         let url = api.url(&["v4", "linode", "instances"], &[("page_size", "500")]);
-        let machines = filtered
-            .pages::<Machines>(url)
-            .await?
-            .into_iter()
-            .flat_map(|page| page.data);
+        let pages = filtered_api.pages::<Machines>(url).await?;
+
+        let machines = pages.into_iter().flat_map(|page| page.data);
         let (running, stopped): (Vec<_>, Vec<_>) =
             machines.partition(|machine| machine.status == "running");
         let mut listing = Listing::default();
         listing.stopped = stopped.len();
+
+        // The addresses of each Linode take a request of their own.
         for batch in running.chunks(CONCURRENT_REQUESTS) {
             let networks = try_join_all(batch.iter().map(|machine| network(api, machine))).await?;
             for (machine, network) in batch.iter().zip(&networks) {
                 let Some(network) = network else { continue };
-                let instance = instance(
-                    &machine.id.to_string(),
-                    &machine.status,
-                    Some(&machine.region),
-                );
-                listing.add(
-                    network
-                        .pointer(self.address_pointer)
-                        .and_then(first_address),
-                    Some(instance),
-                );
+                let address = network
+                    .pointer(self.address_pointer)
+                    .and_then(first_address);
+                let id = machine.id.to_string();
+                let instance = instance(&id, &machine.status, Some(&machine.region));
+                listing.add(address, Some(instance));
             }
         }
         Ok(listing)

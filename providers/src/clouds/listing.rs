@@ -35,7 +35,7 @@ impl Listing {
         addrs: impl IntoIterator<Item = &'a str>,
         instance: Option<Instance>,
     ) {
-        let before = self.addrs.len();
+        let count_before = self.addrs.len();
         for text in addrs {
             match text.parse() {
                 Ok(ip) => self.addrs.push((ip, instance.clone())),
@@ -45,28 +45,34 @@ impl Listing {
                 )),
             }
         }
+
         self.machines += 1;
-        self.without_address += usize::from(self.addrs.len() == before);
+        if self.addrs.len() == count_before {
+            self.without_address += 1;
+        }
     }
 
     pub(super) fn into_seeds(mut self, port: u16) -> Seeds {
         if self.without_address > 0 {
-            let (some, all) = (self.without_address, self.machines);
             self.warnings.push(format!(
-                "{some} of {all} machines have no address of the requested type, which is private IPv4 by default"
+                "{} of {} machines have no address of the requested type, which is private IPv4 by \
+                 default",
+                self.without_address, self.machines
             ));
         }
-        self.addrs.sort_by_key(|(ip, _)| *ip);
+
         let mut seeds = Seeds {
             warnings: self.warnings,
             ..Seeds::default()
         };
+        self.addrs.sort_by_key(|(ip, _)| *ip);
         seeds.extend(self.addrs.iter().map(|(ip, _)| SocketAddr::new(*ip, port)));
-        let described = self
-            .addrs
-            .into_iter()
-            .filter_map(|(ip, it)| Some((SocketAddr::new(ip, port), it?)));
-        seeds.instances = described.collect();
+
+        for (ip, instance) in self.addrs {
+            if let Some(instance) = instance {
+                seeds.instances.insert(SocketAddr::new(ip, port), instance);
+            }
+        }
         seeds
     }
 }

@@ -80,22 +80,21 @@ pub(super) fn read<C: Cloud>(mut keys: Keys) -> Result<Arc<dyn Source>, SpecErro
 
 /// Parses the value of `key` as an HTTP URL. Specs are printed, so it must not contain a password.
 pub(super) fn parse_url(keys: &Keys, key: &'static str, text: &str) -> Result<Url, SpecError> {
-    match Url::parse(text)
-        .ok()
-        .filter(|url| matches!(url.scheme(), "http" | "https"))
-    {
-        Some(url) if url.username().is_empty() && url.password().is_none() => Ok(url),
-        _ if text.contains('@') => Err(keys.bad_value(
-            key,
-            REDACTED,
-            "contains a user name or password: use a token instead",
-        )),
-        _ => Err(keys.bad_value(
-            key,
-            text,
-            "is not a valid URL: write https://HOST[:PORT][/PATH] or http://…",
-        )),
+    if let Ok(url) = Url::parse(text) {
+        let is_http = matches!(url.scheme(), "http" | "https");
+        let has_credentials = !url.username().is_empty() || url.password().is_some();
+        if is_http && !has_credentials {
+            return Ok(url);
+        }
     }
+
+    // Even an invalid URL may have a password before its `@`, so it is not quoted.
+    if text.contains('@') {
+        let remedy = "contains a user name or password: use a token instead";
+        return Err(keys.bad_value(key, REDACTED, remedy));
+    }
+    let remedy = "is not a valid URL: write https://HOST[:PORT][/PATH] or http://…";
+    Err(keys.bad_value(key, text, remedy))
 }
 
 /// Splits an instance id into the segments of a URL path. The id comes from another agent, so it is validated.
@@ -139,36 +138,38 @@ struct Provider<C> {
 }
 
 impl<C: Cloud> Provider<C> {
+    /// Returns the API with a current token. The client and credentials are kept once they have produced one.
     async fn open(&self) -> Result<Api, ApiError> {
         let CloudSpec {
             cloud, endpoint, ..
         } = &self.spec;
         let rejected = |message| ApiError::new(FailureKind::Rejected, message);
+
         let cached = self.session.borrow().clone();
-        let (client, tokens) = match cached {
+        let (client, token_source) = match cached {
             Some(session) => session,
             None => (
                 api::client().map_err(rejected)?,
                 cloud.token_source(endpoint).map_err(rejected)?,
             ),
         };
-        let timed_out = |_| {
+
+        let Ok(token) = timeout(TOKEN_TIMEOUT, token_source.token()).await else {
             let seconds = TOKEN_TIMEOUT.as_secs();
-            Err(format!(
-                "no token for {} within {seconds} s: give the machine an identity, or set credentials",
+            return Err(rejected(format!(
+                "no token for {} within {seconds} s: give the machine an identity, or set \
+                 credentials",
                 C::API
-            ))
+            )));
         };
-        let token = timeout(TOKEN_TIMEOUT, tokens.token())
-            .await
-            .unwrap_or_else(timed_out)
-            .map_err(rejected)?;
-        self.session.send_replace(Some((client.clone(), tokens)));
-        let (name, permission) = (C::API, C::PERMISSION);
+        let token = token.map_err(rejected)?;
+        self.session
+            .send_replace(Some((client.clone(), token_source)));
+
         Ok(Api {
             client,
-            name,
-            permission,
+            name: C::API,
+            permission: C::PERMISSION,
             base: endpoint.clone(),
             token: Some(token),
             header: None,
@@ -177,8 +178,9 @@ impl<C: Cloud> Provider<C> {
     }
 
     async fn list(&self) -> Result<Listing, DiscoverError> {
-        let listing = async { self.spec.cloud.list(&self.open().await?).await };
-        listing.await.map_err(|error| self.fail(error))
+        let api = self.open().await.map_err(|error| self.fail(error))?;
+        let listing = self.spec.cloud.list(&api).await;
+        listing.map_err(|error| self.fail(error))
     }
 
     fn port(&self) -> u16 {
@@ -191,19 +193,27 @@ impl<C: Cloud> Provider<C> {
         ids: &[String],
         results: Vec<Result<T, ApiError>>,
     ) -> Result<BTreeMap<String, T>, DiscoverError> {
-        let (mut found, mut failure) = (BTreeMap::new(), None);
+        let mut found = BTreeMap::new();
+        let mut last_error = None;
         for (id, result) in ids.iter().zip(results) {
             match result {
-                Ok(answer) => drop(found.insert(id.clone(), answer)),
-                Err(error) => failure = Some(error),
+                Ok(answer) => {
+                    found.insert(id.clone(), answer);
+                }
+                Err(error) => last_error = Some(error),
             }
         }
+
         // A machine that cannot be read, for example in another project, must not hide the others.
-        failure
-            .filter(|_| found.is_empty())
-            .map_or(Ok(found), |error| Err(self.fail(error)))
+        if found.is_empty()
+            && let Some(error) = last_error
+        {
+            return Err(self.fail(error));
+        }
+        Ok(found)
     }
 
+    /// Converts an error, and after a rejection makes the next poll look for credentials again.
     fn fail(&self, error: ApiError) -> DiscoverError {
         if error.kind == FailureKind::Rejected {
             self.session.send_replace(None);
@@ -250,11 +260,10 @@ impl<C: Cloud> Discover for Provider<C> {
     async fn running(&self, ids: &[String]) -> Result<Vec<String>, DiscoverError> {
         let api = self.open().await.map_err(|error| self.fail(error))?;
         let results = join_all(ids.iter().map(|id| self.spec.cloud.is_running(&api, id))).await;
-        Ok(self
-            .by_id(ids, results)?
-            .into_iter()
-            .filter_map(|(id, runs)| runs.then_some(id))
-            .collect())
+
+        let mut running = self.by_id(ids, results)?;
+        running.retain(|_, is_running| *is_running);
+        Ok(running.into_keys().collect())
     }
 }
 

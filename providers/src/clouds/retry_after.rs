@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use azure_core::time::parse_rfc7231;
-use reqwest::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER};
+use reqwest::header::{DATE, HeaderMap, RETRY_AFTER};
 use tokio::{sync::watch, time::Instant};
 
 /// The longest delay that is honoured, so that one wrong header cannot end discovery.
@@ -11,11 +11,20 @@ const MAX_DELAY_SECONDS: u64 = 600;
 
 /// Returns the delay that a response asks for. A date is compared with the server's clock, because ours may differ.
 pub(super) fn parse(headers: &HeaderMap) -> Option<Duration> {
-    let text = |name: HeaderName| headers.get(name)?.to_str().ok();
-    let time = |name| Some(parse_rfc7231(text(name)?).ok()?.unix_timestamp());
-    let until_date = || u64::try_from(time(RETRY_AFTER)? - time(DATE)?).ok();
-    let seconds = text(RETRY_AFTER)?.parse().ok().or_else(until_date)?;
+    let retry_after = headers.get(RETRY_AFTER)?.to_str().ok()?;
+    let seconds = match retry_after.parse::<u64>() {
+        Ok(seconds) => seconds,
+        Err(_) => {
+            let server_time = headers.get(DATE)?.to_str().ok()?;
+            u64::try_from(unix_time(retry_after)? - unix_time(server_time)?).ok()?
+        }
+    };
     Some(Duration::from_secs(seconds.min(MAX_DELAY_SECONDS)))
+}
+
+/// Converts an HTTP date to seconds since the Unix epoch.
+fn unix_time(date: &str) -> Option<i64> {
+    Some(parse_rfc7231(date).ok()?.unix_timestamp())
 }
 
 /// The URL paths that must not be requested yet, each with the end of the pause and its cause. Other paths stay usable,

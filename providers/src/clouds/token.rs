@@ -24,13 +24,15 @@ const KEY: &str = "api_token";
 impl ApiToken {
     /// Takes the token out of a spec. Without the key, it is read from `variable` if that is set.
     pub(super) fn take(keys: &mut Keys, variable: Option<&str>) -> Result<Self, SpecError> {
-        let from_environment = variable.filter(|name| env_var(name).is_some());
-        match SecretSource::take(keys, KEY)?
-            .or(from_environment.map(|name| SecretSource::Env(name.to_owned())))
-        {
-            Some(source) => Ok(Self(source)),
-            None => Err(keys.missing(KEY, "api_token=env:NAME or api_token=file:PATH")),
+        if let Some(source) = SecretSource::take(keys, KEY)? {
+            return Ok(Self(source));
         }
+        if let Some(name) = variable
+            && env_var(name).is_some()
+        {
+            return Ok(Self(SecretSource::Env(name.to_owned())));
+        }
+        Err(keys.missing(KEY, "api_token=env:NAME or api_token=file:PATH"))
     }
 
     pub(super) fn read(&self) -> Result<Secret, SpecError> {

@@ -107,40 +107,40 @@ impl NameServerPool {
         name: &Name,
         kind: RecordType,
     ) -> Result<ConclusiveDnsAnswer, String> {
+        // Unresponsive servers go last, because `false` sorts first. Otherwise the configured order is kept.
         let mut order: Vec<&Server> = self.servers.iter().collect();
         order.sort_by_key(|server| server.is_unresponsive.load(Ordering::Relaxed));
+
         let query = Query::query(name.clone(), kind);
         let mut outcomes = vec![None; order.len()];
-        let in_time = timeout(
+        let result = timeout(
             self.timeouts.total,
             self.race(&order, &query, &mut outcomes),
         )
         .await;
-        if let Some(answer) = in_time.ok().flatten() {
+        if let Ok(Some(answer)) = result {
             return Ok(answer);
         }
         if let Some((_, absence)) = first_negative(&outcomes) {
             return Ok(ConclusiveDnsAnswer::Negative(absence));
         }
+
         // Empty responses count as a negative answer only if every server gave one.
-        if !order.is_empty()
-            && outcomes
-                .iter()
-                .all(|outcome| matches!(outcome, Some(Ok(DnsResponseClass::Empty))))
-        {
+        let are_all_empty = outcomes
+            .iter()
+            .all(|outcome| matches!(outcome, Some(Ok(DnsResponseClass::Empty))));
+        if !order.is_empty() && are_all_empty {
             return Ok(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData));
         }
-        let failures = order.iter().zip(outcomes);
-        let failures = failures.map(|(server, outcome)| {
-            format!(
-                "{} {}",
-                format_server_addr(server.addr),
-                describe_io_error(outcome)
-            )
-        });
+
+        let mut failures = Vec::new();
+        for (server, outcome) in order.iter().zip(outcomes) {
+            let addr = format_server_addr(server.addr);
+            failures.push(format!("{addr} {}", describe_io_error(outcome)));
+        }
         Err(format!(
             "no name server answers for {name}: {}",
-            failures.collect::<Vec<_>>().join(", ")
+            failures.join(", ")
         ))
     }
 
@@ -153,66 +153,94 @@ impl NameServerPool {
         query: &Query,
         outcomes: &mut [Option<Outcome>],
     ) -> Option<ConclusiveDnsAnswer> {
+        use ConclusiveDnsAnswer::{Alias, Records};
+
         let mut started = 0;
         let mut in_flight = FuturesUnordered::new();
-        let mut hold_negative = pin!(sleep(self.timeouts.negative_answer_grace));
+        let mut negative_grace = pin!(sleep(self.timeouts.negative_answer_grace));
         loop {
             // A negative answer is final once no earlier server can contradict it. Later servers are not queried.
             let negative = first_negative(outcomes);
-            if negative.is_some_and(|(index, _)| outcomes[..index].iter().all(Option::is_some)) {
+            if let Some((index, _)) = negative
+                && outcomes[..index].iter().all(Option::is_some)
+            {
                 return None;
             }
-            let next = order.get(started).filter(|_| negative.is_none());
-            if let Some(server) = next {
-                in_flight.push(async move { (started, self.query_server(server, query).await) });
+
+            let starts_next_server = negative.is_none() && started < order.len();
+            if starts_next_server {
+                let index = started;
+                let server = order[index];
+                in_flight.push(async move { (index, self.query_server(server, query).await) });
                 started += 1;
             }
+
             tokio::select! {
                 finished = in_flight.next() => {
+                    // `None` means that every server has been tried.
                     let (index, outcome) = finished?;
                     order[index].is_unresponsive.store(false, Ordering::Relaxed);
                     match outcome {
-                        Ok(DnsResponseClass::Answer(answer @ (ConclusiveDnsAnswer::Records(_) | ConclusiveDnsAnswer::Alias(_)))) => return Some(answer),
+                        Ok(DnsResponseClass::Answer(answer @ (Records(_) | Alias(_)))) => {
+                            return Some(answer);
+                        }
                         outcome => outcomes[index] = Some(outcome),
                     }
                 }
-                () = sleep(self.timeouts.failover_delay), if next.is_some() => {
-                    for index in (0..started).filter(|index| outcomes[*index].is_none()) {
-                        order[index].is_unresponsive.store(true, Ordering::Relaxed);
+                () = sleep(self.timeouts.failover_delay), if starts_next_server => {
+                    for (server, outcome) in order[..started].iter().zip(outcomes.iter()) {
+                        if outcome.is_none() {
+                            server.is_unresponsive.store(true, Ordering::Relaxed);
+                        }
                     }
                 }
-                () = &mut hold_negative, if negative.is_some() => return None,
+                () = &mut negative_grace, if negative.is_some() => return None,
             }
         }
     }
 
     /// Queries one server, and queries it a second time, without EDNS, if it fails or is slow (RFC 6891, 6.2.2).
     async fn query_server(&self, server: &Server, query: &Query) -> Outcome {
-        let send = async |extension| {
-            let result = self
-                .network
-                .exchange(server.addr, self.transport, request(query, extension))
-                .await;
-            let outcome = classify(result, query.name(), query.query_type());
-            if extension == EdnsMode::Plain && matches!(outcome, Ok(DnsResponseClass::Answer(_))) {
-                server.lacks_edns.store(true, Ordering::Relaxed);
-            }
-            outcome
-        };
-        let first = if server.lacks_edns.load(Ordering::Relaxed) {
+        let first_mode = if server.lacks_edns.load(Ordering::Relaxed) {
             EdnsMode::Plain
         } else {
             EdnsMode::Edns
         };
-        let mut second = pin!(send(EdnsMode::Plain));
+
+        // The retry is sent when it is first polled: after the delay, or as soon as the first query has failed.
+        let mut retry = pin!(self.send(server, query, EdnsMode::Plain));
+        let delayed_retry = async {
+            sleep(self.timeouts.failover_delay).await;
+            retry.as_mut().await
+        };
         tokio::select! {
-            outcome = send(first) => if matches!(outcome, Ok(DnsResponseClass::Answer(_))) {
-                return outcome;
-            },
-            outcome = async { sleep(self.timeouts.failover_delay).await; second.as_mut().await } => return outcome,
+            outcome = self.send(server, query, first_mode) => {
+                if is_conclusive(&outcome) {
+                    return outcome;
+                }
+            }
+            outcome = delayed_retry => return outcome,
         }
-        second.await
+        retry.await
     }
+
+    /// Sends one query to one server, and remembers if it was answered without EDNS.
+    async fn send(&self, server: &Server, query: &Query, mode: EdnsMode) -> Outcome {
+        let result = self
+            .network
+            .exchange(server.addr, self.transport, request(query, mode))
+            .await;
+        let outcome = classify(result, query.name(), query.query_type());
+
+        if mode == EdnsMode::Plain && is_conclusive(&outcome) {
+            server.lacks_edns.store(true, Ordering::Relaxed);
+        }
+        outcome
+    }
+}
+
+fn is_conclusive(outcome: &Outcome) -> bool {
+    matches!(outcome, Ok(DnsResponseClass::Answer(_)))
 }
 
 /// Finds the first name server in `outcomes` that answered NXDOMAIN or NODATA. Returns its index and which of the two

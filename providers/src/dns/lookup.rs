@@ -55,6 +55,8 @@ pub(crate) struct PrioritizedAddr {
 pub(crate) enum DnsLookupError {
     /// The name definitely has no records, as the message explains. Another name from the search list may have some.
     NotFound(String),
+    /// Like [`Self::NotFound`], but the name does not even exist (NXDOMAIN).
+    NoSuchName(String),
     /// The lookup failed, so it is unknown whether records exist.
     Failed(String),
 }
@@ -63,7 +65,7 @@ impl DnsLookupError {
     /// Returns the error message.
     pub(crate) fn message(&self) -> &str {
         match self {
-            Self::NotFound(text) | Self::Failed(text) => text,
+            Self::NotFound(text) | Self::NoSuchName(text) | Self::Failed(text) => text,
         }
     }
 }
@@ -90,65 +92,69 @@ pub(crate) async fn service(
     let mut found = DnsLookupResult::default();
     let mut targets: BTreeMap<Name, Vec<SrvTargetPort>> = BTreeMap::new();
     for WithTtl { data, ttl } in records(servers, name, RecordType::SRV).await? {
-        let Some(SRV {
-            priority,
-            port,
-            target,
-            ..
-        }) = srv(data)
-        else {
+        let Some(record) = srv(data) else {
             continue;
         };
         found.record_ttl(ttl);
+
         // The target `.` means that the service is not offered (RFC 2782).
-        if !target.is_root() {
-            targets
-                .entry(target)
-                .or_default()
-                .push(SrvTargetPort { priority, port });
+        if !record.target.is_root() {
+            let ports = targets.entry(record.target).or_default();
+            ports.push(SrvTargetPort {
+                priority: record.priority,
+                port: record.port,
+            });
         }
     }
-    let mut missing: BTreeSet<Name> = targets.keys().cloned().collect();
+
+    resolve_targets(servers, targets, &mut found).await;
+
+    if found.addrs.is_empty() && !found.warnings.is_empty() {
+        let problems = found.warnings.join("; ");
+        let message = format!("no target of {name} has an address: {problems}");
+        return Err(DnsLookupError::Failed(message));
+    }
+    Ok(found)
+}
+
+/// Adds the addresses of the SRV targets to `found`, and warnings about targets that fail or are not resolved in time.
+async fn resolve_targets(
+    servers: &NameServerPool,
+    targets: BTreeMap<Name, Vec<SrvTargetPort>>,
+    found: &mut DnsLookupResult,
+) {
+    let mut unresolved = targets.len();
     let lookups = stream::iter(targets).map(async |(target, ports)| {
         let hosts = addresses(servers, &target).await;
-        (target, ports, hosts)
+        (ports, hosts)
     });
     let mut answers = pin!(
         lookups
             .buffer_unordered(MAX_CONCURRENT_LOOKUPS)
             .take_until(sleep(TARGETS_TIMEOUT))
     );
-    while let Some((target, ports, hosts)) = answers.next().await {
-        missing.remove(&target);
+
+    while let Some((ports, hosts)) = answers.next().await {
+        unresolved -= 1;
         for WithTtl { data: ip, ttl } in hosts.records {
             found.record_ttl(ttl);
-            found
-                .addrs
-                .extend(ports.iter().map(|entry| PrioritizedAddr {
-                    priority: entry.priority,
-                    addr: SocketAddr::new(ip, entry.port),
-                }));
+            for &SrvTargetPort { priority, port } in &ports {
+                let addr = SocketAddr::new(ip, port);
+                found.addrs.insert(PrioritizedAddr { priority, addr });
+            }
         }
-        found
-            .warnings
-            .extend(hosts.problem.map(|problem| problem.message().to_owned()));
+        if let Some(problem) = hosts.problem {
+            found.warnings.push(problem.message().to_owned());
+        }
     }
+
+    // The answers arrive in any order.
     found.warnings.sort();
-    if !missing.is_empty() {
-        let problem = format!(
-            "{} SRV targets were not resolved within {TARGETS_TIMEOUT:?}",
-            missing.len()
-        );
-        found.warnings.push(problem);
+    if unresolved > 0 {
+        let warning =
+            format!("{unresolved} SRV targets were not resolved within {TARGETS_TIMEOUT:?}");
+        found.warnings.push(warning);
     }
-    if found.addrs.is_empty() && !found.warnings.is_empty() {
-        let message = format!(
-            "no target of {name} has an address: {}",
-            found.warnings.join("; ")
-        );
-        return Err(DnsLookupError::Failed(message));
-    }
-    Ok(found)
 }
 
 /// Resolves the A and AAAA records of `name`, and gives every address the same port.
@@ -166,15 +172,14 @@ pub(crate) async fn hosts(
             addr: SocketAddr::new(ip, port),
         });
     }
-    match problem {
-        Some(problem) if found.addrs.is_empty() => Err(problem),
-        problem => {
-            found
-                .warnings
-                .extend(problem.map(|problem| problem.message().to_owned()));
-            Ok(found)
+
+    if let Some(problem) = problem {
+        if found.addrs.is_empty() {
+            return Err(problem);
         }
+        found.warnings.push(problem.message().to_owned());
     }
+    Ok(found)
 }
 
 /// Queries the A and AAAA records of a name concurrently.
@@ -183,24 +188,28 @@ async fn addresses(servers: &NameServerPool, name: &Name) -> Addresses {
         records(servers, name, RecordType::A),
         records(servers, name, RecordType::AAAA)
     );
+
     let mut found = Vec::new();
-    let mut absent = None;
-    let mut failed = None;
+    let mut negative_answer = None;
+    let mut failure = None;
     for answer in [v4, v6] {
         match answer {
             Ok(records) => found.extend(records.into_iter().filter_map(ip)),
-            // A host without an IPv6 address is not an error.
-            Err(error @ DnsLookupError::NotFound(_)) => absent = Some(error),
-            Err(error @ DnsLookupError::Failed(_)) => failed = Some(error),
+            Err(error @ DnsLookupError::Failed(_)) => failure = Some(error),
+            Err(error) => negative_answer = Some(error),
         }
     }
-    let nothing =
-        || DnsLookupError::NotFound(format!("{name} has neither an A nor an AAAA record"));
-    let problem = match (failed, absent) {
-        (Some(error), _) => Some(error),
-        (None, _) if !found.is_empty() => None,
-        (None, Some(error)) if error.message().ends_with(NXDOMAIN) => Some(error),
-        (None, _) => Some(nothing()),
+
+    let problem = if failure.is_some() {
+        failure
+    } else if !found.is_empty() {
+        // A host without an IPv6 address is not an error.
+        None
+    } else if matches!(negative_answer, Some(DnsLookupError::NoSuchName(_))) {
+        negative_answer
+    } else {
+        let message = format!("{name} has neither an A nor an AAAA record");
+        Some(DnsLookupError::NotFound(message))
     };
     Addresses {
         records: found,
@@ -208,52 +217,40 @@ async fn addresses(servers: &NameServerPool, name: &Name) -> Addresses {
     }
 }
 
-/// The suffix of the error message for a name that does not exist.
-const NXDOMAIN: &str = "does not exist (NXDOMAIN)";
-
 /// Queries the records of a name, following CNAME records.
 async fn records(
     servers: &NameServerPool,
     name: &Name,
     kind: RecordType,
 ) -> Result<Vec<WithTtl<RData>>, DnsLookupError> {
-    let mut asked = WithTtl {
-        data: name.clone(),
-        ttl: u32::MAX,
-    };
+    let mut current_name = name.clone();
+    // A record is valid no longer than the aliases that led to it.
+    let mut alias_ttl = u32::MAX;
+
     for _ in 0..MAX_ALIASES {
-        match servers
-            .query(&asked.data, kind)
-            .await
-            .map_err(DnsLookupError::Failed)?
-        {
-            ConclusiveDnsAnswer::Records(records) => {
-                let bounded = |WithTtl { data, ttl }| WithTtl {
-                    data,
-                    ttl: asked.ttl.min(ttl),
-                };
-                return Ok(records.into_iter().map(bounded).collect());
+        let answer = servers.query(&current_name, kind).await;
+        match answer.map_err(DnsLookupError::Failed)? {
+            ConclusiveDnsAnswer::Records(mut records) => {
+                for record in &mut records {
+                    record.ttl = record.ttl.min(alias_ttl);
+                }
+                return Ok(records);
             }
             ConclusiveDnsAnswer::Alias(alias) => {
-                asked = WithTtl {
-                    ttl: asked.ttl.min(alias.ttl),
-                    ..alias
-                }
+                current_name = alias.data;
+                alias_ttl = alias_ttl.min(alias.ttl);
             }
             ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NxDomain) => {
-                return Err(DnsLookupError::NotFound(format!(
-                    "{} {NXDOMAIN}",
-                    asked.data
-                )));
+                let message = format!("{current_name} does not exist (NXDOMAIN)");
+                return Err(DnsLookupError::NoSuchName(message));
             }
             ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData) => {
-                return Err(DnsLookupError::NotFound(format!(
-                    "{} has no {kind} record",
-                    asked.data
-                )));
+                let message = format!("{current_name} has no {kind} record");
+                return Err(DnsLookupError::NotFound(message));
             }
         }
     }
+
     Err(DnsLookupError::Failed(format!(
         "{name} has a CNAME chain of more than {MAX_ALIASES} aliases"
     )))

@@ -71,6 +71,7 @@ impl ResolvConf {
             .collect::<Vec<_>>()
             .join("\n");
         let (config, _invalid_lines) = Config::parse_with_errors(text.as_bytes());
+
         let mut servers: Vec<_> = config
             .nameservers
             .iter()
@@ -80,6 +81,7 @@ impl ResolvConf {
         if servers.is_empty() {
             servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT));
         }
+
         let search = config
             .get_last_search_or_domain()
             .filter_map(|text| domain(text));
@@ -98,16 +100,14 @@ impl ResolvConf {
 
 /// Replaces the interface name in a line such as `nameserver fe80::53%eth0` with the interface's index.
 fn with_numeric_zone(line: &str) -> String {
-    let numeric = || {
-        let (address, rest) = line
-            .split_once('%')
-            .filter(|_| line.trim_start().starts_with("nameserver"))?;
-        Some(format!(
-            "{address}%{}",
-            zone_index(rest.split_whitespace().next()?)?
-        ))
-    };
-    numeric().unwrap_or_else(|| line.to_owned())
+    if line.trim_start().starts_with("nameserver")
+        && let Some((before_zone, rest)) = line.split_once('%')
+        && let Some(zone) = rest.split_whitespace().next()
+        && let Some(index) = zone_index(zone)
+    {
+        return format!("{before_zone}%{index}");
+    }
+    line.to_owned()
 }
 
 /// Returns the socket address of a name server, or `None` if its zone is an unknown interface.

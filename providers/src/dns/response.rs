@@ -103,22 +103,23 @@ fn classify_response(message: &Message, name: &Name, kind: RecordType) -> DnsRes
     if code != ResponseCode::NoError {
         return DnsResponseClass::ErrorCode(code);
     }
-    let end = follow_cname_chain(&message.answers, name);
-    let of_name = message
+
+    let canonical = follow_cname_chain(&message.answers, name);
+    let records: Vec<_> = message
         .answers
         .iter()
-        .filter(|r| r.name == end.data && r.record_type() == kind);
-    let records: Vec<_> = of_name
+        .filter(|record| record.name == canonical.data && record.record_type() == kind)
         .map(|record| WithTtl {
             data: record.data.clone(),
-            ttl: ttl(record).min(end.ttl),
+            ttl: ttl(record).min(canonical.ttl),
         })
         .collect();
     if !records.is_empty() {
         return DnsResponseClass::Answer(ConclusiveDnsAnswer::Records(records));
     }
-    if end.data != *name {
-        DnsResponseClass::Answer(ConclusiveDnsAnswer::Alias(end))
+
+    if canonical.data != *name {
+        DnsResponseClass::Answer(ConclusiveDnsAnswer::Alias(canonical))
     } else if proves_absence(message) {
         DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(NegativeAnswerKind::NoData))
     } else {
@@ -142,9 +143,11 @@ fn follow_cname_chain(records: &[Record], name: &Name) -> WithTtl<Name> {
         ttl: MAX_TTL,
     };
     for _ in 0..MAX_ALIASES {
-        let aliases = records.iter().filter(|record| record.name == end.data);
-        let Some((record, target)) = aliases.filter_map(|r| Some((r, alias(&r.data)?))).next()
-        else {
+        let next_alias = records
+            .iter()
+            .filter(|record| record.name == end.data)
+            .find_map(|record| Some((record, alias(&record.data)?)));
+        let Some((record, target)) = next_alias else {
             break;
         };
         end = WithTtl {

@@ -19,22 +19,21 @@ pub(crate) fn candidate_names(
     if search_mode != DnsSearchMode::Search {
         return vec![name.clone()];
     }
+
     let mut relative = name.clone();
     relative.set_fqdn(false);
     // Skip domains that would make the name too long.
-    let below = conf
+    let mut names: Vec<Name> = conf
         .search
         .iter()
-        .filter_map(|domain| relative.clone().append_domain(domain).ok());
-    let mut names: Vec<Name> = below.collect();
-    names.insert(
-        if is_below_ndots(name, conf) {
-            names.len()
-        } else {
-            0
-        },
-        name.clone(),
-    );
+        .filter_map(|domain| relative.clone().append_domain(domain).ok())
+        .collect();
+
+    if is_below_ndots(name, conf) {
+        names.push(name.clone());
+    } else {
+        names.insert(0, name.clone());
+    }
     names
 }
 
@@ -48,7 +47,7 @@ fn is_below_ndots(name: &Name, conf: &ResolvConf) -> bool {
 pub(crate) fn combine_errors(
     errors: Vec<DnsLookupError>,
 ) -> Result<DnsLookupResult, DnsLookupError> {
-    let unknown = errors
+    let has_failure = errors
         .iter()
         .any(|error| matches!(error, DnsLookupError::Failed(_)));
     let message = errors
@@ -56,7 +55,8 @@ pub(crate) fn combine_errors(
         .map(DnsLookupError::message)
         .collect::<Vec<_>>()
         .join("; ");
-    Err(if unknown {
+
+    Err(if has_failure {
         DnsLookupError::Failed(message)
     } else {
         DnsLookupError::NotFound(message)
@@ -71,14 +71,14 @@ pub(crate) fn add_search_hint(
     search_mode: DnsSearchMode,
     conf: &ResolvConf,
 ) -> String {
-    if search_mode != DnsSearchMode::NoSearch
-        || conf.search.is_empty()
-        || !is_below_ndots(name, conf)
-    {
+    let system_would_search = !conf.search.is_empty() && is_below_ndots(name, conf);
+    if search_mode != DnsSearchMode::NoSearch || !system_would_search {
         return message;
     }
+
     format!(
-        "{message}; the search list of {PATH} is not tried: write the complete name, or add search=yes"
+        "{message}; the search list of {PATH} is not tried: write the complete name, or add \
+         search=yes"
     )
 }
 

@@ -55,9 +55,9 @@ pub(crate) enum EdnsMode {
 }
 
 /// Builds the request for `query`, with a random id.
-pub(crate) fn request(query: &Query, extension: EdnsMode) -> DnsRequest {
+pub(crate) fn request(query: &Query, mode: EdnsMode) -> DnsRequest {
     let mut options = DnsRequestOptions::default();
-    options.use_edns = extension == EdnsMode::Edns;
+    options.use_edns = mode == EdnsMode::Edns;
     DnsRequest::from_query(query.clone(), options)
 }
 
@@ -88,15 +88,16 @@ impl Network for SocketDnsNetwork {
             Transport::Udp => NameServerConfig::udp_and_tcp(server.ip()),
             Transport::Tcp => NameServerConfig::tcp(server.ip()),
         };
-        config
-            .connections
-            .iter_mut()
-            .for_each(|connection| connection.port = server.port());
+        for connection in &mut config.connections {
+            connection.port = server.port();
+        }
+
         let mut options = ResolverOpts::default();
         options.timeout = TIMEOUT;
         // hickory would pick any port above 1023, including one that the agent or its server is about to bind.
         options.os_port_selection = true;
         let context = Arc::new(PoolContext::new(options, TlsConfig::new()?));
+
         let connector = Connector {
             sockets: Sockets::new(server),
             transport,
@@ -129,6 +130,7 @@ impl ConnectionProvider for Connector {
     ) -> Result<Self::FutureConn, NetError> {
         let follows_truncation =
             self.transport == Transport::Udp && config.protocol == ProtocolConfig::Tcp;
+
         let connecting = self.sockets.new_connection(ip, config, context)?;
         let connecting = connecting.map_ok(move |exchange| Connection {
             exchange,

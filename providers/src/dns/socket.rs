@@ -115,11 +115,9 @@ impl DnsUdpSocket for ConnectedSocket {
         let mut datagram = vec![0; buffer.len() + 1];
         let length = self.socket.recv(&mut datagram).await?;
         datagram.truncate(length);
-        let response = normalize(
-            datagram,
-            self.query.get().map_or(&[], Vec::as_slice),
-            buffer.len(),
-        );
+
+        let query: &[u8] = self.query.get().map_or(&[], Vec::as_slice);
+        let response = normalize(datagram, query, buffer.len());
         let length = io::Read::read(&mut response.as_slice(), buffer)?;
         // The kernel has checked the source. It differs from the configured address only for `nameserver 0.0.0.0`.
         Ok((length, self.server))
@@ -136,12 +134,16 @@ pub(crate) fn normalize(mut response: Vec<u8>, query: &[u8], limit: usize) -> Ve
     const CODE: u8 = 0x0f;
     const NOERROR: u8 = 0;
     const NXDOMAIN: u8 = 3;
+
     let is_oversized = response.len() > limit;
     match response.as_mut_slice() {
         [_, _, flags, _, ..] if is_oversized => *flags |= TRUNCATED,
+        // No question, and an error code.
         [_, _, _, flags, 0, 0, ..] if !matches!(*flags & CODE, NOERROR | NXDOMAIN) => {}
         _ => return response,
     }
+
+    // The rest of the query supplies the record counts and the question.
     response.truncate(ID_AND_FLAGS);
     response.extend(query.iter().skip(ID_AND_FLAGS));
     response

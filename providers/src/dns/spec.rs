@@ -88,21 +88,21 @@ impl DnsSourceSpec {
             let remedy = format!("is an address, not a name: use provider=static addrs={text}");
             return Err(keys.bad_value("name", &text, remedy));
         }
-        if let Some((host, port)) = text
-            .split_once(':')
-            .filter(|(_, port)| port.parse::<u16>().is_ok())
+        if let Some((host, port)) = text.split_once(':')
+            && port.parse::<u16>().is_ok()
         {
-            return Err(keys.bad_value(
-                "name",
-                &text,
-                format!("includes a port: write name={host} port={port}"),
-            ));
+            let remedy = format!("includes a port: write name={host} port={port}");
+            return Err(keys.bad_value("name", &text, remedy));
         }
+
         let name = parse_name(&keys, "name", &text)?;
-        let query = match keys.take_port()? {
-            None if is_service(&text) => Query::Service(name),
-            port => Query::Hosts(name, port),
+        let port = keys.take_port()?;
+        let query = if port.is_none() && is_service(&text) {
+            Query::Service(name)
+        } else {
+            Query::Hosts(name, port)
         };
+
         Ok(Self {
             query,
             resolver: take_resolver(&mut keys)?,
@@ -118,6 +118,7 @@ impl DnsSourceSpec {
             .unwrap_or_else(|| "tcp".to_owned());
         let domain = keys.take_required("domain", "domain=example.com")?;
         let name = parse_name(&keys, "domain", &format!("_{service}._{protocol}.{domain}"))?;
+
         let search_mode = if domain.ends_with('.') {
             DnsSearchMode::FullyQualified
         } else {
@@ -141,38 +142,38 @@ fn parse_name(keys: &Keys, key: &'static str, text: &str) -> Result<Name, SpecEr
 }
 
 fn take_resolver(keys: &mut Keys) -> Result<Option<Address>, SpecError> {
-    let resolver = keys.take_optional("resolver");
-    resolver
-        .map(|text| {
-            text.parse()
-                .map_err(|e| keys.bad_value("resolver", &text, e))
-        })
-        .transpose()
+    let Some(text) = keys.take_optional("resolver") else {
+        return Ok(None);
+    };
+    let resolver = text
+        .parse()
+        .map_err(|e| keys.bad_value("resolver", &text, e))?;
+    Ok(Some(resolver))
 }
 
 fn parse_search_mode(keys: &mut Keys, name: &str) -> Result<DnsSearchMode, SpecError> {
-    let search = keys.take_optional("search");
-    let is_complete = name.ends_with('.');
-    match search.as_deref() {
-        Some("yes") if is_complete => {
-            let problem = format!(
-                "name={name} ends with a dot, so no search list is tried: leave out either the dot or search=yes"
-            );
-            Err(keys.conflict(problem))
-        }
-        Some("yes") => Ok(DnsSearchMode::Search),
-        Some(other) if other != "no" => {
-            Err(keys.bad_value("search", other, "is neither yes nor no"))
-        }
-        _ if is_complete => Ok(DnsSearchMode::FullyQualified),
-        _ => Ok(DnsSearchMode::NoSearch),
+    let wants_search = match keys.take_optional("search").as_deref() {
+        Some("yes") => true,
+        Some("no") | None => false,
+        Some(other) => return Err(keys.bad_value("search", other, "is neither yes nor no")),
+    };
+
+    let is_fully_qualified = name.ends_with('.');
+    match (wants_search, is_fully_qualified) {
+        (true, true) => Err(keys.conflict(format!(
+            "name={name} ends with a dot, so no search list is tried: leave out either the dot or \
+             search=yes"
+        ))),
+        (true, false) => Ok(DnsSearchMode::Search),
+        (false, true) => Ok(DnsSearchMode::FullyQualified),
+        (false, false) => Ok(DnsSearchMode::NoSearch),
     }
 }
 
 /// Returns true if `name` has the SRV form `_SERVICE._PROTOCOL.DOMAIN` (RFC 2782).
 fn is_service(name: &str) -> bool {
-    let mut labels = name.split('.');
-    [labels.next(), labels.next()]
-        .iter()
-        .all(|label| label.is_some_and(|label| label.starts_with('_')))
+    let Some((service, rest)) = name.split_once('.') else {
+        return false;
+    };
+    service.starts_with('_') && rest.starts_with('_')
 }

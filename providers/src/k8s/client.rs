@@ -35,6 +35,7 @@ pub(super) async fn connect(kubeconfig: Option<&Path>) -> Result<Client, Discove
             )
         })?,
     };
+
     // The callers retry, and must see an outage without delay.
     config.default_retry = false;
     Client::try_from(config)
@@ -72,16 +73,11 @@ impl Access<'_> {
         self,
         request: impl Future<Output = kube::Result<T>>,
     ) -> Result<T, DiscoverError> {
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
-        let timed_out = |_| {
-            self.unavailable(&format!(
-                "no response within {} s",
-                REQUEST_TIMEOUT.as_secs()
-            ))
+        let Ok(response) = tokio::time::timeout(REQUEST_TIMEOUT, request).await else {
+            let seconds = REQUEST_TIMEOUT.as_secs();
+            return Err(self.unavailable(&format!("no response within {seconds} s")));
         };
-        response
-            .map_err(timed_out)?
-            .map_err(|error| self.explain(&error))
+        response.map_err(|error| self.explain(&error))
     }
 
     /// Describes why the request failed, and how to fix that.
@@ -94,6 +90,7 @@ impl Access<'_> {
             resource,
             namespace,
         } = self;
+
         let (kind, fix) = match status.code {
             401 => (FailureKind::Rejected, "renew the credentials".to_owned()),
             403 => (
@@ -110,13 +107,11 @@ impl Access<'_> {
             ),
             _ => return self.unavailable(&status.message),
         };
-        failure(
-            kind,
-            format!(
-                "cannot {verb} {resource} in namespace {namespace} ({}): {fix}",
-                status.message
-            ),
-        )
+
+        let problem = &status.message;
+        let message =
+            format!("cannot {verb} {resource} in namespace {namespace} ({problem}): {fix}");
+        failure(kind, message)
     }
 
     fn unavailable(self, problem: &str) -> DiscoverError {
@@ -125,10 +120,12 @@ impl Access<'_> {
             resource,
             namespace,
         } = self;
+
         let fix = if problem.contains("CaUsedAsEndEntity") {
             "the API server's certificate is marked as a CA, so give it one with CA:FALSE"
         } else if problem.contains("invalid peer certificate") {
-            "give the API server a current certificate for this address, from the CA in the credentials"
+            "give the API server a current certificate for this address, from the CA in the \
+             credentials"
         } else {
             "check that the API server is up and that no NetworkPolicy blocks it"
         };

@@ -31,9 +31,13 @@ impl NodeZones {
     /// Gives each pod without a zone that of its node. A failure is only logged, because discovery works without zones.
     pub(super) async fn fill(&mut self, pods: &mut BTreeMap<String, Pod>) {
         for pod in pods.values_mut() {
-            let (Some(node), None) = (&pod.node, &pod.instance.zone) else {
+            if pod.instance.zone.is_some() {
+                continue;
+            }
+            let Some(node) = &pod.node else {
                 continue;
             };
+
             if !self.known.contains_key(node) {
                 let zone = self.read(node).await.unwrap_or_else(|error| {
                     tracing::warn!(
@@ -52,10 +56,8 @@ impl NodeZones {
     async fn read(&self, node: &str) -> Result<Option<String>, String> {
         let response = timeout(REQUEST_TIMEOUT, self.api.get_opt(node))
             .await
-            .map_err(|it| it.to_string())?;
-        Ok(response
-            .map_err(|error| error.to_string())?
-            .as_ref()
-            .and_then(zone_label))
+            .map_err(|elapsed| elapsed.to_string())?;
+        let object = response.map_err(|error| error.to_string())?;
+        Ok(object.as_ref().and_then(zone_label))
     }
 }

@@ -33,6 +33,7 @@ impl From<&DynamicObject> for Pod {
             .data
             .pointer("/spec/nodeName")
             .and_then(|name| name.as_str());
+
         Self {
             ip: status("podIP").and_then(|ip| ip.parse().ok()),
             host_ip: status("hostIP").and_then(|ip| ip.parse().ok()),
@@ -49,5 +50,8 @@ impl From<&DynamicObject> for Pod {
 /// Returns the zone of a pod or a node.
 pub(super) fn zone_label(object: &DynamicObject) -> Option<String> {
     let zone = object.metadata.labels.as_ref()?.get(ZONE_LABEL)?;
-    (!zone.is_empty()).then(|| one_line_excerpt(zone))
+    if zone.is_empty() {
+        return None;
+    }
+    Some(one_line_excerpt(zone))
 }

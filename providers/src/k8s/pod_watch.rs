@@ -46,19 +46,12 @@ pub(super) struct PodQuery {
 impl PodQuery {
     /// Lists the pods with a consistent read. A watch can lag behind, or hang unnoticed.
     pub(super) async fn list(&self) -> Result<BTreeMap<String, Pod>, DiscoverError> {
-        let (api, namespace, params) =
-            self.request(&client::connect(self.kubeconfig.as_deref()).await?);
-        let access = Access {
-            verb: "list",
-            resource: "pods",
-            namespace: &namespace,
-        };
-        let list = access.request(api.list(&params)).await?;
-        Ok(list
-            .items
-            .iter()
-            .map(|pod| (pod.name_any(), Pod::from(pod)))
-            .collect())
+        let client = client::connect(self.kubeconfig.as_deref()).await?;
+        let (api, namespace, params) = self.request(&client);
+        let list = pod_access("list", &namespace)
+            .request(api.list(&params))
+            .await?;
+        Ok(by_name(&list.items))
     }
 
     /// Returns the API for the pods, their namespace and their selectors.
@@ -69,17 +62,28 @@ impl PodQuery {
             .unwrap_or_else(|| client.default_namespace().to_owned());
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "Pod"));
         let api = Api::namespaced_with(client.clone(), &namespace, &resource);
-        let (label_selector, field_selector) = (self.labels.clone(), self.fields.clone());
-        (
-            api,
-            namespace,
-            ListParams {
-                label_selector,
-                field_selector,
-                ..ListParams::default()
-            },
-        )
+
+        let params = ListParams {
+            label_selector: self.labels.clone(),
+            field_selector: self.fields.clone(),
+            ..ListParams::default()
+        };
+        (api, namespace, params)
     }
+}
+
+fn pod_access<'a>(verb: &'static str, namespace: &'a str) -> Access<'a> {
+    Access {
+        verb,
+        resource: "pods",
+        namespace,
+    }
+}
+
+fn by_name(pods: &[DynamicObject]) -> BTreeMap<String, Pod> {
+    pods.iter()
+        .map(|pod| (pod.name_any(), Pod::from(pod)))
+        .collect()
 }
 
 /// The pods by name, or the reason why they are not known.
@@ -104,33 +108,34 @@ impl PodWatch {
 
     /// Returns the current pods. The first call waits for the initial list.
     pub(super) async fn pods(&self) -> PodList {
-        let latest = self
-            .latest
-            .clone()
-            .wait_for(Option::is_some)
-            .await
-            .ok()
-            .and_then(|list| list.clone());
-        let stopped = "the watch has stopped: restart the agent, and please report this bug";
-        latest.unwrap_or_else(|| {
-            Err(client::failure(
-                FailureKind::Unavailable,
-                stopped.to_owned(),
-            ))
-        })
+        let mut receiver = self.latest.clone();
+        if let Ok(latest) = receiver.wait_for(Option::is_some).await
+            && let Some(pods) = &*latest
+        {
+            return pods.clone();
+        }
+
+        let message = "the watch has stopped: restart the agent, and please report this bug";
+        Err(client::failure(
+            FailureKind::Unavailable,
+            message.to_owned(),
+        ))
     }
 }
 
+/// Publishes the pods or the last error in `latest`, and starts again with backoff whenever the watch ends.
 async fn run(query: PodQuery, latest: watch::Sender<Option<PodList>>) -> Infallible {
     let mut delay = MIN_RETRY_DELAY;
     loop {
         let result = Box::pin(list_and_watch(&query, &latest)).await;
+
         let was_working = matches!(*latest.borrow(), Some(Ok(_)));
         delay = if was_working {
             MIN_RETRY_DELAY
         } else {
             (delay * 2).min(MAX_RETRY_DELAY)
         };
+
         if let Err(error) = result {
             latest.send_replace(Some(Err(error)));
         }
@@ -145,66 +150,57 @@ async fn list_and_watch(
 ) -> Result<(), DiscoverError> {
     // A new client picks up a changed kubeconfig.
     let client = client::connect(query.kubeconfig.as_deref()).await?;
-    let (api, namespace, params) = query.request(&client);
-    let access = |verb| Access {
-        verb,
-        resource: "pods",
-        namespace: &namespace,
-    };
-    let list = access("list").request(api.list(&params)).await?;
+    let (api, namespace, list_params) = query.request(&client);
+
+    let list = pod_access("list", &namespace)
+        .request(api.list(&list_params))
+        .await?;
     let mut version = list.metadata.resource_version.unwrap_or_default();
-    let mut pods: BTreeMap<_, _> = list
-        .items
-        .iter()
-        .map(|pod| (pod.name_any(), Pod::from(pod)))
-        .collect();
-    let ListParams {
-        label_selector,
-        field_selector,
-        ..
-    } = params;
+    let mut pods = by_name(&list.items);
+
+    let access = pod_access("watch", &namespace);
     let params = WatchParams {
-        label_selector,
-        field_selector,
+        label_selector: list_params.label_selector,
+        field_selector: list_params.field_selector,
         ..WatchParams::default().timeout(WATCH_SECONDS)
     };
+
+    // Each round is one watch request, which resumes after the last version seen.
     loop {
-        let (pause, deadline) = (sleep(MIN_RETRY_DELAY), sleep(WATCH_TIMEOUT).deadline());
-        let mut events = pin!(
-            access("watch")
-                .request(api.watch(&params, &version))
-                .await?
-        );
+        let min_interval = sleep(MIN_RETRY_DELAY);
+        let deadline = sleep(WATCH_TIMEOUT).deadline();
+        let mut events = pin!(access.request(api.watch(&params, &version)).await?);
         // Each watch request retries the nodes that could not be read.
         let mut zones = query.node_zones.then(|| NodeZones::new(client.clone()));
+
         loop {
             if let Some(zones) = &mut zones {
                 zones.fill(&mut pods).await;
             }
             latest.send_replace(Some(Ok(Arc::new(pods.clone()))));
-            let Ok(event) = timeout_at(deadline, events.next()).await else {
-                return Ok(());
+
+            let event = match timeout_at(deadline, events.next()).await {
+                Ok(Some(event)) => event.map_err(|error| access.explain(&error))?,
+                // The API server has ended this request.
+                Ok(None) => break,
+                // The connection is dead.
+                Err(_) => return Ok(()),
             };
-            match event
-                .transpose()
-                .map_err(|error| access("watch").explain(&error))?
-            {
-                Some(WatchEvent::Added(pod) | WatchEvent::Modified(pod)) => {
+            match event {
+                WatchEvent::Added(pod) | WatchEvent::Modified(pod) => {
                     version = pod.resource_version().unwrap_or(version);
                     pods.insert(pod.name_any(), Pod::from(&pod));
                 }
-                Some(WatchEvent::Deleted(pod)) => {
+                WatchEvent::Deleted(pod) => {
                     version = pod.resource_version().unwrap_or(version);
                     pods.remove(&pod.name_any());
                 }
-                Some(WatchEvent::Bookmark(bookmark)) => {
-                    version = bookmark.metadata.resource_version
-                }
-                Some(WatchEvent::Error(_)) => return Ok(()),
-                None => break,
+                WatchEvent::Bookmark(bookmark) => version = bookmark.metadata.resource_version,
+                WatchEvent::Error(_) => return Ok(()),
             }
         }
+
         // A proxy may end each watch at once.
-        pause.await;
+        min_interval.await;
     }
 }

@@ -40,6 +40,7 @@ impl StatefulSet {
         };
         let scale = access.request(api.get_scale(&self.name)).await?;
         self.client = Some(client);
+
         // The API server omits a value of zero.
         Ok(scale
             .spec
@@ -59,6 +60,7 @@ impl StatefulSet {
             resource,
             namespace: client.default_namespace(),
         };
+
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "Pod"));
         let pods: Api<DynamicObject> = Api::default_namespaced_with(client.clone(), &resource);
         let name = format!("{}-{ordinal}", self.name);
@@ -66,8 +68,10 @@ impl StatefulSet {
         let set = access("get", "statefulsets")
             .request(api.get(&self.name))
             .await?;
+
         let is_outdated = is_outdated(&set, &pod, ordinal) == Some(true);
         if is_outdated {
+            // The pod may have been replaced since it was read.
             let same_pod = Preconditions {
                 uid: pod.metadata.uid,
                 resource_version: None,
@@ -77,15 +81,18 @@ impl StatefulSet {
                 .request(pods.delete(&name, &options))
                 .await?;
         }
+
         self.client = Some(client);
         Ok(is_outdated)
     }
 
+    /// Takes the stored client, or creates one. The caller stores it again only if its requests succeed.
     async fn connect(&mut self) -> Result<(Client, Api<DynamicObject>), DiscoverError> {
         if !is_object_name(&self.name) {
             let message = format!("{:?} is not the name of a StatefulSet", self.name);
             return Err(client::failure(FailureKind::Rejected, message));
         }
+
         let client = match self.client.take() {
             Some(client) => client,
             None => client::connect(None).await?,
@@ -96,24 +103,23 @@ impl StatefulSet {
     }
 }
 
-/// Returns `None` with the strategy `OnDelete`, which has no partition.
+/// Tells whether a rolling update has yet to replace `pod`. Returns `None` if a field is missing, as with the strategy
+/// `OnDelete`, which has no partition.
 fn is_outdated(set: &DynamicObject, pod: &DynamicObject, ordinal: u32) -> Option<bool> {
     let partition = set
         .data
         .pointer("/spec/updateStrategy/rollingUpdate/partition")?
         .as_u64()?;
     let status = set.data.get("status")?;
-    let is_current = status["observedGeneration"].as_i64() == set.metadata.generation;
-    let revision = pod
-        .metadata
-        .labels
-        .as_ref()?
-        .get("controller-revision-hash")?;
-    Some(
-        is_current
-            && u64::from(ordinal) >= partition
-            && status["updateRevision"].as_str()? != revision,
-    )
+    let labels = pod.metadata.labels.as_ref()?;
+    let pod_revision = labels.get("controller-revision-hash")?;
+
+    let is_status_current = status["observedGeneration"].as_i64() == set.metadata.generation;
+    let is_part_of_rollout = u64::from(ordinal) >= partition;
+    if !is_status_current || !is_part_of_rollout {
+        return Some(false);
+    }
+    Some(status["updateRevision"].as_str()? != pod_revision)
 }
 
 impl fmt::Debug for StatefulSet {

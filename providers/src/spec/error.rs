@@ -7,7 +7,8 @@ use super::pairs::GrammarFault;
 pub enum SpecError {
     /// The spec is empty or only whitespace.
     #[error(
-        "the spec is empty: give provider=NAME and its keys, or addresses such as 10.0.0.1:7946,10.0.0.2"
+        "the spec is empty: give provider=NAME and its keys, or addresses such as \
+         10.0.0.1:7946,10.0.0.2"
     )]
     Empty,
     /// The text cannot be parsed into key-value pairs.

@@ -122,46 +122,74 @@ pub(crate) fn for_key(
     accepted: &'static [&'static str],
     given: &[Pair],
 ) -> Option<&'static str> {
-    let is_given = |key: &str| given.iter().any(|pair| pair.key == key);
+    // A hint is a key, or several pairs such as `tag_key=KEY tag_value=VALUE`.
     let applies = |hint: &&str| {
         let mut keys = hint.split(' ').filter_map(|pair| pair.split('=').next());
-        keys.all(|key| accepted.contains(&key) && !is_given(key))
+        keys.all(|key| accepted.contains(&key) && !has_key(given, key))
     };
+    candidate_hints(key, accepted, given)
+        .into_iter()
+        .find(applies)
+}
+
+/// Lists what the unknown `key` may have meant, most likely first. The provider need not accept them all.
+fn candidate_hints(
+    key: &str,
+    accepted: &'static [&'static str],
+    given: &[Pair],
+) -> Vec<&'static str> {
+    // The AWS CLI's filters are written `tag:KEY`.
+    if let Some((prefix, _)) = key.split_once([':', '.'])
+        && matches!(letters(prefix).as_str(), "tag" | "tags")
+    {
+        return vec!["tag.KEY", AZURE_TAG, LABEL, SELECTOR];
+    }
+
+    // An accepted key that differs only in case and punctuation.
     let word = letters(key);
     let respelt = accepted
         .iter()
         .copied()
         .find(|known| letters(known) == word);
-    // The AWS CLI's filters are written `tag:KEY`.
-    let names_a_tag = key
-        .split_once([':', '.'])
-        .is_some_and(|(it, _)| matches!(&*letters(it), "tag" | "tags"));
-    let replacements: Vec<&str> = if names_a_tag {
-        vec!["tag.KEY", AZURE_TAG, LABEL, SELECTOR]
-    } else if let Some((_, replacements)) = OTHER_NAMES
+
+    let other_name = OTHER_NAMES
         .iter()
-        .find(|(names, _)| names.contains(&&*word))
-    {
-        respelt
-            .into_iter()
-            .chain(replacements.iter().copied())
-            .collect()
-    } else if word == "cluster" {
+        .find(|(names, _)| names.contains(&word.as_str()));
+    if let Some((_, replacements)) = other_name {
+        let mut hints = Vec::from_iter(respelt);
+        hints.extend_from_slice(replacements);
+        return hints;
+    }
+
+    if word == "cluster" {
         // Without ECS, this is more likely the agent's own flag.
-        Vec::from_iter((is_given("service") || is_given("ecs_family")).then_some("ecs_cluster"))
-    } else {
-        let meant = respelt.or_else(|| misspelling_of(key, accepted.iter().copied()));
-        let has_tag = given.iter().any(|pair| pair.key.starts_with("tag"));
-        // Either a second tag, as in `tag_key2`, or the only one, written as `role=server`.
-        let is_tag = meant.map_or(!has_tag && !key.starts_with('-'), |meant| {
-            meant.starts_with("tag_")
-        });
-        meant
-            .into_iter()
-            .chain(is_tag.then_some(MORE_TAGS))
-            .collect()
+        let uses_ecs = has_key(given, "service") || has_key(given, "ecs_family");
+        return if uses_ecs {
+            vec!["ecs_cluster"]
+        } else {
+            Vec::new()
+        };
+    }
+
+    let similar_key = respelt.or_else(|| misspelling_of(key, accepted.iter().copied()));
+    let may_be_tag = match similar_key {
+        // A second tag, as in `tag_key2`.
+        Some(similar_key) => similar_key.starts_with("tag_"),
+        // The only tag, written as `role=server`.
+        None => {
+            let has_tag = given.iter().any(|pair| pair.key.starts_with("tag"));
+            !has_tag && !key.starts_with('-')
+        }
     };
-    replacements.into_iter().find(applies)
+    let mut hints = Vec::from_iter(similar_key);
+    if may_be_tag {
+        hints.push(MORE_TAGS);
+    }
+    hints
+}
+
+fn has_key(pairs: &[Pair], key: &str) -> bool {
+    pairs.iter().any(|pair| pair.key == key)
 }
 
 /// Returns the provider that is also known as `name`.
@@ -175,38 +203,46 @@ pub(crate) fn for_provider(name: &str) -> Option<&'static str> {
 
 /// Returns a warning if a valid pair probably does not mean what was intended. The warning never includes the value.
 pub(crate) fn doubt(provider: &str, Pair { key, value }: &Pair) -> Option<String> {
-    let problem = match (provider, key.as_str(), value.as_bytes()) {
-        (_, "command" | "zone_pattern" | "addrs", _) => return None,
-        (_, _, [.., b',' | b';']) => {
-            "ends with punctuation, which is part of it: separate pairs with spaces alone"
-        }
-        (_, _, [b'$', ..]) if !value.contains('/') => {
-            "starts with `$`, but variables are not expanded here: write the value itself"
-        }
-        _ if value.contains(['“', '”', '‘']) => {
-            "has typographic quotes, which are part of it: write \" instead"
-        }
-        (_, _, [.., b'"']) if value.matches('"').count() == 1 => {
-            "ends with a quote that was never opened, which is part of it: leave it out"
-        }
-        ("aws", "tag_key", [b't', b'a', b'g', b':', ..]) => {
-            "starts with `tag:`: write the tag's key alone"
-        }
-        ("aws", "region", [.., b'0'..=b'9', b'a'..=b'z']) => {
-            "is an availability zone: leave out its last letter"
-        }
-        ("srv", "service" | "proto", [b'_', ..]) => {
-            "starts with `_`, which is added anyway: leave it out"
-        }
-        _ => return None,
+    // These values have a syntax of their own, in which punctuation may be intended.
+    if matches!(key.as_str(), "command" | "zone_pattern" | "addrs") {
+        return None;
+    }
+
+    let problem = if value.ends_with([',', ';']) {
+        "ends with punctuation, which is part of it: separate pairs with spaces alone"
+    } else if value.starts_with('$') && !value.contains('/') {
+        "starts with `$`, but variables are not expanded here: write the value itself"
+    } else if value.contains(['“', '”', '‘']) {
+        "has typographic quotes, which are part of it: write \" instead"
+    } else if value.ends_with('"') && value.matches('"').count() == 1 {
+        "ends with a quote that was never opened, which is part of it: leave it out"
+    } else {
+        provider_specific_doubt(provider, key, value)?
     };
     Some(format!("the value of `{key}` {problem}"))
+}
+
+/// Describes a common mistake in the value of one particular key.
+fn provider_specific_doubt(provider: &str, key: &str, value: &str) -> Option<&'static str> {
+    let ends_like_zone = matches!(value.as_bytes(), [.., b'0'..=b'9', b'a'..=b'z']);
+    match (provider, key) {
+        ("aws", "tag_key") if value.starts_with("tag:") => {
+            Some("starts with `tag:`: write the tag's key alone")
+        }
+        ("aws", "region") if ends_like_zone => {
+            Some("is an availability zone: leave out its last letter")
+        }
+        ("srv", "service" | "proto") if value.starts_with('_') => {
+            Some("starts with `_`, which is added anyway: leave it out")
+        }
+        _ => None,
+    }
 }
 
 /// Returns the letters and digits of `word` in lower case, so that `TagKey`, `tag-key` and `tag_key` are equal.
 fn letters(word: &str) -> String {
     word.chars()
-        .filter(|it| it.is_alphanumeric())
+        .filter(|c| c.is_alphanumeric())
         .flat_map(char::to_lowercase)
         .collect()
 }

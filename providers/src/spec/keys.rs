@@ -26,6 +26,7 @@ impl Schema {
         if self.keys.iter().any(fits) {
             return Ok(());
         }
+
         let hint = hints::for_key(key, self.keys, given);
         Err(SpecError::UnknownKey {
             key: key.to_owned(),
@@ -49,9 +50,10 @@ impl Keys {
     /// # Errors
     /// [`SpecError::UnknownKey`].
     pub(crate) fn new(schema: &Schema, pairs: Vec<Pair>) -> Result<Self, SpecError> {
-        pairs
-            .iter()
-            .try_for_each(|pair| schema.check(&pair.key, &pairs))?;
+        for pair in &pairs {
+            schema.check(&pair.key, &pairs)?;
+        }
+
         let values = pairs
             .into_iter()
             .map(|Pair { key, value }| (key, value))
@@ -134,17 +136,17 @@ impl Keys {
         choices: &[(&str, T)],
     ) -> Result<T, SpecError> {
         let given = self.take_optional(key);
-        let chosen = choices
-            .iter()
-            .find(|(name, _)| given.as_ref().is_none_or(|given| given == name));
-        chosen.map(|(_, value)| *value).ok_or_else(|| {
-            let names: Vec<_> = choices.iter().map(|(name, _)| *name).collect();
-            self.bad_value(
-                key,
-                &given.unwrap_or_default(),
-                format!("is unknown: write {}", names.join(" or ")),
-            )
-        })
+        let chosen = match &given {
+            Some(given) => choices.iter().find(|(name, _)| given == name),
+            None => choices.first(),
+        };
+        if let Some((_, value)) = chosen {
+            return Ok(*value);
+        }
+
+        let names: Vec<_> = choices.iter().map(|(name, _)| *name).collect();
+        let remedy = format!("is unknown: write {}", names.join(" or "));
+        Err(self.bad_value(key, &given.unwrap_or_default(), remedy))
     }
 
     /// Removes and parses the value of `port`.

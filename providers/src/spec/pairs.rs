@@ -26,8 +26,8 @@ impl fmt::Debug for Pair {
 pub enum GrammarFault {
     /// A word is followed by another word or the end of the text, instead of `=`.
     #[error(
-        "a word without `=`: write provider=NAME KEY=VALUE, with no flags among them, and quote a value that contains \
-         spaces: KEY=\"a b\""
+        "a word without `=`: write provider=NAME KEY=VALUE, with no flags among them, and quote \
+         a value that contains spaces: KEY=\"a b\""
     )]
     MissingEquals,
     /// An `=` with nothing before it.
@@ -62,7 +62,8 @@ pub enum GrammarFault {
     UnterminatedEscape,
     /// An unrecognised escape sequence.
     #[error(
-        "unknown escape sequence: use \\\" \\\\ \\n \\r \\t \\xNN \\uNNNN, or \\\\ for a backslash, or single quotes, in which nothing is escaped"
+        "unknown escape sequence: use \\\" \\\\ \\n \\r \\t \\xNN \\uNNNN, or \\\\ for a \
+         backslash, or single quotes, in which nothing is escaped"
     )]
     UnknownEscape,
     /// `\xNN` sequences that do not form valid UTF-8.
@@ -114,75 +115,92 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Pair>, SpecSyntaxError> {
 /// array or an environment file passes on.
 pub(crate) fn parse_spec(text: &str) -> Result<Vec<Pair>, SpecSyntaxError> {
     let as_written = parse(text);
-    let is_spec = as_written
-        .as_ref()
-        .is_ok_and(|pairs| pairs.iter().any(|pair| pair.key == "provider"));
-    let inside = |(open, close)| text.trim().strip_prefix(open)?.strip_suffix(close);
-    let inner = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')]
-        .into_iter()
-        .find_map(inside);
-    let Some(inner) = inner.filter(|_| !is_spec) else {
+    if let Ok(pairs) = &as_written
+        && pairs.iter().any(|pair| pair.key == "provider")
+    {
+        return as_written;
+    }
+    let Some(inner) = inside_outer_quotes(text) else {
         return as_written;
     };
-    let mut reader = SpecLexer {
-        text,
-        chars: text.char_indices().peekable(),
-    };
-    let start = reader
-        .skip_whitespace()
-        .map_or(0, |(at, _)| text[..at].chars().count());
-    let is_one_word = reader.read_word().is_ok() && reader.skip_whitespace().is_none();
+
     // Inside double quotes, a shell needs the spec's own quotes to be escaped.
-    let is_escaped = is_one_word && text.trim().starts_with('"');
-    let parsed = if is_escaped {
+    let trimmed = text.trim();
+    let unquoted = if trimmed.starts_with('"') && is_one_word(text) {
         parse(&inner.replace("\\\"", "\""))
     } else {
         parse(inner)
     };
-    match (parsed, as_written) {
-        // The first quote belongs to a key, as in `"tag.a b"=c`.
-        (Err(_), Err(error)) if !error.before.is_empty() => Err(error),
-        (Err(_), Ok(pairs)) if text.trim().starts_with(['"', '\'']) => Ok(pairs),
-        (parsed, _) => parsed.map_err(|error| SpecSyntaxError {
-            column: error.column + start + 1,
-            ..error
-        }),
+    let Err(mut error) = unquoted else {
+        return unquoted;
+    };
+
+    // The first quote may belong to a key, as in `"tag.a b"=c`.
+    let is_key_quoted = match &as_written {
+        Ok(_) => trimmed.starts_with(['"', '\'']),
+        Err(error) => !error.before.is_empty(),
+    };
+    if is_key_quoted {
+        return as_written;
     }
+
+    // The column must count the opening quote and the whitespace before it.
+    let indentation = text.chars().take_while(|c| c.is_whitespace()).count();
+    error.column += indentation + 1;
+    Err(error)
 }
 
+/// Returns the text between a leading and a trailing quote of the same kind, which may be typographic.
+fn inside_outer_quotes(text: &str) -> Option<&str> {
+    [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')]
+        .into_iter()
+        .find_map(|(open, close)| text.trim().strip_prefix(open)?.strip_suffix(close))
+}
+
+/// Returns true if `text` is a single word, which may be quoted.
+fn is_one_word(text: &str) -> bool {
+    let mut lexer = SpecLexer::new(text);
+    lexer.skip_whitespace();
+    let word = lexer.read_word();
+    let following = lexer.skip_whitespace();
+    word.is_ok() && following.is_none()
+}
+
+/// Appends the pairs in `text` to `pairs`, up to the first error.
 fn read_pairs(text: &str, pairs: &mut Vec<Pair>) -> Result<(), SpecSyntaxError> {
-    let mut reader = SpecLexer {
-        text,
-        chars: text.char_indices().peekable(),
-    };
-    let mut seen = BTreeSet::new();
-    while let Some((start, first)) = reader.skip_whitespace() {
+    let mut lexer = SpecLexer::new(text);
+    let mut seen_keys = BTreeSet::new();
+    while let Some((start, first)) = lexer.skip_whitespace() {
         if first == '=' {
             // `a=b=c` parses as the pair a=b and a stray `=c`: the value before the stray is the one to quote.
             let fault = match pairs.last() {
                 Some(Pair { key, .. }) => GrammarFault::EqualsInValue { key: key.clone() },
                 None => GrammarFault::MissingKey,
             };
-            return Err(reader.error_at(start, fault));
+            return Err(lexer.error_at(start, fault));
         }
-        let key = reader.read_word()?;
-        if !matches!(reader.skip_whitespace(), Some((_, '='))) {
-            return Err(reader.error_at(start, GrammarFault::MissingEquals));
-        }
-        reader.chars.next();
-        let is_detached = reader.chars.peek().is_some_and(|(_, c)| c.is_whitespace());
-        let value = match reader.skip_whitespace() {
+
+        let key = lexer.read_word()?;
+        let Some((_, '=')) = lexer.skip_whitespace() else {
+            return Err(lexer.error_at(start, GrammarFault::MissingEquals));
+        };
+        lexer.chars.next();
+
+        let has_space_after_equals = lexer.chars.peek().is_some_and(|(_, c)| c.is_whitespace());
+        let value = match lexer.skip_whitespace() {
             None | Some((_, '=')) => {
-                return Err(reader.error_at(start, GrammarFault::MissingValue { key }));
+                return Err(lexer.error_at(start, GrammarFault::MissingValue { key }));
             }
-            Some(_) => reader.read_word()?,
+            Some(_) => lexer.read_word()?,
         };
         // In `a= b=c`, which an unset variable leaves behind, `b` is the next key.
-        if is_detached && matches!(reader.chars.peek(), Some((_, '='))) {
-            return Err(reader.error_at(start, GrammarFault::MissingValue { key }));
+        if has_space_after_equals && matches!(lexer.chars.peek(), Some((_, '='))) {
+            return Err(lexer.error_at(start, GrammarFault::MissingValue { key }));
         }
-        if !seen.insert(key.clone()) {
-            return Err(reader.error_at(start, GrammarFault::DuplicateKey { key }));
+
+        let is_new = seen_keys.insert(key.clone());
+        if !is_new {
+            return Err(lexer.error_at(start, GrammarFault::DuplicateKey { key }));
         }
         pairs.push(Pair { key, value });
     }
@@ -197,11 +215,12 @@ pub(crate) fn print(f: &mut impl fmt::Write, key: &str, value: &str) -> fmt::Res
 }
 
 fn print_word(f: &mut impl fmt::Write, word: &str) -> fmt::Result {
-    let special =
+    let needs_quotes =
         |c: char| c.is_whitespace() || c.is_control() || matches!(c, '=' | '"' | '\'' | '\\');
-    if !word.is_empty() && !word.contains(special) {
+    if !word.is_empty() && !word.contains(needs_quotes) {
         return f.write_str(word);
     }
+
     f.write_char('"')?;
     for c in word.chars() {
         match c {
@@ -221,7 +240,14 @@ struct SpecLexer<'a> {
     chars: Peekable<CharIndices<'a>>,
 }
 
-impl SpecLexer<'_> {
+impl<'a> SpecLexer<'a> {
+    fn new(text: &'a str) -> Self {
+        Self {
+            text,
+            chars: text.char_indices().peekable(),
+        }
+    }
+
     /// Skips whitespace, and returns the next character and its position without consuming it.
     fn skip_whitespace(&mut self) -> Option<(usize, char)> {
         while self.chars.next_if(|(_, c)| c.is_whitespace()).is_some() {}
@@ -234,27 +260,32 @@ impl SpecLexer<'_> {
         if let Some((start, _)) = self.chars.next_if(|(_, c)| *c == '"') {
             return self.read_double_quoted(start);
         }
-        let quoted = self.chars.next_if(|(_, c)| *c == '\'');
-        let mut word = String::new();
-        if let Some((start, quote)) = quoted {
-            loop {
-                match self.chars.next() {
-                    Some((_, c)) if c == quote => return Ok(word),
-                    Some((_, c)) => word.push(c),
-                    None => {
-                        return Err(self.error_at(start, GrammarFault::UnbalancedQuote { quote }));
-                    }
-                }
-            }
+        if let Some((start, _)) = self.chars.next_if(|(_, c)| *c == '\'') {
+            return self.read_single_quoted(start);
         }
+
+        let mut word = String::new();
         while let Some((_, c)) = self.chars.next_if(|(_, c)| *c != '=' && !c.is_whitespace()) {
             word.push(c);
         }
         Ok(word)
     }
 
+    /// Reads up to the closing quote, without escape sequences; `start` is the position of the opening one.
+    fn read_single_quoted(&mut self, start: usize) -> Result<String, SpecSyntaxError> {
+        let mut word = String::new();
+        for (_, c) in &mut self.chars {
+            if c == '\'' {
+                return Ok(word);
+            }
+            word.push(c);
+        }
+        Err(self.error_at(start, GrammarFault::UnbalancedQuote { quote: '\'' }))
+    }
+
     /// Reads up to the closing quote; `start` is the position of the opening one.
     fn read_double_quoted(&mut self, start: usize) -> Result<String, SpecSyntaxError> {
+        // An escape such as `\xNN` may be one byte of a longer character.
         let mut bytes = Vec::new();
         loop {
             match self.chars.next() {
@@ -277,6 +308,7 @@ impl SpecLexer<'_> {
         let Some((_, c)) = self.chars.next() else {
             return Err(self.error_at(start, GrammarFault::UnterminatedEscape));
         };
+
         let byte = match c {
             'a' => 0x07,
             'b' => 0x08,
@@ -287,10 +319,13 @@ impl SpecLexer<'_> {
             'v' => 0x0b,
             '\\' => b'\\',
             '"' => b'"',
+            // Two hexadecimal digits.
             'x' => self.read_byte(start, 0, 2, 16)?,
+            // Three octal digits, of which this is the first.
             '0'..='7' => self.read_byte(start, u32::from(c) - u32::from('0'), 2, 8)?,
             'u' | 'U' => {
-                let code = self.read_digits(start, 0, if c == 'u' { 4 } else { 8 }, 16)?;
+                let digit_count = if c == 'u' { 4 } else { 8 };
+                let code = self.read_digits(start, 0, digit_count, 16)?;
                 let c = char::from_u32(code)
                     .ok_or_else(|| self.error_at(start, GrammarFault::UnknownEscape))?;
                 bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());

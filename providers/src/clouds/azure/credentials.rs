@@ -36,31 +36,32 @@ pub(super) struct AzureIdentity {
 impl AzureIdentity {
     /// Takes each value from the spec, or else from go-discover's variable, or else from the Azure SDK's.
     pub(super) fn take(keys: &mut Keys) -> Result<Self, SpecError> {
-        let variable = |name: &str| {
-            ["ARM", "AZURE"]
-                .map(|prefix| format!("{prefix}_{name}"))
-                .into_iter()
-        };
-        let mut value = |key, name| {
-            keys.take_optional(key)
-                .or_else(|| variable(name).find_map(|it| env_var(&it)))
-        };
-        let (tenant, client) = (
-            value("tenant_id", "TENANT_ID"),
-            value("client_id", "CLIENT_ID"),
-        );
-        let given = SecretSource::take(keys, SECRET_KEY)?;
-        let is_complete = tenant.is_some() && client.is_some();
-        if given.is_some() && !is_complete {
-            return Err(keys
-                .conflict("secret_access_key cannot be used alone: add tenant_id and client_id"));
+        let tenant = keys
+            .take_optional("tenant_id")
+            .or_else(|| env_var("ARM_TENANT_ID"))
+            .or_else(|| env_var("AZURE_TENANT_ID"));
+        let client = keys
+            .take_optional("client_id")
+            .or_else(|| env_var("ARM_CLIENT_ID"))
+            .or_else(|| env_var("AZURE_CLIENT_ID"));
+
+        let mut secret = SecretSource::take(keys, SECRET_KEY)?;
+        let can_use_secret = tenant.is_some() && client.is_some();
+        if secret.is_some() && !can_use_secret {
+            let problem = "secret_access_key cannot be used alone: add tenant_id and client_id";
+            return Err(keys.conflict(problem));
         }
-        let inherited =
-            variable("CLIENT_SECRET").find(|name| is_complete && env_var(name).is_some());
+        if secret.is_none() && can_use_secret {
+            let variable = ["ARM_CLIENT_SECRET", "AZURE_CLIENT_SECRET"]
+                .into_iter()
+                .find(|name| env_var(name).is_some());
+            secret = variable.map(|name| SecretSource::Env(name.to_owned()));
+        }
+
         Ok(Self {
             tenant,
             client,
-            secret: given.or(inherited.map(SecretSource::Env)),
+            secret,
         })
     }
 
@@ -74,54 +75,75 @@ impl AzureIdentity {
     /// Returns the source of tokens for the API at `audience`.
     pub(super) fn token_source(&self, audience: &str) -> Result<Arc<dyn TokenSource>, String> {
         let secret = self.read_secret().map_err(|error| error.to_string())?;
-        let Self { tenant, client, .. } = self.clone();
-        // The library reads this variable only if it is given no cloud.
-        let cloud = national_cloud(audience).filter(|_| env_var("AZURE_AUTHORITY_HOST").is_none());
-        let options = |client: Client| ClientOptions {
-            transport: Some(Transport::new(Arc::new(client))),
-            cloud: cloud.map(Arc::new),
-            ..ClientOptions::default()
-        };
-        let credential: azure_core::Result<Arc<dyn TokenCredential>> =
-            match (&tenant, &client, &secret) {
-                (Some(tenant), Some(client), Some(secret)) => {
-                    let options = ClientSecretCredentialOptions {
-                        client_options: options(api::client()?),
-                    };
-                    let secret = secret.expose().to_owned().into();
-                    ClientSecretCredential::new(tenant, client.clone(), secret, Some(options))
-                        .map(|it| it as _)
-                }
-                _ if env_var("AZURE_FEDERATED_TOKEN_FILE").is_some() => {
-                    let options = WorkloadIdentityCredentialOptions {
-                        credential_options: ClientAssertionCredentialOptions {
-                            client_options: options(api::client()?),
-                        },
-                        client_id: client,
-                        tenant_id: tenant,
-                        ..Default::default()
-                    };
-                    WorkloadIdentityCredential::new(Some(options)).map(|it| it as _)
-                }
-                _ => {
-                    let options = ManagedIdentityCredentialOptions {
-                        user_assigned_id: client.map(UserAssignedId::ClientId),
-                        client_options: options(api::client_without_proxy()?),
-                    };
-                    ManagedIdentityCredential::new(Some(options)).map(|it| it as _)
-                }
-            };
-        let credential = credential.map_err(|error| {
-            format!(
-                "cannot use the Azure credentials: {}",
-                format_error_chain(&error)
-            )
-        })?;
+        let credential = self.credential(audience, secret.as_ref())?;
         Ok(Arc::new(Tokens {
             credential,
             scope: format!("{audience}/.default"),
             secret,
         }))
+    }
+
+    /// Selects the first way to sign in that is configured: a client secret, a workload identity, or else the
+    /// machine's managed identity.
+    fn credential(
+        &self,
+        audience: &str,
+        secret: Option<&Secret>,
+    ) -> Result<Arc<dyn TokenCredential>, String> {
+        let describe = |error: azure_core::Error| {
+            let cause = format_error_chain(&error);
+            format!("cannot use the Azure credentials: {cause}")
+        };
+
+        if let Some(tenant) = &self.tenant
+            && let Some(client) = &self.client
+            && let Some(secret) = secret
+        {
+            let options = ClientSecretCredentialOptions {
+                client_options: client_options(api::client()?, audience),
+            };
+            let secret = secret.expose().to_owned().into();
+            let credential =
+                ClientSecretCredential::new(tenant, client.clone(), secret, Some(options))
+                    .map_err(describe)?;
+            return Ok(credential);
+        }
+
+        if env_var("AZURE_FEDERATED_TOKEN_FILE").is_some() {
+            let options = WorkloadIdentityCredentialOptions {
+                credential_options: ClientAssertionCredentialOptions {
+                    client_options: client_options(api::client()?, audience),
+                },
+                client_id: self.client.clone(),
+                tenant_id: self.tenant.clone(),
+                ..Default::default()
+            };
+            let credential = WorkloadIdentityCredential::new(Some(options)).map_err(describe)?;
+            return Ok(credential);
+        }
+
+        let options = ManagedIdentityCredentialOptions {
+            user_assigned_id: self.client.clone().map(UserAssignedId::ClientId),
+            client_options: client_options(api::client_without_proxy()?, audience),
+        };
+        let credential = ManagedIdentityCredential::new(Some(options)).map_err(describe)?;
+        Ok(credential)
+    }
+}
+
+/// Makes the Azure library send its requests through `client`, to the sign-in service for `audience`.
+fn client_options(client: Client, audience: &str) -> ClientOptions {
+    // The library reads this variable only if it is given no cloud.
+    let cloud = if env_var("AZURE_AUTHORITY_HOST").is_some() {
+        None
+    } else {
+        national_cloud(audience)
+    };
+
+    ClientOptions {
+        transport: Some(Transport::new(Arc::new(client))),
+        cloud: cloud.map(Arc::new),
+        ..ClientOptions::default()
     }
 }
 
@@ -136,11 +158,15 @@ fn national_cloud(audience: &str) -> Option<CloudConfiguration> {
 
 /// Returns the secrets that the platform provides for signing in, so that they can be masked in errors.
 fn platform_secrets() -> impl Iterator<Item = Secret> {
-    let file = env_var("AZURE_FEDERATED_TOKEN_FILE").map(|path| SecretSource::File(path.into()));
-    let sources = file
+    let mut sources = Vec::new();
+    if let Some(path) = env_var("AZURE_FEDERATED_TOKEN_FILE") {
+        sources.push(SecretSource::File(path.into()));
+    }
+    sources.push(SecretSource::Env("IDENTITY_HEADER".to_owned()));
+
+    sources
         .into_iter()
-        .chain([SecretSource::Env("IDENTITY_HEADER".to_owned())]);
-    sources.filter_map(|source| source.read(SECRET_KEY).ok())
+        .filter_map(|source| source.read(SECRET_KEY).ok())
 }
 
 struct Tokens {
@@ -150,17 +176,31 @@ struct Tokens {
     secret: Option<Secret>,
 }
 
+impl Tokens {
+    /// Replaces every secret that is used to sign in, because an error may quote the request.
+    fn mask_secrets(&self, mut text: String) -> String {
+        if let Some(secret) = &self.secret {
+            text = text.replace(secret.expose(), REDACTED);
+        }
+        for secret in platform_secrets() {
+            text = text.replace(secret.expose(), REDACTED);
+        }
+        text
+    }
+}
+
 #[async_trait]
 impl TokenSource for Tokens {
     async fn token(&self) -> Result<Secret, String> {
-        let token = self.credential.get_token(&[&self.scope], None).await.map_err(|error| {
-            let mask = |text: String, secret: Secret| text.replace(secret.expose(), REDACTED);
-            format!(
-                "no token for Azure: assign a managed identity to the machine, or check tenant_id, client_id and \
-                 secret_access_key ({})",
-                self.secret.clone().into_iter().chain(platform_secrets()).fold(format_error_chain(&error), mask)
-            )
-        })?;
-        Ok(Secret::new(token.token.secret().to_owned()))
+        match self.credential.get_token(&[&self.scope], None).await {
+            Ok(token) => Ok(Secret::new(token.token.secret().to_owned())),
+            Err(error) => {
+                let cause = self.mask_secrets(format_error_chain(&error));
+                Err(format!(
+                    "no token for Azure: assign a managed identity to the machine, or check \
+                     tenant_id, client_id and secret_access_key ({cause})"
+                ))
+            }
+        }
     }
 }

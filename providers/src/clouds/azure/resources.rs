@@ -51,7 +51,7 @@ impl Resource {
         self.tags
             .as_ref()
             .and_then(|tags| tags.get(name))
-            .is_some_and(|it| it == value)
+            .is_some_and(|tag| tag == value)
     }
 
     /// Returns the private addresses of a network interface.
@@ -60,12 +60,19 @@ impl Resource {
             .as_array()
             .into_iter()
             .flatten();
-        configurations.filter_map(|it| it["properties"]["privateIPAddress"].as_str())
+        configurations
+            .filter_map(|configuration| configuration["properties"]["privateIPAddress"].as_str())
     }
 
     /// Returns a virtual machine's unique id, which a new machine of the same name does not share.
     pub(super) fn vm_id(&self) -> Option<&str> {
         self.properties["vmId"].as_str().filter(|id| !id.is_empty())
+    }
+
+    /// Returns true if a virtual machine has this unique id, in any case.
+    pub(super) fn has_vm_id(&self, vm_id: &str) -> bool {
+        self.vm_id()
+            .is_some_and(|own| own.eq_ignore_ascii_case(vm_id))
     }
 
     /// Returns true if a virtual machine, read with its instance view, is powered on.
@@ -80,6 +87,8 @@ impl Resource {
     /// Describes a virtual machine. Its id is `SUBSCRIPTION/GROUP/NAME/VMID`, or `SUBSCRIPTION/GROUP/SET/INDEX/VMID` in a
     /// uniform scale set.
     pub(super) fn instance(&self) -> Option<Instance> {
+        // The path is `/subscriptions/SUBSCRIPTION/resourceGroups/GROUP/providers/Microsoft.Compute/`, and then
+        // `virtualMachines/NAME` or `virtualMachineScaleSets/SET/virtualMachines/INDEX`.
         let names = match self.id.split('/').collect::<Vec<_>>()[..] {
             ["", _, subscription, _, group, _, _, _, name] => [subscription, group, name].join("/"),
             ["", _, subscription, _, group, _, _, _, set, _, index] => {
@@ -87,6 +96,7 @@ impl Resource {
             }
             _ => return None,
         };
+
         let state = self.properties["provisioningState"]
             .as_str()
             .unwrap_or_default();

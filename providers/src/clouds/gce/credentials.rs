@@ -48,10 +48,12 @@ pub(super) fn find(file: Option<&Path>) -> Result<AccessTokenCredentials, String
             }
         },
     };
+
     built.map_err(|error| {
         let cause = format_error_chain(&error);
         format!(
-            "cannot load the credentials ({cause}): check credentials_file or GOOGLE_APPLICATION_CREDENTIALS"
+            "cannot load the credentials ({cause}): check credentials_file or \
+             GOOGLE_APPLICATION_CREDENTIALS"
         )
     })
 }
@@ -68,10 +70,14 @@ pub(super) fn read_file(path: &Path) -> Result<Value, String> {
 #[async_trait]
 impl TokenSource for AccessTokenCredentials {
     async fn token(&self) -> Result<Secret, String> {
-        self.access_token().await.map(|token| Secret::new(token.token)).map_err(|error| {
+        let token = self.access_token().await.map_err(|error| {
             let cause = format_error_chain(&error);
-            format!("no token for GCE: attach a service account to the instance, or set credentials_file ({cause})")
-        })
+            format!(
+                "no token for GCE: attach a service account to the instance, or set \
+                 credentials_file ({cause})"
+            )
+        })?;
+        Ok(Secret::new(token.token))
     }
 }
 
@@ -89,10 +95,9 @@ pub(super) async fn own_project() -> Result<String, String> {
         token: None,
         header: Some(("Metadata-Flavor", "Google".to_owned())),
     };
-    let body = api
-        .get(api.url(&["computeMetadata", "v1", "project", "project-id"], &[]))
-        .await;
-    let body = body.map_err(|error| {
+
+    let url = api.url(&["computeMetadata", "v1", "project", "project-id"], &[]);
+    let body = api.get(url).await.map_err(|error| {
         format!(
             "the project is unknown: add project_name=PROJECT ({})",
             error.message
