@@ -118,9 +118,17 @@ pub struct Defragmenter {
     /// [`Database::compacted`] at the start of the last attempt, unless that has failed.
     compacted: u64,
     succeeded_at: Option<Instant>,
-    /// The number of failures in a row, the end of the wait, and the last error.
-    failure: Option<(u32, Instant, String)>,
+    failure: Option<Failure>,
     disabled: Option<Safeguard>,
+}
+
+/// The last attempt, if it has failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Failure {
+    /// The number of failures in a row.
+    count: u32,
+    retry_at: Instant,
+    error: String,
 }
 
 impl Database {
@@ -132,7 +140,13 @@ impl Database {
     }
 
     fn has_room(&self) -> bool {
-        self.percent() < Some(FULL_PERCENT)
+        self.percent().is_none_or(|percent| percent < FULL_PERCENT)
+    }
+
+    /// Returns true if a defragmentation would free at least `bytes`, and more than even a new file has free.
+    fn would_free(&self, bytes: u64) -> bool {
+        let unused_bytes = self.file_bytes.saturating_sub(self.used_bytes);
+        unused_bytes >= bytes.max(MIN_GAIN_BYTES)
     }
 }
 
@@ -147,64 +161,98 @@ impl Defragmenter {
 
     /// Returns the method by which to defragment now, if any.
     pub fn advance(&mut self, inputs: &Inputs<'_>) -> Option<Method> {
-        let is_busy = self.phase == Phase::Running
-            || inputs.database.is_some_and(|it| it.is_defragmenting)
-            || inputs.launcher.is_some_and(|it| it.is_defragmenting);
-        self.busy_since = is_busy.then(|| self.busy_since.unwrap_or(inputs.now));
-        (self.is_enabled, self.database) = (inputs.is_enabled, inputs.database);
-        self.do_writes_fail = inputs.verdict.is_some_and(|it| !it.is_writable);
+        self.record_inputs(inputs);
         if self.phase == Phase::Running {
             return None;
         }
-        // New writes may fill the free pages during the wait, but the leadership may already have moved for this turn.
-        let has_asked = self.phase == Phase::AwaitsTurn;
-        let is_due = |it: &Database| {
-            self.is_enabled && !is_busy && (has_asked || self.is_worthwhile(it, inputs.now))
-        };
-        let Some(database) = inputs.database.filter(is_due) else {
-            (self.phase, self.obstacle) = (Phase::Idle, None);
+
+        let Some(database) = self.due_database(inputs.now) else {
+            self.phase = Phase::Idle;
+            self.obstacle = None;
             return None;
         };
-        // A change of leader can leave a gap between verdicts.
-        let member = inputs.verdict?.member(inputs.me);
+
+        // A change of leader can leave a gap between verdicts, during which the phase is kept.
+        let verdict = inputs.verdict?;
         self.phase = Phase::Idle;
-        let method = if member?.is_voter {
+        let member = verdict.member(inputs.me)?;
+        let method = if member.is_voter {
             Method::Online
         } else {
             Method::Offline
         };
+
         self.obstacle = self.find_obstacle(&database, method, inputs);
-        if self.obstacle.is_some()
-            || database.has_snapshot && self.disabled != Some(Safeguard::DefragConditions)
-        {
+        let awaits_snapshot =
+            database.has_snapshot && self.disabled != Some(Safeguard::DefragConditions);
+        if self.obstacle.is_some() || awaits_snapshot {
             return None;
         }
-        if (!inputs.has_turn || database.is_leader) && self.disabled != Some(Safeguard::DefragTurn)
-        {
+
+        if self.disabled != Some(Safeguard::DefragTurn) {
+            if !inputs.has_turn {
+                self.phase = Phase::AwaitsTurn;
+                return None;
+            }
             // A server that is elected during its turn gives that back, because only a new one moves the leadership.
-            self.phase = if inputs.has_turn {
-                Phase::Idle
-            } else {
-                Phase::AwaitsTurn
-            };
+            if database.is_leader {
+                return None;
+            }
+        }
+
+        self.phase = Phase::Running;
+        self.busy_since = Some(inputs.now);
+        self.compacted = database.compacted;
+        Some(method)
+    }
+
+    /// Stores the latest readings, and since when any defragmentation has been running.
+    fn record_inputs(&mut self, inputs: &Inputs<'_>) {
+        let is_busy = self.phase == Phase::Running
+            || inputs
+                .database
+                .is_some_and(|database| database.is_defragmenting)
+            || inputs
+                .launcher
+                .is_some_and(|launcher| launcher.is_defragmenting);
+        if is_busy {
+            self.busy_since.get_or_insert(inputs.now);
+        } else {
+            self.busy_since = None;
+        }
+
+        self.is_enabled = inputs.is_enabled;
+        self.database = inputs.database;
+        self.do_writes_fail = inputs.verdict.is_some_and(|verdict| !verdict.is_writable);
+    }
+
+    /// Returns the database if it should be defragmented, and is not being so already.
+    fn due_database(&self, now: Instant) -> Option<Database> {
+        let database = self.database?;
+        if !self.is_enabled || self.busy_since.is_some() {
             return None;
         }
-        (self.phase, self.busy_since, self.compacted) =
-            (Phase::Running, Some(inputs.now), database.compacted);
-        Some(method)
+
+        // New writes may fill the free pages during the wait, but the leadership may already have moved for this turn.
+        let is_due = self.phase == Phase::AwaitsTurn || self.is_worthwhile(&database, now);
+        is_due.then_some(database)
     }
 
     /// Ends the attempt that [`Self::advance`] has started.
     pub fn finish(&mut self, result: Result<(), String>, now: Instant) {
         self.phase = Phase::Idle;
-        let failures = self
-            .failure
-            .take()
-            .map_or(0, |(count, ..)| count.min(MAX_DOUBLINGS));
+        let earlier_failure = self.failure.take();
+
         match result {
             Ok(()) => self.succeeded_at = Some(now),
             Err(error) => {
-                self.failure = Some((failures + 1, now + FIRST_BACKOFF * (1 << failures), error));
+                let doublings =
+                    earlier_failure.map_or(0, |failure| failure.count.min(MAX_DOUBLINGS));
+                self.failure = Some(Failure {
+                    count: doublings + 1,
+                    retry_at: now + FIRST_BACKOFF * (1 << doublings),
+                    error,
+                });
                 self.compacted = 0;
             }
         }
@@ -212,21 +260,18 @@ impl Defragmenter {
 
     /// Asks for the host's turn, or releases it.
     pub fn update_turn(&self, turn: &mut HostTurn, is_server_needed: bool, now: Instant) {
-        if self.wants_turn() {
-            let (owner, purpose) = (OWNER.to_owned(), Purpose::Defragment);
-            turn.request(
-                Ask {
-                    owner,
-                    purpose,
-                    timeout: TIMEOUT,
-                    until: Until::Released,
-                },
-                is_server_needed,
-                now,
-            );
-        } else {
+        if !self.wants_turn() {
             turn.release(OWNER, now);
+            return;
         }
+
+        let request = Ask {
+            owner: OWNER.to_owned(),
+            purpose: Purpose::Defragment,
+            timeout: TIMEOUT,
+            until: Until::Released,
+        };
+        turn.request(request, is_server_needed, now);
     }
 
     pub fn wants_turn(&self) -> bool {
@@ -239,113 +284,131 @@ impl Defragmenter {
 
     /// Returns whether the database has room, while writes fail. An earlier reading would say nothing about the alarm.
     pub fn has_room(&self) -> Option<bool> {
-        self.database
-            .filter(|it| self.do_writes_fail && !it.is_version_unsafe)
-            .map(|it| it.has_room())
+        let database = self.database?;
+        if !self.do_writes_fail || database.is_version_unsafe {
+            return None;
+        }
+        Some(database.has_room())
     }
 
     /// Returns the notes for the status of the host `name`.
     pub fn notes(&self, name: &str, now: Instant) -> Vec<Problem> {
-        let note = |code, message: String| Problem::note(code, Some(name), message);
         if self.busy_since.is_some_and(|since| now < since + TIMEOUT) {
-            return vec![note(
-                Code::Defragmenting,
-                format!("the server of {name} is defragmenting its database"),
-            )];
+            let message = format!("the server of {name} is defragmenting its database");
+            return vec![Problem::note(Code::Defragmenting, Some(name), message)];
         }
-        let blocked = self.obstacle.as_ref().map(|obstacle| {
+
+        let mut notes = Vec::new();
+        if let Some(obstacle) = &self.obstacle {
             let (why, fix) = obstacle.explain();
-            note(
-                Code::DefragBlocked,
-                format!("{name} is not defragmented, because {why}"),
-            )
-            .with_fix(fix)
-        });
-        let percent = self
-            .database
-            .and_then(|it| it.percent())
-            .filter(|it| *it >= NEARLY_FULL_PERCENT);
-        let full = percent.map(|percent| {
-            let message = format!(
-                "the database of {name} is at {percent}% of its quota; at 100%, writes stop"
-            );
-            note(Code::QuotaNearlyFull, message).with_fix(match self.phase {
-                _ if !self.is_enabled => format!("compact and defragment it, {GUIDE}"),
-                Phase::Idle => {
-                    format!("compact its history, delete keys or raise the quota, {GUIDE}")
-                }
-                Phase::AwaitsTurn | Phase::Running => {
-                    "wait: it is defragmented as soon as the cluster can spare this member"
-                        .to_owned()
-                }
-            })
-        });
-        let is_risky = self
-            .database
-            .is_some_and(|it| it.has_snapshot_race && !it.is_version_unsafe);
-        let risky = (self.is_enabled && is_risky).then(|| {
-            let message = format!(
-                "in the etcd version of {name}, a Raft snapshot that arrives during a defragmentation can corrupt that \
-                 member's data"
-            );
-            note(Code::DefragRisky, message).with_fix("upgrade etcd to 3.4.38, 3.5.23, 3.6.5 or later, or turn off --auto-defrag".to_owned())
-        });
-        blocked.into_iter().chain(full).chain(risky).collect()
+            let message = format!("{name} is not defragmented, because {why}");
+            notes.push(Problem::note(Code::DefragBlocked, Some(name), message).with_fix(fix));
+        }
+        notes.extend(self.quota_note(name));
+        notes.extend(self.risk_note(name));
+        notes
     }
 
+    /// Returns the note on a database that is near its quota.
+    fn quota_note(&self, name: &str) -> Option<Problem> {
+        let percent = self.database?.percent()?;
+        if percent < NEARLY_FULL_PERCENT {
+            return None;
+        }
+
+        let message =
+            format!("the database of {name} is at {percent}% of its quota; at 100%, writes stop");
+        let fix = if !self.is_enabled {
+            format!("compact and defragment it, {GUIDE}")
+        } else if self.phase == Phase::Idle {
+            format!("compact its history, delete keys or raise the quota, {GUIDE}")
+        } else {
+            "wait: it is defragmented as soon as the cluster can spare this member".to_owned()
+        };
+        Some(Problem::note(Code::QuotaNearlyFull, Some(name), message).with_fix(fix))
+    }
+
+    /// Returns the note on a server version that is defragmented although a snapshot could then corrupt its data.
+    fn risk_note(&self, name: &str) -> Option<Problem> {
+        let database = self.database?;
+        let may_defragment = self.is_enabled && !database.is_version_unsafe;
+        if !may_defragment || !database.has_snapshot_race {
+            return None;
+        }
+
+        let message = format!(
+            "in the etcd version of {name}, a Raft snapshot that arrives during a defragmentation \
+             can corrupt that member's data"
+        );
+        let fix = "upgrade etcd to 3.4.38, 3.5.23, 3.6.5 or later, or turn off --auto-defrag";
+        Some(Problem::note(Code::DefragRisky, Some(name), message).with_fix(fix))
+    }
+
+    /// Returns true if the space to be gained is worth a pause. The nearer the quota, the smaller a gain is enough.
     fn is_worthwhile(&self, database: &Database, now: Instant) -> bool {
         let quota = database.quota_bytes.unwrap_or(u64::MAX);
-        let gains = |bytes: u64| {
-            database.file_bytes.saturating_sub(database.used_bytes) >= bytes.max(MIN_GAIN_BYTES)
-        };
+
         if self.do_writes_fail && !database.has_room() {
             // The pages that a compaction has freed last count as used until the next write.
-            return gains(quota / 100) || database.compacted != self.compacted;
+            let has_compacted_since = database.compacted != self.compacted;
+            return database.would_free(quota / 100) || has_compacted_since;
         }
-        let has_rested = self
+
+        let is_nearly_full = database
+            .percent()
+            .is_some_and(|percent| percent >= NEARLY_FULL_PERCENT);
+        if is_nearly_full && database.would_free(quota / 10) {
+            return true;
+        }
+
+        let is_routine_due = self
             .succeeded_at
             .is_none_or(|at| now >= at + ROUTINE_INTERVAL);
-        database.percent() >= Some(NEARLY_FULL_PERCENT) && gains(quota / 10)
-            || has_rested
-                && gains(database.file_bytes / 2)
-                && gains(ROUTINE_GAIN_BYTES.min(quota / 4))
+        let is_half_unused = database.would_free(database.file_bytes / 2);
+        let is_large_gain = database.would_free(ROUTINE_GAIN_BYTES.min(quota / 4));
+        is_routine_due && is_half_unused && is_large_gain
     }
 
+    /// Returns the first reason why the database must not be defragmented by `method` now.
     fn find_obstacle(
         &self,
         database: &Database,
         method: Method,
         inputs: &Inputs<'_>,
     ) -> Option<Obstacle> {
-        let needed = database
-            .used_bytes
-            .saturating_add(database.used_bytes / 4 + DISK_MARGIN_BYTES);
-        Some(match (inputs.launcher, method) {
-            _ if self.disabled == Some(Safeguard::DefragConditions) => return None,
-            _ if database.is_version_unsafe => Obstacle::UnsafeVersion,
-            (_, Method::Online)
-                if inputs
-                    .verdict
-                    .is_some_and(|it| it.voters().count() < MIN_VOTERS) =>
-            {
-                Obstacle::TooFewVoters
-            }
-            (None, _) => Obstacle::Unsupervised,
-            (
-                Some(Launcher {
-                    tool_error: Some(why),
-                    ..
-                }),
-                Method::Offline,
-            ) => Obstacle::NoTool(why.clone()),
-            (Some(it), _) if it.free_bytes < needed => Obstacle::NoDiskSpace,
-            _ => Obstacle::Failed(
-                self.failure
-                    .clone()
-                    .filter(|(_, until, _)| inputs.now < *until)?
-                    .2,
-            ),
-        })
+        if self.disabled == Some(Safeguard::DefragConditions) {
+            return None;
+        }
+        if database.is_version_unsafe {
+            return Some(Obstacle::UnsafeVersion);
+        }
+
+        let has_too_few_voters = inputs
+            .verdict
+            .is_some_and(|verdict| verdict.voters().count() < MIN_VOTERS);
+        if method == Method::Online && has_too_few_voters {
+            return Some(Obstacle::TooFewVoters);
+        }
+
+        let Some(launcher) = inputs.launcher else {
+            return Some(Obstacle::Unsupervised);
+        };
+        if method == Method::Offline
+            && let Some(why) = &launcher.tool_error
+        {
+            return Some(Obstacle::NoTool(why.clone()));
+        }
+
+        let margin = database.used_bytes / 4 + DISK_MARGIN_BYTES;
+        if launcher.free_bytes < database.used_bytes.saturating_add(margin) {
+            return Some(Obstacle::NoDiskSpace);
+        }
+
+        let failure = self.failure.as_ref()?;
+        if inputs.now < failure.retry_at {
+            return Some(Obstacle::Failed(failure.error.clone()));
+        }
+        None
     }
 }
 
@@ -363,7 +426,8 @@ impl Obstacle {
             ),
             Self::Unsupervised => (
                 "no `exec` reports its free disk space",
-                "restart the server through `exec`, which is needed once after setting --auto-defrag",
+                "restart the server through `exec`, which is needed once after setting \
+                 --auto-defrag",
             ),
             Self::NoTool(why) => ("a spare needs etcd's offline tool", why),
             Self::NoDiskSpace => (

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    bootstrap::{Attestation, Cluster, Decision, Reason, Status, Voter},
+    bootstrap::{Attestation, Cluster, Conflict, Decision, Reason, Status, Voter},
     membership::{Member, MemberStatus, Membership, held_back::HeldBack},
     node::{NodeId, Role},
 };
@@ -81,28 +81,26 @@ pub struct Quorum {
 fn missing_reason(voter: &Voter, membership: &Membership, is_silent: bool) -> String {
     let agent = membership.agent_of(voter);
     let name = agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string());
-    match (
-        agent.map(|agent| agent.status),
-        HeldBack::of_voter(voter, membership),
-    ) {
-        (Some(status), _) if is_silent => {
-            format!("voter {name} has not been heard from recently ({status})")
-        }
-        (_, Some(held)) => {
-            format!(
-                "voter {name} must be restored or replaced: its server {}",
-                held.predicate
-            )
-        }
-        (Some(status), None) if status.is_active() => {
+    let status = agent.map(|agent| agent.status);
+
+    if is_silent && let Some(status) = status {
+        return format!("voter {name} has not been heard from recently ({status})");
+    }
+    if let Some(held) = HeldBack::of_voter(voter, membership) {
+        return format!(
+            "voter {name} must be restored or replaced: its server {}",
+            held.predicate
+        );
+    }
+
+    match status {
+        Some(status) if status.is_active() => {
             format!("voter {name} has an unresponsive server ({status})")
         }
-        (Some(status), None) => format!("voter {name} is gone ({status})"),
-        (None, None) => {
-            format!(
-                "voter {name} is not a known member: not seen since this agent started, or forgotten"
-            )
-        }
+        Some(status) => format!("voter {name} is gone ({status})"),
+        None => format!(
+            "voter {name} is not a known member: not seen since this agent started, or forgotten"
+        ),
     }
 }
 
@@ -110,6 +108,42 @@ fn missing_reason(voter: &Voter, membership: &Membership, is_silent: bool) -> St
 /// unavailable anyway, [`Quorum::update`] fills in since when.
 fn gone_since(member: &Member) -> Option<Instant> {
     (!member.status.is_active()).then_some(member.since)
+}
+
+impl Missing {
+    fn of_member(member: &Member) -> Self {
+        Self {
+            id: Some(member.id),
+            name: member.name.to_string(),
+            status: Some(member.status),
+            since: gone_since(member),
+        }
+    }
+
+    /// Describes a voter whose agent is not in the member list.
+    fn of_unseen_voter(voter: &Voter) -> Self {
+        Self {
+            id: voter.id,
+            name: voter.to_string(),
+            status: None,
+            since: None,
+        }
+    }
+}
+
+/// Explains a conflict, with one sentence for a split brain however many clusters it involves.
+fn conflict_reasons(conflict: &Conflict) -> Vec<String> {
+    if conflict.clusters.len() <= 1 {
+        return conflict.reasons.iter().map(ToString::to_string).collect();
+    }
+
+    let clusters: Vec<_> = conflict.clusters.iter().map(ToString::to_string).collect();
+    let reason = format!(
+        "split brain: clusters {} have the same cluster name: run `chronik-agent bootstrap` for \
+         details",
+        clusters.join(" and ")
+    );
+    vec![reason]
 }
 
 impl Quorum {
@@ -161,37 +195,33 @@ impl Quorum {
             Some(cluster) => Self::after_bootstrap(membership, cluster, expect, silent),
             None => Self::before_bootstrap(membership, expect, silent),
         };
+
         quorum.stale = is_stale;
-        if quorum.stale {
+        if is_stale {
             // A stale view cannot confirm a majority, unless a single voter is enough.
             if quorum.status == QuorumStatus::Quorate && quorum.required > 1 {
                 quorum.status = QuorumStatus::Lost;
             }
-            quorum.reasons.push(
-                "this agent was paused or cannot reach enough peers: its view of the cluster is \
-                stale"
-                    .to_owned(),
-            );
+            let reason = "this agent was paused or cannot reach enough peers: its view of the \
+                          cluster is stale";
+            quorum.reasons.push(reason.to_owned());
         }
-        let differing = |reason: &&Reason| matches!(reason, Reason::VotersDiffer { .. });
-        if let Some(reason) = bootstrap.remarks.iter().find(differing) {
+
+        let lists_differ = bootstrap
+            .remarks
+            .iter()
+            .find(|reason| matches!(reason, Reason::VotersDiffer { .. }));
+        if let Some(reason) = lists_differ {
             quorum.status = QuorumStatus::Lost;
             quorum.reasons.push(reason.to_string());
         }
+
         if let Some(addr) = duplicate {
             quorum.status = QuorumStatus::Conflict;
             quorum.reasons = vec![Reason::DuplicateId { addr }.to_string()];
         } else if let Decision::Conflict(conflict) = &bootstrap.decision {
-            let clusters: Vec<_> = conflict.clusters.iter().map(ToString::to_string).collect();
             quorum.status = QuorumStatus::Conflict;
-            quorum.reasons = if clusters.len() > 1 {
-                vec![format!(
-                    "split brain: clusters {} have the same cluster name: run `chronik-agent bootstrap` for details",
-                    clusters.join(" and ")
-                )]
-            } else {
-                conflict.reasons.iter().map(ToString::to_string).collect()
-            };
+            quorum.reasons = conflict_reasons(conflict);
         }
         quorum
     }
@@ -206,39 +236,32 @@ impl Quorum {
         silent: &BTreeSet<NodeId>,
     ) -> Self {
         let is_silent = |member: &Member| member.status.is_active() && silent.contains(&member.id);
-        let is_available = |member: &Member| {
-            member.status.is_active()
-                && member.founding.server_up != Some(false)
-                && !is_silent(member)
-        };
-        let (mut alive, mut starting, mut missing, mut reasons) = (0, 0, Vec::new(), Vec::new());
+
+        let mut alive = 0;
+        let mut starting = 0;
+        let mut missing = Vec::new();
+        let mut reasons = Vec::new();
         for voter in &cluster.voters {
-            match membership.agent_of(voter) {
-                Some(member) if is_available(member) => alive += 1,
-                Some(member) => {
-                    starting += usize::from(
-                        !cluster.established && member.status.is_active() && !is_silent(member),
-                    );
-                    reasons.push(missing_reason(voter, membership, is_silent(member)));
-                    missing.push(Missing {
-                        id: Some(member.id),
-                        name: member.name.to_string(),
-                        status: Some(member.status),
-                        since: gone_since(member),
-                    });
-                }
-                None => {
-                    let name = voter.to_string();
-                    reasons.push(missing_reason(voter, membership, false));
-                    missing.push(Missing {
-                        id: voter.id,
-                        name,
-                        status: None,
-                        since: None,
-                    });
-                }
+            let Some(agent) = membership.agent_of(voter) else {
+                reasons.push(missing_reason(voter, membership, false));
+                missing.push(Missing::of_unseen_voter(voter));
+                continue;
+            };
+
+            let is_in_contact = agent.status.is_active() && !is_silent(agent);
+            if is_in_contact && agent.founding.server_up != Some(false) {
+                alive += 1;
+                continue;
             }
+
+            // Until the cluster is established, the server of a live agent is taken to be starting.
+            if is_in_contact && !cluster.established {
+                starting += 1;
+            }
+            reasons.push(missing_reason(voter, membership, is_silent(agent)));
+            missing.push(Missing::of_member(agent));
         }
+
         let voters = cluster.voters.len();
         let required = voters / 2 + 1;
         let status = if alive >= required {
@@ -249,11 +272,11 @@ impl Quorum {
             QuorumStatus::Lost
         };
         if voters == 0 {
-            reasons.push(
-                "the cluster's voters are unknown: no server has sent its voter list to an agent yet"
-                    .to_owned(),
-            );
+            let reason = "the cluster's voters are unknown: no server has sent its voter list to \
+                          an agent yet";
+            reasons.push(reason.to_owned());
         }
+
         let servers = membership
             .active_servers()
             .filter(|member| !is_silent(member))
@@ -279,6 +302,7 @@ impl Quorum {
         Self::before_bootstrap(membership, expect, &BTreeSet::new())
     }
 
+    /// Computes the quorum before bootstrap, counting the `silent` servers as missing.
     fn before_bootstrap(
         membership: &Membership,
         expect: Option<NonZeroU16>,
@@ -290,28 +314,27 @@ impl Quorum {
             .active_servers()
             .filter(|member| is_available(member))
             .count();
-        let voters = expect.map_or(0, |expect| usize::from(expect.get()));
-        let gone = |member: &&Member| !is_available(member) && member.role == Role::Server;
-        let missing: Vec<Missing> = membership
+        let missing = membership
             .members
             .values()
-            .filter(gone)
-            .map(|member| Missing {
-                id: Some(member.id),
-                name: member.name.to_string(),
-                status: Some(member.status),
-                since: gone_since(member),
-            })
+            .filter(|member| member.role == Role::Server && !is_available(member))
+            .map(Missing::of_member)
             .collect();
-        let reason = match expect {
-            None => "no cluster has been bootstrapped yet, and this agent will not bootstrap one: --bootstrap-expect \
-                is not set"
-                .to_owned(),
-            Some(_) if alive >= voters => {
-                format!("{alive} of {voters} expected servers are alive; no cluster has been bootstrapped yet")
-            }
-            Some(_) => format!("waiting for servers: {alive} of {voters} expected are alive"),
+
+        let voters = expect.map_or(0, |expect| usize::from(expect.get()));
+        let reason = if expect.is_none() {
+            "no cluster has been bootstrapped yet, and this agent will not bootstrap one: \
+             --bootstrap-expect is not set"
+                .to_owned()
+        } else if alive >= voters {
+            format!(
+                "{alive} of {voters} expected servers are alive; no cluster has been bootstrapped \
+                 yet"
+            )
+        } else {
+            format!("waiting for servers: {alive} of {voters} expected are alive")
         };
+
         Self {
             index: 0,
             status: QuorumStatus::Forming,
@@ -331,34 +354,30 @@ impl Quorum {
     pub(crate) fn note_unreported_servers(&mut self, membership: &Membership) {
         let is_unreported = |member: &Member| member.founding.attestation == Attestation::Silent;
         if self.has_quorum() && membership.active_servers().all(is_unreported) {
-            self.reasons.push(
-                "no server reports to its agent, so only the agents are counted, and a stopped server or a lost disk \
-                 would go undetected"
-                    .to_owned(),
-            );
+            let reason = "no server reports to its agent, so only the agents are counted, and a \
+                          stopped server or a lost disk would go undetected";
+            self.reasons.push(reason.to_owned());
         }
     }
 
     /// Replaces this status with `next`. If they differ, increments the index and returns true.
     pub fn update(&mut self, mut next: Self, now: Instant) -> bool {
-        for missing in next
-            .missing
-            .iter_mut()
-            .filter(|missing| missing.status.is_some())
-        {
-            let known = self.missing.iter().find(|known| known.id == missing.id);
-            missing.since = missing.since.or_else(|| known?.since).or(Some(now));
+        // A voter whose agent is active is missing since this node first found it so.
+        for missing in &mut next.missing {
+            if missing.status.is_some() && missing.since.is_none() {
+                let known = self.missing.iter().find(|known| known.id == missing.id);
+                let known_since = known.and_then(|known| known.since);
+                missing.since = Some(known_since.unwrap_or(now));
+            }
         }
-        let next = Self {
-            index: self.index,
-            ..next
-        };
-        let changed = *self != next;
-        *self = Self {
-            index: self.index + u64::from(changed),
-            ..next
-        };
-        changed
+
+        next.index = self.index;
+        let has_changed = *self != next;
+        if has_changed {
+            next.index += 1;
+        }
+        *self = next;
+        has_changed
     }
 }
 

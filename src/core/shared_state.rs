@@ -50,7 +50,7 @@ pub struct SharedState {
 
 impl SharedState {
     fn merge_comparison(&mut self, new: Option<&Comparison>) {
-        if new.is_some_and(|it| it.supersedes(self.comparison.as_ref())) {
+        if new.is_some_and(|new| new.supersedes(self.comparison.as_ref())) {
             self.comparison = new.cloned();
         }
     }
@@ -58,35 +58,40 @@ impl SharedState {
     /// Returns when writes were last known to commit, unless the server has refused one since.
     pub fn committed_at(&self) -> Option<Instant> {
         let (verdict, at) = self.latest.as_ref()?;
-        at.checked_sub(Duration::from_millis(if verdict.is_writable {
-            0
-        } else {
-            verdict.commit_age_ms?
-        }))
+        if verdict.is_writable {
+            return Some(*at);
+        }
+        at.checked_sub(Duration::from_millis(verdict.commit_age_ms?))
     }
 
     /// Returns true if the other voters may have no quorum without `node`. Gossip shows a crash before a verdict does.
     pub fn depends_on(&self, node: NodeId, agents: &Membership) -> bool {
-        self.latest.as_ref().is_none_or(|(verdict, _)| {
-            let others = verdict.voters().filter(|it| it.node != Some(node));
-            let current = others.filter(|it| it.is_dependable(agents));
-            current.count() <= verdict.voters().count() / 2
-        })
+        let Some((verdict, _)) = &self.latest else {
+            return true;
+        };
+
+        let dependable_others = verdict
+            .voters()
+            .filter(|voter| voter.node != Some(node) && voter.is_dependable(agents))
+            .count();
+        dependable_others <= verdict.voters().count() / 2
     }
 
     /// Returns the finding on another host's failed turn. It cancels the request of `me` to restart, which would otherwise
     /// apply the same update as soon as that host is rolled back. `own` is the host's ledger, which may be newer.
     pub fn failed_turn(&self, me: NodeId, own: &turn::Ledger) -> Option<&Finding> {
-        let others = || {
-            own.max(&self.turns)
+        let (verdict, _) = self.latest.as_ref()?;
+        let newest_ledger = own.max(&self.turns);
+
+        let is_about_other_restart = |finding: &Finding| {
+            newest_ledger
                 .turns()
-                .filter(|it| it.node != me && it.request.purpose == turn::Purpose::Restart)
+                .filter(|turn| turn.node != me && turn.request.purpose == turn::Purpose::Restart)
+                .any(|turn| finding.node.as_ref() == Some(&turn.name))
         };
-        self.latest.as_ref()?.0.findings.iter().find(|finding| {
-            matches!(
-                Code::named(&finding.code),
-                Code::TurnFailed | Code::TurnOverdue
-            ) && others().any(|it| finding.node.as_ref() == Some(&it.name))
+        verdict.findings.iter().find(|finding| {
+            let code = Code::named(&finding.code);
+            matches!(code, Code::TurnFailed | Code::TurnOverdue) && is_about_other_restart(finding)
         })
     }
 
@@ -104,9 +109,15 @@ impl SharedState {
         } else {
             NON_MEMBER_TTL
         };
+        let is_fresh = now.saturating_duration_since(*at) <= ttl;
+
         let author = agents.members.get(&verdict.author)?;
         let can_observe = author.status.is_active() && author.founding.server_up != Some(false);
-        (can_observe && now.saturating_duration_since(*at) <= ttl).then_some((verdict, *at))
+        if is_fresh && can_observe {
+            Some((verdict, *at))
+        } else {
+            None
+        }
     }
 }
 
@@ -173,8 +184,10 @@ pub struct LocalServer {
 impl LocalServer {
     /// Returns the number of groups that the server knows, if it lists them all.
     pub fn all_groups(self) -> Option<usize> {
+        if self.has_unlisted_data.is_some() {
+            return None;
+        }
         self.data_groups
-            .filter(|_| self.has_unlisted_data.is_none())
     }
 }
 
@@ -226,22 +239,21 @@ impl Replica {
     }
 
     /// Takes the local planner's results. Also restores a stored history.
-    pub fn update(
-        &mut self,
-        Update {
+    pub fn update(&mut self, update: Update, now: Instant) {
+        let Update {
             host,
             verdict,
             history,
             comparison,
-        }: Update,
-        now: Instant,
-    ) {
+        } = update;
         self.set_cluster(history.cluster_id);
+
         self.state.history.merge(history);
         self.state.merge_comparison(comparison.as_ref());
-        host.turn
-            .iter()
-            .for_each(|it| self.state.turns.merge(&it.ledger));
+        if let Some(report) = &host.turn {
+            self.state.turns.merge(&report.ledger);
+        }
+
         self.host = host;
         if let Some(verdict) = verdict {
             self.state.latest = Some((verdict, now));
@@ -256,13 +268,11 @@ impl Replica {
     /// Discards the state of any other cluster.
     pub(crate) fn set_cluster(&mut self, cluster_id: Option<ClusterId>) {
         if cluster_id.is_some() && cluster_id != self.state.history.cluster_id {
-            (self.state.latest, self.state.history) = (
-                None,
-                History {
-                    cluster_id,
-                    ..History::default()
-                },
-            );
+            self.state.latest = None;
+            self.state.history = History {
+                cluster_id,
+                ..History::default()
+            };
             self.state.comparison = None;
         }
     }
@@ -275,26 +285,27 @@ impl Replica {
             .is_some_and(|server| server.is_lagging_learner)
     }
 
+    /// Returns the state to send to `peer`, without the verdict if it is the peer's own, or the history if the peer has it.
     pub(crate) fn attachment_for(&self, peer: NodeId, now: Instant) -> Box<Attachment> {
-        let SharedState {
-            latest,
-            history,
-            comparison,
-            ..
-        } = &self.state;
-        let age = |at: &Instant| millis(now.saturating_duration_since(*at));
+        let verdict = match &self.state.latest {
+            Some((verdict, observed_at)) if verdict.author != peer => {
+                let age = now.saturating_duration_since(*observed_at);
+                Some((verdict.clone(), millis(age)))
+            }
+            Some(_) | None => None,
+        };
+
+        let history = &self.state.history;
         let history_digest = history.digest();
+        let lacks_history = self.peer_digests.get(&peer) != Some(&history_digest);
+
         Box::new(Attachment {
             cluster_id: history.cluster_id,
             host: self.host.clone(),
-            verdict: latest
-                .as_ref()
-                .filter(|(it, _)| it.author != peer)
-                .map(|(it, at)| (it.clone(), age(at))),
+            verdict,
             history_digest,
-            comparison: comparison.clone(),
-            history: (self.peer_digests.get(&peer) != Some(&history_digest))
-                .then(|| history.clone()),
+            comparison: self.state.comparison.clone(),
+            history: lacks_history.then(|| history.clone()),
         })
     }
 
@@ -309,36 +320,43 @@ impl Replica {
         if self.peer_digests.len() >= MAX_PEERS {
             self.peer_digests.clear();
         }
-        // An agent of an earlier release has no use for the history.
-        let digest = sent.map_or_else(|| self.state.history.digest(), |it| it.history_digest);
-        self.peer_digests.insert(from, digest);
-        let Some(sent) =
-            sent.filter(|it| is_trusted && it.cluster_id == self.state.history.cluster_id)
-        else {
+
+        let Some(sent) = sent else {
+            // An agent of an earlier release has no use for the history.
+            self.peer_digests.insert(from, self.state.history.digest());
             return;
         };
-        self.state
-            .history
-            .merge(sent.history.clone().unwrap_or_default());
+        self.peer_digests.insert(from, sent.history_digest);
+        if !is_trusted || sent.cluster_id != self.state.history.cluster_id {
+            return;
+        }
+
+        let history = sent.history.clone().unwrap_or_default();
+        self.state.history.merge(history);
         self.state.merge_comparison(sent.comparison.as_ref());
-        sent.host
-            .turn
-            .iter()
-            .for_each(|it| self.state.turns.merge(&it.ledger));
-        if let Some((verdict, age)) = &sent.verdict
-            && let margin = if verdict.author == from {
-                Duration::ZERO
-            } else {
-                RELAY_MARGIN
-            }
-            && let Some(at) = now.checked_sub(Duration::from_millis(*age))
-            && self
-                .state
-                .latest
-                .as_ref()
-                .is_none_or(|(_, before)| *before + margin <= at)
-        {
-            self.state.latest = Some((verdict.clone(), at));
+        if let Some(report) = &sent.host.turn {
+            self.state.turns.merge(&report.ledger);
+        }
+        if let Some((verdict, age_ms)) = &sent.verdict {
+            self.receive_verdict(from, verdict, Duration::from_millis(*age_ms), now);
+        }
+    }
+
+    /// Stores a peer's verdict unless the known one is newer. A relayed one must be newer by [`RELAY_MARGIN`].
+    fn receive_verdict(&mut self, from: NodeId, verdict: &Verdict, age: Duration, now: Instant) {
+        let Some(observed_at) = now.checked_sub(age) else {
+            return;
+        };
+
+        let is_relayed = verdict.author != from;
+        let margin = if is_relayed {
+            RELAY_MARGIN
+        } else {
+            Duration::ZERO
+        };
+        let known = self.state.latest.as_ref();
+        if known.is_none_or(|(_, known_at)| *known_at + margin <= observed_at) {
+            self.state.latest = Some((verdict.clone(), observed_at));
         }
     }
 }

@@ -155,13 +155,17 @@ impl Succession {
     }
 
     pub(crate) fn set_request(&mut self, request: Option<SuccessionRequest>) -> bool {
-        std::mem::replace(&mut self.request, request) != request
+        let has_changed = self.request != request;
+        self.request = request;
+        has_changed
     }
 
     /// Returns the voters of `cluster_id`, if they have changed since the bootstrap.
     pub(crate) fn voters(&self, cluster_id: ClusterId) -> Option<&BTreeSet<NodeId>> {
         let (id, consensus) = self.current.as_ref()?;
-        (*id == cluster_id && consensus.list().index > 0).then_some(&consensus.list().voters)
+        let list = consensus.list();
+        let has_changed = *id == cluster_id && list.index > 0;
+        has_changed.then_some(&list.voters)
     }
 
     /// Returns the value of this node's tag.
@@ -248,16 +252,14 @@ impl Succession {
 
     fn stored_state(&self, cluster_id: ClusterId) -> Option<&DurableState> {
         let record = self.stored.as_ref()?;
-        (record.node == self.me && record.cluster_id == cluster_id).then_some(&record.state)
+        let applies = record.node == self.me && record.cluster_id == cluster_id;
+        applies.then_some(&record.state)
     }
 
     /// Starts over if the cluster is another than before, as after `bootstrap override`.
     fn select_cluster(&mut self, cluster: &Cluster) {
-        if self
-            .current
-            .as_ref()
-            .is_some_and(|(id, _)| *id == cluster.id)
-        {
+        let current_id = self.current.as_ref().map(|(id, _)| *id);
+        if current_id == Some(cluster.id) {
             return;
         }
 
@@ -327,6 +329,7 @@ impl Succession {
         }
     }
 
+    /// Learns the sender's list, passes the message to the consensus if this node may vote, and queues the replies.
     fn process(&mut self, from: NodeId, message: Message, view: &SuccessionView<'_>, now: Instant) {
         self.learn(from, &message.list, view);
         if !self.may_vote(view) || message.body == Body::Learn {
@@ -364,6 +367,7 @@ impl Succession {
         }
     }
 
+    /// Schedules a ballot if this node wants a change, and starts it once it is due.
     fn propose_if_due(&mut self, view: &SuccessionView<'_>, now: Instant) {
         let Some((voters, earliest)) = self.next_proposal(view, now) else {
             self.ballot_at = None;
@@ -376,16 +380,17 @@ impl Succession {
             let stagger = STAGGER_PER_SERVER
                 .saturating_mul(servers.max(1))
                 .min(MAX_STAGGER);
-            self.ballot_at =
-                Some(earliest.max(now) + self.rng.random_range(stagger / 20..=stagger));
+            let delay = self.rng.random_range(stagger / 20..=stagger);
+            self.ballot_at = Some(earliest.max(now) + delay);
             return;
         };
         if now < ballot_at {
             return;
         }
 
-        self.ballot_at =
-            Some(now + BALLOT_TIMEOUT + RETRY_BACKOFF.wait(self.attempts, &mut self.rng));
+        // The retry is scheduled now, and a new list cancels it.
+        let backoff = RETRY_BACKOFF.wait(self.attempts, &mut self.rng);
+        self.ballot_at = Some(now + BALLOT_TIMEOUT + backoff);
         self.attempts = self.attempts.saturating_add(1);
 
         let Some((_, consensus)) = &mut self.current else {
@@ -401,21 +406,22 @@ impl Succession {
         let state = self.consensus()?.state();
         let policy = self.policy(&state.list, view);
 
-        let step = match self.request {
-            Some(request) if now < request.until => {
-                policy.next_step(request.successor, request.predecessor)
-            }
-            Some(_) | None if self.participation == Participation::Successor => {
-                policy.next_step(self.me, None)
-            }
-            Some(_) | None => None,
+        let request = self.request.filter(|request| now < request.until);
+        let mut proposal = if let Some(request) = request {
+            policy.next_step(request.successor, request.predecessor)
+        } else if self.participation == Participation::Successor {
+            policy.next_step(self.me, None)
+        } else {
+            None
         };
-        let settlement = state
-            .accepted
-            .as_ref()
-            .map(|_| (state.list.voters.clone(), now + SETTLE_DELAY));
-        let proposal = step.or(settlement)?;
 
-        (self.may_vote(view) && policy.has_live_majority()).then_some(proposal)
+        // An interrupted ballot is settled by proposing the current voters again.
+        if proposal.is_none() && state.accepted.is_some() {
+            proposal = Some((state.list.voters.clone(), now + SETTLE_DELAY));
+        }
+
+        let proposal = proposal?;
+        let may_propose = self.may_vote(view) && policy.has_live_majority();
+        may_propose.then_some(proposal)
     }
 }

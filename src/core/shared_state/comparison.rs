@@ -26,7 +26,7 @@ pub struct Comparison {
 impl Comparison {
     /// Returns true if this result replaces `other`. The clocks decide only between concurrent ones.
     pub(crate) fn supersedes(&self, other: Option<&Self>) -> bool {
-        other.is_none_or(|it| (it.serial, it.unix_ms) < (self.serial, self.unix_ms))
+        other.is_none_or(|other| (other.serial, other.unix_ms) < (self.serial, self.unix_ms))
     }
 
     pub(crate) fn covers(&self, id: &ServerId) -> bool {
@@ -35,10 +35,11 @@ impl Comparison {
 
     /// Returns the groups of the members that are still listed.
     pub(crate) fn among(&self, is_listed: impl Fn(&ServerId) -> bool) -> Vec<BTreeSet<ServerId>> {
-        let groups = self
-            .groups
-            .iter()
-            .map(|it| BTreeSet::from_iter(it.iter().filter(|id| is_listed(id)).cloned()));
-        groups.filter(|group| !group.is_empty()).collect()
+        let mut groups = self.groups.clone();
+        for group in &mut groups {
+            group.retain(&is_listed);
+        }
+        groups.retain(|group| !group.is_empty());
+        groups
     }
 }

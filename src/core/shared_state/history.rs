@@ -131,10 +131,21 @@ impl ChangeRecord {
 
     /// Returns the cause if this is an automatic removal.
     pub fn repair_cause(&self) -> Option<RepairCause> {
+        if self.action != ChangeAction::Remove {
+            return None;
+        }
         RepairCause::ALL
             .iter()
             .copied()
-            .find(|it| self.action == ChangeAction::Remove && it.code() == self.cause)
+            .find(|cause| cause.code() == self.cause)
+    }
+
+    /// Returns true for the removal of a server that was down, or that a repair has found faulty.
+    fn removes_failed_server(&self) -> bool {
+        let is_repair = self
+            .repair_cause()
+            .is_some_and(|cause| !cause.is_layout_change());
+        self.action == ChangeAction::Remove && (is_repair || !self.was_running)
     }
 
     /// Returns true if an operator or a departing host asked for this change.
@@ -157,30 +168,26 @@ impl History {
             .changes
             .iter()
             .rfind(|change| change.node == Some(node))?;
-        let is_known = last.action == ChangeAction::Remove && last.cause != ChangeRecord::EXTERNAL;
-        is_known.then(|| last.is_requested() && last.was_running)
+        if last.action != ChangeAction::Remove || last.cause == ChangeRecord::EXTERNAL {
+            return None;
+        }
+        Some(last.is_requested() && last.was_running)
     }
 
     /// Returns the latest time, in Unix milliseconds, at which a failed server other than `node`'s may have been
     /// removed. A full history may have dropped such a record just before its oldest one.
     pub fn last_failure_except(&self, node: NodeId) -> Option<u64> {
-        let is_failure = |it: &&ChangeRecord| {
-            let is_repair = it
-                .repair_cause()
-                .is_some_and(|cause| !cause.is_layout_change());
-            it.action == ChangeAction::Remove
-                && it.node != Some(node)
-                && (is_repair || !it.was_running)
-        };
-        self.done()
-            .rfind(is_failure)
-            .or(self.done().nth_back(MAX_DONE - 1))
-            .map(|it| it.unix_ms)
+        let last_failure = self
+            .done()
+            .rfind(|change| change.node != Some(node) && change.removes_failed_server());
+        let oldest_if_full = self.done().nth_back(MAX_DONE - 1);
+        last_failure.or(oldest_if_full).map(|change| change.unix_ms)
     }
 
     /// Returns true if no change of this cluster has concerned `node`. A full history may have dropped one.
     pub(crate) fn never_changed(&self, node: NodeId) -> bool {
-        self.done().count() < MAX_DONE && self.changes.iter().all(|it| it.node != Some(node))
+        self.done().count() < MAX_DONE
+            && self.changes.iter().all(|change| change.node != Some(node))
     }
 
     /// Adds what `other` knows, if it is about the same cluster.
@@ -188,32 +195,41 @@ impl History {
         if other.cluster_id != self.cluster_id || self.cluster_id.is_none() {
             return;
         }
-        self.size = self.size.max(other.size);
+        self.size = [self.size, other.size].into_iter().flatten().max();
+
+        // Of two copies of a record, the completed one sorts first, and so is the one that is kept.
         self.changes.extend(other.changes);
         self.changes
             .sort_by_key(|change| (change.key(), !change.is_done));
         self.changes.dedup_by_key(|change| change.key());
-        for (is_done, max) in [(true, MAX_DONE), (false, MAX_PENDING)] {
-            let mut left = self
-                .changes
-                .iter()
-                .filter(|change| change.is_done == is_done)
-                .count();
-            self.changes.retain(|change| {
-                left -= usize::from(change.is_done == is_done);
-                change.is_done != is_done || left < max
-            });
+
+        self.keep_latest(MAX_DONE, |change| change.is_done);
+        self.keep_latest(MAX_PENDING, |change| !change.is_done);
+    }
+
+    /// Drops the oldest of the changes for which `is_counted` is true, until at most `max` of them are left.
+    fn keep_latest(&mut self, max: usize, is_counted: fn(&ChangeRecord) -> bool) {
+        let count = self
+            .changes
+            .iter()
+            .filter(|change| is_counted(change))
+            .count();
+        let mut excess = count.saturating_sub(max);
+
+        for change in std::mem::take(&mut self.changes) {
+            if excess > 0 && is_counted(&change) {
+                excess -= 1;
+            } else {
+                self.changes.push(change);
+            }
         }
     }
 
     /// Returns a sequence number above all recorded ones.
     pub(crate) fn next_sequence(&self) -> u64 {
-        let last = self
-            .changes
-            .last()
-            .map(|change| change.sequence)
-            .max(self.size.map(|size| size.sequence));
-        last.map_or(1, |last| last.saturating_add(1))
+        let of_changes = self.changes.last().map_or(0, |change| change.sequence);
+        let of_size = self.size.map_or(0, |size| size.sequence);
+        of_changes.max(of_size).saturating_add(1)
     }
 
     pub(crate) fn digest(&self) -> u32 {

@@ -188,8 +188,9 @@ impl MemberVerdict {
     /// next verdict does.
     pub fn state_now(&self, agents: &Membership) -> MemberState {
         let agent = self.node.and_then(|node| agents.members.get(&node));
-        let is_fine =
-            agent.is_some_and(|it| it.status.is_active() && it.founding.server_up != Some(false));
+        let is_fine = agent.is_some_and(|agent| {
+            agent.status.is_active() && agent.founding.server_up != Some(false)
+        });
         let is_in_doubt = self.state == MemberState::Current && self.has_agent && !is_fine;
         if is_in_doubt {
             MemberState::Unverified
@@ -201,7 +202,7 @@ impl MemberVerdict {
     /// Returns true if the quorum can rely on this member when another one fails or restarts.
     pub(crate) fn is_dependable(&self, agents: &Membership) -> bool {
         self.state_now(agents) == MemberState::Current
-            && self.node.is_none_or(|it| can_reconnect(agents, it))
+            && self.node.is_none_or(|node| can_reconnect(agents, node))
     }
 
     /// Returns what identifies the member's host. Agents on loopback stand for separate hosts.
@@ -227,58 +228,69 @@ fn condition_code(agents: &Membership, node: NodeId) -> Option<Code> {
 /// Returns the host that an agent announces, or else its address; `None` if that is on loopback or unknown.
 pub(crate) fn host_of(agents: &Membership, node: NodeId) -> Option<String> {
     let agent = agents.members.get(&node)?;
-    let announced = ReservedTag::Host.of(&agent.tags).map(str::to_owned);
-    announced.or_else(|| {
-        Some(agent.addr.ip())
-            .filter(|ip| !ip.is_loopback())
-            .map(|ip| ip.to_string())
-    })
+    if let Some(announced) = ReservedTag::Host.of(&agent.tags) {
+        return Some(announced.to_owned());
+    }
+
+    let ip = agent.addr.ip();
+    if ip.is_loopback() {
+        None
+    } else {
+        Some(ip.to_string())
+    }
 }
 
 impl Verdict {
     /// Returns true if the whole cluster, rather than one member, is reported to keep its data in one copy.
     pub(crate) fn replicates_nothing(&self) -> bool {
-        self.findings
-            .iter()
-            .any(|it| it.node.is_none() && it.code == Code::UnreplicatedData.as_str())
+        self.findings.iter().any(|finding| {
+            finding.node.is_none() && finding.code == Code::UnreplicatedData.as_str()
+        })
     }
 
     /// Returns the agents of the voters whose data differs from that of a majority.
     pub fn odd_voters(&self) -> BTreeSet<NodeId> {
-        let findings = self
+        let odd_names: Vec<&String> = self
             .findings
             .iter()
-            .filter(|it| it.degrades && it.code == Code::DataDiffers.as_str());
-        let odd = self.voters().filter(|voter| {
-            findings
-                .clone()
-                .any(|it| it.node.as_ref() == Some(&voter.name))
-        });
-        odd.filter_map(|voter| voter.node).collect()
+            .filter(|finding| finding.degrades && finding.code == Code::DataDiffers.as_str())
+            .filter_map(|finding| finding.node.as_ref())
+            .collect();
+
+        self.voters()
+            .filter(|voter| odd_names.contains(&&voter.name))
+            .filter_map(|voter| voter.node)
+            .collect()
     }
 
     /// Returns the health and the failure tolerance, given the reader's view of the agents.
     pub fn assess(&self, agents: &Membership) -> Assessment {
         let states: Vec<_> = self.voters().map(|voter| voter.state_now(agents)).collect();
-        let is_complete = states.iter().all(|state| *state == MemberState::Current);
-        let health = match self.is_writable {
-            true if is_complete && !self.findings.iter().any(|finding| finding.degrades) => {
-                Health::Healthy
-            }
-            true => Health::Degraded,
-            false => Health::Unavailable,
+
+        let voters_with_agent = self.voters().filter(|voter| voter.has_agent).count();
+        let has_uncertain_voter = states
+            .iter()
+            .any(|state| matches!(state, MemberState::Unverified | MemberState::Unknown));
+        let is_partial = voters_with_agent <= states.len() / 2 || has_uncertain_voter;
+        if !self.is_writable {
+            return Assessment {
+                health: Health::Unavailable,
+                failures_tolerated: 0,
+                is_partial,
+            };
+        }
+
+        let are_all_current = states.iter().all(|state| *state == MemberState::Current);
+        let has_problem = self.findings.iter().any(|finding| finding.degrades);
+        let health = if are_all_current && !has_problem {
+            Health::Healthy
+        } else {
+            Health::Degraded
         };
-        let is_minority = self.voters().filter(|voter| voter.has_agent).count() <= states.len() / 2;
-        let is_uncertain =
-            |state: &MemberState| matches!(state, MemberState::Unverified | MemberState::Unknown);
         Assessment {
             health,
-            failures_tolerated: if self.is_writable {
-                self.failures_tolerated(agents)
-            } else {
-                0
-            },
-            is_partial: is_minority || states.iter().any(is_uncertain),
+            failures_tolerated: self.failures_tolerated(agents),
+            is_partial,
         }
     }
 
@@ -289,26 +301,31 @@ impl Verdict {
 
     /// Returns the sorted names of the members that run each version.
     pub fn members_by_version(&self) -> BTreeMap<&str, Vec<&str>> {
-        let mut names = BTreeMap::<_, Vec<_>>::new();
-        for (version, name) in self
-            .members
-            .iter()
-            .filter_map(|it| Some((it.version.as_deref()?, &*it.name)))
-        {
-            names.entry(version).or_default().push(name);
+        let mut by_version: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for member in &self.members {
+            if let Some(version) = &member.version {
+                by_version.entry(version).or_default().push(&member.name);
+            }
         }
-        names.values_mut().for_each(|names| names.sort_unstable());
-        names
+
+        for names in by_version.values_mut() {
+            names.sort_unstable();
+        }
+        by_version
     }
 
     /// Returns true if the two verdicts differ at most in the times since the last commit and until the next step.
     pub fn is_same_as(&self, other: &Self) -> bool {
-        let timeless = |it: &Self| Self {
-            next: it.next.clone().map(|it| NextStep { due_in_ms: 0, ..it }),
-            commit_age_ms: None,
-            ..it.clone()
-        };
-        timeless(self) == timeless(other)
+        self.without_times() == other.without_times()
+    }
+
+    fn without_times(&self) -> Self {
+        let mut verdict = self.clone();
+        verdict.commit_age_ms = None;
+        if let Some(next) = &mut verdict.next {
+            next.due_in_ms = 0;
+        }
+        verdict
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = &MemberVerdict> {
@@ -317,45 +334,63 @@ impl Verdict {
 
     /// Returns the names of the voters that share a host with another voter.
     pub(crate) fn colocated_voters(&self, agents: &Membership) -> BTreeSet<&str> {
-        let is_shared = |host: String| {
-            self.voters()
-                .filter(|it| it.host(agents).as_ref() == Some(&host))
-                .count()
-                > 1
-        };
-        let shared = self
-            .voters()
-            .filter(|voter| voter.host(agents).is_some_and(is_shared));
-        shared.map(|voter| voter.name.as_str()).collect()
+        let mut by_host: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for voter in self.voters() {
+            if let Some(host) = voter.host(agents) {
+                by_host.entry(host).or_default().push(&voter.name);
+            }
+        }
+
+        by_host
+            .into_values()
+            .filter(|names| names.len() > 1)
+            .flatten()
+            .collect()
     }
 
+    /// Returns how many hosts can fail before the voters or any replica group lose their quorum.
     fn failures_tolerated(&self, agents: &Membership) -> usize {
-        let current = self.voters().filter(|voter| voter.is_dependable(agents));
-        let by_voters = hosts_to_spare(
-            current.map(|voter| voter.host(agents)),
-            self.voters().count() / 2 + 1,
-        );
+        let quorum = self.voters().count() / 2 + 1;
+        let dependable = self.voters().filter(|voter| voter.is_dependable(agents));
+        let by_voters = hosts_to_spare(dependable.map(|voter| voter.host(agents)), quorum);
+
+        let Some(by_data) = self.data_tolerance else {
+            return by_voters;
+        };
+
+        // Any member that has become undependable since the observation may belong to the weakest group.
         let failed_since = self
             .members
             .iter()
-            .filter(|it| it.state == MemberState::Current && !it.is_dependable(agents))
+            .filter(|member| member.state == MemberState::Current && !member.is_dependable(agents))
             .count();
-        self.data_tolerance.map_or(by_voters, |by_data| {
-            by_voters.min(by_data.saturating_sub(failed_since))
-        })
+        by_voters.min(by_data.saturating_sub(failed_since))
     }
 }
 
 /// Counts how many hosts can fail while `quorum` replicas remain, taking those with the most replicas first. Each
 /// item of `hosts` is the host of one replica.
 pub(crate) fn hosts_to_spare(hosts: impl Iterator<Item = Option<String>>, quorum: usize) -> usize {
-    let mut by_host = BTreeMap::<_, usize>::new();
-    for (position, host) in hosts.enumerate() {
-        *by_host.entry(host.ok_or(position)).or_default() += 1;
+    // A replica whose host is unknown counts as a host of its own.
+    let mut replicas_per_host = Vec::new();
+    let mut on_known_hosts = BTreeMap::<String, usize>::new();
+    for host in hosts {
+        match host {
+            Some(host) => *on_known_hosts.entry(host).or_default() += 1,
+            None => replicas_per_host.push(1),
+        }
     }
-    let mut votes: Vec<_> = by_host.into_values().collect();
-    votes.sort_unstable();
-    (1..votes.len())
-        .filter(|left| votes[..*left].iter().sum::<usize>() >= quorum)
-        .count()
+    replicas_per_host.extend(on_known_hosts.into_values());
+    replicas_per_host.sort_unstable();
+
+    // Fail the largest host, again and again, as long as another remains.
+    let mut spare = 0;
+    while replicas_per_host.len() > 1 {
+        replicas_per_host.pop();
+        if replicas_per_host.iter().sum::<usize>() < quorum {
+            break;
+        }
+        spare += 1;
+    }
+    spare
 }

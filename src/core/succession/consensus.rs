@@ -157,7 +157,8 @@ impl Consensus {
 
     /// Returns the list that this node must tell the others of.
     pub(super) fn announced(&self) -> Option<&VoterList> {
-        (self.state.was_voter && self.state.list.index > 0).then_some(&self.state.list)
+        let must_announce = self.state.was_voter && self.state.list.index > 0;
+        must_announce.then_some(&self.state.list)
     }
 
     /// Adopts `list`, which has been chosen, if it is later than this node's.
@@ -250,6 +251,7 @@ impl Consensus {
         self.reply(proposer, Body::Accepted(ballot))
     }
 
+    /// Records a promise. Once a majority has promised, asks the voters to accept.
     fn count_promise(&mut self, from: NodeId, ballot: Ballot, accepted: Option<Vote>) -> Outgoing {
         let Some(Proposal::Preparing { proposed, promises }) = &mut self.proposal else {
             return Vec::new();
@@ -259,11 +261,8 @@ impl Consensus {
         }
 
         promises.insert(from, accepted);
-        if !self
-            .state
-            .list
-            .has_majority(|voter| promises.contains_key(voter))
-        {
+        let list = &self.state.list;
+        if !list.has_majority(|voter| promises.contains_key(voter)) {
             return Vec::new();
         }
 
@@ -281,6 +280,7 @@ impl Consensus {
         self.to_voters(&Body::Accept(vote))
     }
 
+    /// Records an acceptance. Once a majority has accepted, adopts the new list and tells its voters.
     fn count_acceptance(&mut self, from: NodeId, ballot: Ballot) -> Outgoing {
         let Some(Proposal::Accepting { vote, accepted_by }) = &mut self.proposal else {
             return Vec::new();
@@ -290,11 +290,8 @@ impl Consensus {
         }
 
         accepted_by.insert(from);
-        if !self
-            .state
-            .list
-            .has_majority(|voter| accepted_by.contains(voter))
-        {
+        let list = &self.state.list;
+        if !list.has_majority(|voter| accepted_by.contains(voter)) {
             return Vec::new();
         }
 

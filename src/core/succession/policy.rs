@@ -102,7 +102,7 @@ impl Policy<'_> {
             self.membership
                 .members
                 .get(id)
-                .is_some_and(|it| it.status.is_active())
+                .is_some_and(|member| member.status.is_active())
         };
         self.list.has_majority(is_live)
     }
