@@ -95,6 +95,7 @@ pub use status::{Server, Status};
 pub use storage::distrust_reasons::UntrustedRecord;
 pub use storage::outbox::UnsavedRecord;
 pub use storage::record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClusterNameState};
+pub(crate) use storage::start_history::is_further;
 pub use storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
 
 /// The bootstrap state machine of one agent.
@@ -134,6 +135,7 @@ impl Bootstrap {
         let me = record.node_id();
         let record = record.with_cluster_name(&config.cluster_name, config.words);
         let inputs = DecisionInputs::new(config, me);
+
         let mut bootstrap = Self {
             timers: BootstrapTimers::new(me, inputs.config().timing, rng),
             outbox: Outbox::new(inputs.config().cluster_name.clone(), record.clone()),
@@ -156,10 +158,9 @@ impl Bootstrap {
     /// # Errors
     /// Fails if the bytes are not a valid message.
     pub fn open(&self, from: NodeId, bytes: &[u8]) -> Result<Message, minicbor::decode::Error> {
-        let (record, can_ask) = (self.paxos.record(), self.inputs.is_in_view(from));
-        Message::decode_and_verify(bytes, record, can_ask, |number| {
-            self.timers.is_awaiting_state(from, number)
-        })
+        let can_ask = self.inputs.is_in_view(from);
+        let is_awaited = |nonce| self.timers.is_awaiting_state(from, nonce);
+        Message::decode_and_verify(bytes, self.paxos.record(), can_ask, is_awaited)
     }
 
     /// Handles a message from a peer. `from` is the sender named in the authenticated envelope.
@@ -168,35 +169,50 @@ impl Bootstrap {
             return;
         }
         self.timers.on_message(from, &message.body, now);
+
         let had_round = self.paxos.round().is_some();
-        match &message.body {
-            Body::Known(_) | Body::Answer(_) if self.inputs.blocking_fault().is_some() => {}
+        if !self.must_ignore(&message.body) {
+            self.dispatch_message(from, &message.body, now);
+        }
+        if had_round && self.paxos.round().is_none() {
+            self.timers.on_ballot_failed(now);
+        }
+
+        self.finish_input(now);
+    }
+
+    /// Returns true if a fault or a hold keeps this agent from acting on a message.
+    fn must_ignore(&self, body: &Body) -> bool {
+        let carries_state = matches!(body, Body::Known(_) | Body::Answer(_));
+        if carries_state {
+            return self.inputs.blocking_fault().is_some();
+        }
+
+        // Otherwise an agent with a wrong or missing --backup would bootstrap with this one's vote.
+        let asks_for_vote = matches!(body, Body::Prepare(_) | Body::Accept(_));
+        asks_for_vote && self.hold.is_some() && self.cluster().is_none()
+    }
+
+    /// Passes a message to its handler, and queues any response.
+    fn dispatch_message(&mut self, from: NodeId, body: &Body, now: Instant) {
+        match body {
             Body::Known(theirs) => self.handle_state_push(from, theirs),
             Body::Answer(response) => self.handle_state_response(from, response, now),
             Body::Look(probe) => self.handle_empty_data_request(from, *probe, now),
             Body::Blank(probe) => self.handle_empty_data_response(from, *probe, true, now),
             Body::NotBlank(probe) => self.handle_empty_data_response(from, *probe, false, now),
-            // Otherwise an agent with a wrong or missing --backup would bootstrap with this one's vote.
-            Body::Prepare(_) | Body::Accept(_)
-                if self.hold.is_some() && self.cluster().is_none() => {}
             Body::Prepare(_)
             | Body::Promise(_)
             | Body::Accept(_)
             | Body::Accepted(_)
             | Body::Nack(_)
             | Body::Ask(_) => {
-                let answer = self
-                    .paxos
-                    .receive(from, &message.body, &self.inputs.participation());
-                if let Some(answer) = answer {
-                    self.outbox.push(from, answer);
+                let response = self.paxos.receive(from, body, &self.inputs.participation());
+                if let Some(response) = response {
+                    self.outbox.push(from, response);
                 }
             }
         }
-        if had_round && self.paxos.round().is_none() {
-            self.timers.on_ballot_failed(now);
-        }
-        self.finish_input(now);
     }
 
     /// Updates the view of peers and seed addresses from gossip and the discovery providers.
@@ -228,20 +244,17 @@ impl Bootstrap {
     /// Returns the cluster in which the local server was last started.
     #[doc(hidden)]
     pub fn started_cluster(&self) -> Option<ClusterId> {
-        self.paxos
-            .record()
-            .notes
-            .as_ref()
-            .filter(|it| it.may_have_started())
-            .map(|it| it.cluster_id)
+        self.paxos.record().started_cluster()
     }
 
     /// Returns the branch of the cluster's history that the local data is on, if it is or was a voter's. A recovery
     /// that keeps the cluster id begins a new branch, and uses the log indexes of the abandoned one again.
     #[doc(hidden)]
     pub fn branch(&self) -> Option<u64> {
-        let (record, cluster) = (self.paxos.record(), self.cluster()?);
+        let record = self.paxos.record();
+        let cluster = self.cluster()?;
         let newest = record.authority().newest_generation(cluster.id).number;
+
         if self.inputs.recovery().is_some() || self.dropped_by_recovery().is_some() {
             return newest.checked_sub(1);
         }
@@ -284,20 +297,22 @@ impl Bootstrap {
     /// not deliver the answer until the state is saved. Such an answer also uses up any confirmation that all initial
     /// members have no data, so a later request needs a new confirmation.
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
-        let server = self.inputs.server();
-        let server_id = server_id
-            .or(server.map(|server| &server.server_id))
-            .cloned();
-        let holds_data = self.inputs.server_holds_data();
+        let last_reported_id = self.inputs.server().map(|server| &server.server_id);
+        let server_id = server_id.or(last_reported_id).cloned();
         let decision = self.outcome.decision.clone();
-        if let (Decision::Bootstrap(group), false) = (&decision, holds_data) {
-            let id = group.cluster_id;
+
+        if let Decision::Bootstrap(group) = &decision
+            && !self.inputs.server_holds_data()
+        {
             self.paxos
-                .update_start_history(id, |history| history.record_recipient(server_id.as_ref()));
+                .update_start_history(group.cluster_id, |history| {
+                    history.record_recipient(server_id.as_ref())
+                });
             self.inputs.end_wait();
         } else if matches!(decision, Decision::Wait { .. }) {
             self.inputs.record_waiting(now);
         }
+
         self.finish_input(now);
         decision
     }
@@ -308,15 +323,21 @@ impl Bootstrap {
         self.inputs.set_starting(true);
         self.server_attests(report, now);
         self.inputs.set_starting(false);
+
         let decision = self.outcome.decision.clone();
-        if decision.group().is_some_and(|group| group.recovers) {
+        let Some(group) = decision.group() else {
+            return decision;
+        };
+        if group.recovers {
             self.note_recovery_begun();
         }
-        if let Some(id) = decision.group().map(|group| group.cluster_id) {
-            let is_claim = !self.paxos.replicated_state().foundings.contains_key(&id);
-            self.record_server_started(id, is_claim && matches!(decision, Decision::Join(_)));
-            self.finish_input(now);
-        }
+
+        let certificates = &self.paxos.replicated_state().foundings;
+        let joins_uncertified_cluster =
+            matches!(decision, Decision::Join(_)) && !certificates.contains_key(&group.cluster_id);
+        self.record_server_started(group.cluster_id, joins_uncertified_cluster);
+
+        self.finish_input(now);
         decision
     }
 
@@ -331,9 +352,11 @@ impl Bootstrap {
         now: Instant,
     ) -> Result<(), ReportRefused> {
         let result = self.apply_established_report(report);
-        let refused = matches!(result, Err(ReportRefused::OtherCluster { .. }));
-        self.inputs
-            .set_misreported(refused.then_some(report.cluster_id));
+
+        let names_other_cluster = matches!(result, Err(ReportRefused::OtherCluster { .. }));
+        let misreported = names_other_cluster.then_some(report.cluster_id);
+        self.inputs.set_misreported(misreported);
+
         self.finish_input(now);
         result
     }
@@ -359,17 +382,13 @@ impl Bootstrap {
         if !active.clusters.contains_key(&kept) {
             return Err(ResolveRefused::Unknown(kept));
         }
-        let offers = self
-            .offers()
-            .into_iter()
-            .map(|proposal| proposal.founding.id());
-        let given_up = active
-            .clusters
-            .keys()
-            .copied()
-            .chain(offers)
-            .filter(|id| *id != kept)
-            .collect();
+
+        let mut given_up: BTreeSet<ClusterId> = active.clusters.keys().copied().collect();
+        for proposal in self.offers() {
+            given_up.insert(proposal.founding.id());
+        }
+        given_up.remove(&kept);
+
         self.issue_directive(DirectiveAction::Keep { kept, given_up }, by, now);
         Ok(())
     }
@@ -384,20 +403,15 @@ impl Bootstrap {
         by: Author,
         now: Instant,
     ) -> Result<(), ResolveRefused> {
-        let is_offered = self
-            .offers()
+        let proposals = self.offers();
+        let is_proposed = proposals
             .iter()
             .any(|proposal| proposal.founding.id() == id);
-        if !is_offered
-            && !self
-                .paxos
-                .record()
-                .active_clusters()
-                .clusters
-                .contains_key(&id)
-        {
+        let active = self.paxos.record().active_clusters();
+        if !is_proposed && !active.clusters.contains_key(&id) {
             return Err(ResolveRefused::Unknown(id));
         }
+
         self.issue_directive(DirectiveAction::Over(id), by, now);
         Ok(())
     }
@@ -454,29 +468,26 @@ impl Bootstrap {
         loss: DataLoss,
         by: Author,
     ) -> Result<BootstrapRecord, ResetRefused> {
-        let established = self
-            .outcome
-            .cluster
-            .as_ref()
-            .filter(|cluster| cluster.established);
-        let by = Some(by).filter(|_| self.inputs.peer_view().duplicate.is_none());
-        match established {
-            Some(cluster) if loss == DataLoss::Refused => Err(ResetRefused(cluster.id)),
-            _ => Ok(self.paxos.record().after_reset(key, by)),
+        if let Some(cluster) = self.cluster()
+            && cluster.established
+            && loss == DataLoss::Refused
+        {
+            return Err(ResetRefused(cluster.id));
         }
+
+        // The old id is not retired while another agent uses it.
+        let has_duplicate = self.inputs.peer_view().duplicate.is_some();
+        let retired_by = if has_duplicate { None } else { Some(by) };
+        Ok(self.paxos.record().after_reset(key, retired_by))
     }
 
     /// Returns the nodes that operators have removed with `forget`, according to the saved state, each with the last
     /// known run of its agent. Nodes without a known run are omitted.
     pub fn forgotten(&self) -> BTreeMap<NodeId, LastNodeGeneration> {
-        let forgotten = self
-            .outbox
-            .record()
-            .knowledge
-            .tombstones_by_node()
-            .into_values();
-        forgotten
-            .filter_map(|forgotten| Some((forgotten.id, forgotten.last?)))
+        let tombstones = self.outbox.record().knowledge.tombstones_by_node();
+        tombstones
+            .into_values()
+            .filter_map(|tombstone| Some((tombstone.id, tombstone.last?)))
             .collect()
     }
 
@@ -490,10 +501,10 @@ impl Bootstrap {
     /// Returns this node's persistent state under a new identity, or `None` if giving up the current id would lose
     /// something, such as a vote or the link to the server's data.
     pub fn afresh(&self, new_key: NodeKey) -> Option<BootstrapRecord> {
-        self.paxos
-            .record()
-            .afresh(new_key)
-            .filter(|_| !self.inputs.server_holds_data())
+        if self.inputs.server_holds_data() {
+            return None;
+        }
+        self.paxos.record().afresh(new_key)
     }
 
     /// Returns the reason why the persistent state cannot be read, trusted or written, if there is one.
@@ -503,7 +514,8 @@ impl Bootstrap {
 
     /// Returns true if the replicated state and the local server's start history have no unsaved changes.
     pub fn is_durable(&self) -> bool {
-        let (saved, latest) = (self.outbox.record(), self.paxos.record());
+        let saved = self.outbox.record();
+        let latest = self.paxos.record();
         saved.knowledge == latest.knowledge && saved.notes == latest.notes
     }
 
@@ -535,12 +547,11 @@ impl Bootstrap {
 
     /// Returns the next message to send. The protocol tolerates loss, duplication and reordering.
     pub fn poll_message(&mut self) -> Option<Outgoing> {
-        match self.outbox.poll_message() {
-            None if self.inputs.is_in_memory() => {
-                storage::write_failure::poll_message(&mut self.outbox, self.paxos.record())
-            }
-            message => message,
+        let message = self.outbox.poll_message();
+        if message.is_none() && self.inputs.is_in_memory() {
+            return storage::write_failure::poll_message(&mut self.outbox, self.paxos.record());
         }
+        message
     }
 
     /// Returns true if the server may act on `decision` even if the record cannot be saved.
@@ -575,13 +586,13 @@ impl Bootstrap {
     /// brain, and those that declare a node or address permanently gone. A declaration is omitted if its node or
     /// address is responding again.
     pub fn words(&self) -> Vec<DirectiveSummary> {
-        let is_answered = |action: &DirectiveAction| {
+        let is_responding_again = |action: &DirectiveAction| {
             action
                 .gone()
                 .is_some_and(|gone| self.inputs.is_responding(gone))
         };
         operator::directive::summarize_directives(&self.paxos.replicated_state().words)
-            .filter(|directive| !is_answered(&directive.said))
+            .filter(|directive| !is_responding_again(&directive.said))
             .collect()
     }
 
@@ -606,11 +617,9 @@ impl Bootstrap {
         let authority = self.paxos.record().authority();
 
         let is_alive = |id| self.inputs.is_alive(id);
-        if authority
-            .select_voter_list(cluster.id, cluster.founding.as_ref(), &is_alive)
-            .list
-            .is_some()
-        {
+        let selection =
+            authority.select_voter_list(cluster.id, cluster.founding.as_ref(), &is_alive);
+        if selection.list.is_some() {
             return Some((cluster.config_index, cluster.voters.clone()));
         }
 
@@ -630,7 +639,8 @@ impl Bootstrap {
     /// Returns a hash of the saved bootstrap state that agents replicate to each other, so that peers can detect
     /// differences; `None` if that state is empty.
     pub fn knowledge(&self) -> Option<u64> {
-        let (saved, scope) = (self.outbox.record(), self.inputs.config().words);
+        let saved = self.outbox.record();
+        let scope = self.inputs.config().words;
         if self.inputs.is_in_memory() {
             storage::write_failure::shareable_state(saved, self.paxos.record()).digest(scope)
         } else {
@@ -647,13 +657,10 @@ impl Bootstrap {
     /// Returns true if the local server is joining: it has no data and is waiting to be started, or it has been started
     /// and is not in a voter list yet.
     pub fn server_comes(&self, now: Instant) -> bool {
-        let is_newcomer = self
-            .paxos
-            .record()
-            .notes
-            .as_ref()
-            .is_some_and(|history| history.newcomer);
-        self.inputs.is_empty_and_waiting(now) || is_newcomer && self.inputs.server_holds_data()
+        let history = self.paxos.record().notes.as_ref();
+        let is_newcomer = history.is_some_and(|history| history.newcomer);
+        let has_begun_joining = is_newcomer && self.inputs.server_holds_data();
+        self.inputs.is_empty_and_waiting(now) || has_begun_joining
     }
 
     /// Returns true if this node has cast a Paxos vote, or is configured so that it may cast one.
@@ -676,12 +683,9 @@ impl Bootstrap {
     /// Returns the highest ordinal (integer member id) ever assigned according to the saved state, or `None` if no
     /// cluster is known.
     pub fn number_on_disk(&self) -> Option<u16> {
-        Some(
-            self.outbox
-                .record()
-                .authority()
-                .highest_ordinal(self.cluster()?.id),
-        )
+        let cluster = self.cluster()?;
+        let saved = self.outbox.record();
+        Some(saved.authority().highest_ordinal(cluster.id))
     }
 
     /// Returns whether the local server has data, has none, or has not said yet, for publication in gossip.

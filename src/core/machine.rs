@@ -106,21 +106,22 @@ impl Machine {
         mut rng: StdRng,
         now: Instant,
     ) -> Self {
+        let NodeRecord {
+            epoch,
+            founding: record,
+        } = record;
         let expect = expected_servers(&founding);
         let seed_wait = SeedWaitPolicy {
             seed_timeout: founding.timing.patience,
             ..SeedWaitPolicy::default()
         };
-        let tags = OwnTags::new(
-            gossip.own_metadata().tags.clone(),
-            record.founding.former_id(),
-        );
-        let NodeRecord {
-            epoch,
-            founding: record,
-        } = record;
+        let tags = OwnTags::new(gossip.own_metadata().tags.clone(), record.former_id());
+
         let rpc = MembershipRpc::new(StdRng::from_rng(&mut rng));
         let bootstrap = Bootstrap::new(founding, record, now, rng);
+        let succession = Succession::new(gossip.me().id, now);
+
+        // The first versions of the views for API readers.
         let membership = gossip.membership();
         let quorum = Quorum {
             index: 1,
@@ -131,7 +132,7 @@ impl Machine {
             index: 1,
             ..Self::status(&bootstrap, None, certificate)
         };
-        let succession = Succession::new(gossip.me().id, now);
+
         let mut machine = Self {
             gossip,
             bootstrap,
@@ -366,7 +367,7 @@ impl Machine {
     pub fn reap(&mut self, id: NodeId, now: Instant) {
         let member = self.membership().members.get(&id);
         let is_allowed = member.is_some_and(|member| may_reap(member, self.bootstrap.cluster()));
-        if let Some(peer) = self.gossip.peer(id).filter(|_| is_allowed) {
+        if is_allowed && let Some(peer) = self.gossip.peer(id) {
             self.gossip.forget(peer, now);
             self.sync_membership();
             self.update_peer_view(now);
@@ -398,16 +399,13 @@ impl Machine {
 
     /// Returns the time at which `handle_timeout` should next be called.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let others = [
+        let deadlines = [
             self.bootstrap.poll_timeout(),
             self.rpc.poll_timeout(),
             self.succession.poll_timeout(),
+            self.gossip.poll_timeout(),
         ];
-        others
-            .into_iter()
-            .chain([self.gossip.poll_timeout()])
-            .flatten()
-            .min()
+        deadlines.into_iter().flatten().min()
     }
 
     /// Completes a batch of input: passes events between gossip and bootstrap, queues outgoing messages, and refreshes
@@ -420,38 +418,56 @@ impl Machine {
         while let Some((to, message)) = self.rpc.poll_talk() {
             self.gossip.send_founding(to, message, now);
         }
-        if self.gossip.take_protocol_news()
+
+        self.update_peer_view_if_due(now);
+
+        // Only gossip detects that the process was paused.
+        if self.gossip.is_stale(now) != self.quorum.stale || self.observer_summary.is_due(now) {
+            self.refresh_tracker.mark_outdated();
+        }
+        let silent_voters = self.gossip.silent_voters(now);
+        self.refresh_tracker.record_silent_voters(silent_voters);
+
+        // Most datagrams change nothing that the steps below depend on.
+        let is_outdated = self.refresh_tracker.take_outdated();
+        if !is_outdated {
+            return;
+        }
+
+        while let Some(Outgoing { to, message }) = self.bootstrap.poll_message() {
+            let bytes = minicbor::to_vec(&message).expect("writing to a vector cannot fail");
+            self.gossip.send_founding(to, bytes, now);
+        }
+
+        self.apply_forget_directives(now);
+        self.server.record_decision(&self.bootstrap);
+        self.update_succession(now);
+        self.publish_bootstrap_summary(now);
+        self.refresh(now);
+    }
+
+    /// Passes the members and seeds to bootstrap again if they have changed, by an event or with time alone.
+    fn update_peer_view_if_due(&mut self, now: Instant) {
+        let has_protocol_news = self.gossip.take_protocol_news();
+        if has_protocol_news
             || self
                 .peer_view_builder()
                 .has_new_direct_contact(&self.bootstrap, now)
         {
             self.refresh_tracker.force_refresh();
         }
+
         let reason = self
             .refresh_tracker
             .poll_refresh(self.membership.index, now);
-        if reason == RefreshReason::Changed || reason == RefreshReason::Aged && self.has_aged(now) {
+        let is_due = match reason {
+            RefreshReason::Changed => true,
+            RefreshReason::Aged => self.has_aged(now),
+            RefreshReason::NotDue => false,
+        };
+        if is_due {
             self.update_peer_view(now);
         }
-        // Only gossip detects that the process was paused.
-        if self.gossip.is_stale(now) != self.quorum.stale || self.observer_summary.is_due(now) {
-            self.refresh_tracker.mark_outdated();
-        }
-        self.refresh_tracker
-            .record_silent_voters(self.gossip.silent_voters(now));
-        // Most datagrams change nothing that the steps below depend on.
-        if !self.refresh_tracker.take_outdated() {
-            return;
-        }
-        while let Some(Outgoing { to, message }) = self.bootstrap.poll_message() {
-            let bytes = minicbor::to_vec(&message).expect("writing to a vector cannot fail");
-            self.gossip.send_founding(to, bytes, now);
-        }
-        self.apply_forget_directives(now);
-        self.server.record_decision(&self.bootstrap);
-        self.update_succession(now);
-        self.publish_bootstrap_summary(now);
-        self.refresh(now);
     }
 
     /// Makes gossip drop the nodes that operators have removed with `forget`, then updates the membership view.
@@ -460,14 +476,16 @@ impl Machine {
         if forgotten == self.forgotten {
             return;
         }
-        for (id, last) in forgotten
-            .iter()
-            .filter(|(id, last)| self.forgotten.get(id) != Some(last))
-        {
-            self.gossip
-                .forget(Peer::new(*id, last.addr, last.epoch, last.bump), now);
+
+        for (id, last) in &forgotten {
+            let is_applied = self.forgotten.get(id) == Some(last);
+            if !is_applied {
+                let peer = Peer::new(*id, last.addr, last.epoch, last.bump);
+                self.gossip.forget(peer, now);
+            }
         }
         self.forgotten = forgotten;
+
         self.sync_membership();
         self.update_peer_view(now);
     }
@@ -505,6 +523,7 @@ impl Machine {
         match event {
             Event::SaveEpoch(epoch) => self.epoch_state.begin(epoch),
             Event::Founding(from, bytes) => self.handle_peer_message(from, &bytes, now),
+            // Peers know of a run under this node's id that its record lacks.
             Event::ForeignLife(is_running) => {
                 let distrust = if is_running {
                     UntrustedRecord::Copied
@@ -531,18 +550,22 @@ impl Machine {
         }
     }
 
+    /// Passes a peer's message to the protocol that it belongs to: the succession, the membership RPC or bootstrap.
     fn handle_peer_message(&mut self, from: NodeId, bytes: &[u8], now: Instant) {
         if let Some(message) = SuccessionMessage::decode(bytes) {
             return self.handle_succession_message(from, message, now);
         }
 
-        let known = (
-            &self.gossip,
-            &self.membership,
-            &self.bootstrap,
-            &self.server,
-        );
-        match rpc_dispatch::handle_rpc_message(&mut self.rpc, known, (from, bytes), now) {
+        let own_status = rpc_dispatch::own_status_report(&self.bootstrap, &self.server, now);
+        let state = rpc_dispatch::AgentState {
+            gossip: &self.gossip,
+            membership: &self.membership,
+            cluster: self.bootstrap.cluster(),
+            own_status,
+        };
+        let dispatch = rpc_dispatch::handle_rpc_message(&mut self.rpc, state, from, bytes, now);
+
+        match dispatch {
             RpcDispatch::Here => {}
             RpcDispatch::Word(status) => self.bootstrap().hear_admittance(from, *status, now),
             RpcDispatch::Foreign => match self.bootstrap.open(from, bytes) {
@@ -718,10 +741,13 @@ impl Machine {
     /// Returns the next record to persist. If [`Self::awaits_save`] is true, it must be written before anything else is
     /// sent. Other output that depends on the record is held back until [`Self::saved`] is called.
     pub fn poll_save(&mut self) -> Option<Save> {
-        let changed = self.bootstrap.poll_save();
-        let founding =
-            changed.or_else(|| self.awaits_save().then(|| self.bootstrap.repeat_save()))?;
-        Some(self.epoch_state.save(founding))
+        let record = match self.bootstrap.poll_save() {
+            Some(changed) => changed,
+            // Only the epoch is new, but the file is written as a whole.
+            None if self.awaits_save() => self.bootstrap.repeat_save(),
+            None => return None,
+        };
+        Some(self.epoch_state.save(record))
     }
 
     /// Confirms that the persistent state has been written to disk, and releases the output that was waiting for it.
@@ -767,11 +793,13 @@ fn expected_servers(config: &bootstrap::Config) -> Option<NonZeroU16> {
 
 /// Returns true if a member is down, and neither the known `cluster` nor an unfinished bootstrap counts on it.
 fn may_reap(member: &Member, cluster: Option<&Cluster>) -> bool {
-    !member.status.is_active()
-        && match cluster {
-            Some(cluster) => cluster.established && !cluster.has_voter(member.id),
-            None => !member.founding.may_vote && !member.founding.has_voted,
-        }
+    if member.status.is_active() {
+        return false;
+    }
+    match cluster {
+        Some(cluster) => cluster.established && !cluster.has_voter(member.id),
+        None => !member.founding.may_vote && !member.founding.has_voted,
+    }
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use self::{
     cluster_problems::{cluster_problems, other_findings, planned_removal, unconfirmed},
     condition::own_condition,
     local_problems::{host_conditions, local_problems},
+    problem::first_step_for,
     situation::{Phase, Situation},
     voter_problems::voter_problems,
 };
@@ -65,15 +66,16 @@ pub enum Health {
     Unavailable,
 }
 
+/// Computes the status of the cluster from everything that one agent knows.
 pub fn assess(facts: &Facts<'_>) -> Status {
     let situation = Situation::new(facts);
-    let (phase, problems) = (situation.phase, situation.problems());
-    let health = match phase {
+    let problems = situation.problems();
+
+    let is_degraded = problems.iter().any(|problem| problem.degrades);
+    let health = match situation.phase {
         Phase::Forming => Health::Forming,
         Phase::Unconfirmed => Health::Degraded,
-        Phase::DiscoveryOnly | Phase::Quorate if problems.iter().any(|it| it.degrades) => {
-            Health::Degraded
-        }
+        Phase::DiscoveryOnly | Phase::Quorate if is_degraded => Health::Degraded,
         Phase::DiscoveryOnly | Phase::Quorate => Health::Healthy,
         Phase::NoQuorum
         | Phase::NotWritable
@@ -82,17 +84,16 @@ pub fn assess(facts: &Facts<'_>) -> Status {
         | Phase::Recovering
         | Phase::Unreached => Health::Unavailable,
     };
+
+    let is_available = matches!(situation.phase, Phase::Quorate | Phase::Unconfirmed);
+    let local_member = facts.verdict.and_then(|verdict| verdict.member(facts.me));
     Status {
         health,
         summary: situation.summary(),
-        failures_tolerated: matches!(phase, Phase::Quorate | Phase::Unconfirmed)
-            .then(|| situation.failures_tolerated()),
+        failures_tolerated: is_available.then(|| situation.failures_tolerated()),
         is_writable: situation.is_writable(),
         partial_reason: situation.partial_reason(),
-        local_progress: facts
-            .verdict
-            .and_then(|it| it.member(facts.me))
-            .map(|it| facts.progress(it)),
+        local_progress: local_member.map(|member| facts.progress(member)),
         voters: situation.voters,
         problems,
         condition: own_condition(facts),
@@ -102,117 +103,153 @@ pub fn assess(facts: &Facts<'_>) -> Status {
 impl Status {
     /// Returns the first steps for these voters, or none unless each has one.
     pub fn first_steps(&self, voters: &[&str]) -> Vec<Advice> {
-        let about = |name| {
-            self.problems
-                .iter()
-                .find(|it| it.node.as_deref() == Some(name))?
-                .advice
-                .first()
-        };
-        let steps: Option<Vec<_>> = voters.iter().copied().map(about).collect();
-        Advice::merge(steps.into_iter().flatten())
+        let mut steps = Vec::new();
+        for name in voters {
+            let Some(step) = first_step_for(name, &self.problems) else {
+                return Vec::new();
+            };
+            steps.push(step);
+        }
+        Advice::merge(steps.into_iter())
     }
 }
 
 impl Situation<'_> {
+    /// Returns all problems, most urgent first. The later sources leave out what the earlier ones have listed.
     fn problems(&self) -> Vec<Problem> {
         let of_voters = voter_problems(self);
-        let mut problems = [
-            cluster_problems(self, &of_voters),
-            of_voters,
-            other_findings(self),
-        ]
-        .concat();
+        let mut problems = cluster_problems(self, &of_voters);
+        problems.extend(of_voters);
+        problems.extend(other_findings(self));
+
         problems.extend(planned_removal(self, &problems));
         problems.extend(unconfirmed(self, &problems));
         problems.extend(local_problems(self, &problems));
         problems.extend(host_conditions(self, &problems));
+
+        // Notes go last, and within each group, those marked `is_first` lead.
         problems.sort_by_key(|problem| (!problem.degrades, !problem.is_first));
         problems
     }
 
+    /// Describes the cluster's state in one or two sentences.
     fn summary(&self) -> String {
-        let (alive, required, voters) = (
-            self.available,
-            self.facts.quorum.required,
-            self.voters.len(),
-        );
-        let count = format!(
-            "{alive} of {voters} voters {} alive",
-            if alive == 1 { "is" } else { "are" }
-        );
-        let tolerated = self.failures_tolerated();
-        let has_single_copy = self.has_single_copy();
-        match self.phase {
+        let knows_voters = !self.voters.is_empty();
+        let sentence = match self.phase {
+            Phase::Quorate => return self.quorate_summary(),
+            Phase::NotWritable => return self.not_writable_summary(),
+            Phase::NoQuorum => return self.no_quorum_summary(),
             Phase::DiscoveryOnly => {
-                "No server cluster is configured; the agent provides discovery only.".to_owned()
+                "No server cluster is configured; the agent provides discovery only."
             }
-            Phase::Forming if voters == 0 && self.facts.bootstrap.fault.is_some() => {
-                "This agent knows no cluster, and cannot use its state.".to_owned()
+            Phase::Forming if knows_voters => {
+                "The cluster's initial members are agreed; waiting for their servers to start."
             }
-            Phase::Forming if voters == 0 => "No cluster has been bootstrapped yet.".to_owned(),
-            Phase::Forming => {
-                "The cluster's initial members are agreed; waiting for their servers to start.".to_owned()
+            Phase::Forming if self.facts.bootstrap.fault.is_some() => {
+                "This agent knows no cluster, and cannot use its state."
             }
+            Phase::Forming => "No cluster has been bootstrapped yet.",
             Phase::Unconfirmed => {
-                "Writes committed a few seconds ago, but the latest checks cannot confirm that they still do."
-                    .to_owned()
+                "Writes committed a few seconds ago, but the latest checks cannot confirm that \
+                 they still do."
             }
-            Phase::NotWritable if self.replicates_nothing() => {
-                format!(
-                    "{count}, but the cluster cannot commit changes. Each server may still serve its own data."
-                )
-            }
-            Phase::NotWritable => format!("{count}, but the cluster does not accept writes."),
-            Phase::Quorate if tolerated == 0 && alive > required && has_single_copy => {
-                format!("{count}. One failure can make data unavailable or lose it.")
-            }
-            Phase::Quorate if tolerated == 0 && alive > required => {
-                format!("{count}. One failure may stop the cluster.")
-            }
-            Phase::Quorate if tolerated == 0 => format!("{count}. One more failure stops the cluster."),
-            Phase::Quorate => {
-                let exception = if has_single_copy { ", but data that has one copy cannot" } else { "" };
-                format!("{count}. The cluster can tolerate {}{exception}.", plural(tolerated, "failure"))
-            }
-            Phase::NoQuorum if self.facts.quorum.stale || self.may_be_cut_off() => {
-                format!("No quorum is visible from this host: {count}.")
-            }
-            Phase::NoQuorum if voters == 0 || alive >= required => "Quorum cannot be confirmed.".to_owned(),
-            Phase::NoQuorum => format!("Quorum is lost: {count}, and the cluster needs {required}."),
             Phase::Quarantine => {
-                "This host is kept away from the cluster that its state came from.".to_owned()
+                "This host is kept away from the cluster that its state came from."
             }
             Phase::Conflict if !self.rivals.is_empty() => {
-                "Split brain: the cluster that a recovery has replaced still accepts writes.".to_owned()
+                "Split brain: the cluster that a recovery has replaced still accepts writes."
             }
-            Phase::Conflict => "Split brain or a duplicate node id must be resolved.".to_owned(),
-            Phase::Recovering => "The cluster is being recovered.".to_owned(),
-            Phase::Unreached => "The cluster exists, but none of its members is within reach.".to_owned(),
+            Phase::Conflict => "Split brain or a duplicate node id must be resolved.",
+            Phase::Recovering => "The cluster is being recovered.",
+            Phase::Unreached => "The cluster exists, but none of its members is within reach.",
+        };
+        sentence.to_owned()
+    }
+
+    /// Says how many voters are alive, and how many failures the cluster can tolerate.
+    fn quorate_summary(&self) -> String {
+        let count = self.describe_alive_voters();
+        let tolerated = self.failures_tolerated();
+        let has_single_copy = self.has_single_copy();
+
+        if tolerated > 0 {
+            let failures = plural(tolerated, "failure");
+            let exception = if has_single_copy {
+                ", but data that has one copy cannot"
+            } else {
+                ""
+            };
+            return format!("{count}. The cluster can tolerate {failures}{exception}.");
         }
+
+        let has_spare_voter = self.available > self.facts.quorum.required;
+        if !has_spare_voter {
+            format!("{count}. One more failure stops the cluster.")
+        } else if has_single_copy {
+            format!("{count}. One failure can make data unavailable or lose it.")
+        } else {
+            format!("{count}. One failure may stop the cluster.")
+        }
+    }
+
+    fn not_writable_summary(&self) -> String {
+        let count = self.describe_alive_voters();
+        if self.replicates_nothing() {
+            format!(
+                "{count}, but the cluster cannot commit changes. Each server may still serve its \
+                 own data."
+            )
+        } else {
+            format!("{count}, but the cluster does not accept writes.")
+        }
+    }
+
+    fn no_quorum_summary(&self) -> String {
+        let count = self.describe_alive_voters();
+        let required = self.facts.quorum.required;
+
+        if self.facts.quorum.stale || self.may_be_cut_off() {
+            format!("No quorum is visible from this host: {count}.")
+        } else if self.voters.is_empty() || self.available >= required {
+            "Quorum cannot be confirmed.".to_owned()
+        } else {
+            format!("Quorum is lost: {count}, and the cluster needs {required}.")
+        }
+    }
+
+    fn describe_alive_voters(&self) -> String {
+        let alive = self.available;
+        let voters = self.voters.len();
+        let verb = if alive == 1 { "is" } else { "are" };
+        format!("{alive} of {voters} voters {verb} alive")
     }
 
     /// Returns the verdict's tolerance, or less if this agent knows of further failures.
     fn failures_tolerated(&self) -> usize {
-        let surplus = self.available.saturating_sub(self.facts.quorum.required);
-        match self.facts.verdict {
-            _ if self.phase == Phase::Unconfirmed => 0,
-            Some(verdict) => verdict
-                .assess(self.facts.membership)
-                .failures_tolerated
-                .min(surplus),
-            None if self.facts.lacks_verdict() => 0,
-            None => surplus,
+        if self.phase == Phase::Unconfirmed || self.facts.lacks_verdict() {
+            return 0;
         }
+
+        let spare_voters = self.available.saturating_sub(self.facts.quorum.required);
+        let Some(verdict) = self.facts.verdict else {
+            return spare_voters;
+        };
+        let assessment = verdict.assess(self.facts.membership);
+        assessment.failures_tolerated.min(spare_voters)
     }
 
+    /// Returns whether the cluster accepts writes, or `None` if this agent cannot tell.
     fn is_writable(&self) -> Option<bool> {
         match self.phase {
             Phase::Quorate | Phase::NotWritable => self.facts.is_writable(),
             Phase::NoQuorum | Phase::Recovering => {
                 let is_lost =
                     !self.facts.quorum.stale && self.needed() > 0 && !self.voters.is_empty();
-                (is_lost || self.facts.is_writable() == Some(false)).then_some(false)
+                if is_lost || self.facts.is_writable() == Some(false) {
+                    Some(false)
+                } else {
+                    None
+                }
             }
             Phase::DiscoveryOnly
             | Phase::Forming
@@ -223,25 +260,28 @@ impl Situation<'_> {
         }
     }
 
+    /// Returns the evidence that this agent lacks about a running cluster, if any.
     fn partial_reason(&self) -> Option<&'static str> {
-        match self.facts.verdict {
-            _ if matches!(
-                self.phase,
-                Phase::DiscoveryOnly | Phase::Forming | Phase::Quarantine | Phase::Unreached
-            ) =>
-            {
-                None
-            }
-            _ if self.facts.quorum.stale => {
-                Some("this agent has no recent contact with the others")
-            }
-            _ if self.phase == Phase::Unconfirmed => Some("the latest checks were inconclusive"),
-            Some(verdict) => {
-                let is_partial = verdict.assess(self.facts.membership).is_partial
-                    || self.phase == Phase::NoQuorum && verdict.is_writable;
-                is_partial.then_some("not every voter could be checked")
-            }
-            None => Some("no agent has reported whether writes commit and the voters keep up"),
+        let has_no_cluster_to_check = matches!(
+            self.phase,
+            Phase::DiscoveryOnly | Phase::Forming | Phase::Quarantine | Phase::Unreached
+        );
+        if has_no_cluster_to_check {
+            return None;
         }
+
+        if self.facts.quorum.stale {
+            return Some("this agent has no recent contact with the others");
+        }
+        if self.phase == Phase::Unconfirmed {
+            return Some("the latest checks were inconclusive");
+        }
+        let Some(verdict) = self.facts.verdict else {
+            return Some("no agent has reported whether writes commit and the voters keep up");
+        };
+
+        let contradicts_verdict = self.phase == Phase::NoQuorum && verdict.is_writable;
+        let is_partial = verdict.assess(self.facts.membership).is_partial || contradicts_verdict;
+        is_partial.then_some("not every voter could be checked")
     }
 }

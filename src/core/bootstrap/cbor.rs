@@ -178,21 +178,19 @@ pub(super) mod endpoints {
         d: &mut Decoder<'_>,
         _: &mut C,
     ) -> Result<Endpoints, minicbor::decode::Error> {
-        d.map_iter::<String, String>()?
-            .enumerate()
-            .map(|(at, entry)| {
-                let (name, address) = entry?;
-                if at == MAX_ENDPOINTS {
-                    return Err(minicbor::decode::Error::message(
-                        "too many endpoints for one node",
-                    ));
-                }
-                check_endpoint(&address).map_err(minicbor::decode::Error::custom)?;
-                Ok((
-                    name.try_into().map_err(minicbor::decode::Error::custom)?,
-                    address,
-                ))
-            })
-            .collect()
+        let mut endpoints = Endpoints::new();
+        for (index, entry) in d.map_iter::<String, String>()?.enumerate() {
+            let (name, address) = entry?;
+            if index == MAX_ENDPOINTS {
+                return Err(minicbor::decode::Error::message(
+                    "too many endpoints for one node",
+                ));
+            }
+
+            check_endpoint(&address).map_err(minicbor::decode::Error::custom)?;
+            let name = name.try_into().map_err(minicbor::decode::Error::custom)?;
+            endpoints.insert(name, address);
+        }
+        Ok(endpoints)
     }
 }

@@ -22,18 +22,15 @@ use super::{
         server_id::ServerId,
     },
     config::ServerJoinMethod,
-    operator::{override_proposal, override_reply::OverrideReply},
-    replicated::{active_clusters::ActiveClusters, signed_server_report::Report},
+    operator::override_proposal,
+    replicated::active_clusters::ActiveClusters,
     storage::{
         distrust_reasons::UntrustedRecord, record::BootstrapRecord, start_history::EmptyServerClass,
     },
 };
-use crate::{
-    node::{EndpointName, NodeId},
-    signing::Signed,
-};
+use crate::node::NodeId;
 use admission_status::AdmissionDelay;
-use inputs::{DecisionInputs, EmptyDataCheckStatus};
+use inputs::DecisionInputs;
 use instruction::{Conflict, Decision, Group, LocalServerRole};
 use reason::{
     Reason,
@@ -68,39 +65,28 @@ impl DecisionOutcome {
         inputs: &DecisionInputs,
         waiting: &[Reason],
     ) -> Self {
+        let active = saved.active_clusters();
         let context = DecisionContext {
             saved,
             inputs,
-            active: &saved.active_clusters(),
+            active: &active,
         };
-        let selected = context.select_cluster();
         let is_alive = |id| inputs.is_alive(id);
-        let cluster = selected.and_then(|id| context.active.cluster(id, &is_alive));
-        let decision = match (&cluster, context.conflict(selected)) {
-            _ if let Some(fault) = inputs.fault().filter(|it| it.is_quarantine_fault()) => {
-                Decision::Wait {
-                    reasons: vec![fault.clone()],
-                }
-            }
-            (_, Some(conflict)) if conflict.duplicate.is_some() => Decision::Conflict(conflict),
-            _ if saved.pending_override().is_some() => Decision::Wait {
-                reasons: context.pending_override_reason().into_iter().collect(),
-            },
-            (_, Some(conflict)) => Decision::Conflict(conflict),
-            (None, None) => Decision::Wait {
-                reasons: context.reasons_without_cluster(waiting),
-            },
-            (Some(cluster), None) => context.decide_for_cluster(cluster),
-        };
+
+        let selected = context.select_cluster();
+        let cluster = selected.and_then(|id| active.cluster(id, &is_alive));
+        let holders = selected
+            .map(|id| active.holders(id, &is_alive))
+            .unwrap_or_default();
+
+        let decision = context.decision(selected, cluster.as_ref(), waiting);
         let warnings = match &decision {
             Decision::Wait { .. } | Decision::Conflict(_) => Vec::new(),
             Decision::Bootstrap(_) | Decision::Resume(_) | Decision::Join(_) => {
                 context.warnings(&decision, cluster.as_ref())
             }
         };
-        let holders = selected
-            .map(|id| context.active.holders(id, &is_alive))
-            .unwrap_or_default();
+
         Self {
             decision,
             cluster,
@@ -108,6 +94,25 @@ impl DecisionOutcome {
             holders,
         }
     }
+
+    /// Replaces the decision with `wait`, and drops the warnings that accompanied it.
+    pub(super) fn replace_with_wait(&mut self, reasons: Vec<Reason>) {
+        self.decision = Decision::Wait { reasons };
+        self.warnings.clear();
+    }
+}
+
+/// Returns the decision to wait for a single reason.
+fn wait_for(reason: Reason) -> Decision {
+    Decision::Wait {
+        reasons: vec![reason],
+    }
+}
+
+/// Returns the voters in `list` that `other` lacks.
+fn voters_only_in(list: &[Voter], other: &[Voter]) -> UnmatchedVoters {
+    let is_missing = |voter: &&Voter| !other.iter().any(|known| known.is_same_voter(voter));
+    UnmatchedVoters(list.iter().filter(is_missing).cloned().collect())
 }
 
 impl Group {
@@ -117,74 +122,115 @@ impl Group {
 }
 
 impl DecisionContext<'_> {
+    /// Returns the decision for the local server. A quarantine, a conflict or a pending override comes before any
+    /// decision about the selected cluster.
+    fn decision(
+        &self,
+        selected: Option<ClusterId>,
+        cluster: Option<&Cluster>,
+        waiting: &[Reason],
+    ) -> Decision {
+        if let Some(fault) = self.inputs.fault()
+            && fault.is_quarantine_fault()
+        {
+            return wait_for(fault.clone());
+        }
+
+        // A pending override is reported instead of a split brain, but not instead of a duplicate node id.
+        let has_pending_override = self.saved.pending_override().is_some();
+        if let Some(conflict) = self.conflict(selected)
+            && (conflict.duplicate.is_some() || !has_pending_override)
+        {
+            return Decision::Conflict(conflict);
+        }
+        if has_pending_override {
+            let reasons = self.pending_override_reason().into_iter().collect();
+            return Decision::Wait { reasons };
+        }
+
+        match cluster {
+            Some(cluster) => self.decide_for_cluster(cluster),
+            None => Decision::Wait {
+                reasons: self.reasons_without_cluster(waiting),
+            },
+        }
+    }
+
     /// Returns a conflict if another agent uses this node's id, or if several clusters are active and none can be
     /// selected.
     fn conflict(&self, selected: Option<ClusterId>) -> Option<Conflict> {
         let duplicate = self.inputs.peer_view().duplicate;
-        let clusters = &self.active.clusters;
-        let is_open =
-            selected.is_none() && clusters.len() > 1 && self.inputs.pinned_cluster().is_none();
-        if duplicate.is_none() && !is_open {
+        let is_split_brain = selected.is_none()
+            && self.active.clusters.len() > 1
+            && self.inputs.pinned_cluster().is_none();
+        if duplicate.is_none() && !is_split_brain {
             return None;
         }
-        let me = self.saved.node_id();
-        let is_ours = |id: &ClusterId| {
-            clusters[id]
-                .initial_config
-                .as_ref()
-                .is_some_and(|initial_config| initial_config.founder(me).is_some())
-        };
-        let mut ids: Vec<ClusterId> = clusters
-            .keys()
-            .copied()
-            .filter(|_| is_open || selected.is_some())
-            .collect();
-        ids.sort_by_key(|id| (Some(*id) != selected, !is_ours(id)));
-        let mut reasons: Vec<Reason> = duplicate
-            .map(|addr| Reason::DuplicateId { addr })
-            .into_iter()
-            .collect();
+
+        let mut reasons = Vec::new();
+        if let Some(addr) = duplicate {
+            reasons.push(Reason::DuplicateId { addr });
+        }
         reasons.extend(self.saved.doubt.map(UntrustedRecord::reason));
-        if is_open {
-            let disputed = &self.active.directives.disputed_clusters;
-            if !disputed.is_empty() {
-                let clusters = DisplayList(disputed.iter().copied().collect());
-                reasons.push(Reason::OperatorsDisagree { clusters });
-            }
-            reasons.extend(
-                ids[1..]
-                    .iter()
-                    .map(|rival| self.split_brain_reason(ids[0], *rival)),
-            );
-        } else {
-            ids.truncate(1);
+        if !is_split_brain {
+            return Some(Conflict {
+                clusters: selected.into_iter().collect(),
+                duplicate,
+                reasons,
+            });
+        }
+
+        let disputed = &self.active.directives.disputed_clusters;
+        if !disputed.is_empty() {
+            let clusters = DisplayList(disputed.iter().copied().collect());
+            reasons.push(Reason::OperatorsDisagree { clusters });
+        }
+
+        let clusters = self.clusters_with_own_first();
+        for rival in &clusters[1..] {
+            reasons.push(self.split_brain_reason(clusters[0], *rival));
         }
         Some(Conflict {
-            clusters: ids,
+            clusters,
             duplicate,
             reasons,
         })
     }
 
+    /// Returns the active clusters, starting with those that have this node as an initial member.
+    fn clusters_with_own_first(&self) -> Vec<ClusterId> {
+        let me = self.saved.node_id();
+        let clusters = &self.active.clusters;
+        let (mut ids, others): (Vec<ClusterId>, Vec<ClusterId>) = clusters
+            .keys()
+            .copied()
+            .partition(|id| clusters[id].has_founder(me));
+        ids.extend(others);
+        ids
+    }
+
     fn split_brain_reason(&self, ours: ClusterId, rival: ClusterId) -> Reason {
-        let behind = |id: ClusterId| {
-            let evidence = &self.active.clusters[&id];
-            let founders = evidence
-                .initial_config
-                .as_deref()
-                .into_iter()
-                .flat_map(InitialConfig::ids);
-            let by: BTreeSet<NodeId> = founders.chain(evidence.reporters.iter().copied()).collect();
-            let names: BTreeSet<String> =
-                by.into_iter().map(|id| self.inputs.name_of(id)).collect();
-            DisplayList(names.into_iter().collect())
-        };
         Reason::TwoClusters {
             ours,
             rival,
-            behind_ours: behind(ours),
-            behind_rival: behind(rival),
+            behind_ours: self.names_behind(ours),
+            behind_rival: self.names_behind(rival),
         }
+    }
+
+    /// Returns the sorted names of an active cluster's initial members, and of the nodes that report it.
+    fn names_behind(&self, id: ClusterId) -> DisplayList<String> {
+        let evidence = &self.active.clusters[&id];
+        let mut nodes = evidence.reporters.clone();
+        if let Some(initial_config) = &evidence.initial_config {
+            nodes.extend(initial_config.ids());
+        }
+
+        let names: BTreeSet<String> = nodes
+            .into_iter()
+            .map(|id| self.inputs.name_of(id))
+            .collect();
+        DisplayList(names.into_iter().collect())
     }
 
     /// Returns the reason to wait if this node has accepted an operator override that some of its other initial cluster
@@ -194,21 +240,24 @@ impl DecisionContext<'_> {
         let initial_config = saved.pending_override()?;
         let proposal = override_proposal::list_proposals(&saved.knowledge)
             .find(|proposal| proposal.founding == *initial_config)?;
-        let message = |(id, reply): (&NodeId, &Option<OverrideReply>)| {
+
+        let mut missing = Vec::new();
+        for (id, reply) in &proposal.missing {
             let name = inputs.name_of(*id);
-            reply.as_ref().map_or_else(
-                || format!("{name} has not answered"),
-                |reply| format!("{name} {reply}"),
-            )
-        };
-        let others = initial_config
+            missing.push(match reply {
+                Some(reply) => format!("{name} {reply}"),
+                None => format!("{name} has not answered"),
+            });
+        }
+
+        let accepted_by = initial_config
             .ids()
             .filter(|id| !proposal.missing.contains_key(id))
             .collect();
         Some(Reason::OverridePending {
             cluster_id: initial_config.id(),
-            missing: DisplayList(proposal.missing.iter().map(message).collect()),
-            others: Founders(others),
+            missing: DisplayList(missing),
+            others: Founders(accepted_by),
         })
     }
 
@@ -227,84 +276,110 @@ impl DecisionContext<'_> {
     /// Returns a reason why the local server must not start although its cluster is known. For example, its data
     /// belongs to another cluster, or was restored from an old backup.
     fn blocking_reason(&self, cluster: &Cluster, group: &Group) -> Option<Reason> {
-        let Self {
-            saved,
-            inputs,
-            active,
-        } = self;
-        let server = inputs.server();
-        let held = server.filter(|server| server.has_state);
-        let other = held
-            .and_then(|server| server.cluster_id)
-            .filter(|id| *id != cluster.id);
-        let started = saved
-            .notes
-            .as_ref()
-            .filter(|history| history.may_have_started() && history.cluster_id != cluster.id)
-            .filter(|_| !data_identity::proves(inputs, cluster.id));
-        // A cluster is given up by an operator directive, or by an override that this node has accepted.
-        let operator = cluster.founding.as_ref().and_then(InitialConfig::operator);
-        let given_up = |id: &ClusterId| {
-            active.directives.retired_clusters.contains(id)
-                || operator.is_some_and(|operator| operator.overrides.contains(id))
-        };
-        let is_empty = server.is_some_and(|server| !server.has_state);
-        if let Some(id) = other
-            .or(started.map(|history| history.cluster_id))
-            .filter(given_up)
-            .filter(|_| !is_empty)
-        {
-            return Some(Reason::ClusterGivenUp { cluster_id: id });
+        if let Some(reason) = self.other_cluster_reason(cluster) {
+            return Some(reason);
         }
-        if let Some(other) = other {
+        if let Some(reason) = self.unconfirmed_claim_reason(cluster.id) {
+            return Some(reason);
+        }
+        if group.me.voter
+            && let Some(addr) = self.migrated_duplicate()
+        {
+            return Some(Reason::DuplicateId { addr });
+        }
+        if let Some(reason) = self.outdated_data_reason(cluster) {
+            return Some(reason);
+        }
+
+        let server = self.inputs.server_with_data()?;
+        let other_agent = self.other_holder(cluster, &server.server_id, group)?;
+        Some(Reason::ServerIdTaken {
+            server_id: server.server_id.clone(),
+            by: self.inputs.name_of(other_agent),
+        })
+    }
+
+    /// Returns the reason to wait if the local server has data of a cluster other than `cluster`, or may have data of one
+    /// that was given up.
+    fn other_cluster_reason(&self, cluster: &Cluster) -> Option<Reason> {
+        let Self { saved, inputs, .. } = self;
+        if inputs.server_is_empty() {
+            return None;
+        }
+
+        let reported = inputs.server().and_then(|server| server.cluster_id);
+        if let Some(reported) = reported
+            && reported != cluster.id
+        {
+            if self.is_given_up(reported, cluster) {
+                return Some(Reason::ClusterGivenUp {
+                    cluster_id: reported,
+                });
+            }
             return Some(Reason::ServerDisagrees {
-                server: other,
+                server: reported,
                 known: cluster.id,
             });
         }
-        let evidence = &active.clusters[&cluster.id];
-        if evidence.initial_config.is_none()
-            && !evidence.reporters.iter().any(|id| inputs.is_alive(*id))
-        {
-            let by = DisplayList(
-                evidence
-                    .reporters
-                    .iter()
-                    .map(|id| inputs.name_of(*id))
-                    .collect(),
-            );
-            return Some(Reason::ClaimUnconfirmed {
-                cluster_id: cluster.id,
-                by,
-            });
-        }
-        if let Some(addr) = self.migrated_duplicate().filter(|_| group.me.voter) {
-            return Some(Reason::DuplicateId { addr });
-        }
-        if let Some(server) = held
-            && let Some(shows) = server.starts
-            && let Some(known) = saved
-                .highest_progress(&server.server_id, cluster.id)
-                .filter(|known| shows < *known)
-        {
-            let has_driver = inputs.config().entry != ServerJoinMethod::Free;
-            let outdated = if has_driver {
-                Reason::ServerBehind { shows, known }
-            } else {
-                Reason::ServerStateOld { shows, known }
-            };
-            return snapshot_restore::unconfirmed_reason(cluster, inputs).or(Some(outdated));
-        }
-        if let Some(server) = held
-            && let Some(by) = self.other_holder(cluster, &server.server_id, group)
-        {
-            let by = inputs.name_of(by);
-            return Some(Reason::ServerIdTaken {
-                server_id: server.server_id.clone(),
-                by,
+
+        // The server names no other cluster, but the start history may.
+        let started = saved.started_cluster()?;
+        let may_have_other_data =
+            started != cluster.id && !data_identity::proves(inputs, cluster.id);
+        if may_have_other_data && self.is_given_up(started, cluster) {
+            return Some(Reason::ClusterGivenUp {
+                cluster_id: started,
             });
         }
         None
+    }
+
+    /// Returns true if the cluster `id` was given up by an operator directive, or by the override that created
+    /// `selected`.
+    fn is_given_up(&self, id: ClusterId, selected: &Cluster) -> bool {
+        let initial_config = selected.founding.as_ref();
+        let is_overridden =
+            initial_config.is_some_and(|initial_config| initial_config.replaces(id));
+        is_overridden || self.active.directives.retired_clusters.contains(&id)
+    }
+
+    /// Returns the reason to wait if the cluster is known only from the reports of nodes that are not alive.
+    fn unconfirmed_claim_reason(&self, cluster_id: ClusterId) -> Option<Reason> {
+        let evidence = &self.active.clusters[&cluster_id];
+        let reporters = &evidence.reporters;
+        let is_confirmed = evidence.initial_config.is_some()
+            || reporters.iter().any(|id| self.inputs.is_alive(*id));
+        if is_confirmed {
+            return None;
+        }
+
+        let names = reporters.iter().map(|id| self.inputs.name_of(*id));
+        Some(Reason::ClaimUnconfirmed {
+            cluster_id,
+            by: DisplayList(names.collect()),
+        })
+    }
+
+    /// Returns the reason to wait if the local server's progress counter is lower than one that was recorded for it.
+    fn outdated_data_reason(&self, cluster: &Cluster) -> Option<Reason> {
+        let Self { saved, inputs, .. } = self;
+        let server = inputs.server_with_data()?;
+        let shows = server.starts?;
+        let known = saved.highest_progress(&server.server_id, cluster.id)?;
+        if shows >= known {
+            return None;
+        }
+
+        if let Some(reason) = snapshot_restore::unconfirmed_reason(cluster, inputs) {
+            return Some(reason);
+        }
+
+        let has_driver = inputs.config().entry != ServerJoinMethod::Free;
+        if has_driver {
+            Some(Reason::ServerBehind { shows, known })
+        } else {
+            Some(Reason::ServerStateOld { shows, known })
+        }
     }
 
     /// Returns another live agent whose server uses the same server id in this cluster, which suggests that a data
@@ -320,13 +395,17 @@ impl DecisionContext<'_> {
         if group.me.founder || group.voters.iter().any(|voter| voter.id == Some(me)) {
             return None;
         }
-        let holds = |(reporter, report): (&NodeId, &Signed<Report>)| {
-            let same = report.holds.as_ref().is_some_and(|holding| {
-                holding.cluster_id == cluster.id && holding.server_id == *server_id
-            });
-            (same && *reporter != me && self.inputs.is_alive(*reporter)).then_some(*reporter)
-        };
-        self.saved.knowledge.reports.iter().find_map(holds)
+
+        for (reporter, report) in &self.saved.knowledge.reports {
+            let Some(claim) = &report.holds else {
+                continue;
+            };
+            let is_same_server = claim.cluster_id == cluster.id && claim.server_id == *server_id;
+            if is_same_server && *reporter != me && self.inputs.is_alive(*reporter) {
+                return Some(*reporter);
+            }
+        }
+        None
     }
 
     /// Chooses between `bootstrap`, `resume`, `join` and `wait` once a cluster is selected. This is the main decision
@@ -334,101 +413,143 @@ impl DecisionContext<'_> {
     fn decide_for_cluster(&self, cluster: &Cluster) -> Decision {
         let group = self.group(cluster);
         if let Some(reason) = self.blocking_reason(cluster, &group) {
-            return Decision::Wait {
-                reasons: vec![reason],
-            };
+            return wait_for(reason);
         }
-        let Self { saved, inputs, .. } = self;
-        let history = saved.start_history(cluster.id);
-        let holds_data = inputs.server_holds_data();
-        let blank = inputs
-            .server()
-            .filter(|server| !server.has_state)
-            .map(|server| {
-                let history = history.filter(|history| !inputs.is_repeated_start_request(history));
-                history.map_or(EmptyServerClass::New, |history| {
-                    history.classify_empty_server(server)
-                })
-            });
-        let lost = || Decision::Wait {
-            reasons: vec![Reason::ServerStateLost {
-                cluster_id: cluster.id,
-            }],
+
+        let empty_server = self.classify_empty_server(cluster.id);
+        let may_reuse_endpoint = match empty_server {
+            Some(EmptyServerClass::New) => true,
+            Some(EmptyServerClass::PossibleDataLoss) => !group.me.voter,
+            None => false,
         };
-        if blank.is_some_and(|class| class == EmptyServerClass::New || !group.me.voter)
-            && let Some(reason) = self.reused_endpoint_reason(cluster, &group)
-        {
-            return Decision::Wait {
-                reasons: vec![reason],
-            };
+        if may_reuse_endpoint && let Some(reason) = self.reused_endpoint_reason(cluster, &group) {
+            return wait_for(reason);
         }
+
         if !group.me.voter {
-            let was_voter = group.me.founder || history.is_some_and(|history| history.named);
-            let is_held_back = if holds_data {
-                was_voter
-            } else {
-                inputs.config().entry != ServerJoinMethod::Free
-            };
-            return if holds_data && group.voters.is_empty() {
-                data_identity::group_from_data(saved, inputs, self.active, cluster, group)
-                    .map_or_else(
-                        |reason| Decision::Wait {
-                            reasons: vec![reason],
-                        },
-                        Decision::Resume,
-                    )
-            } else if holds_data && history.is_some_and(|history| history.newcomer) {
-                Decision::Join(group)
-            } else if let Some(reason) = self.admission_wait_reason(cluster.id, is_held_back) {
-                Decision::Wait {
-                    reasons: vec![reason],
-                }
-            } else if self.holds_unidentified_data(cluster) {
-                Decision::Wait {
-                    reasons: vec![Reason::ServerHoldsData],
-                }
-            } else {
-                Decision::Join(group)
-            };
+            return self.decide_for_non_voter(cluster, group);
         }
-        let is_readmitted = history.is_some_and(|history| history.is_readmitted(group.me.ordinal))
-            || inputs.is_added_again(cluster.id);
-        if !group.me.founder || is_readmitted {
-            return match blank {
-                None => Decision::Resume(group),
-                Some(EmptyServerClass::PossibleDataLoss) if is_readmitted => Decision::Join(group),
-                Some(EmptyServerClass::New) => Decision::Join(group),
-                Some(EmptyServerClass::PossibleDataLoss) => lost(),
-            };
+
+        let history = self.saved.start_history(cluster.id);
+        let has_new_ordinal =
+            history.is_some_and(|history| history.is_readmitted(group.me.ordinal));
+        let is_readmitted = has_new_ordinal || self.inputs.is_added_again(cluster.id);
+        if group.me.founder && !is_readmitted {
+            return self.decide_for_founder(cluster, group, empty_server);
         }
-        let wait = |reason: Reason| Decision::Wait {
-            reasons: vec![reason],
-        };
-        let EmptyDataCheckStatus {
-            has_passed,
-            is_start_held: is_held,
-            unconfirmed: unseen,
-        } = inputs.empty_data_check();
-        match (blank, inputs.fault()) {
-            (None, _) if cluster.established => Decision::Resume(group),
-            (_, None) if !self.consents_to_be_founder(cluster) => wait(Reason::NotAccepted {
+
+        // This voter was added to the running cluster, so it never initialises one.
+        match empty_server {
+            None => Decision::Resume(group),
+            Some(EmptyServerClass::New) => Decision::Join(group),
+            Some(EmptyServerClass::PossibleDataLoss) if is_readmitted => Decision::Join(group),
+            Some(EmptyServerClass::PossibleDataLoss) => wait_for(Reason::ServerStateLost {
                 cluster_id: cluster.id,
             }),
-            (Some(EmptyServerClass::PossibleDataLoss), _) if cluster.established => lost(),
-            (Some(EmptyServerClass::PossibleDataLoss), _) if !has_passed => {
-                wait(Reason::StateLostUnseen {
-                    cluster_id: cluster.id,
-                    unseen: DisplayList(unseen.iter().map(|id| inputs.name_of(*id)).collect()),
-                    founders: group.founder_ids(),
-                })
-            }
-            (_, Some(fault)) => wait(fault.clone()),
-            (Some(_), None) if *is_held => wait(Reason::OthersLook),
-            (Some(_), None) => self
-                .founder_moved_reason(&group)
-                .map_or(Decision::Bootstrap(group), wait),
-            (None, None) => Decision::Bootstrap(group),
         }
+    }
+
+    /// Returns whether the empty local server is new or may have lost its data. Returns `None` if the server has data or
+    /// has not reported.
+    fn classify_empty_server(&self, cluster_id: ClusterId) -> Option<EmptyServerClass> {
+        let server = self.inputs.server()?;
+        if server.has_state {
+            return None;
+        }
+
+        let Some(history) = self.saved.start_history(cluster_id) else {
+            return Some(EmptyServerClass::New);
+        };
+        if self.inputs.is_repeated_start_request(history) {
+            return Some(EmptyServerClass::New);
+        }
+        Some(history.classify_empty_server(server))
+    }
+
+    /// Decides for a local server that is not in the voter list.
+    fn decide_for_non_voter(&self, cluster: &Cluster, group: Group) -> Decision {
+        let Self {
+            saved,
+            inputs,
+            active,
+        } = self;
+        let history = saved.start_history(cluster.id);
+        let holds_data = inputs.server_holds_data();
+
+        // Without any voter list, nothing says that this server was removed.
+        if holds_data && group.voters.is_empty() {
+            return match data_identity::group_from_data(saved, inputs, active, cluster, group) {
+                Ok(group) => Decision::Resume(group),
+                Err(reason) => wait_for(reason),
+            };
+        }
+
+        let has_unfinished_join = holds_data && history.is_some_and(|history| history.newcomer);
+        if has_unfinished_join {
+            return Decision::Join(group);
+        }
+
+        let was_voter = group.me.founder || history.is_some_and(|history| history.named);
+        let needs_confirmation = if holds_data {
+            was_voter
+        } else {
+            inputs.config().entry != ServerJoinMethod::Free
+        };
+        if let Some(reason) = self.admission_wait_reason(cluster.id, needs_confirmation) {
+            return wait_for(reason);
+        }
+
+        if self.holds_unidentified_data(cluster) {
+            return wait_for(Reason::ServerHoldsData);
+        }
+        Decision::Join(group)
+    }
+
+    /// Decides for a voter that is an initial member and has not been removed and added again. `empty_server` is `None`
+    /// if the server has data or has not reported.
+    fn decide_for_founder(
+        &self,
+        cluster: &Cluster,
+        group: Group,
+        empty_server: Option<EmptyServerClass>,
+    ) -> Decision {
+        let inputs = self.inputs;
+        let cluster_id = cluster.id;
+        let is_empty = empty_server.is_some();
+        if cluster.established && !is_empty {
+            return Decision::Resume(group);
+        }
+
+        if inputs.fault().is_none() && !self.consents_to_be_founder(cluster) {
+            return wait_for(Reason::NotAccepted { cluster_id });
+        }
+
+        // A server that may have lost data initialises again only if no other server can depend on its lost writes.
+        let check = inputs.empty_data_check();
+        if empty_server == Some(EmptyServerClass::PossibleDataLoss) {
+            if cluster.established {
+                return wait_for(Reason::ServerStateLost { cluster_id });
+            }
+            if !check.has_passed {
+                let unconfirmed = check.unconfirmed.iter().map(|id| inputs.name_of(*id));
+                return wait_for(Reason::StateLostUnseen {
+                    cluster_id,
+                    unseen: DisplayList(unconfirmed.collect()),
+                    founders: group.founder_ids(),
+                });
+            }
+        }
+
+        if let Some(fault) = inputs.fault() {
+            return wait_for(fault.clone());
+        }
+        if is_empty && check.is_start_held {
+            return wait_for(Reason::OthersLook);
+        }
+        if is_empty && let Some(reason) = self.founder_moved_reason(&group) {
+            return wait_for(reason);
+        }
+        Decision::Bootstrap(group)
     }
 
     /// Returns the reason to wait for an empty server at a voter's endpoint. If the agents manage the members, the
@@ -446,18 +567,30 @@ impl DecisionContext<'_> {
     /// Returns the reason why the local server, which is not a voter, must not start yet. Returns `None` once the
     /// leader's agent confirms that the server is a cluster member.
     ///
-    /// If `is_held_back` is true, the server needs that confirmation to start. If it is false, the server waits only if
+    /// If `needs_confirmation` is true, the server needs that confirmation to start. If it is false, the server waits only if
     /// it has data and the leader's agent reports that it was removed.
-    fn admission_wait_reason(&self, id: ClusterId, is_held_back: bool) -> Option<Reason> {
-        let status = self.inputs.admission_status(id);
-        let wait = status.and_then(|status| status.wait.as_ref());
-        match (self.inputs.server_holds_data(), wait) {
-            _ if status.is_some_and(|status| status.is_listed) => None,
-            (true, Some(AdmissionDelay::Removed)) => Some(Reason::RemovedVoter { cluster_id: id }),
-            _ if !is_held_back => None,
-            (true, _) => Some(Reason::RemovedVoter { cluster_id: id }),
-            (false, Some(wait)) => Some(wait.reason(id)),
-            (false, None) => Some(Reason::NobodyAdmits),
+    fn admission_wait_reason(
+        &self,
+        cluster_id: ClusterId,
+        needs_confirmation: bool,
+    ) -> Option<Reason> {
+        let status = self.inputs.admission_status(cluster_id);
+        if status.is_some_and(|status| status.is_listed) {
+            return None;
+        }
+
+        let delay = status.and_then(|status| status.wait.as_ref());
+        if self.inputs.server_holds_data() {
+            let counts_as_removed = needs_confirmation || delay == Some(&AdmissionDelay::Removed);
+            return counts_as_removed.then_some(Reason::RemovedVoter { cluster_id });
+        }
+
+        if !needs_confirmation {
+            return None;
+        }
+        match delay {
+            Some(delay) => Some(delay.reason(cluster_id)),
+            None => Some(Reason::NobodyAdmits),
         }
     }
 
@@ -466,12 +599,20 @@ impl DecisionContext<'_> {
     /// expect.
     fn founder_moved_reason(&self, group: &Group) -> Option<Reason> {
         let me = self.inputs.own_entry();
-        let founded = group.founders.iter().find(|founder| founder.id == me.id)?;
-        let is_other =
-            |name: &&EndpointName| me.endpoints.get(*name) != founded.endpoints.get(*name);
-        let endpoints: Vec<_> = founded.endpoints.keys().filter(is_other).cloned().collect();
-        (!endpoints.is_empty()).then(|| Reason::FounderMoved {
-            endpoints: DisplayList(endpoints),
+        let agreed = group.founders.iter().find(|founder| founder.id == me.id)?;
+
+        let mut changed = Vec::new();
+        for (name, address) in &agreed.endpoints {
+            if me.endpoints.get(name) != Some(address) {
+                changed.push(name.clone());
+            }
+        }
+        if changed.is_empty() {
+            return None;
+        }
+
+        Some(Reason::FounderMoved {
+            endpoints: DisplayList(changed),
             founders: group.founder_ids(),
         })
     }
@@ -479,25 +620,27 @@ impl DecisionContext<'_> {
     /// Collects the warnings that accompany a `bootstrap`, `resume` or `join` decision.
     fn warnings(&self, decision: &Decision, cluster: Option<&Cluster>) -> Vec<Reason> {
         let Self { inputs, active, .. } = self;
-        let mut warnings = Vec::new();
         let Some(cluster) = cluster else {
-            return warnings;
+            return Vec::new();
         };
+
+        let mut warnings = Vec::new();
         if let Decision::Join(group) = decision {
-            let status = inputs.admission_status(cluster.id);
-            let status = status.filter(|it| !group.members.is_empty() && !it.is_readmission());
-            let wait = status.and_then(|status| status.wait.as_ref());
-            let wait = wait.filter(|wait| !matches!(wait, AdmissionDelay::Other(..)));
-            warnings.extend(wait.map(|wait| wait.reason(cluster.id)));
+            warnings.extend(self.delayed_promotion_warning(cluster.id, group));
         }
-        let rivals = active.clusters.keys().filter(|id| **id != cluster.id);
-        warnings.extend(rivals.map(|rival| self.split_brain_reason(cluster.id, *rival)));
-        if let Some(server) = inputs.misreported().filter(|server| *server != cluster.id) {
+
+        for rival in active.clusters.keys().filter(|id| **id != cluster.id) {
+            warnings.push(self.split_brain_reason(cluster.id, *rival));
+        }
+        if let Some(server) = inputs.misreported()
+            && server != cluster.id
+        {
             warnings.push(Reason::ServerDisagrees {
                 server,
                 known: cluster.id,
             });
         }
+
         if let Some([one, other]) = active.differing_lists(cluster.id, &|id| inputs.is_alive(id)) {
             warnings.push(Reason::VotersDiffer {
                 one: DisplayList(one),
@@ -505,86 +648,111 @@ impl DecisionContext<'_> {
             });
         }
         warnings.extend(self.members_differ_warning(cluster));
+
         if matches!(decision, Decision::Bootstrap(_)) && inputs.server().is_none() {
             warnings.push(Reason::ServerUnknown);
         }
         warnings
     }
 
-    /// Returns a warning if the local server's own voter list differs from the list that the agents use.
-    fn members_differ_warning(&self, cluster: &Cluster) -> Option<Reason> {
-        let list = self
-            .inputs
-            .server_list()
-            .filter(|list| list.cluster_id == cluster.id)?;
-        let listed = list
-            .resolve(
-                cluster,
-                &reused_endpoint::known_agents(cluster, self.saved, self.inputs),
-            )
-            .ok()?;
-        let only = |one: &[Voter], other: &[Voter]| {
-            let is_missing = |voter: &&Voter| !other.iter().any(|known| known.is_same_voter(voter));
-            UnmatchedVoters(one.iter().filter(is_missing).cloned().collect())
-        };
-        let (server, counting) = (
-            only(&listed, &cluster.voters),
-            only(&cluster.voters, &listed),
-        );
-        let differ = !(server.0.is_empty() && counting.0.is_empty());
-        differ.then_some(Reason::MembersDiffer { server, counting })
+    /// Returns the reason why the local server, which has been added to the cluster, is not promoted to voter yet. A
+    /// reason in free text is left out.
+    fn delayed_promotion_warning(&self, cluster_id: ClusterId, group: &Group) -> Option<Reason> {
+        let status = self.inputs.admission_status(cluster_id)?;
+        if group.members.is_empty() || status.is_readmission() {
+            return None;
+        }
+
+        let delay = status.wait.as_ref()?;
+        if matches!(delay, AdmissionDelay::Other(..)) {
+            return None;
+        }
+        Some(delay.reason(cluster_id))
     }
 
+    /// Returns a warning if the local server's own voter list differs from the list that the agents use.
+    fn members_differ_warning(&self, cluster: &Cluster) -> Option<Reason> {
+        let report = self.inputs.server_list()?;
+        if report.cluster_id != cluster.id {
+            return None;
+        }
+
+        let agents = reused_endpoint::known_agents(cluster, self.saved, self.inputs);
+        let server_voters = report.resolve(cluster, &agents).ok()?;
+        let only_at_server = voters_only_in(&server_voters, &cluster.voters);
+        let only_at_agent = voters_only_in(&cluster.voters, &server_voters);
+        if only_at_server.0.is_empty() && only_at_agent.0.is_empty() {
+            return None;
+        }
+
+        Some(Reason::MembersDiffer {
+            server: only_at_server,
+            counting: only_at_agent,
+        })
+    }
+
+    /// Describes `cluster`, and the local server's role in it, for a decision that starts the server.
     fn group(&self, cluster: &Cluster) -> Group {
+        let voters = self.voters_as_announced(cluster);
+        let members = match self.inputs.admission_status(cluster.id) {
+            Some(status) if status.is_listed => status.members.clone(),
+            Some(_) | None => Vec::new(),
+        };
+        let founders = cluster.founding.as_ref().map(InitialConfig::founders);
+        let role = self.local_role(cluster, &voters, &members);
+
+        Group {
+            cluster_id: cluster.id,
+            established: cluster.established,
+            me: role,
+            founders: founders.unwrap_or_default().to_vec(),
+            recovers: role.voter && self.inputs.recovering_cluster() == Some(cluster.id),
+            members,
+            voters,
+        }
+    }
+
+    /// Returns the cluster's voters, with the names and endpoints that their agents announce now.
+    fn voters_as_announced(&self, cluster: &Cluster) -> Vec<Voter> {
+        let mut voters = cluster.voters.clone();
+        for voter in &mut voters {
+            if let Some(announced) = voter.id.and_then(|id| self.inputs.announced(id)) {
+                voter.name = Some(VoterName(announced.name.clone()));
+                voter.endpoints.clone_from(&announced.endpoints);
+            }
+        }
+        voters
+    }
+
+    /// Finds the local server among the initial members, the `voters` and the `members` that the leader's agent lists.
+    fn local_role(
+        &self,
+        cluster: &Cluster,
+        voters: &[Voter],
+        members: &[Voter],
+    ) -> LocalServerRole {
         let Self {
             saved,
             inputs,
             active,
         } = self;
-        let me = inputs.own_entry();
-        let seat =
-            active.represented_founder(cluster.id, saved.node_id(), &|id| inputs.is_alive(id));
-        let initial_config = cluster.founding.as_ref();
-        let mut voters = cluster.voters.clone();
-        for voter in &mut voters {
-            let now = voter.id.and_then(|id| inputs.announced(id));
-            if let Some(now) = now {
-                voter.name = Some(VoterName(now.name.clone()));
-                voter.endpoints.clone_from(&now.endpoints);
-            }
-        }
-        let status = inputs
-            .admission_status(cluster.id)
-            .filter(|status| status.is_listed);
-        let mine = voters
-            .iter()
-            .find(|voter| voter.is(saved.node_id(), &me.endpoints));
-        let listed = status.and_then(|status| {
-            status
-                .members
-                .iter()
-                .find(|it| it.is(saved.node_id(), &me.endpoints))
-        });
+        let me = saved.node_id();
+        let is_local = |server: &&Voter| server.is(me, &inputs.own_entry().endpoints);
+        let as_voter = voters.iter().find(is_local);
+        let as_member = members.iter().find(is_local);
+        let as_founder = active.represented_founder(cluster.id, me, &|id| inputs.is_alive(id));
+
         // A founder that was removed from the cluster is never given its old ordinal again.
-        let founded = seat.filter(|_| mine.is_some() || !cluster.established);
-        let founded = founded.and_then(|seat| initial_config?.ordinal(seat));
-        Group {
-            cluster_id: cluster.id,
-            established: cluster.established,
-            me: LocalServerRole {
-                founder: seat.is_some(),
-                voter: mine.is_some(),
-                ordinal: mine.or(listed).and_then(|voter| voter.ordinal).or(founded),
-            },
-            founders: initial_config
-                .map(InitialConfig::founders)
-                .unwrap_or_default()
-                .to_vec(),
-            recovers: mine.is_some() && inputs.recovering_cluster() == Some(cluster.id),
-            members: status
-                .map(|status| status.members.clone())
-                .unwrap_or_default(),
-            voters,
+        let mut ordinal = as_voter.or(as_member).and_then(|entry| entry.ordinal);
+        let is_removed = cluster.established && as_voter.is_none();
+        if ordinal.is_none() && !is_removed {
+            ordinal = as_founder.and_then(|id| cluster.founding.as_ref()?.ordinal(id));
+        }
+
+        LocalServerRole {
+            founder: as_founder.is_some(),
+            voter: as_voter.is_some(),
+            ordinal,
         }
     }
 }

@@ -66,22 +66,23 @@ impl ProtocolCheckResults {
             .iter()
             .filter(|(addr, _)| electorate.silent.contains(addr))
             .collect();
+
         // Upgrading this agent comes first, because it changes which peers are incompatible.
-        let (_, mismatch) = peers
+        let newer_peer = peers
             .iter()
-            .find(|(_, mismatch)| **mismatch == PeerProtocolMismatch::Newer)
-            .or(peers.first())?;
-        let names = DisplayList(
-            peers
-                .iter()
-                .map(|(addr, mismatch)| format!("{addr} ({mismatch})"))
-                .collect(),
+            .find(|(_, mismatch)| **mismatch == PeerProtocolMismatch::Newer);
+        let (_, mismatch) = newer_peer.or(peers.first())?;
+        let remedy = format!(
+            "{}; if that peer is gone or unrelated, remove it from the seeds or run \
+             `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is no \
+             gossip key)",
+            mismatch.remedy()
         );
-        Some(WaitCause::INCOMPATIBLE_PEER.reason(&names.to_string(), &format!(
-                "{}; if that peer is gone or unrelated, remove it from the seeds or run `chronik-agent bootstrap vouch --gone \
-                 ADDR` (on every waiting agent if there is no gossip key)",
-                mismatch.remedy()
-            ),
-        ))
+
+        let names = peers
+            .iter()
+            .map(|(addr, mismatch)| format!("{addr} ({mismatch})"));
+        let details = DisplayList(names.collect()).to_string();
+        Some(WaitCause::INCOMPATIBLE_PEER.reason(&details, &remedy))
     }
 }

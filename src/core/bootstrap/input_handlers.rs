@@ -15,7 +15,6 @@ use super::{
         all_founders_empty_check::EmptyDataRequests,
         cluster_selection, data_identity,
         inputs::EmptyDataCheckStatus,
-        instruction::Decision,
         reason::{Reason, wait_cause::WaitCause},
         recovery::{self, CancelRefused, PendingRecovery, RecoveryRequest},
         reused_endpoint::known_agents,
@@ -30,15 +29,13 @@ use super::{
     },
     paxos::{preconditions::BallotPreconditions, proposer::Proposer},
     replicated::{
+        active_clusters::ActiveClusters,
         anti_entropy::StateSyncAction,
         signed_server_report::{GroupReport, ListIndex},
         state::{DirectiveScope, ReplicatedState},
     },
     server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport},
-    storage::{
-        data_progress,
-        start_history::{EmptyServerClass, StartHistory},
-    },
+    storage::{data_progress, start_history::EmptyServerClass},
     timers::MAX_PEERS_PER_BATCH,
 };
 use crate::node::{NodeId, Role};
@@ -54,7 +51,7 @@ impl Bootstrap {
     pub(crate) fn set_running_servers(&mut self, mut agents: impl Iterator<Item = NodeId>) {
         let has_running_voter = self
             .cluster()
-            .is_some_and(|it| agents.any(|id| it.has_voter(id)));
+            .is_some_and(|cluster| agents.any(|id| cluster.has_voter(id)));
         self.rollback_guard.is_cluster_down =
             self.config().entry != ServerJoinMethod::Free && !has_running_voter;
     }
@@ -83,13 +80,10 @@ impl Bootstrap {
         if self.inputs.fault().is_some() {
             return Err(OverrideRefused::Fault);
         }
-        if cluster_selection::bypasses_founders(
-            founders,
-            &self.inputs,
-            self.outcome.cluster.as_ref(),
-        ) {
+        if cluster_selection::bypasses_founders(founders, &self.inputs, self.cluster()) {
             return Err(OverrideRefused::Nobody);
         }
+
         let certificate = operator::build_override(
             self.paxos.record(),
             founders,
@@ -99,15 +93,16 @@ impl Bootstrap {
             by,
             self.inputs.server_data_state(now),
         )?;
-        let (id, is_founder) = (
-            certificate.id(),
-            certificate.founder(self.paxos.me()).is_some(),
-        );
+        let id = certificate.id();
+        let is_founder = certificate.founder(self.paxos.me()).is_some();
+
         self.paxos.store_certificate(certificate);
         if is_founder {
-            self.paxos
-                .update_report(|own| _ = own.consents.insert(id, OverrideReply::Accepted));
+            self.paxos.update_report(|own| {
+                own.consents.insert(id, OverrideReply::Accepted);
+            });
         }
+
         self.broadcast_state();
         self.finish_input(now);
         Ok(id)
@@ -123,6 +118,7 @@ impl Bootstrap {
         if report.has_state {
             self.inputs.end_wait();
         }
+
         let report = data_progress::infer_cluster_id(report, &self.inputs, &self.outcome.decision);
         self.inputs.set_server(report);
         self.end_restore_confirmation();
@@ -135,15 +131,20 @@ impl Bootstrap {
             return;
         };
         let record = self.paxos.record();
-        if let Some(group) =
+        let Some(group) =
             snapshot_restore::report_ending_confirmation(cluster, record, &self.inputs)
-            && !self
-                .rollback_guard
-                .is_waiting(cluster, record, &self.inputs)
+        else {
+            return;
+        };
+        if self
+            .rollback_guard
+            .is_waiting(cluster, record, &self.inputs)
         {
-            self.paxos.update_report(|own| own.group = Some(group));
-            self.broadcast_state();
+            return;
         }
+
+        self.paxos.update_report(|own| own.group = Some(group));
+        self.broadcast_state();
     }
 
     /// Records the local server's id and whether it has data, like [`Self::server_attests`].
@@ -175,30 +176,30 @@ impl Bootstrap {
         now: Instant,
     ) -> Result<(), ReportRefused> {
         let kept = report.cluster_id;
-        let is_restored = report.adopt
+        let adopts_local_data = report.adopt
             && self.inputs.pinned_cluster().is_none()
             && data_identity::derived_id(&self.inputs) == Some(kept)
             && data_identity::proves(&self.inputs, kept);
-        if let Some(known) = self
+        let other_cluster = self
             .cluster()
             .map(|cluster| cluster.id)
-            .filter(|id| is_restored && *id != kept)
-        {
+            .filter(|id| *id != kept);
+
+        if adopts_local_data && let Some(replaced) = other_cluster {
+            // An invalid voter list must be refused before anything is replaced.
             let cluster = Cluster::reported(kept);
-            report.resolve(
-                &cluster,
-                &known_agents(&cluster, self.paxos.record(), &self.inputs),
-            )?;
+            let agents = known_agents(&cluster, self.paxos.record(), &self.inputs);
+            report.resolve(&cluster, &agents)?;
+
             // This directive overrules earlier ones, so it must repeat what they gave up.
             let earlier = self.paxos.record().active_clusters().directives;
-            let ended = earlier
-                .retired_clusters
-                .difference(&earlier.disputed_clusters)
-                .copied();
-            let given_up = ended.chain([known]).filter(|id| *id != kept).collect();
+            let mut given_up: BTreeSet<ClusterId> = earlier.ended_clusters().collect();
+            given_up.insert(replaced);
+            given_up.remove(&kept);
             self.paxos
                 .issue_directive(DirectiveAction::Keep { kept, given_up }, by);
         }
+
         self.established(report, now)
     }
 
@@ -214,12 +215,11 @@ impl Bootstrap {
     /// Handles an unsolicited push of a peer's replicated state. If it has new entries, requests the state from that
     /// peer, because only a response to a request is trusted.
     pub(super) fn handle_state_push(&mut self, from: NodeId, theirs: &ReplicatedState) {
-        let Config {
-            cluster_name,
-            words: scope,
-            ..
-        } = self.inputs.config();
-        if self.paxos.would_learn(theirs, cluster_name, *scope) {
+        let config = self.inputs.config();
+        if self
+            .paxos
+            .would_learn(theirs, &config.cluster_name, config.words)
+        {
             self.request_state(from);
         }
     }
@@ -235,16 +235,17 @@ impl Bootstrap {
         response: &ReplicatedStateResponse,
         now: Instant,
     ) {
-        let Config {
-            cluster_name,
-            words: scope,
-            ..
-        } = self.inputs.config();
-        if !self.timers.complete_state_request(from, response.number) {
+        let was_requested = self.timers.complete_state_request(from, response.number);
+        if !was_requested {
             return;
         }
         self.rollback_guard.record_response(from);
-        if self.paxos.learn(&response.knowledge, cluster_name, *scope) {
+
+        let config = self.inputs.config();
+        let has_changed = self
+            .paxos
+            .learn(&response.knowledge, &config.cluster_name, config.words);
+        if has_changed {
             self.timers.record_synced(&self.inputs.replica_ids(), now);
         }
     }
@@ -259,90 +260,126 @@ impl Bootstrap {
         self.outbox.push(id, Body::Ask(number));
     }
 
+    /// Validates the local server's voter list and publishes it. The list ends any pending recovery and the rollback check.
     pub(super) fn apply_established_report(
         &mut self,
         report: &EstablishedReport,
     ) -> Result<(), ReportRefused> {
-        let reported = report.cluster_id;
-        let record = self.paxos.record();
-        let active = record.active_clusters();
-        let is_alive = |id| self.inputs.is_alive(id);
-        let known = cluster_selection::select_own_cluster(record, &self.inputs, &active)
-            .or(self.inputs.pinned_cluster());
-        if let Some(known) = known.filter(|known| *known != reported) {
-            return Err(ReportRefused::OtherCluster { reported, known });
-        }
-        let cluster = match active.cluster(reported, &is_alive) {
-            Some(cluster) => cluster,
-            None if report.adopt || self.inputs.server_holds_data() => Cluster::reported(reported),
-            None => return Err(ReportRefused::Unknown(reported)),
-        };
-        let voters = id_replacement::rename_voters(report, record)
-            .resolve(&cluster, &known_agents(&cluster, record, &self.inputs))?;
-        let before = record
-            .own_report()
-            .and_then(|own| own.group.as_ref())
-            .filter(|own| own.cluster_id == reported);
-        let mut group = GroupReport {
-            cluster_id: reported,
-            index: ListIndex {
-                is_given: true,
-                value: report.config_index.unwrap_or(0),
-            },
-            voters,
-            heard: active
-                .voter_list_source(reported, &is_alive)
-                .filter(|heard| heard.reporter != record.node_id()),
-            generation: before.map(|before| before.generation).unwrap_or_default(),
-            highest_number: before
-                .and_then(|before| before.highest_number)
-                .max(report.highest_number),
-        };
-        // A voter list generation set by an operator propagates through the reports of the voters that it retains.
-        let kept = active
-            .generation(reported, record.node_id(), &is_alive)
-            .unwrap_or_default();
-        group.generation = group.generation.max(kept);
-        if report.adopt && active.clusters.contains_key(&reported) {
-            if !record.authority().may_report(reported, &is_alive) {
-                return Err(ReportRefused::NotNamed(reported));
-            }
-            group.generation = record
-                .authority()
-                .newest_generation(reported)
-                .next(&group.voters);
-        }
-        if report.config_index.is_none() {
-            let kept =
-                before.filter(|before| !before.index.is_given && before.has_same_voters(&group));
-            let next = || ListIndex {
-                is_given: false,
-                value: record.authority().next_agent_assigned_index(reported),
-            };
-            group.index = kept.map_or_else(next, |before| before.index);
-        }
-        let group = id_replacement::keep_voters(group, record);
+        let cluster_id = report.cluster_id;
+        let group = self.build_group_report(report)?;
         self.inputs.set_recovery(None);
+
         // A server that was told to initialise and now reports its cluster must have been started.
-        if record
-            .start_history(reported)
-            .is_some_and(StartHistory::may_have_started)
-        {
-            self.record_server_started(reported, false);
+        if self.paxos.record().may_have_started_in(cluster_id) {
+            self.record_server_started(cluster_id, false);
         }
-        self.rollback_guard.waive(reported);
+        self.rollback_guard.waive(cluster_id);
+
         self.paxos.update_report(|own| own.group = Some(group));
         self.broadcast_state();
         Ok(())
     }
 
+    /// Converts the local server's voter list into the form that agents replicate, with its generation and version.
+    fn build_group_report(&self, report: &EstablishedReport) -> Result<GroupReport, ReportRefused> {
+        let cluster_id = report.cluster_id;
+        let record = self.paxos.record();
+        let active = record.active_clusters();
+        let is_alive = |id| self.inputs.is_alive(id);
+
+        let cluster = self.reported_cluster(report, &active)?;
+        let agents = known_agents(&cluster, record, &self.inputs);
+        let voters = id_replacement::rename_voters(report, record).resolve(&cluster, &agents)?;
+
+        let previous = record
+            .own_group()
+            .filter(|own| own.cluster_id == cluster_id);
+        let generation = if report.adopt && active.clusters.contains_key(&cluster_id) {
+            if !record.authority().may_report(cluster_id, &is_alive) {
+                return Err(ReportRefused::NotNamed(cluster_id));
+            }
+            record
+                .authority()
+                .newest_generation(cluster_id)
+                .next(&voters)
+        } else {
+            // A voter list generation set by an operator propagates through the reports of the voters that it retains.
+            let own = previous.map(|previous| previous.generation);
+            let current = active.generation(cluster_id, record.node_id(), &is_alive);
+            own.unwrap_or_default().max(current.unwrap_or_default())
+        };
+
+        let list_in_use = active.voter_list_source(cluster_id, &is_alive);
+        let previous_highest = previous.and_then(|previous| previous.highest_number);
+        let mut group = GroupReport {
+            cluster_id,
+            index: ListIndex {
+                is_given: true,
+                value: report.config_index.unwrap_or(0),
+            },
+            voters,
+            heard: list_in_use.filter(|source| source.reporter != record.node_id()),
+            generation,
+            highest_number: [previous_highest, report.highest_number]
+                .into_iter()
+                .flatten()
+                .max(),
+        };
+        if report.config_index.is_none() {
+            group.index = self.assign_list_index(&group, previous);
+        }
+
+        Ok(id_replacement::keep_voters(group, record))
+    }
+
+    /// Returns the cluster that `report` names, unless this agent belongs to another or has no grounds to adopt it.
+    fn reported_cluster(
+        &self,
+        report: &EstablishedReport,
+        active: &ActiveClusters<'_>,
+    ) -> Result<Cluster, ReportRefused> {
+        let reported = report.cluster_id;
+        let selected =
+            cluster_selection::select_own_cluster(self.paxos.record(), &self.inputs, active);
+        if let Some(known) = selected.or(self.inputs.pinned_cluster())
+            && known != reported
+        {
+            return Err(ReportRefused::OtherCluster { reported, known });
+        }
+
+        if let Some(cluster) = active.cluster(reported, &|id| self.inputs.is_alive(id)) {
+            return Ok(cluster);
+        }
+        if report.adopt || self.inputs.server_holds_data() {
+            return Ok(Cluster::reported(reported));
+        }
+        Err(ReportRefused::Unknown(reported))
+    }
+
+    /// Returns the version for a voter list that the server has not versioned. Unchanged voters keep the version that this
+    /// agent assigned to its `previous` list.
+    fn assign_list_index(&self, group: &GroupReport, previous: Option<&GroupReport>) -> ListIndex {
+        if let Some(previous) = previous
+            && !previous.index.is_given
+            && previous.has_same_voters(group)
+        {
+            return previous.index;
+        }
+
+        let authority = self.paxos.record().authority();
+        ListIndex {
+            is_given: false,
+            value: authority.next_agent_assigned_index(group.cluster_id),
+        }
+    }
+
     /// Handles a message that says whether the local server has been added to the cluster. It is accepted only from the
     /// agent of one of the cluster's initial members or voters.
     pub fn hear_admittance(&mut self, from: NodeId, status: AdmissionStatus, now: Instant) {
-        let is_of = |cluster: &&Cluster| cluster.id == status.cluster_id;
-        let named = self.outcome.cluster.as_ref().filter(is_of);
-        let is_named = named.is_some_and(|cluster| cluster.has_say(from));
-        if is_named && status.is_valid() {
+        let is_trusted = self
+            .cluster()
+            .is_some_and(|cluster| cluster.id == status.cluster_id && cluster.has_say(from));
+        if is_trusted && status.is_valid() {
             self.inputs.set_admission_status(from, status, now);
             self.finish_input(now);
         }
@@ -379,48 +416,60 @@ impl Bootstrap {
         now: Instant,
     ) {
         let active = self.paxos.record().active_clusters();
-        let restored = restored.filter(|id| !active.clusters.contains_key(id));
-        let mut ended: BTreeSet<_> = replaced
-            .iter()
-            .copied()
-            .filter(|id| restored.is_some() || active.clusters.contains_key(id))
-            .collect();
-        if ended.is_empty() && restored.is_none() || self.inputs.fault().is_some() {
+        let new_cluster = restored.filter(|id| !active.clusters.contains_key(id));
+        let mut to_abandon = replaced.clone();
+        if new_cluster.is_none() {
+            to_abandon.retain(|id| active.clusters.contains_key(id));
+        }
+
+        let has_nothing_to_do = to_abandon.is_empty() && new_cluster.is_none();
+        if has_nothing_to_do || self.inputs.fault().is_some() {
             return;
         }
-        // A new directive overrules earlier ones, so what they gave up may have to be repeated.
-        ended.extend(
-            active
-                .directives
-                .retired_clusters
-                .difference(&active.directives.disputed_clusters),
-        );
-        for id in ended.iter().chain(&ended) {
+
+        // A new directive overrules earlier ones, so what they gave up may have to be repeated. That can affect a cluster
+        // that the first pass has skipped, so there is a second.
+        to_abandon.extend(active.directives.ended_clusters());
+        self.abandon_unless_ended(&to_abandon, by);
+        self.abandon_unless_ended(&to_abandon, by);
+
+        if let Some(cluster_id) = new_cluster {
+            self.become_only_voter(cluster_id);
+        }
+
+        self.push_state(self.inputs.peer_ids());
+        self.finish_input(now);
+    }
+
+    /// Issues a directive to abandon each of these clusters that the directives so far have not ended.
+    fn abandon_unless_ended(&mut self, clusters: &BTreeSet<ClusterId>, by: &Author) {
+        for id in clusters {
             let effects = self.paxos.record().active_clusters().directives;
-            if !effects.retired_clusters.contains(id) || effects.disputed_clusters.contains(id) {
+            if !effects.has_ended(*id) {
                 self.paxos
                     .issue_directive(DirectiveAction::Over(*id), by.clone());
             }
         }
-        if let Some(cluster_id) = restored {
-            let voters = vec![VoterReport {
-                voter: VoterRef::Id(self.paxos.me()),
-                number: Some(1),
-            }];
-            let report = EstablishedReport {
-                cluster_id,
-                config_index: None,
-                voters,
-                highest_number: None,
-                adopt: true,
-            };
-            match self.apply_established_report(&report) {
-                Ok(()) => self.record_server_started(cluster_id, false),
-                Err(error) => tracing::warn!(%error, "cannot continue with the restored data"),
-            }
+    }
+
+    /// Publishes the local server as the only voter of the cluster whose data it has restored.
+    fn become_only_voter(&mut self, cluster_id: ClusterId) {
+        let local_server = VoterReport {
+            voter: VoterRef::Id(self.paxos.me()),
+            number: Some(1),
+        };
+        let report = EstablishedReport {
+            cluster_id,
+            config_index: None,
+            voters: vec![local_server],
+            highest_number: None,
+            adopt: true,
+        };
+
+        match self.apply_established_report(&report) {
+            Ok(()) => self.record_server_started(cluster_id, false),
+            Err(error) => tracing::warn!(%error, "cannot continue with the restored data"),
         }
-        self.push_state(self.inputs.peer_ids());
-        self.finish_input(now);
     }
 
     /// Returns the recovery that the local server has yet to carry out. To make it survive a restart, store it before
@@ -432,13 +481,14 @@ impl Bootstrap {
     /// Returns a number that identifies the pending recovery, and whether it is unsaved or held back after a restart. Returns `None` if
     /// the cluster must keep its id: `--cluster-id` names it, or no gossip key makes the other agents trust a new one.
     pub(crate) fn recovery_under_new_id(&self) -> Option<(u64, bool)> {
-        let may_change = self.config().words == DirectiveScope::Everywhere
-            && self.inputs.pinned_cluster().is_none();
-        let pending = self.inputs.recovery().filter(|_| may_change)?;
-        Some((
-            pending.request.report_number,
-            pending.held_until.is_some() || self.inputs.fault().is_some(),
-        ))
+        let has_key = self.config().words == DirectiveScope::Everywhere;
+        if !has_key || self.inputs.pinned_cluster().is_some() {
+            return None;
+        }
+
+        let pending = self.inputs.recovery()?;
+        let must_wait = pending.held_until.is_some() || self.inputs.fault().is_some();
+        Some((pending.request.report_number, must_wait))
     }
 
     /// Notes that the local data is about to become the new cluster, so that it is too late to cancel.
@@ -453,7 +503,7 @@ impl Bootstrap {
 
     pub(crate) fn has_forget_directive(&self, id: NodeId) -> bool {
         let mut directives = self.paxos.record().knowledge.words.values();
-        directives.any(|it| matches!(&it.said, DirectiveAction::Forgotten(node) if node.id == id))
+        directives.any(|directive| directive.said.forgets(id))
     }
 
     /// Returns true while a recovery from before the agent's restart is held back.
@@ -501,11 +551,14 @@ impl Bootstrap {
         if !request.is_current(self.paxos.record()) {
             return;
         }
+
         if has_expired {
             self.withdraw_recovery(request, "the request has expired");
         } else {
-            tracing::info!(cluster = %request.cluster_id, "continuing the recovery from quorum loss that was requested \
-                 before the restart");
+            tracing::info!(
+                cluster = %request.cluster_id,
+                "continuing the recovery from quorum loss that was requested before the restart"
+            );
             let held_until = Some(now + self.inputs.config().timing.patience);
             self.inputs.set_recovery(Some(PendingRecovery {
                 request,
@@ -535,36 +588,30 @@ impl Bootstrap {
 
     /// Ends the pending recovery if it no longer applies, and releases the server when its hold has passed.
     fn review_recovery(&mut self, now: Instant) {
-        let Some(PendingRecovery {
-            request,
-            held_until,
-            has_begun,
-        }) = self.inputs.recovery()
-        else {
+        let Some(mut pending) = self.inputs.recovery() else {
             return;
         };
+        let request = pending.request;
         let record = self.paxos.record();
-        let is_superseded = record
-            .authority()
-            .newest_generation(request.cluster_id)
-            .number
-            > request.generation;
+
+        let newest = record.authority().newest_generation(request.cluster_id);
+        let is_superseded = newest.number > request.generation;
         if is_superseded || !request.is_current(record) {
             self.inputs.set_recovery(None);
-        } else if request.has_majority_returned(record) {
-            self.withdraw_recovery(
-                request,
-                "another voter has seen a leader since the recovery was requested",
-            );
-        } else {
-            let held_until = held_until.filter(|until| now < *until);
-            self.timers.wake_at(held_until);
-            self.inputs.set_recovery(Some(PendingRecovery {
-                request,
-                held_until,
-                has_begun,
-            }));
+            return;
         }
+
+        if request.has_majority_returned(record) {
+            let cause = "another voter has seen a leader since the recovery was requested";
+            self.withdraw_recovery(request, cause);
+            return;
+        }
+
+        if pending.held_until.is_some_and(|until| until <= now) {
+            pending.held_until = None;
+        }
+        self.timers.wake_at(pending.held_until);
+        self.inputs.set_recovery(Some(pending));
     }
 
     /// Replaces a decision that would start the server with `wait`, while a restored recovery is held back.
@@ -574,10 +621,7 @@ impl Bootstrap {
                 "",
                 "nothing to do, the other agents are being asked whether the cluster has a leader",
             );
-            self.outcome.decision = Decision::Wait {
-                reasons: vec![reason],
-            };
-            self.outcome.warnings.clear();
+            self.outcome.replace_with_wait(vec![reason]);
         }
     }
 
@@ -597,18 +641,22 @@ impl Bootstrap {
     pub(super) fn finish_input(&mut self, now: Instant) {
         self.timers.clear_deadline();
         self.review_recovery(now);
+
+        // Bring the inputs up to date with the record.
         departed_node_checks::remove_tombstones_of_live_nodes(&mut self.paxos, &self.inputs);
         id_replacement::rename_founders(&mut self.inputs, self.paxos.record());
         data_identity::identify(self.paxos.record(), &mut self.inputs);
+
+        // A forgotten node that has returned may vote again, so it must still be counted.
         let active = self.paxos.record().active_clusters();
         let state = self.paxos.replicated_state();
         let mut settled = active.settled_ids();
-        // A forgotten node that has returned may vote again, so it must still be counted.
         settled.retain(|id| state.retired.contains_key(id) || !self.inputs.is_in_view(*id));
         let forgotten = state.tombstones_by_node();
         self.inputs
             .adjust_electorate(&active.directives, &settled, &forgotten);
         let knows_cluster = !active.clusters.is_empty();
+
         if self.inputs.blocking_fault().is_none() {
             self.run_anti_entropy(now);
         }
@@ -616,50 +664,52 @@ impl Bootstrap {
         self.wait_reasons = if knows_cluster {
             Vec::new()
         } else {
-            self.recheck_server_limit();
-            let preconditions = BallotPreconditions::check(&self.inputs, &self.paxos, now);
-            let mut preconditions = id_replacement::explain_unmigrated_founders(
-                preconditions,
-                &self.inputs,
-                self.paxos.record(),
-            );
-            data_identity::claim(
-                self.paxos.record(),
-                &mut self.inputs,
-                &preconditions.reasons,
-            );
-            preconditions
-                .reasons
-                .extend(self.hold.as_ref().map(|hold| hold.reason.clone()));
-            let Self {
-                inputs,
-                paxos,
-                timers,
-                outbox,
-                ..
-            } = self;
-            Proposer {
-                inputs,
-                paxos,
-                timers,
-                outbox,
-                now,
-            }
-            .drive(preconditions)
+            self.drive_ballot(now)
         };
+
         self.record_server_state(now);
-        let until = self.inputs.expire_admission_status(now);
-        self.timers.wake_at(until);
+        let admission_expires_at = self.inputs.expire_admission_status(now);
+        self.timers.wake_at(admission_expires_at);
         self.drive_empty_data_check(now);
+
         self.outbox.commit(self.paxos.record());
         self.decide();
+    }
+
+    /// While no cluster is known, starts or advances a ballot, or resumes the cluster that the servers' data names. Returns
+    /// the reasons why there is no cluster yet.
+    fn drive_ballot(&mut self, now: Instant) -> Vec<Reason> {
+        self.recheck_server_limit();
+
+        let record = self.paxos.record();
+        let preconditions = BallotPreconditions::check(&self.inputs, &self.paxos, now);
+        let mut preconditions =
+            id_replacement::explain_unmigrated_founders(preconditions, &self.inputs, record);
+        data_identity::claim(record, &mut self.inputs, &preconditions.reasons);
+        if let Some(hold) = &self.hold {
+            preconditions.reasons.push(hold.reason.clone());
+        }
+
+        let proposer = Proposer {
+            inputs: &self.inputs,
+            paxos: &mut self.paxos,
+            timers: &mut self.timers,
+            outbox: &mut self.outbox,
+            now,
+        };
+        proposer.drive(preconditions)
     }
 
     /// Accepts or refuses each operator override (a hand-picked list of initial members) that names this node,
     /// depending on the local server's state. Changed replies are broadcast to the peers.
     fn evaluate_overrides(&mut self, now: Instant) {
+        if self.inputs.fault().is_some() {
+            return;
+        }
+
         let server = self.inputs.server_data_state(now);
-        if self.inputs.fault().is_none() && self.paxos.evaluate_overrides(server) {
+        let has_new_replies = self.paxos.evaluate_overrides(server);
+        if has_new_replies {
             self.broadcast_state();
         }
     }
@@ -672,23 +722,28 @@ impl Bootstrap {
         let active = record.active_clusters();
         let selected = cluster_selection::select_own_cluster(record, &self.inputs, &active);
         let cluster = selected.and_then(|id| active.cluster(id, &|id| self.inputs.is_alive(id)));
-        let to_ask = self
-            .rollback_guard
-            .advance(cluster.as_ref(), record, &self.inputs, now);
-        let is_guarded = cluster
-            .as_ref()
-            .is_some_and(|it| self.rollback_guard.is_waiting(it, record, &self.inputs));
-        self.timers.wake_at(self.rollback_guard.retry_at());
-        to_ask.into_iter().for_each(|id| self.request_state(id));
-        let is_renamed =
-            !is_guarded && id_replacement::update_report(&mut self.paxos, &self.inputs);
-        if data_progress::record_server_data(
+        let cluster = cluster.as_ref();
+
+        let guard = &mut self.rollback_guard;
+        let agents_to_ask = guard.advance(cluster, record, &self.inputs, now);
+        let is_guarded =
+            cluster.is_some_and(|cluster| guard.is_waiting(cluster, record, &self.inputs));
+        self.timers.wake_at(guard.retry_at());
+        for id in agents_to_ask {
+            self.request_state(id);
+        }
+
+        let mut has_report_changed = false;
+        if !is_guarded {
+            has_report_changed = id_replacement::update_report(&mut self.paxos, &self.inputs);
+        }
+        has_report_changed |= data_progress::record_server_data(
             &mut self.paxos,
             &mut self.inputs,
-            cluster.as_ref(),
+            cluster,
             is_guarded,
-        ) || is_renamed
-        {
+        );
+        if has_report_changed {
             self.broadcast_state();
         }
     }
@@ -699,13 +754,15 @@ impl Bootstrap {
     fn recheck_server_limit(&mut self) {
         // This runs for every input, with up to thousands of seeds. Both lists are sorted, so one pass finds out if any
         // is new.
-        let (silent, mut known) = (
-            &self.inputs.peer_view().unanswered_seeds,
-            self.ever_unanswered_seeds.iter(),
-        );
-        if !silent.keys().all(|seed| known.any(|known| known == seed)) {
-            self.ever_unanswered_seeds.extend(silent.keys());
+        let unanswered = &self.inputs.peer_view().unanswered_seeds;
+        let mut remaining = self.ever_unanswered_seeds.iter();
+        let are_all_known = unanswered
+            .keys()
+            .all(|seed| remaining.any(|known| known == seed));
+        if !are_all_known {
+            self.ever_unanswered_seeds.extend(unanswered.keys());
         }
+
         self.paxos
             .recheck_server_limit(&self.ever_unanswered_seeds, &self.inputs.participation());
     }
@@ -721,59 +778,63 @@ impl Bootstrap {
             }
             None => self.empty_data_check.reset(),
         }
-        if let (Some(EmptyDataRequests { number, holds, to }), Some(cluster)) = (
-            self.empty_data_check.poll_requests(now),
-            &self.outcome.cluster,
-        ) {
-            let request = Body::Look(EmptyDataProbe {
+
+        let requests = self.empty_data_check.poll_requests(now);
+        if let Some(EmptyDataRequests { number, holds, to }) = requests
+            && let Some(cluster) = &self.outcome.cluster
+        {
+            let probe = EmptyDataProbe {
                 cluster_id: cluster.id,
                 number,
                 holds,
-            });
-            self.outbox.push_to_all(to, &request);
+            };
+            self.outbox.push_to_all(to, &Body::Look(probe));
         }
-        self.timers
-            .wake_at(self.empty_data_check.next_deadline(now));
+
+        let check = &self.empty_data_check;
+        self.timers.wake_at(check.next_deadline(now));
+
+        let unconfirmed = if check.is_running() {
+            check.unconfirmed()
+        } else {
+            self.other_founders()
+        };
         self.inputs.set_empty_data_check(EmptyDataCheckStatus {
-            has_passed: self.empty_data_check.has_passed(),
-            is_start_held: self.empty_data_check.is_start_held(now),
-            unconfirmed: if self.empty_data_check.is_running() {
-                self.empty_data_check.unconfirmed()
-            } else {
-                self.other_founders()
-            },
+            has_passed: check.has_passed(),
+            is_start_held: check.is_start_held(now),
+            unconfirmed,
         });
     }
 
     fn other_founders(&self) -> Vec<NodeId> {
-        let initial_config = self
-            .outcome
-            .cluster
-            .as_ref()
-            .and_then(|cluster| cluster.founding.as_ref());
+        let Some(initial_config) = self.cluster().and_then(|cluster| cluster.founding.as_ref())
+        else {
+            return Vec::new();
+        };
         let me = self.paxos.me();
-        initial_config
-            .map(|initial_config| initial_config.ids().filter(|id| *id != me).collect())
-            .unwrap_or_default()
+        initial_config.ids().filter(|id| *id != me).collect()
     }
 
+    /// Returns the cluster and the initial members to ask, if the local server is a waiting initial member that may have lost
+    /// its data before the cluster was established.
     fn empty_data_check_target(&self, now: Instant) -> Option<(ClusterId, BTreeSet<NodeId>)> {
-        let cluster = self
-            .outcome
-            .cluster
-            .as_ref()
-            .filter(|cluster| !cluster.established)?;
         let record = self.paxos.record();
-        let server = self
-            .inputs
-            .server()
-            .filter(|_| self.inputs.is_empty_and_waiting(now))?;
-        let class = record
-            .start_history(cluster.id)?
-            .classify_empty_server(server);
-        let is_needed =
-            class == EmptyServerClass::PossibleDataLoss && cluster.has_founder(record.node_id());
-        is_needed.then(|| (cluster.id, self.other_founders().into_iter().collect()))
+        let cluster = self.cluster()?;
+        if cluster.established
+            || !cluster.has_founder(record.node_id())
+            || !self.inputs.is_empty_and_waiting(now)
+        {
+            return None;
+        }
+
+        let server = self.inputs.server()?;
+        let history = record.start_history(cluster.id)?;
+        match history.classify_empty_server(server) {
+            EmptyServerClass::New => None,
+            EmptyServerClass::PossibleDataLoss => {
+                Some((cluster.id, self.other_founders().into_iter().collect()))
+            }
+        }
     }
 
     /// Tells another initial cluster member whether the local server has no data and is waiting to start. If that
@@ -788,23 +849,22 @@ impl Bootstrap {
         let Some(cluster) = &self.outcome.cluster else {
             return;
         };
-        let is_ours = probe.cluster_id == cluster.id && !cluster.established;
-        if is_ours && probe.holds && cluster.has_founder(from) {
+
+        let is_own_forming_cluster = probe.cluster_id == cluster.id && !cluster.established;
+        if is_own_forming_cluster && probe.holds && cluster.has_founder(from) {
             self.empty_data_check.record_peer_check(now);
         }
+
         let answer = EmptyDataProbe {
             holds: self.empty_data_check.is_running(),
             ..probe
         };
-        let is_empty = is_ours && self.inputs.is_empty_and_waiting(now);
-        self.outbox.push(
-            from,
-            if is_empty {
-                Body::Blank(answer)
-            } else {
-                Body::NotBlank(answer)
-            },
-        );
+        let response = if is_own_forming_cluster && self.inputs.is_empty_and_waiting(now) {
+            Body::Blank(answer)
+        } else {
+            Body::NotBlank(answer)
+        };
+        self.outbox.push(from, response);
     }
 
     /// Records another initial cluster member's answer to whether its server has no data. If that initial member is
@@ -819,6 +879,7 @@ impl Bootstrap {
         let Some(cluster) = &self.outcome.cluster else {
             return;
         };
+
         let is_empty = is_empty && probe.cluster_id == cluster.id;
         if is_empty && probe.holds && cluster.has_founder(from) {
             self.empty_data_check.record_peer_check(now);
@@ -835,16 +896,15 @@ impl Bootstrap {
     /// the nonexistent cluster to each other.
     pub(super) fn record_server_started(&mut self, cluster_id: ClusterId, joins_claim: bool) {
         self.rollback_guard.waive(cluster_id);
-        let number = self
-            .outcome
-            .decision
-            .group()
-            .and_then(|group| group.me.ordinal);
+
+        let ordinal = self.decision().group().and_then(|group| group.me.ordinal);
+        let is_newcomer = self.inputs.is_newcomer();
         self.paxos.update_start_history(cluster_id, |history| {
-            history.record_started(number, self.inputs.is_newcomer())
+            history.record_started(ordinal, is_newcomer)
         });
         self.inputs.end_wait();
-        if let Some(server) = self.inputs.server().filter(|_| !joins_claim).cloned() {
+
+        if !joins_claim && let Some(server) = self.inputs.server().cloned() {
             self.inputs.set_server(ServerReport {
                 has_state: true,
                 ..server
@@ -852,58 +912,66 @@ impl Bootstrap {
         }
     }
 
+    /// Recomputes the decision. The rollback guard, a failed write, a held recovery and the backup store's hold can each then
+    /// turn it into a wait.
     pub(super) fn decide(&mut self) {
         if self.inputs.is_in_memory() && self.is_durable() {
             self.inputs.mark_durable();
         }
+
+        // The decision follows the saved record, unless the agent carries on from memory because writes fail.
         let is_in_memory = self.inputs.is_in_memory();
         let record = if is_in_memory {
             self.paxos.record()
         } else {
             self.outbox.record()
         };
-        let unsaved = self.inputs.fault().cloned().unwrap_or(Reason::Saving);
+        let unsaved_reason = self.inputs.fault().cloned().unwrap_or(Reason::Saving);
         let waiting = if self.wait_reasons.is_empty() {
-            std::slice::from_ref(&unsaved)
+            std::slice::from_ref(&unsaved_reason)
         } else {
             &self.wait_reasons
         };
         self.outcome = DecisionOutcome::decide(record, &self.inputs, waiting);
-        if self
-            .cluster()
-            .is_some_and(|it| !it.has_voter(self.inputs.own_entry().id))
-        {
+
+        let me = self.inputs.own_entry().id;
+        if self.cluster().is_some_and(|cluster| !cluster.has_voter(me)) {
             self.inputs.record_unlisted();
         }
+
         if is_in_memory || self.is_durable() {
             self.rollback_guard.mark_durable();
         }
         self.rollback_guard
             .restrict(&mut self.outcome, record, &self.inputs);
-        if is_in_memory
-            && self.decision().group().is_some()
-            && !self.needs_no_write(self.decision())
-        {
-            self.outcome.decision = Decision::Wait {
-                reasons: vec![unsaved],
-            };
-            self.outcome.warnings.clear();
+
+        let starts_server = self.decision().group().is_some();
+        if is_in_memory && starts_server && !self.needs_no_write(self.decision()) {
+            self.outcome.replace_with_wait(vec![unsaved_reason]);
         }
+
         self.hold_recovery();
+        self.apply_store_hold();
+    }
+
+    /// Replaces the decision with `wait` while the backup store gives a reason to.
+    fn apply_store_hold(&mut self) {
+        let Some(hold) = &self.hold else {
+            return;
+        };
+
         // A server whose agent has lost its state waits anyway, and its other reasons say how to go on.
         let is_orphaned = self.cluster().is_none() && self.inputs.server_holds_data();
-        let is_needless = |cause| is_orphaned && cause == WaitCause::CLUSTER_EXISTS;
-        if let Some(hold) = self.hold.as_ref().filter(|hold| !is_needless(hold.cause)) {
-            let reasons = self
-                .inputs
-                .fault()
-                .cloned()
-                .into_iter()
-                .chain([hold.reason.clone()])
-                .collect();
-            self.outcome.decision = Decision::Wait { reasons };
-            self.outcome.warnings.clear();
+        if is_orphaned && hold.cause == WaitCause::CLUSTER_EXISTS {
+            return;
         }
+
+        let mut reasons = Vec::new();
+        if let Some(fault) = self.inputs.fault() {
+            reasons.push(fault.clone());
+        }
+        reasons.push(hold.reason.clone());
+        self.outcome.replace_with_wait(reasons);
     }
 
     /// Stores an operator's command, such as `forget`, and broadcasts the updated state.
@@ -922,6 +990,7 @@ impl Bootstrap {
     /// first. Anti-entropy reaches the rest.
     fn push_state(&mut self, mut others: Vec<NodeId>) {
         let cluster = self.outcome.cluster.as_ref();
+        // `false` sorts first.
         others.sort_by_key(|id| !cluster.is_some_and(|cluster| cluster.has_say(*id)));
         others.truncate(MAX_PEERS_PER_BATCH);
         self.outbox
@@ -930,26 +999,27 @@ impl Bootstrap {
 
     /// Runs anti-entropy: pushes to and pulls from peers whose state digest differs from this node's.
     fn run_anti_entropy(&mut self, now: Instant) {
-        let ours = self
-            .paxos
-            .replicated_state()
-            .digest(self.inputs.config().words);
-        let differences = StateSyncAction::for_peers(ours, &self.inputs.peer_view().nodes);
-        let role = self.inputs.config().role;
-        if role == Role::Observer && !differences.is_empty() {
-            self.timers
-                .stagger_sync(self.inputs.peer_view().nodes.len(), now);
+        let Config {
+            role, words: scope, ..
+        } = *self.inputs.config();
+        let peers = &self.inputs.peer_view().nodes;
+        let own_digest = self.paxos.replicated_state().digest(scope);
+        let actions = StateSyncAction::for_peers(own_digest, peers);
+
+        if role == Role::Observer && !actions.is_empty() {
+            self.timers.stagger_sync(peers.len(), now);
         }
-        for id in self
+        let due_peers = self
             .timers
-            .select_sync_peers(differences.keys().copied(), role, now)
-        {
-            let difference = differences[&id];
-            if difference.should_push() {
-                self.outbox
-                    .push(id, Body::state_push(self.paxos.replicated_state()));
+            .select_sync_peers(actions.keys().copied(), role, now);
+
+        for id in due_peers {
+            let action = actions[&id];
+            if action.should_push() {
+                let push = Body::state_push(self.paxos.replicated_state());
+                self.outbox.push(id, push);
             }
-            if difference.should_pull() {
+            if action.should_pull() {
                 self.request_state(id);
             }
         }

@@ -19,7 +19,10 @@ use super::{
         ballot::Ballot,
         certificate::{Acceptance, Certificate},
     },
-    replicated::state::{DirectiveScope, MAX_INITIAL_CONFIGS},
+    replicated::{
+        active_clusters::ActiveClusters,
+        state::{DirectiveScope, MAX_INITIAL_CONFIGS},
+    },
     storage::record::BootstrapRecord,
 };
 use crate::node::{ClusterName, NodeId};
@@ -145,47 +148,54 @@ fn evaluate_trusted_override(
     if record.doubt.is_some() {
         return OverrideReply::Doubted;
     }
+
+    // The override must name every other cluster that this node knows, or it could cause a split brain.
     let active = record.active_clusters();
     let accepted = override_proposal::accepted_overrides(
         &record.knowledge,
         record.node_id(),
         &active.directives,
     );
-    let known = active
-        .clusters
-        .keys()
-        .copied()
-        .chain(accepted.into_iter().map(InitialConfig::id));
-    let unnamed: BTreeSet<ClusterId> = known
-        .filter(|id| *id != initial_config.id() && !operator.overrides.contains(id))
-        .collect();
+    let mut unnamed: BTreeSet<ClusterId> = active.clusters.keys().copied().collect();
+    unnamed.extend(accepted.into_iter().map(InitialConfig::id));
+    unnamed.retain(|id| *id != initial_config.id() && !operator.overrides.contains(id));
     if !unnamed.is_empty() {
         return OverrideReply::Unnamed(unnamed);
     }
+
+    // The remaining checks protect data, which `--i-will-lose-data` gives up.
     if operator.forced {
         return OverrideReply::Accepted;
     }
-    let is_established = |id: &&ClusterId| {
-        active
-            .cluster(**id, &|_| true)
-            .is_some_and(|cluster| cluster.established)
+    for id in active.clusters.keys().copied() {
+        let cluster = active.cluster(id, &|_| true);
+        if cluster.is_some_and(|cluster| cluster.established) {
+            return OverrideReply::Established(id);
+        }
+    }
+    if server.holds_data || may_be_running(record, &active, server) {
+        return OverrideReply::Begun;
+    }
+
+    OverrideReply::Accepted
+}
+
+/// Returns true if the local server has been started in an active cluster, or may be about to start in one.
+fn may_be_running(
+    record: &BootstrapRecord,
+    active: &ActiveClusters<'_>,
+    server: LocalServerDataState,
+) -> bool {
+    let Some(history) = &record.notes else {
+        return false;
     };
-    if let Some(id) = active.clusters.keys().find(is_established) {
-        return OverrideReply::Established(*id);
+    if !active.clusters.contains_key(&history.cluster_id) {
+        return false;
     }
-    let started = record
-        .notes
-        .as_ref()
-        .filter(|history| active.clusters.contains_key(&history.cluster_id));
+
     // A server that was told to initialise may be about to start, unless it shows that it is still waiting.
-    let has_begun = started.is_some_and(|history| {
-        history.begun || history.may_have_started() && !server.is_empty_and_waiting
-    });
-    if has_begun || server.holds_data {
-        OverrideReply::Begun
-    } else {
-        OverrideReply::Accepted
-    }
+    let may_be_starting = history.may_have_started() && !server.is_empty_and_waiting;
+    history.begun || may_be_starting
 }
 
 /// Builds and signs an operator override: a new cluster with exactly these initial members, which replaces the clusters
@@ -207,76 +217,98 @@ pub(super) fn build_override(
     server: LocalServerDataState,
 ) -> Result<Certificate, OverrideRefused> {
     let cluster_name = record.cluster_name.as_ref().ok_or(OverrideRefused::Fault)?;
+    let certificates = &record.knowledge.foundings;
     if founders.is_empty() {
         return Err(OverrideRefused::Nobody);
     }
-    if record.knowledge.foundings.len() >= MAX_INITIAL_CONFIGS {
+    if certificates.len() >= MAX_INITIAL_CONFIGS {
         return Err(OverrideRefused::TooMany);
     }
-    let active = record.active_clusters();
-    let certificates = || record.knowledge.foundings.values();
-    let overrides: BTreeSet<ClusterId> = active
-        .clusters
-        .keys()
-        .copied()
-        .chain(certificates().map(|certificate| certificate.id()))
-        .collect();
-    let entry = |id: &NodeId| {
-        let entry = known.iter().find(|founder| founder.id == *id);
-        entry
-            .map(|founder| (*founder).clone())
-            .ok_or(OverrideRefused::Unknown(*id))
-    };
-    let mut entries: Vec<Founder> = founders.iter().map(entry).collect::<Result<_, _>>()?;
-    entries.sort();
+
+    let entries = founder_entries(founders, known)?;
     let forced = loss == DataLoss::Allowed;
-    let is_issued_elsewhere = |other: &&Certificate| {
-        let is_alike = other.founders() == entries
-            && other
-                .operator()
-                .is_some_and(|operator| operator.forced == forced);
-        is_alike
-            && !override_proposal::has_accepted(&record.knowledge, other, record.node_id())
-            && evaluate_trusted_override(record, other, server) == OverrideReply::Accepted
-    };
-    let existing = certificates()
-        .filter(|_| founders.contains(&record.node_id()))
-        .filter(is_issued_elsewhere);
-    if let Some(existing) = existing.max_by_key(|certificate| certificate.ballot()) {
+    let is_founder = founders.contains(&record.node_id());
+    if is_founder && let Some(existing) = find_identical_override(record, &entries, forced, server)
+    {
         return Ok(existing.clone());
     }
-    let promised = record.promised.map(|promised| promised.round);
-    let recorded = promised
-        .max(
-            certificates()
-                .map(|certificate| certificate.ballot().round)
-                .max(),
-        )
-        .unwrap_or(0);
-    let ballot = Ballot {
-        round: recorded.max(seen).saturating_add(1),
-        node: record.node_id(),
-    };
+
+    let mut overrides: BTreeSet<ClusterId> =
+        record.active_clusters().clusters.into_keys().collect();
+    overrides.extend(certificates.values().map(|certificate| certificate.id()));
     let operator = Override {
         overrides,
         forced,
         by,
     };
+    let ballot = next_ballot(record, seen);
     let initial_config = InitialConfig::new(cluster_name, ballot, entries, Some(operator));
+
     match reply_to_override(record, &initial_config, server) {
         OverrideReply::Established(id) => Err(OverrideRefused::Established(id)),
-        OverrideReply::Begun if founders.contains(&record.node_id()) => {
+        OverrideReply::Begun if is_founder => {
             let begun = record.notes.as_ref().map(|history| history.cluster_id);
             Err(OverrideRefused::Begun(begun.unwrap_or(initial_config.id())))
         }
-        OverrideReply::Doubted if founders.contains(&record.node_id()) => {
-            Err(OverrideRefused::Doubted)
-        }
+        OverrideReply::Doubted if is_founder => Err(OverrideRefused::Doubted),
         OverrideReply::Begun
         | OverrideReply::Accepted
         | OverrideReply::Doubted
         | OverrideReply::Unsaid
         | OverrideReply::Unnamed(_) => certify_override(record, cluster_name, initial_config),
+    }
+}
+
+/// Looks up each of `founders` among the `known` nodes, and returns their entries in sorted order.
+fn founder_entries(
+    founders: &BTreeSet<NodeId>,
+    known: &[&Founder],
+) -> Result<Vec<Founder>, OverrideRefused> {
+    let mut entries = Vec::new();
+    for id in founders {
+        let Some(&entry) = known.iter().find(|node| node.id == *id) else {
+            return Err(OverrideRefused::Unknown(*id));
+        };
+        entries.push(entry.clone());
+    }
+    entries.sort();
+    Ok(entries)
+}
+
+/// Returns the latest stored override with the same initial members and the same `forced` flag that this node has not
+/// accepted yet, but could.
+fn find_identical_override<'a>(
+    record: &'a BootstrapRecord,
+    entries: &[Founder],
+    forced: bool,
+    server: LocalServerDataState,
+) -> Option<&'a Certificate> {
+    let state = &record.knowledge;
+    state
+        .foundings
+        .values()
+        .filter(|other| other.founders() == entries)
+        .filter(|other| {
+            other
+                .operator()
+                .is_some_and(|operator| operator.forced == forced)
+        })
+        .filter(|other| !override_proposal::has_accepted(state, other, record.node_id()))
+        .filter(|other| evaluate_trusted_override(record, other, server) == OverrideReply::Accepted)
+        .max_by_key(|other| other.ballot())
+}
+
+/// Returns a ballot of this node whose round is above `seen`, the last promise and every stored configuration.
+fn next_ballot(record: &BootstrapRecord, seen: u64) -> Ballot {
+    let promised = record.promised.map_or(0, |promised| promised.round);
+    let mut highest = seen.max(promised);
+    for certificate in record.knowledge.foundings.values() {
+        highest = highest.max(certificate.ballot().round);
+    }
+
+    Ballot {
+        round: highest.saturating_add(1),
+        node: record.node_id(),
     }
 }
 

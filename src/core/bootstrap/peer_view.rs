@@ -54,23 +54,28 @@ impl PeerView {
         forgotten: &BTreeMap<NodeId, NodeTombstone>,
     ) {
         let Electorate { ids, silent } = electorate;
-        for NodeTombstone { id, last, .. } in
-            forgotten.values().filter(|forgotten| forgotten.counts)
-        {
-            let is_member = self.nodes.contains_key(id);
+
+        for tombstone in forgotten.values().filter(|tombstone| tombstone.counts) {
+            let Some(last) = tombstone.last else {
+                continue;
+            };
+            let is_member = tombstone.id == me || self.nodes.contains_key(&tombstone.id);
             // Another node at the same address has replaced the forgotten one: see `PeerView::counted`.
-            let addr = last
-                .map(|last| last.addr)
-                .filter(|addr| !ids.values().any(|other| other == addr));
-            if let Some(addr) = addr.filter(|_| !is_member && *id != me) {
-                ids.insert(*id, addr);
+            let is_replaced = ids.values().any(|addr| *addr == last.addr);
+            if !is_member && !is_replaced {
+                ids.insert(tombstone.id, last.addr);
             }
         }
-        let answers = |id: &NodeId| self.nodes.get(id).is_some_and(PeerViewEntry::is_alive);
+
         ids.retain(|id, addr| {
-            let is_gone = (effects.gone_nodes.contains(id) || effects.gone_addrs.contains(addr))
-                && !answers(id);
-            *id == me || !(is_gone || settled.contains(id))
+            if *id == me {
+                return true;
+            }
+            let is_declared_gone =
+                effects.gone_nodes.contains(id) || effects.gone_addrs.contains(addr);
+            let is_gone =
+                is_declared_gone && !self.nodes.get(id).is_some_and(PeerViewEntry::is_alive);
+            !is_gone && !settled.contains(id)
         });
         silent.retain(|addr| !effects.gone_addrs.contains(addr));
     }

@@ -181,6 +181,8 @@ impl KnownAgent<'_> {
         !self.is_alive && self.holds_data && !self.was_listed
     }
 
+    /// Describes this agent's server as a voter. The number comes from `cluster`, and so do the endpoints if the agent
+    /// announces none.
     fn to_voter(&self, cluster: &Cluster) -> Voter {
         let Founder {
             id,
@@ -188,19 +190,18 @@ impl KnownAgent<'_> {
             endpoints,
             ..
         } = self.entry;
-        let listed = listed_voter(*id, cluster);
-        Voter {
-            id: Some(*id),
-            ordinal: listed
-                .ordinal
-                .or_else(|| cluster.founding.as_ref()?.ordinal(*id)),
-            name: Some(VoterName(name.clone())),
-            endpoints: if endpoints.is_empty() {
-                listed.endpoints
-            } else {
-                endpoints.clone()
-            },
+
+        let mut voter = listed_voter(*id, cluster);
+        voter.name = Some(VoterName(name.clone()));
+        if voter.ordinal.is_none()
+            && let Some(initial_config) = &cluster.founding
+        {
+            voter.ordinal = initial_config.ordinal(*id);
         }
+        if !endpoints.is_empty() {
+            voter.endpoints.clone_from(endpoints);
+        }
+        voter
     }
 }
 
@@ -217,6 +218,25 @@ fn listed_voter(id: NodeId, cluster: &Cluster) -> Voter {
     }
 }
 
+/// Returns the voter whose agent is `id`, if that agent is known.
+fn known_voter(id: NodeId, cluster: &Cluster, known: &[KnownAgent<'_>]) -> Option<Voter> {
+    let agent = known.iter().find(|agent| agent.entry.id == id)?;
+    Some(agent.to_voter(cluster))
+}
+
+/// Returns the listed voter with this member number, or else the initial member that had it.
+fn voter_with_ordinal(ordinal: u16, cluster: &Cluster, known: &[KnownAgent<'_>]) -> Option<Voter> {
+    let mut voters = cluster.voters.iter();
+    if let Some(listed) = voters.find(|voter| voter.ordinal == Some(ordinal)) {
+        let as_announced = listed.id.and_then(|id| known_voter(id, cluster, known));
+        return Some(as_announced.unwrap_or_else(|| listed.clone()));
+    }
+
+    let position = usize::from(ordinal).checked_sub(1)?;
+    let founder = cluster.founding.as_ref()?.founders().get(position)?;
+    known_voter(founder.id, cluster, known)
+}
+
 impl EstablishedReport {
     /// Matches each entry of this voter list, given by id, number or endpoint, to a voter of `cluster`.
     pub(super) fn resolve(
@@ -224,62 +244,41 @@ impl EstablishedReport {
         cluster: &Cluster,
         known: &[KnownAgent<'_>],
     ) -> Result<Vec<Voter>, ReportRefused> {
-        let mut voters: Vec<(Voter, &VoterRef)> = Vec::new();
-        for report @ VoterReport {
-            voter: reference,
-            number,
-        } in &self.voters
-        {
-            let voter = report.resolve(cluster, known)?;
-            let voter = Voter {
-                ordinal: number.or(voter.ordinal),
-                ..voter
-            };
-            if let Some((_, first)) = voters.iter().find(|(other, _)| other.is_same_voter(&voter)) {
-                let (first, second) = ((*first).clone(), reference.clone());
-                return Err(ReportRefused::SameVoter { first, second });
+        let mut voters: Vec<Voter> = Vec::new();
+        for entry in &self.voters {
+            let mut voter = entry.resolve(cluster, known)?;
+            voter.ordinal = entry.number.or(voter.ordinal);
+
+            if let Some(position) = voters.iter().position(|other| other.is_same_voter(&voter)) {
+                return Err(ReportRefused::SameVoter {
+                    first: self.voters[position].voter.clone(),
+                    second: entry.voter.clone(),
+                });
             }
-            if let Some(number) = voter.ordinal.filter(|_| {
-                voters
-                    .iter()
-                    .any(|(other, _)| other.ordinal == voter.ordinal)
-            }) {
+            if let Some(number) = voter.ordinal
+                && voters.iter().any(|other| other.ordinal == Some(number))
+            {
                 return Err(ReportRefused::SameNumber(number));
             }
-            voters.push((voter, reference));
+
+            voters.push(voter);
         }
-        Ok(voters.into_iter().map(|(voter, _)| voter).collect())
+        Ok(voters)
     }
 }
 
 impl VoterReport {
+    /// Returns the voter that this entry refers to, preferring what its agent announces now.
     fn resolve(&self, cluster: &Cluster, known: &[KnownAgent<'_>]) -> Result<Voter, ReportRefused> {
-        let by_id = |id| {
-            known
-                .iter()
-                .find(|agent| Some(agent.entry.id) == id)
-                .map(|it| it.to_voter(cluster))
-        };
         match &self.voter {
-            VoterRef::Id(id) => Ok(by_id(Some(*id)).unwrap_or_else(|| listed_voter(*id, cluster))),
-            VoterRef::Ordinal(ordinal) => {
-                let listed = cluster
-                    .voters
-                    .iter()
-                    .find(|voter| voter.ordinal == Some(*ordinal));
-                let founder = || {
-                    cluster
-                        .founding
-                        .as_ref()?
-                        .ids()
-                        .nth(usize::from(*ordinal).checked_sub(1)?)
-                };
-                by_id(listed.map_or_else(founder, |voter| voter.id))
-                    .or_else(|| listed.cloned())
-                    .ok_or(ReportRefused::NoSuchOrdinal(*ordinal))
+            VoterRef::Id(id) => {
+                let voter = known_voter(*id, cluster, known);
+                Ok(voter.unwrap_or_else(|| listed_voter(*id, cluster)))
             }
+            VoterRef::Ordinal(ordinal) => voter_with_ordinal(*ordinal, cluster, known)
+                .ok_or(ReportRefused::NoSuchOrdinal(*ordinal)),
             VoterRef::Endpoint(name, address) => {
-                self.resolve_endpoint((name, address), cluster, known)
+                self.resolve_endpoint(name, address, cluster, known)
             }
         }
     }
@@ -288,58 +287,65 @@ impl VoterReport {
     /// list omits it or gives it another number. After that, a live agent comes before a failed one.
     fn resolve_endpoint(
         &self,
-        (name, address): (&EndpointName, &String),
+        name: &EndpointName,
+        address: &String,
         cluster: &Cluster,
         known: &[KnownAgent<'_>],
     ) -> Result<Voter, ReportRefused> {
-        let agents = |test: &dyn Fn(&KnownAgent<'_>) -> bool| -> Vec<Voter> {
-            let here = known
+        // Selects among the agents that announce the endpoint.
+        let agents_where = |condition: &dyn Fn(&KnownAgent<'_>) -> bool| -> Vec<Voter> {
+            known
                 .iter()
-                .filter(|agent| agent.entry.endpoints.get(name) == Some(address));
-            here.filter(|agent| test(agent))
+                .filter(|agent| agent.entry.endpoints.get(name) == Some(address))
+                .filter(|agent| condition(agent))
                 .map(|agent| agent.to_voter(cluster))
                 .collect()
         };
-        let keeps_number = |voter: &&Voter| {
-            self.number
-                .zip(voter.ordinal)
-                .is_none_or(|(new, old)| new == old)
-        };
-        let voters = || cluster.voters.iter().filter(keeps_number);
-        let listed = || {
-            voters()
-                .filter(|voter| voter.endpoints.get(name) == Some(address))
-                .cloned()
-        };
+
+        let mut same_number = cluster.voters.clone();
+        same_number.retain(|voter| self.keeps_number_of(voter));
+        let keeps_its_place = |id| same_number.iter().any(|voter| voter.id == Some(id));
+
+        let mut listed_here = same_number.clone();
+        listed_here.retain(|voter| voter.endpoints.get(name) == Some(address));
+        let is_endpoint_listed = !listed_here.is_empty();
+        // A cluster that is older than its agents can have voters that ran without one.
+        listed_here.retain(|voter| voter.id.is_some() || cluster.founding.is_none());
+
+        // Any of them keeps an empty successor waiting.
+        let mut never_listed = agents_where(&|agent| !agent.was_listed);
+        never_listed.truncate(1);
+
         let by_preference = [
-            agents(&|it| it.is_alive && cluster.has_voter(it.entry.id)),
-            agents(&|it| it.is_alive && it.holds_data),
-            agents(&|it| voters().any(|voter| voter.id == Some(it.entry.id))),
-            // A cluster that is older than its agents can have voters that ran without one.
-            listed()
-                .filter(|voter| voter.id.is_some() || cluster.founding.is_none())
-                .collect(),
-            agents(&|it| it.ran_unlisted() && listed().next().is_some()),
-            agents(&|it| it.is_alive),
-            // Any of them keeps an empty successor waiting.
-            agents(&|it| !it.was_listed).into_iter().take(1).collect(),
+            agents_where(&|agent| agent.is_alive && cluster.has_voter(agent.entry.id)),
+            agents_where(&|agent| agent.is_alive && agent.holds_data),
+            agents_where(&|agent| keeps_its_place(agent.entry.id)),
+            listed_here,
+            agents_where(&|agent| agent.ran_unlisted() && is_endpoint_listed),
+            agents_where(&|agent| agent.is_alive),
+            never_listed,
         ];
-        match by_preference
+        let best = by_preference
             .iter()
-            .map(Vec::as_slice)
-            .find(|found| !found.is_empty())
-        {
+            .find(|candidates| !candidates.is_empty());
+
+        match best.map(Vec::as_slice) {
             Some([voter]) => Ok(voter.clone()),
             Some(_) => Err(ReportRefused::Ambiguous(self.voter.clone())),
-            None => {
-                let endpoints = [(name.clone(), address.clone())].into();
-                Ok(Voter {
-                    id: None,
-                    ordinal: None,
-                    name: None,
-                    endpoints,
-                })
-            }
+            None => Ok(Voter {
+                id: None,
+                ordinal: None,
+                name: None,
+                endpoints: [(name.clone(), address.clone())].into(),
+            }),
+        }
+    }
+
+    /// Returns false if this entry has another member number than the `listed` voter, and so is another server.
+    fn keeps_number_of(&self, listed: &Voter) -> bool {
+        match (self.number, listed.ordinal) {
+            (Some(new), Some(old)) => new == old,
+            _ => true,
         }
     }
 }

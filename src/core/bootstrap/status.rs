@@ -53,17 +53,14 @@ impl Status {
     }
 
     /// Replaces the status with `next`. If anything changed, increments the index and returns true.
-    pub fn update(&mut self, next: Self) -> bool {
-        let next = Self {
-            index: self.index,
-            ..next
-        };
-        let changed = *self != next;
-        *self = Self {
-            index: self.index + u64::from(changed),
-            ..next
-        };
-        changed
+    pub fn update(&mut self, mut next: Self) -> bool {
+        next.index = self.index;
+        let has_changed = *self != next;
+        if has_changed {
+            next.index += 1;
+        }
+        *self = next;
+        has_changed
     }
 
     /// Returns the cluster of the local server's data, if a recovery has replaced it. A cluster that an operator has

@@ -9,7 +9,7 @@ use rand::{RngExt, rngs::StdRng, seq::SliceRandom as _};
 
 use super::{
     config::BallotTiming,
-    message::{Body, Nack, Prepare, Refusal},
+    message::{Body, Prepare, Refusal},
     paxos::ballot::Ballot,
 };
 use crate::node::{NodeId, Role};
@@ -44,6 +44,18 @@ struct SyncHistory {
     round: Option<(Instant, usize)>,
     /// For an observer, the time over which the pulls of all observers are spread. Its rounds are at least that long.
     spread: Duration,
+}
+
+/// Returns how many peers one anti-entropy round contacts, if `differing` of them have another state than this node.
+fn sync_fanout(differing: usize, role: Role) -> usize {
+    let min = if role == Role::Observer {
+        OBSERVER_SYNC_FANOUT
+    } else {
+        MIN_SYNC_FANOUT
+    };
+    differing
+        .div_ceil(ROUNDS_TO_SYNC_ALL_PEERS)
+        .clamp(min, MAX_PEERS_PER_BATCH)
 }
 
 /// The timers and backoff state for this node's ballots and anti-entropy sync.
@@ -134,26 +146,29 @@ impl BootstrapTimers {
             self.unanswered_since.remove(&from);
             self.absent_since.remove(&from);
         }
-        let highest = Some(Ballot {
-            round: self.highest_round,
-            node: self.me,
-        });
-        let is_near = |ballot: &Ballot| ballot.is_within_round_limit(highest);
+
         if let Body::Prepare(Prepare { ballot, .. }) = body
-            && ballot.round > self.highest_round
-            && is_near(ballot)
+            && self.is_next_highest(ballot)
         {
             self.highest_round = ballot.round;
             self.postpone(now);
         }
-        if let Body::Nack(Nack {
-            promised: Some(promised),
-            ..
-        }) = body
-            && is_near(promised)
+
+        if let Body::Nack(nack) = body
+            && let Some(promised) = &nack.promised
+            && self.is_next_highest(promised)
         {
-            self.highest_round = self.highest_round.max(promised.round);
+            self.highest_round = promised.round;
         }
+    }
+
+    /// Returns true if a ballot's round is above the highest one seen, but not by so much that it could exhaust the rounds.
+    fn is_next_highest(&self, ballot: &Ballot) -> bool {
+        let highest = Ballot {
+            round: self.highest_round,
+            node: self.me,
+        };
+        ballot.round > highest.round && ballot.is_within_round_limit(Some(highest))
     }
 
     /// Returns the time at which the set of `eligible` initial cluster members will have been unchanged for long enough
@@ -204,11 +219,12 @@ impl BootstrapTimers {
         let BallotTiming {
             wait_min, wait_max, ..
         } = self.timing;
-        let steps = self
-            .rank()
-            .saturating_add(2)
-            .saturating_mul(2_u32.saturating_pow(self.failures.min(8)));
-        let longest = wait_min.saturating_mul(steps).min(wait_max).max(wait_min);
+
+        let rank_factor = self.rank().saturating_add(2);
+        let failure_factor = 2_u32.saturating_pow(self.failures.min(8));
+        let factor = rank_factor.saturating_mul(failure_factor);
+        let longest = wait_min.saturating_mul(factor).min(wait_max).max(wait_min);
+
         let at = now + self.rng.random_range(wait_min..=longest);
         self.attempt_at = Some(at);
         at
@@ -244,9 +260,9 @@ impl BootstrapTimers {
     /// keep interrupting each other's ballots while they wait for a dead initial member.
     pub(super) fn set_absent_founders(&mut self, absent: &BTreeSet<NodeId>, now: Instant) {
         self.absent_since.retain(|id, _| absent.contains(id));
-        absent
-            .iter()
-            .for_each(|id| _ = self.absent_since.entry(*id).or_insert(now));
+        for id in absent {
+            self.absent_since.entry(*id).or_insert(now);
+        }
     }
 
     /// Returns the time at which to stop waiting for the unresponsive server `id`, or `None` if this node is not
@@ -262,8 +278,8 @@ impl BootstrapTimers {
     /// Returns how long the proposer waits for the remaining Paxos promises after a quorum has promised, as a deadline.
     /// The first call in a ballot starts the timer.
     pub(super) fn gather_until(&mut self, extra_retries: u32, now: Instant) -> Instant {
-        *self.gather_until.get_or_insert(now + self.timing.retry)
-            + self.timing.retry * extra_retries
+        let first_deadline = *self.gather_until.get_or_insert(now + self.timing.retry);
+        first_deadline + self.timing.retry * extra_retries
     }
 
     /// Clears the resend timer so that a new request can be sent immediately.
@@ -313,27 +329,27 @@ impl BootstrapTimers {
 
     /// Records that these peers have just been sent the replicated state, which delays the next sync with them.
     pub(super) fn record_synced(&mut self, ids: &[NodeId], now: Instant) {
-        ids.iter()
-            .for_each(|id| _ = self.sync.last_synced.insert(*id, now));
+        for id in ids {
+            self.sync.last_synced.insert(*id, now);
+        }
     }
 
     /// Delays the first anti-entropy round after a quiet period by a random time, so that the observers among `peers`
     /// do not all contact the servers at once.
     pub(super) fn stagger_sync(&mut self, peers: usize, now: Instant) {
         let (per_peer, max) = OBSERVER_STAGGER;
-        let spread = per_peer
-            .saturating_mul(u32::try_from(peers).unwrap_or(u32::MAX))
-            .min(max);
+        let peers = u32::try_from(peers).unwrap_or(u32::MAX);
+        let spread = per_peer.saturating_mul(peers).min(max);
         self.sync.spread = spread;
-        if self
+
+        let was_quiet = self
             .sync
             .round
-            .is_none_or(|(ends, _)| ends + 4 * self.timing.retry < now)
-        {
-            self.sync.round = Some((
-                now + self.rng.random_range(Duration::ZERO..=spread),
-                usize::MAX,
-            ));
+            .is_none_or(|(ended_at, _)| ended_at + 4 * self.timing.retry < now);
+        if was_quiet {
+            // No peer is contacted until the end of a round that has used up its quota.
+            let delay = self.rng.random_range(Duration::ZERO..=spread);
+            self.sync.round = Some((now + delay, usize::MAX));
         }
     }
 
@@ -346,46 +362,45 @@ impl BootstrapTimers {
         role: Role,
         now: Instant,
     ) -> Vec<NodeId> {
-        let pause = (2 * self.timing.retry).max(self.sync.spread);
+        let round_length = (2 * self.timing.retry).max(self.sync.spread);
+
+        // Peers that were never contacted (`None`) sort first, then those that have waited longest.
         let mut waiting: Vec<_> = ids
             .map(|id| (self.sync.last_synced.get(&id).copied(), id))
             .collect();
         waiting.sort_unstable();
-        let is_due = |synced: &Option<Instant>| synced.is_none_or(|synced| synced + pause <= now);
-        let due = waiting.iter().filter(|(synced, _)| is_due(synced)).count();
-        let (ends, so_far) = self
-            .sync
-            .round
-            .filter(|(ends, _)| now < *ends)
-            .unwrap_or((now + pause, 0));
-        let min = if role == Role::Observer {
-            OBSERVER_SYNC_FANOUT
-        } else {
-            MIN_SYNC_FANOUT
-        };
-        let max = waiting
-            .len()
-            .div_ceil(ROUNDS_TO_SYNC_ALL_PEERS)
-            .clamp(min, MAX_PEERS_PER_BATCH);
-        let count = due.min(max.saturating_sub(so_far));
-        let next = match waiting.get(due) {
-            _ if count < due => Some(ends),
-            Some((synced, _)) => synced.map(|synced| synced + pause),
-            None => (due > 0).then_some(now + pause),
-        };
-        self.wake_at(next);
+        let due = waiting
+            .iter()
+            .filter(|(synced_at, _)| synced_at.is_none_or(|at| at + round_length <= now))
+            .count();
+
+        let running_round = self.sync.round.filter(|(ends_at, _)| now < *ends_at);
+        let (round_ends_at, contacted) = running_round.unwrap_or((now + round_length, 0));
+        let quota_left = sync_fanout(waiting.len(), role).saturating_sub(contacted);
+        let count = due.min(quota_left);
+
+        // Wake up when the next peer can be contacted.
+        if count < due {
+            self.wake_at(round_ends_at);
+        } else if let Some((synced_at, _)) = waiting.get(due) {
+            self.wake_at(synced_at.map(|at| at + round_length));
+        } else if due > 0 {
+            self.wake_at(now + round_length);
+        }
         if count == 0 {
             return Vec::new();
         }
+
         if count < due {
             // Break ties randomly, or all nodes would choose the same peers.
             waiting.shuffle(&mut self.rng);
-            waiting.sort_by_key(|(synced, _)| *synced);
+            waiting.sort_by_key(|(synced_at, _)| *synced_at);
         }
-        self.sync.round = Some((ends, so_far + count));
-        let synced: Vec<_> = waiting.into_iter().take(count).map(|(_, id)| id).collect();
-        self.record_synced(&synced, now);
-        synced
+        let selected: Vec<_> = waiting.into_iter().take(count).map(|(_, id)| id).collect();
+
+        self.sync.round = Some((round_ends_at, contacted + count));
+        self.record_synced(&selected, now);
+        selected
     }
 }
 
@@ -397,6 +412,7 @@ mod tests {
     use crate::bootstrap::{
         cluster::founder_expectation::FounderExpectation,
         fixture::{electorate_of, id},
+        message::Nack,
     };
 
     const TIMING: BallotTiming = BallotTiming::LAN;

@@ -34,30 +34,29 @@ impl ObserverSummary {
         now: Instant,
     ) -> BootstrapSummary {
         let servers = || membership.active_servers().map(|server| server.founding);
-        let is_known = actual.cluster_id.is_some()
+        let is_cluster_announced = actual.cluster_id.is_some()
             && servers().any(|server| server.cluster_id == actual.cluster_id);
         let has_diverged =
-            is_known && !servers().any(|server| server.knowledge == actual.knowledge);
-        self.announce_at =
-            has_diverged.then(|| self.announce_at.unwrap_or(now + DIVERGENCE_TIMEOUT));
-        let is_outdated = announced
-            .cluster_id
-            .is_some_and(|id| Some(id) != actual.cluster_id);
-        self.is_holding_back =
-            is_known && !is_outdated && self.announce_at.is_none_or(|at| now < at);
+            is_cluster_announced && !servers().any(|server| server.knowledge == actual.knowledge);
+
+        if has_diverged {
+            self.announce_at.get_or_insert(now + DIVERGENCE_TIMEOUT);
+        } else {
+            self.announce_at = None;
+        }
+
+        let has_timed_out = self.announce_at.is_some_and(|at| at <= now);
+        let announces_other_cluster =
+            announced.cluster_id.is_some() && announced.cluster_id != actual.cluster_id;
+        self.is_holding_back = is_cluster_announced && !announces_other_cluster && !has_timed_out;
         if !self.is_holding_back {
             return actual;
         }
-        let BootstrapSummary {
-            cluster_id,
-            config_index,
-            established,
-            ..
-        } = announced;
+
         BootstrapSummary {
-            cluster_id,
-            config_index,
-            established,
+            cluster_id: announced.cluster_id,
+            config_index: announced.config_index,
+            established: announced.established,
             knowledge: None,
             ..actual
         }

@@ -27,17 +27,19 @@ impl OwnTags {
         }
     }
 
+    /// Returns the tags to publish. Each source overwrites those before it.
     pub(super) fn merged(&self) -> Tags {
-        let mut tags: Tags = "zone"
-            .parse()
-            .ok()
-            .zip(self.zone.clone())
-            .into_iter()
-            .collect();
+        let mut tags = Tags::new();
+        if let Some(zone) = &self.zone
+            && let Ok(key) = "zone".parse()
+        {
+            tags.insert(key, zone.clone());
+        }
+
         tags.extend(self.configured.clone());
-        self.reserved
-            .iter()
-            .for_each(|(tag, value)| tag.write(&mut tags, value.as_deref()));
+        for (tag, value) in &self.reserved {
+            tag.write(&mut tags, value.as_deref());
+        }
         tags
     }
 }

@@ -14,7 +14,7 @@ use crate::{
         SeedCoverage, SeedListing,
     },
     gossip::Gossip,
-    membership::{BootstrapSummary, Member, MemberStatus, Membership},
+    membership::{Member, MemberStatus, Membership},
     node::{NodeId, Role, Tags},
 };
 
@@ -59,11 +59,13 @@ pub(super) fn build_seed_list(
     let mut listed = Seeds::new();
     // Most seeds have one provider. Sharing its set saves several megabytes per copy of a large list.
     let mut only_provider = Arc::new(BTreeSet::new());
+
     for Seed { addr, by } in seeds {
         if let Some(listing) = listed.get_mut(&addr) {
             Arc::make_mut(&mut listing.by).insert(by);
             continue;
         }
+
         if !only_provider.contains(&by) {
             only_provider = Arc::new(BTreeSet::from([by]));
         }
@@ -101,11 +103,18 @@ impl SeedWaitPolicy {
         if silent.len() > MAX_CHECKED_SEEDS {
             return Vec::new();
         }
-        let check = |(addr, listed): (&SocketAddr, &SeedListing)| {
-            let again = listed.since + self.seed_timeout * 7 / 10;
-            (*addr, if now < again { listed.since } else { again })
-        };
-        silent.iter().map(check).collect()
+
+        let mut checks = Vec::new();
+        for (addr, listing) in silent {
+            let second_try_at = listing.since + self.seed_timeout * 7 / 10;
+            let not_before = if now < second_try_at {
+                listing.since
+            } else {
+                second_try_at
+            };
+            checks.push((*addr, not_before));
+        }
+        checks
     }
 }
 
@@ -126,82 +135,90 @@ impl PeerViewBuilder<'_> {
     /// Collects everything that bootstrap needs to know about other nodes and seeds.
     pub(super) fn build(&self, now: Instant) -> PeerView {
         let me = self.gossip.me().id;
-        let members = &self.membership.members;
-        let others = members.values().filter(|member| member.id != me);
-        let nodes: BTreeMap<_, _> = others
+        let others = self
+            .membership
+            .members
+            .values()
+            .filter(|member| member.id != me);
+        let nodes = others
+            .clone()
             .map(|member| (member.id, self.describe_peer(member, now)))
             .collect();
-        let unanswered = self.unresponsive_seeds();
-        let replaced = |member: &Member| {
-            // Another member has since taken over the address, so the old process and its persistent state are gone.
-            let came_after = |other: &Member| {
-                other.id != member.id
-                    && other.addr == member.addr
-                    && (other.status.is_active() || other.epoch > member.epoch)
-            };
-            !member.status.is_active() && members.values().any(came_after)
+
+        let unanswered_seeds = self.unresponsive_seeds();
+        let counted = Electorate {
+            ids: others
+                .filter(|member| may_vote(member) && !self.is_replaced(member))
+                .map(|member| (member.id, member.addr))
+                .collect(),
+            silent: unanswered_seeds.keys().copied().collect(),
         };
-        let counts = |member: &&Member| member.id != me && may_vote(member) && !replaced(member);
-        let ids = members
-            .values()
-            .filter(counts)
-            .map(|member| (member.id, member.addr));
+
+        let other_seeds = self.seeds.keys().filter(|addr| !self.gossip.is_own(**addr));
         PeerView {
             nodes,
-            counted: Electorate {
-                ids: ids.collect(),
-                silent: unanswered.keys().copied().collect(),
-            },
-            seeds: self
-                .seeds
-                .keys()
-                .filter(|addr| !self.gossip.is_own(**addr))
-                .count(),
-            unanswered_seeds: unanswered,
+            counted,
+            seeds: other_seeds.count(),
+            unanswered_seeds,
             unheard_providers: self.seed_wait.providers_pending,
             duplicate: self.duplicate,
         }
+    }
+
+    /// Returns true if `member` is down and another has since taken over its address, so that the old process and its
+    /// persistent state are gone.
+    fn is_replaced(&self, member: &Member) -> bool {
+        if member.status.is_active() {
+            return false;
+        }
+
+        self.membership
+            .members
+            .values()
+            .filter(|other| other.id != member.id && other.addr == member.addr)
+            .any(|other| other.status.is_active() || other.epoch > member.epoch)
     }
 
     /// Returns true if `bootstrap`'s view of the peers is out of date: a member's state (heard directly, known
     /// second-hand, or gone) or the set of unresponsive seeds has changed. Both can change with time alone, without any
     /// membership event.
     pub(super) fn has_aged(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
-        let seen = bootstrap.peer_view();
+        let view = bootstrap.peer_view();
         let me = self.gossip.me().id;
-        let same = |member: &Member| {
-            member.id == me
-                || seen
-                    .nodes
-                    .get(&member.id)
-                    .is_some_and(|known| known.contact == self.contact(member, now))
-        };
-        !self.membership.members.values().all(same)
-            || self.unresponsive_seeds() != seen.unanswered_seeds
+
+        for member in self.membership.members.values() {
+            let contact_in_view = view.nodes.get(&member.id).map(|node| node.contact);
+            if member.id != me && contact_in_view != Some(self.contact(member, now)) {
+                return true;
+            }
+        }
+        self.unresponsive_seeds() != view.unanswered_seeds
     }
 
     /// Returns true if this node is waiting to bootstrap and has just heard directly from a member that `bootstrap`
     /// knows only through other nodes. Initial cluster members must be in direct contact, so this may allow the
     /// bootstrap to begin.
     pub(super) fn has_new_direct_contact(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
-        let (members, seen) = (&self.membership.members, &bootstrap.peer_view().nodes);
-        let is_newly_direct = |member: &Member| {
-            seen.get(&member.id)
-                .is_some_and(|known| known.contact == Contact::Reported)
+        let members = &self.membership.members;
+        let waits_to_bootstrap =
+            self.gossip.own_metadata().expect.is_some() && bootstrap.cluster().is_none();
+        if !waits_to_bootstrap || members.len() > MAX_EAGERLY_CHECKED_MEMBERS {
+            return false;
+        }
+
+        let view = bootstrap.peer_view();
+        members.values().any(|member| {
+            let contact_in_view = view.nodes.get(&member.id).map(|node| node.contact);
+            contact_in_view == Some(Contact::Reported)
                 && self.contact(member, now) == Contact::Direct
-        };
-        let waits = self.gossip.own_metadata().expect.is_some() && bootstrap.cluster().is_none();
-        waits
-            && members.len() <= MAX_EAGERLY_CHECKED_MEMBERS
-            && members.values().any(is_newly_direct)
+        })
     }
 
     fn contact(&self, member: &Member, now: Instant) -> Contact {
-        let (period, size) = (
-            self.gossip.timing().probe_period,
-            self.membership.members.len(),
-        );
+        let period = self.gossip.timing().probe_period;
+        let size = self.membership.members.len();
         let is_recent = |at| now.duration_since(at) <= direct_contact_window(period, size);
+
         match member.status {
             MemberStatus::Alive if self.gossip.last_heard(member.id).is_some_and(is_recent) => {
                 Contact::Direct
@@ -235,23 +252,25 @@ impl PeerViewBuilder<'_> {
     /// with `forget`. By default, seeds of the other IP address family are excluded too, because a dual-stack DNS name
     /// lists each server twice.
     fn unresponsive_seeds(&self) -> Seeds {
-        let here = self.gossip.me().addr();
-        let forgotten = self.forgotten.values().map(|last| last.addr);
-        let members = self.membership.members.values().map(|member| member.addr);
-        let silent = |addr: &SocketAddr| {
-            (self.seed_wait.both_families || addr.is_ipv4() == here.is_ipv4())
-                && !self.gossip.has_answered(*addr)
-        };
-        let seeds = self.seeds.iter().filter(|(addr, _)| silent(addr));
-        let mut seeds: Seeds = seeds
-            .map(|(addr, listed)| (*addr, listed.clone()))
-            .collect();
-        if !seeds.is_empty() {
-            members
-                .chain(forgotten)
-                .for_each(|addr| drop(seeds.remove(&addr)));
+        let own_addr = self.gossip.me().addr();
+        let mut unresponsive = Seeds::new();
+        for (addr, listing) in self.seeds {
+            let is_awaited = self.seed_wait.both_families || addr.is_ipv4() == own_addr.is_ipv4();
+            if is_awaited && !self.gossip.has_answered(*addr) {
+                unresponsive.insert(*addr, listing.clone());
+            }
         }
-        seeds
+        if unresponsive.is_empty() {
+            return unresponsive;
+        }
+
+        for member in self.membership.members.values() {
+            unresponsive.remove(&member.addr);
+        }
+        for last in self.forgotten.values() {
+            unresponsive.remove(&last.addr);
+        }
+        unresponsive
     }
 }
 
@@ -266,13 +285,18 @@ pub(super) fn direct_contact_window(probe_period: Duration, members: usize) -> D
 /// or a node whose metadata has not arrived yet. A server that has left counts only if it has already voted.
 fn may_vote(member: &Member) -> bool {
     let lacks_metadata = member.id.is_printed_as(member.name.as_str());
-    let BootstrapSummary {
-        may_vote,
-        has_voted,
-        ..
-    } = member.founding;
-    let is_leaving = member.status == MemberStatus::Left;
-    lacks_metadata || (member.role == Role::Server && if is_leaving { has_voted } else { may_vote })
+    if lacks_metadata {
+        return true;
+    }
+    if member.role != Role::Server {
+        return false;
+    }
+
+    if member.status == MemberStatus::Left {
+        member.founding.has_voted
+    } else {
+        member.founding.may_vote
+    }
 }
 
 /// Returns a node's `zone` tag, which is used to spread initial cluster members across zones.

@@ -63,7 +63,8 @@ impl RefreshTracker {
     /// Lets the changes between the membership versions `before` and `after` wait for the periodic check.
     pub(super) fn defer(&mut self, before: u64, after: u64) {
         if self.seen_index == Some(before) && before != after {
-            (self.seen_index, self.has_deferred) = (Some(after), true);
+            self.seen_index = Some(after);
+            self.has_deferred = true;
         }
     }
 
@@ -75,6 +76,7 @@ impl RefreshTracker {
         if is_fresh {
             return RefreshReason::NotDue;
         }
+
         self.aged_at = now;
         let is_unchanged = self.seen_index == Some(index) && !self.has_deferred;
         if is_unchanged {
@@ -86,7 +88,8 @@ impl RefreshTracker {
 
     /// Records that the membership at version `index` has been passed to bootstrap.
     pub(super) fn mark_seen(&mut self, index: u64) {
-        (self.seen_index, self.has_deferred) = (Some(index), false);
+        self.seen_index = Some(index);
+        self.has_deferred = false;
         self.outdated = true;
     }
 

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::server_liveness::LocalServerTracker;
 use crate::{
-    bootstrap::{Attestation, Bootstrap, Reason},
+    bootstrap::{Attestation, Bootstrap, Cluster, Reason},
     gossip::Gossip,
     membership::{Member, Membership},
     membership_rpc::{
@@ -13,6 +13,14 @@ use crate::{
     node::NodeId,
 };
 
+/// The parts of the agent's state from which the membership RPC answers requests.
+pub(super) struct AgentState<'a> {
+    pub(super) gossip: &'a Gossip,
+    pub(super) membership: &'a Membership,
+    pub(super) cluster: Option<&'a Cluster>,
+    pub(super) own_status: AgentStatusReport,
+}
+
 /// Builds this agent's response to a peer's status request: the local server's state and the highest member number
 /// assigned so far.
 pub(super) fn own_status_report(
@@ -20,27 +28,32 @@ pub(super) fn own_status_report(
     local: &LocalServerTracker,
     now: Instant,
 ) -> AgentStatusReport {
-    let is_lost = |reason: &Reason| matches!(reason, Reason::ServerStateLost { .. });
-    let server = match (
-        bootstrap.attestation(),
-        bootstrap.server_comes(now) || local.is_waiting(now),
-    ) {
-        (Attestation::HoldsData, false) => ReportedServerState::Begun,
-        (Attestation::Blank, true) if bootstrap.decision().reasons().iter().any(is_lost) => {
-            ReportedServerState::Lost
-        }
-        (Attestation::Blank | Attestation::HoldsData, true) => ReportedServerState::Waiting,
-        (Attestation::Blank, false) | (Attestation::Silent, _) => ReportedServerState::Unknown,
+    let is_waiting = bootstrap.server_comes(now) || local.is_waiting(now);
+    let reasons = bootstrap.decision().reasons();
+    let has_lost_data = reasons
+        .iter()
+        .any(|reason| matches!(reason, Reason::ServerStateLost { .. }));
+
+    let server = match bootstrap.attestation() {
+        Attestation::HoldsData if is_waiting => ReportedServerState::Waiting,
+        Attestation::HoldsData => ReportedServerState::Begun,
+        Attestation::Blank if is_waiting && has_lost_data => ReportedServerState::Lost,
+        Attestation::Blank if is_waiting => ReportedServerState::Waiting,
+        Attestation::Blank | Attestation::Silent => ReportedServerState::Unknown,
     };
     AgentStatusReport::of(server, bootstrap.number_on_disk())
 }
 
 /// Returns the path and round-trip time to a member, as measured by probes, or `None` if it has failed or left.
 pub fn way_to(member: &Member) -> Option<ProbedPath> {
+    if !member.status.is_active() {
+        return None;
+    }
+
     let rtt_us = member
         .rtt
         .map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX));
-    member.status.is_active().then_some(ProbedPath {
+    Some(ProbedPath {
         to: member.id,
         by: member.reach,
         rtt_us,
@@ -51,35 +64,39 @@ pub fn way_to(member: &Member) -> Option<ProbedPath> {
 /// if the message belongs to another protocol.
 pub(super) fn handle_rpc_message(
     rpc: &mut MembershipRpc,
-    (gossip, membership, bootstrap, local): (&Gossip, &Membership, &Bootstrap, &LocalServerTracker),
-    (from, bytes): (NodeId, &[u8]),
+    state: AgentState<'_>,
+    from: NodeId,
+    bytes: &[u8],
     now: Instant,
 ) -> RpcDispatch {
-    let AgentStatusReport { server, number, .. } = own_status_report(bootstrap, local, now);
+    let AgentState {
+        gossip,
+        membership,
+        cluster,
+        own_status,
+    } = state;
     let me = gossip.me().id;
-    let is_active_member = |id| {
-        membership
-            .members
-            .get(&id)
-            .is_some_and(|member| member.status.is_active())
-    };
-    let is_active = |id| id == me || is_active_member(id);
     let has_key = gossip.keyring().is_some();
-    let cluster = bootstrap.cluster();
-    let is_voter = |id| cluster.is_some_and(|cluster| cluster.has_voter(id));
-    let may_wish = |id| has_key || is_voter(id);
-    let way = |to| {
-        (to != me)
-            .then(|| way_to(membership.members.get(&to)?))
-            .flatten()
+
+    let is_active = |id| {
+        let member = membership.members.get(&id);
+        id == me || member.is_some_and(|member| member.status.is_active())
     };
-    let view = RpcContext {
-        server,
-        number,
+    let path_to = |id| {
+        if id == me {
+            return None;
+        }
+        way_to(membership.members.get(&id)?)
+    };
+    let may_request_change = |id| has_key || cluster.is_some_and(|cluster| cluster.has_voter(id));
+
+    let context = RpcContext {
+        server: own_status.server,
+        number: own_status.number,
         is_active: &is_active,
-        way: &way,
-        may_wish: &may_wish,
+        way: &path_to,
+        may_wish: &may_request_change,
     };
     rpc.replica().set_cluster(cluster.map(|cluster| cluster.id));
-    rpc.handle(from, bytes, &view, now)
+    rpc.handle(from, bytes, &context, now)
 }

@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use crate::{
-    bootstrap::{Attestation, Bootstrap, Reason, Server, ServerJoinMethod, ServerReport},
+    bootstrap::{
+        Attestation, Bootstrap, Reason, Server, ServerJoinMethod, ServerReport, is_further,
+    },
     membership::held_back::HeldBack,
 };
 
@@ -45,6 +47,59 @@ struct Heartbeat {
     next_record: (Instant, Duration),
 }
 
+impl Heartbeat {
+    /// Creates the first heartbeat of a run, whose progress counter is saved at once.
+    fn first(report: ServerReport, now: Instant) -> Self {
+        let (interval, _) = PROGRESS_RECORD_INTERVAL;
+        Self {
+            latest_progress: report.starts,
+            report,
+            at: now,
+            is_repeated: false,
+            next_record: (now + interval, interval * 2),
+        }
+    }
+
+    /// Returns true if `next` is from the same server, and that server has now sent one status twice, apart from its counter.
+    fn is_repeated_by(&self, next: &ServerReport) -> bool {
+        let is_same_server = self.report.server_id == next.server_id;
+        let with_same_counter = ServerReport {
+            starts: self.report.starts,
+            ..next.clone()
+        };
+        is_same_server && (self.is_repeated || self.report == with_same_counter)
+    }
+
+    /// Returns true if `next` is a heartbeat of the same server, and its progress counter has not gone backwards.
+    fn is_same_run(&self, next: &ServerReport) -> bool {
+        let has_gone_backwards = is_further(self.latest_progress, next.starts);
+        self.report.server_id == next.server_id && !next.once && !has_gone_backwards
+    }
+
+    /// Keeps the counter that was saved with `last` until the next save is due, and then doubles the interval.
+    fn continue_schedule(&mut self, last: &Self, now: Instant) {
+        let (due_at, interval) = last.next_record;
+        if now < due_at {
+            self.report.starts = last.report.starts;
+            self.next_record = last.next_record;
+        } else {
+            let (_, max_interval) = PROGRESS_RECORD_INTERVAL;
+            self.next_record = (now + interval, (interval * 2).min(max_interval));
+        }
+    }
+
+    /// Returns the status with the latest progress counter, if that is above the saved one.
+    fn into_unsaved_report(self) -> Option<ServerReport> {
+        if !is_further(self.latest_progress, self.report.starts) {
+            return None;
+        }
+        Some(ServerReport {
+            starts: self.latest_progress,
+            ..self.report
+        })
+    }
+}
+
 impl LocalServerTracker {
     /// Handles a heartbeat from the local server, and returns the data statuses that the caller must store, in order.
     /// The second is the one in this heartbeat. Its progress counter (such as the log index) is updated only
@@ -57,46 +112,24 @@ impl LocalServerTracker {
         report: ServerReport,
         now: Instant,
     ) -> (Option<ServerReport>, ServerReport) {
-        self.is_unresponsive &= report.once;
-        let mut before = None;
-        let reached = report.starts;
-        let next_record = (
-            now + PROGRESS_RECORD_INTERVAL.0,
-            PROGRESS_RECORD_INTERVAL.0 * 2,
-        );
-        let mut heartbeat = Heartbeat {
-            report,
-            at: now,
-            is_repeated: false,
-            latest_progress: reached,
-            next_record,
-        };
+        if !report.once {
+            self.is_unresponsive = false;
+        }
+
+        let mut heartbeat = Heartbeat::first(report, now);
+        let mut unsaved = None;
         if let Some(last) = self.last.take() {
-            let is_same = last.report.server_id == heartbeat.report.server_id;
-            let is_same_run = is_same && !heartbeat.report.once && reached >= last.latest_progress;
-            let starts = last.report.starts;
-            let is_unchanged = last.report
-                == ServerReport {
-                    starts,
-                    ..heartbeat.report.clone()
-                };
-            heartbeat.is_repeated = is_same && (last.is_repeated || is_unchanged);
-            let (due, pause) = last.next_record;
-            if is_same_run && now < due {
-                (heartbeat.report.starts, heartbeat.next_record) =
-                    (last.report.starts, last.next_record);
-            } else if is_same_run {
-                heartbeat.next_record = (now + pause, (pause * 2).min(PROGRESS_RECORD_INTERVAL.1));
-            } else if last.latest_progress > last.report.starts {
-                before = Some(ServerReport {
-                    starts: last.latest_progress,
-                    ..last.report
-                });
+            heartbeat.is_repeated = last.is_repeated_by(&heartbeat.report);
+            if last.is_same_run(&heartbeat.report) {
+                heartbeat.continue_schedule(&last, now);
+            } else {
+                unsaved = last.into_unsaved_report();
             }
         }
+
         let report = heartbeat.report.clone();
         self.last = Some(heartbeat);
-        (before, report)
+        (unsaved, report)
     }
 
     /// Records whether the server responded to its driver's last poll.

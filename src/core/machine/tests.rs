@@ -645,13 +645,14 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
             server,
             ..
         } = machine;
+        let state = rpc_dispatch::AgentState {
+            gossip,
+            membership,
+            cluster: bootstrap.cluster(),
+            own_status: rpc_dispatch::own_status_report(bootstrap, server, now),
+        };
         assert_eq!(
-            rpc_dispatch::handle_rpc_message(
-                rpc,
-                (gossip, membership, bootstrap, server),
-                (from, bytes),
-                now
-            ),
+            rpc_dispatch::handle_rpc_message(rpc, state, from, bytes, now),
             RpcDispatch::Here
         );
     };

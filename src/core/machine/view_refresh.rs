@@ -43,31 +43,37 @@ impl Machine {
         if may_bootstrap {
             self.prepare_ballot(&peer_view, now);
         }
-        let servers = self
+
+        let longest_delay = self
             .membership
             .active_servers()
-            .map(|server| self.gossip.link_delay(server.id));
+            .map(|server| self.gossip.link_delay(server.id))
+            .max();
         self.bootstrap
-            .adapt_to_link(servers.max().unwrap_or_default());
-        let due = if may_bootstrap {
+            .adapt_to_link(longest_delay.unwrap_or_default());
+
+        let seeds_to_check = if may_bootstrap {
             self.seeds.wait.due_checks(&peer_view.unanswered_seeds, now)
         } else {
-            vec![]
+            Vec::new()
         };
-        let protocols = self.gossip.check_protocols(&due, now);
+        let protocols = self.gossip.check_protocols(&seeds_to_check, now);
         // An incompatible peer may have a vote. Counting it also lets an operator declare it gone.
         peer_view
             .counted
             .silent
             .extend(protocols.incompatible.keys());
+
         let running = self
             .membership
             .active_servers()
-            .filter(|it| it.founding.server_up == Some(true));
-        self.bootstrap.set_running_servers(running.map(|it| it.id));
+            .filter(|agent| agent.founding.server_up == Some(true))
+            .map(|agent| agent.id);
+        self.bootstrap.set_running_servers(running);
         self.bootstrap.set_protocols(protocols);
         self.bootstrap.set_seed_coverage(self.seeds.wait.coverage);
         self.bootstrap.handle_sightings(peer_view, now);
+
         self.refresh_tracker.mark_seen(self.membership.index);
     }
 
@@ -80,12 +86,13 @@ impl Machine {
                 && server.expect.is_some()
                 && contact == Some(Contact::Reported)
         });
-        unheard
-            .take(MAX_CONTACTED_SERVERS)
-            .for_each(|server| self.gossip.make_contact(server.id, now));
+        for server in unheard.take(MAX_CONTACTED_SERVERS) {
+            self.gossip.make_contact(server.id, now);
+        }
+
         let own = self.gossip.own_metadata();
-        if let Some(name) =
-            datacenter::of(&own.tags).filter(|_| datacenter::spans_several(&self.membership))
+        if let Some(name) = datacenter::of(&own.tags)
+            && datacenter::spans_several(&self.membership)
         {
             self.bootstrap
                 .announce(own.endpoints.clone(), Some(name.to_owned()));
@@ -95,36 +102,32 @@ impl Machine {
     /// Publishes this node's bootstrap summary in its gossip metadata, if it has changed.
     pub(super) fn publish_bootstrap_summary(&mut self, now: Instant) {
         let cluster = self.bootstrap.cluster();
+        let expectation = self.bootstrap.config().terms.as_ref();
         let mut summary = BootstrapSummary {
             cluster_id: cluster.map(|cluster| cluster.id),
             config_index: cluster.map_or(0, |cluster| cluster.config_index),
             established: cluster.is_some_and(|cluster| cluster.established),
             attestation: self.bootstrap.attestation(),
             server_up: self.server.is_up(now),
-            named: self
-                .bootstrap
-                .config()
-                .terms
-                .as_ref()
-                .and_then(FounderExpectation::named_digest),
+            named: expectation.and_then(FounderExpectation::named_digest),
             knowledge: self.bootstrap.knowledge(),
             may_vote: self.bootstrap.may_vote(),
             has_voted: self.bootstrap.has_voted(),
         };
+
         let own = self.gossip.own_metadata();
         if own.role == Role::Observer {
             summary = self
                 .observer_summary
                 .select((summary, own.founding), &self.membership, now);
         }
+
         if own.founding != summary {
-            self.publish_metadata(
-                Metadata {
-                    founding: summary,
-                    ..own.clone()
-                },
-                now,
-            );
+            let metadata = Metadata {
+                founding: summary,
+                ..own.clone()
+            };
+            self.publish_metadata(metadata, now);
         }
     }
 
@@ -145,6 +148,7 @@ impl Machine {
             ..own.clone()
         };
         gossip::encode(&metadata)?;
+
         self.tags.configured.clone_from(&metadata.tags);
         self.publish_metadata(metadata, now);
         Ok(())
@@ -174,7 +178,8 @@ impl Machine {
         let mut has_changed = false;
         for (tag, value) in tags {
             let value = value.map(|value| shown(value).into_owned());
-            has_changed |= self.tags.reserved.insert(tag, value.clone()) != Some(value);
+            let previous = self.tags.reserved.insert(tag, value.clone());
+            has_changed |= previous != Some(value);
         }
 
         if has_changed {
@@ -190,18 +195,26 @@ impl Machine {
     pub(super) fn publish_metadata(&mut self, mut metadata: Metadata, now: Instant) {
         let before = self.gossip.own_metadata().clone();
         metadata.tags = self.tags.merged();
-        while metadata != before
-            && let Err(error) = self.gossip.set_metadata(metadata.clone(), now)
-        {
+
+        while metadata != before {
+            let Err(error) = self.gossip.set_metadata(metadata.clone(), now) else {
+                break;
+            };
+
+            // The largest tag goes first, but an essential one only when no other is left.
             let tags = metadata.tags.iter();
             let largest =
                 tags.max_by_key(|(key, value)| (!ReservedTag::is_essential(key), value.len()));
             let Some(key) = largest.map(|(key, _)| key.clone()) else {
                 return;
             };
-            tracing::warn!(tag = %key, %error, "a tag is not published, to leave room for the agent's own");
+            tracing::warn!(
+                tag = %key, %error,
+                "a tag is not published, to leave room for the agent's own"
+            );
             metadata.tags.remove(&key);
         }
+
         let zone = zone_of(&metadata.tags);
         if metadata.endpoints != before.endpoints || zone != zone_of(&before.tags) {
             self.bootstrap().announce(metadata.endpoints, zone);
@@ -218,13 +231,10 @@ impl Machine {
     /// Refreshes each active member's contact details (such as last contact and reachability) in the cached view, without
     /// changing the view's version.
     pub fn refresh_contact(&mut self) {
-        for member in self
-            .membership
-            .members
-            .values_mut()
-            .filter(|member| member.status.is_active())
-        {
-            self.gossip.refresh_contact(member);
+        for member in self.membership.members.values_mut() {
+            if member.status.is_active() {
+                self.gossip.refresh_contact(member);
+            }
         }
     }
 
@@ -269,34 +279,19 @@ impl Machine {
         }
     }
 
+    /// Recomputes the bootstrap status and the quorum for API readers, and tells gossip who the voters are.
     pub(super) fn refresh(&mut self, now: Instant) {
-        let (server, certificate) = (self.server.status(now), self.shared_certificate());
+        let server = self.server.status(now);
+        let certificate = self.shared_certificate();
         let cluster =
             voter_succession::cluster(&self.bootstrap, &self.succession, &self.membership);
         self.founding.update(Status {
             cluster,
             ..Self::status(&self.bootstrap, server, certificate)
         });
+
         let is_stale = self.gossip.is_stale(now);
-        let mut silent: BTreeSet<_> = if is_stale {
-            self.membership.members.keys().copied().collect()
-        } else {
-            // Contact with a new host ends an isolation, but does not bring back the voters that fell silent.
-            let is_suspect = |id: &_| {
-                self.membership
-                    .members
-                    .get(id)
-                    .is_some_and(|it| it.status == MemberStatus::Suspect)
-            };
-            self.quorum
-                .missing
-                .iter()
-                .filter_map(|voter| voter.id)
-                .filter(is_suspect)
-                .collect()
-        };
-        silent.extend(self.gossip.silent_voters(now));
-        silent.retain(|id| *id != self.gossip.me().id && !self.gossip.hears(*id, now));
+        let silent = self.silent_members(is_stale, now);
         let expect = super::expected_servers(self.bootstrap.config());
         let mut quorum = Quorum::assess_without(
             &self.membership,
@@ -306,58 +301,91 @@ impl Machine {
             self.duplicate,
         );
         quorum.note_unreported_servers(&self.membership);
-        let voters = Quorum::known_voters(&self.membership, &self.founding);
-        let expected = self
-            .membership
-            .active_servers()
-            .filter(|it| voters.is_empty() && it.expect.is_some());
-        self.gossip.watch_voters(
-            voters
-                .iter()
-                .copied()
-                .chain(expected.map(|server| server.id)),
-        );
-        self.gossip.set_voters(
-            if quorum.has_quorum() { voters } else { vec![] },
-            quorum.required,
-        );
+
+        self.pass_voters_to_gossip(&quorum);
         self.quorum.update(quorum, now);
+    }
+
+    /// Returns the members that must not count towards the quorum, because this node has not heard from them recently.
+    fn silent_members(&self, is_stale: bool, now: Instant) -> BTreeSet<NodeId> {
+        let members = &self.membership.members;
+        let mut silent = BTreeSet::new();
+
+        if is_stale {
+            silent.extend(members.keys().copied());
+        } else {
+            // Contact with a new host ends an isolation, but does not bring back the voters that fell silent.
+            for id in self.quorum.missing.iter().filter_map(|voter| voter.id) {
+                let status = members.get(&id).map(|member| member.status);
+                if status == Some(MemberStatus::Suspect) {
+                    silent.insert(id);
+                }
+            }
+        }
+        silent.extend(self.gossip.silent_voters(now));
+
+        silent.retain(|id| *id != self.gossip.me().id && !self.gossip.hears(*id, now));
+        silent
+    }
+
+    /// Tells gossip which members to watch as voters, and which voters have a quorum. Until any voter is known, it watches
+    /// the servers that are configured to bootstrap.
+    fn pass_voters_to_gossip(&mut self, quorum: &Quorum) {
+        let voters = Quorum::known_voters(&self.membership, &self.founding);
+        if voters.is_empty() {
+            let expected = self
+                .membership
+                .active_servers()
+                .filter(|server| server.expect.is_some());
+            self.gossip.watch_voters(expected.map(|server| server.id));
+        } else {
+            self.gossip.watch_voters(voters.iter().copied());
+        }
+
+        let quorate_voters = if quorum.has_quorum() {
+            voters
+        } else {
+            Vec::new()
+        };
+        self.gossip.set_voters(quorate_voters, quorum.required);
     }
 
     /// Returns the bootstrap certificate, reusing the already published `Arc` if the certificate is unchanged.
     fn shared_certificate(&self) -> Option<Arc<Certificate>> {
         let certificate = self.bootstrap.certificate()?;
-        let shown = self
-            .founding
-            .certificate
-            .as_ref()
-            .filter(|shown| ***shown == *certificate);
-        Some(
-            shown
-                .cloned()
-                .unwrap_or_else(|| Arc::new(certificate.clone())),
-        )
+        match &self.founding.certificate {
+            Some(published) if **published == *certificate => Some(Arc::clone(published)),
+            Some(_) | None => Some(Arc::new(certificate.clone())),
+        }
     }
 
     /// Copies changed members from gossip into the cached membership view.
     pub(super) fn sync_membership(&mut self) {
+        // In a large cluster, bootstrap need not learn at once of changes that concern only bystanders.
         let mut can_wait = self.membership.members.len() > MAX_EAGERLY_REFRESHED_MEMBERS;
+
         while let Some(id) = self.gossip.poll_change() {
             let after = self.gossip.member(id);
-            let before = self.membership.members.get(&id);
-            can_wait = can_wait
-                && after
+            if can_wait {
+                let before = self.membership.members.get(&id);
+                let was_bystander = before.is_none_or(|member| self.is_bystander(member));
+                let is_bystander = after
                     .as_ref()
-                    .is_some_and(|member| self.is_bystander(member))
-                && before.is_none_or(|member| self.is_bystander(member));
+                    .is_some_and(|member| self.is_bystander(member));
+                can_wait = was_bystander && is_bystander;
+            }
+
             match after {
                 Some(member) => self.membership.members.insert(id, member),
                 None => self.membership.members.remove(&id),
             };
         }
-        let before = std::mem::replace(&mut self.membership.index, self.gossip.index());
+
+        let previous_index = self.membership.index;
+        self.membership.index = self.gossip.index();
         if can_wait {
-            self.refresh_tracker.defer(before, self.membership.index);
+            self.refresh_tracker
+                .defer(previous_index, self.membership.index);
         }
     }
 

@@ -88,19 +88,27 @@ pub enum Platform {
 impl Advice {
     /// Combines the same task on several hosts into one step.
     pub(super) fn merge<'a>(steps: impl Iterator<Item = &'a Self>) -> Vec<Self> {
-        let mut merged = Vec::new();
+        let mut merged: Vec<Self> = Vec::new();
         for step in steps {
-            let is_same = |it: &&mut Self| {
-                *it == step
-                    || matches!((&**it, step), (Self::On(one, _), Self::On(other, _)) if one == other)
+            let Some(earlier) = merged.iter_mut().find(|other| other.is_same_step(step)) else {
+                merged.push(step.clone());
+                continue;
             };
-            match (merged.iter_mut().find(is_same), step) {
-                (Some(Self::On(_, hosts)), Self::On(_, more)) => hosts.extend_from_slice(more),
-                (Some(_), _) => {}
-                (None, _) => merged.push(step.clone()),
+            if let Self::On(_, hosts) = earlier
+                && let Self::On(_, more_hosts) = step
+            {
+                hosts.extend_from_slice(more_hosts);
             }
         }
         merged
+    }
+
+    /// Returns true if the two are equal, or differ only in the hosts of their task.
+    fn is_same_step(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::On(task, _), Self::On(other_task, _)) => task == other_task,
+            _ => self == other,
+        }
     }
 }
 
@@ -113,10 +121,14 @@ impl Task {
 impl Platform {
     /// Returns the fix that consists of these steps, if there are any.
     pub fn describe(self, advice: &[Advice]) -> Option<String> {
-        (!advice.is_empty())
-            .then(|| Vec::from_iter(advice.iter().map(|it| self.step(it))).join("; "))
+        if advice.is_empty() {
+            return None;
+        }
+        let steps: Vec<String> = advice.iter().map(|step| self.step(step)).collect();
+        Some(steps.join("; "))
     }
 
+    /// Puts one piece of advice into words.
     fn step(self, advice: &Advice) -> String {
         match advice {
             Advice::On(task, hosts) => self.task(*task, hosts),
@@ -127,42 +139,42 @@ impl Platform {
             Advice::BringBack(_, hosts) => format!("bring back {}", list(hosts)),
             // No kubelet confirms that a pod on a dead node has stopped, so only a forced deletion replaces it.
             Advice::AddHost(pod) if self == Self::Pod => format!(
-                "if its node and its volume are permanently gone, run `kubectl delete pvc/data-{pod} pod/{pod} --force`"
+                "if its node and its volume are permanently gone, run `kubectl delete \
+                 pvc/data-{pod} pod/{pod} --force`"
             ),
             Advice::AddHost(_) => "if the host is permanently gone, start a new one".to_owned(),
             Advice::RepairStore => {
-                "otherwise make the backup store work on every host, because it may have the newest data"
+                "otherwise make the backup store work on every host, because it may have the \
+                 newest data"
                     .to_owned()
             }
-            Advice::AddSuccessor => "if that does not help, start a new host to take its place".to_owned(),
+            Advice::AddSuccessor => {
+                "if that does not help, start a new host to take its place".to_owned()
+            }
             Advice::AwaitSuccessor(host) => format!(
-                "otherwise {host} is waiting to take its place, and `chronik-agent bootstrap` there says why it cannot yet"
+                "otherwise {host} is waiting to take its place, and `chronik-agent bootstrap` \
+                 there says why it cannot yet"
             ),
             Advice::Replace { voter, host } => {
                 format!("otherwise run `chronik-agent voters replace {voter}` on {host}")
             }
-            Advice::LastResort { step, unseen, suspects } => {
-                let verb = if unseen.len() == 1 { "is" } else { "are" };
-                let is_down = format!(
-                    "and you have verified from outside this host that {} {verb} shut down, ",
-                    list(unseen)
-                );
-                let is_damaged = format!("and the server's log shows damaged data on {}, ", list(suspects));
-                let checks = [(unseen, is_down), (suspects, is_damaged)]
-                    .into_iter()
-                    .filter(|(hosts, _)| !hosts.is_empty());
-                format!(
-                    "only if that is impossible, {}{}",
-                    String::from_iter(checks.map(|(_, it)| it)),
-                    last_resort(step)
-                )
+            Advice::LastResort {
+                step,
+                unseen,
+                suspects,
+            } => {
+                let checks = describe_checks(unseen, suspects);
+                format!("only if that is impossible, {checks}{}", last_resort(step))
             }
             Advice::Text(text) => text.clone(),
         }
     }
 
+    /// Puts a task on `hosts` into words. A `kubectl` command names only the first pod.
     fn task(self, task: Task, hosts: &[String]) -> String {
-        let (first, hosts) = (hosts.first().map_or("", String::as_str), list(hosts));
+        let first = hosts.first().map_or("", String::as_str);
+        let hosts = list(hosts);
+
         match task {
             Task::StartAgent | Task::StartHost if self == Self::Pod => {
                 format!(
@@ -182,22 +194,26 @@ impl Platform {
                 format!("start the server on {hosts}, or restart it if it is already running")
             }
             Task::StartFirstServer => format!(
-                "start it through `chronik-agent exec` on {hosts}; if it already runs, check that the other hosts can reach its ports"
+                "start it through `chronik-agent exec` on {hosts}; if it already runs, check that \
+                 the other hosts can reach its ports"
             ),
             Task::StopServer => format!("stop the server on {hosts} now, and keep its data"),
             Task::Mount => {
                 format!("mount the data volume on {hosts}; the server then starts by itself")
             }
             Task::FindData => format!(
-                "if the data of {hosts} still exists, mount it or correct its path, and restart the server"
+                "if the data of {hosts} still exists, mount it or correct its path, and restart \
+                 the server"
             ),
             Task::RestoreData => format!(
-                "restore the current data of {hosts}, or replace that voter as `chronik-agent bootstrap` on its host explains"
+                "restore the current data of {hosts}, or replace that voter as `chronik-agent \
+                 bootstrap` on its host explains"
             ),
             Task::FreeSpace => format!("free space on {hosts}, or grow the volume"),
             Task::CheckDisk => {
                 format!(
-                    "check the disk on {hosts}, and if it is failing, copy the data to a working volume"
+                    "check the disk on {hosts}, and if it is failing, copy the data to a working \
+                 volume"
                 )
             }
             Task::CheckPorts => {
@@ -207,7 +223,8 @@ impl Platform {
                 format!("if this persists, check the CPU, memory and disk load on {hosts}")
             }
             Task::CheckHang => format!(
-                "check the CPU, memory and disk load on {hosts}, and restart a server only if its host is not overloaded"
+                "check the CPU, memory and disk load on {hosts}, and restart a server only if its \
+                 host is not overloaded"
             ),
             Task::RestoreAddress => {
                 format!(
@@ -225,14 +242,32 @@ impl Platform {
     }
 }
 
+/// Says what the operator must verify before a step that loses data.
+fn describe_checks(unseen: &[String], suspects: &[String]) -> String {
+    let mut checks = String::new();
+    if !unseen.is_empty() {
+        let hosts = list(unseen);
+        let verb = if unseen.len() == 1 { "is" } else { "are" };
+        checks += &format!(
+            "and you have verified from outside this host that {hosts} {verb} shut down, "
+        );
+    }
+    if !suspects.is_empty() {
+        let hosts = list(suspects);
+        checks += &format!("and the server's log shows damaged data on {hosts}, ");
+    }
+    checks
+}
+
+/// Puts a step that loses data into words.
 fn last_resort(step: &LastResort) -> String {
     match step {
         LastResort::Restore => {
             "run `chronik-agent backup restore`, which shows what a recovery would lose".to_owned()
         }
         LastResort::Recover(name) => format!(
-            "run `chronik-agent voters recover --keep {name} --i-will-lose-data` on {name}, which discards the \
-             writes that {name} has not received"
+            "run `chronik-agent voters recover --keep {name} --i-will-lose-data` on {name}, which \
+             discards the writes that {name} has not received"
         ),
         LastResort::StopSurvivors(hosts) => {
             format!(
@@ -249,7 +284,8 @@ fn last_resort(step: &LastResort) -> String {
         }
         LastResort::GiveUp(name) => {
             format!(
-                "stop the agent and the server on {name} to give up its copy, and check the status again"
+                "stop the agent and the server on {name} to give up its copy, and check the status \
+             again"
             )
         }
         LastResort::Manual => "see \"Lost majority\" in runbook.md".to_owned(),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     advice::{Advice, LastResort, Task, list, plural},
-    problem::Problem,
+    problem::{Problem, first_step_for},
     situation::{Phase, Situation},
     voter_problems::{is_about_voter, scale_up},
     voters::{ServerStatus, VoterState},
@@ -13,7 +13,7 @@ use crate::{
     bootstrap::Reason,
     membership::{MemberStatus, ReservedTag, datacenter},
     problem_code::Code,
-    shared_state::verdict::{Health, MemberState},
+    shared_state::verdict::{Finding, Health, MemberState},
     succession,
     survivors::{self, Refusal, Support},
 };
@@ -22,57 +22,60 @@ use crate::{
 const BOOT_TIME: Duration = Duration::from_secs(20);
 const START_AGAIN: &str =
     "if you deleted the data on purpose, see \"Start again with an empty cluster\" in runbook.md";
-const BEFORE_STOPPING: &str = "before you stop an EC2 instance, snapshot its volumes and suspend its Auto Scaling group, \
-                               which would terminate it; see \"AWS\" in runbook.md";
+const BEFORE_STOPPING: &str = "before you stop an EC2 instance, snapshot its volumes and suspend \
+                               its Auto Scaling group, which would terminate it; \
+                               see \"AWS\" in runbook.md";
 
-/// `of_voters` are the voters' own problems.
+/// Returns the problems that concern the whole cluster. `of_voters` are the voters' own problems.
 pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem]) -> Vec<Problem> {
-    let outage = match situation.phase {
+    let problem_of_phase = match situation.phase {
         Phase::DiscoveryOnly => gossip_problem(situation),
-        Phase::Forming | Phase::Unreached => stalled_bootstrap(situation).or_else(|| {
-            // `alone` names the seeds itself, unless a wait for the backup store hides it.
-            let is_hidden = situation.facts.store().is_some_and(|store| store.hold.is_some())
-                && !situation.facts.bootstrap.decision.reasons().contains(&Reason::Alone);
-            silent_seeds(situation, Code::NoContact).filter(|_| is_hidden)
-        }),
-        Phase::Unconfirmed => Some(
-            Problem::new(
-                Code::HealthUnconfirmed,
-                None,
-                "the servers are slow to answer, or are electing a leader",
-            )
-            .with_fix(
-                "wait a few seconds; if this recurs, check the CPU, memory and disk load on the voters",
-            ),
-        ),
+        Phase::Forming | Phase::Unreached => {
+            stalled_bootstrap(situation).or_else(|| hidden_silent_seeds(situation))
+        }
+        Phase::Unconfirmed => Some(slow_servers()),
         Phase::NoQuorum => Some(lost_quorum(situation, of_voters)),
         Phase::Quorate => vacancy(situation),
         Phase::NotWritable | Phase::Recovering | Phase::Conflict | Phase::Quarantine => None,
     };
-    old_servers(situation)
-        .chain(
-            [
-                pending_restart(situation),
-                blocked_recovery(situation),
-                outage,
-            ]
-            .into_iter()
-            .flatten(),
-        )
-        .collect()
+
+    let mut problems = old_servers(situation);
+    problems.extend(pending_restart(situation));
+    problems.extend(blocked_recovery(situation));
+    problems.extend(problem_of_phase);
+    problems
 }
 
+/// Names the silent seeds if a wait for the backup store hides the reason `alone`, which would name them itself.
+fn hidden_silent_seeds(situation: &Situation<'_>) -> Option<Problem> {
+    let facts = situation.facts;
+    let waits_for_store = facts.store().is_some_and(|store| store.hold.is_some());
+    if !waits_for_store || facts.bootstrap.decision.reasons().contains(&Reason::Alone) {
+        return None;
+    }
+    silent_seeds(situation, Code::NoContact)
+}
+
+fn slow_servers() -> Problem {
+    let message = "the servers are slow to answer, or are electing a leader";
+    let fix = "wait a few seconds; if this recurs, check the CPU, memory and disk load on the \
+               voters";
+    Problem::new(Code::HealthUnconfirmed, None, message).with_fix(fix)
+}
+
+/// Returns the problem of a cluster in which this host sees no quorum, with the advice that applies.
 fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     let quorum = situation.facts.quorum;
     if let Some(majority) = situation.facts.unmanaged_majority()
         && majority.running.len() >= quorum.required
     {
-        let message = "most voters run without an agent in contact, so this host cannot tell whether they accept writes";
-        let steps = majority
+        let message = "most voters run without an agent in contact, so this host cannot tell \
+                       whether they accept writes";
+        let steps: Vec<Advice> = majority
             .running
             .iter()
-            .map(|name| Task::StartAgent.on(name));
-        let steps: Vec<Advice> = steps.collect();
+            .map(|name| Task::StartAgent.on(name))
+            .collect();
         return Problem::new(Code::QuorumUnknown, None, message).with(Advice::merge(steps.iter()));
     }
 
@@ -83,150 +86,219 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     } else if situation.voters.is_empty() || situation.needed() == 0 {
         return Problem::new(Code::QuorumUnknown, None, quorum.reasons.join("; "));
     } else if situation.may_be_cut_off() {
-        let message = "most voters are out of reach; if this host is the one that is cut off, they still accept writes";
+        let message = "most voters are out of reach; if this host is the one that is cut off, \
+                       they still accept writes";
         Problem::new(Code::QuorumLost, None, message)
     } else {
         Problem::new(Code::QuorumLost, None, "the cluster cannot accept writes")
     };
-    if let Some(advice) = scale_up(situation, None).or_else(|| situation.patience()) {
+
+    if let Some(advice) = scale_up(situation, None).or_else(|| situation.regrowth_advice()) {
         return problem.with([advice]);
     }
-    let down = || {
-        situation
+
+    let outage = Outage::of(situation);
+    let mut advice = harmless_advice(situation, &outage, of_voters);
+    if outage.is_hopeless(situation) {
+        advice.extend(last_resort_advice(situation, outage));
+    }
+    problem.with(advice)
+}
+
+/// The voters that a lost quorum lacks.
+struct Outage<'a> {
+    /// The unavailable voters whose state is known, from their agent or from the fault that it has announced.
+    down: Vec<&'a VoterState>,
+    /// The names of those among them that keep failing, and whose data may be damaged.
+    suspects: Vec<String>,
+    /// The names of the voters of which nothing is known.
+    unseen: Vec<String>,
+    /// The number of voters that a quorum would still lack if all of `down` with usable data were started.
+    shortfall: usize,
+}
+
+impl<'a> Outage<'a> {
+    fn of(situation: &'a Situation<'_>) -> Self {
+        let down: Vec<&VoterState> = situation
             .voters
             .iter()
-            .filter(|it| !it.is_available && (it.is_in_contact || it.held.is_some()))
-    };
-    let lacking = situation
-        .needed()
-        .saturating_sub(down().filter(|it| it.has_usable_data()).count());
-    let suspects = down().filter(|it| it.has_condition(&[Code::CrashLoop, Code::DiskFailing]));
-    let suspects = Vec::from_iter(suspects.map(|it| it.name.clone()));
-    // A server that only waits for the others needs nothing. Nor does one that is stopped for the comparison of the disks.
-    let is_compared = |it: &VoterState| {
-        lacking > suspects.len() && it.is_ranked && it.condition.is_none() && it.has_usable_data()
-    };
-    let active = down().filter(|it| !it.has_condition(&[Code::StartDelayed]) && !is_compared(it));
-    let steps = active.filter_map(|voter| {
-        of_voters
+            .filter(|voter| !voter.is_available && (voter.is_in_contact || voter.held.is_some()))
+            .collect();
+        let suspects = down
             .iter()
-            .find(|it| it.node.as_ref() == Some(&voter.name))?
-            .advice
-            .first()
-    });
-    let unseen = situation.unseen();
-    // Until such a disk is usable, nothing shows whether it is the best copy.
-    let awaits_disk = down().any(|it| it.has_condition(&[Code::VolumeMissing, Code::DiskFull]));
-    let other_key = situation
+            .filter(|voter| voter.has_condition(&[Code::CrashLoop, Code::DiskFailing]))
+            .map(|voter| voter.name.clone())
+            .collect();
+        let restartable = down.iter().filter(|voter| voter.has_usable_data()).count();
+
+        Self {
+            down,
+            suspects,
+            unseen: situation.unseen(),
+            shortfall: situation.needed().saturating_sub(restartable),
+        }
+    }
+
+    /// Returns true if the voters within reach cannot restore the quorum, and nothing suggests that the outage will pass.
+    fn is_hopeless(&self, situation: &Situation<'_>) -> bool {
+        let facts = situation.facts;
+        let me = facts.membership.members.get(&facts.me);
+        let has_just_started = me.is_some_and(|me| facts.now < me.since + BOOT_TIME);
+        let has_key_mismatch = situation.voters.iter().any(|voter| voter.has_other_key);
+
+        // Until such a disk is usable, nothing shows whether it is the best copy.
+        let awaits_disk = self
+            .down
+            .iter()
+            .any(|voter| voter.has_condition(&[Code::VolumeMissing, Code::DiskFull]));
+
+        self.shortfall > 0
+            && !has_key_mismatch
+            && !has_just_started
+            && !awaits_disk
+            && !situation.has_local_leader()
+    }
+}
+
+/// Returns the steps towards a quorum that lose no data.
+fn harmless_advice(
+    situation: &Situation<'_>,
+    outage: &Outage<'_>,
+    of_voters: &[Problem],
+) -> Vec<Advice> {
+    let mut advice = Vec::new();
+    if let Some(voter) = situation.voters.iter().find(|voter| voter.has_other_key) {
+        advice.push(Task::ShareKey.on(&voter.name));
+    }
+    if situation.facts.quorum.stale || situation.may_be_cut_off() {
+        advice.push(Advice::CheckOwnNetwork);
+    }
+
+    // A server that only waits for the others needs nothing. Nor does one that is stopped for the comparison of the disks.
+    let needs_recovery = outage.shortfall > outage.suspects.len();
+    let mut steps = Vec::new();
+    for voter in &outage.down {
+        let is_waiting = voter.has_condition(&[Code::StartDelayed]);
+        let is_stopped_for_comparison = needs_recovery
+            && voter.is_ranked
+            && voter.condition.is_none()
+            && voter.has_usable_data();
+        if !is_waiting && !is_stopped_for_comparison {
+            steps.extend(first_step_for(&voter.name, of_voters));
+        }
+    }
+    advice.extend(Advice::merge(steps.into_iter()));
+
+    advice.extend(situation.readdressing());
+    if outage.shortfall > 0 && !outage.unseen.is_empty() {
+        advice.push(Advice::BringBack(outage.shortfall, outage.unseen.clone()));
+    }
+    advice
+}
+
+/// Returns the advice for a hopeless outage: the step that loses data, and what to consider before it.
+fn last_resort_advice(situation: &Situation<'_>, outage: Outage<'_>) -> Vec<Advice> {
+    let Outage {
+        unseen, suspects, ..
+    } = outage;
+    let has_unseen_voters = !unseen.is_empty();
+
+    let mut advice = Vec::new();
+    if has_unusable_backups(situation) {
+        advice.push(Advice::RepairStore);
+    }
+    if let Some(step) = last_resort(situation) {
+        advice.push(Advice::LastResort {
+            step,
+            unseen,
+            suspects,
+        });
+    }
+
+    let is_all_data_lost = situation
         .voters
         .iter()
-        .find(|it| it.has_other_key)
-        .map(|it| Task::ShareKey.on(&it.name));
-    let store = situation
-        .facts
-        .backups
-        .as_ref()
-        .filter(|it| it.has_snapshots && it.state.conflict.is_none());
-    let lacks_store = store.is_some_and(|it| {
-        it.state.store_error.is_some() || !it.state.can_restore && !it.state.unprepared.is_empty()
-    });
+        .all(|voter| voter.server == ServerStatus::DataLost);
+    if is_all_data_lost {
+        advice.push(Advice::Text(START_AGAIN.to_owned()));
+    } else if has_unseen_voters && is_on_ec2(situation) {
+        advice.push(Advice::Text(BEFORE_STOPPING.to_owned()));
+    }
+    advice
+}
+
+/// Returns true if this cluster's store keeps snapshots, but fails or cannot be restored from because a host is unprepared.
+fn has_unusable_backups(situation: &Situation<'_>) -> bool {
+    let Some(backups) = &situation.facts.backups else {
+        return false;
+    };
+    let store = backups.state;
+    if !backups.has_snapshots || store.conflict.is_some() {
+        return false;
+    }
+
+    let is_blocked_by_host = !store.can_restore && !store.unprepared.is_empty();
+    store.store_error.is_some() || is_blocked_by_host
+}
+
+fn is_on_ec2(situation: &Situation<'_>) -> bool {
     let me = situation.facts.membership.members.get(&situation.facts.me);
-    let has_just_started = me.is_some_and(|me| situation.facts.now < me.since + BOOT_TIME);
-    let is_hopeless = lacking > 0
-        && other_key.is_none()
-        && !has_just_started
-        && !awaits_disk
-        && !situation.has_local_leader();
-    let is_wiped = is_hopeless
-        && situation
-            .voters
-            .iter()
-            .all(|it| it.server == ServerStatus::DataLost);
-    let is_on_ec2 = me
-        .and_then(|me| ReservedTag::Instance.of(&me.tags))
-        .is_some_and(|it| it.starts_with("aws:"));
-    let caution = (is_hopeless && is_on_ec2 && !unseen.is_empty()).then_some(BEFORE_STOPPING);
-    problem
-        .with(other_key)
-        .with((quorum.stale || situation.may_be_cut_off()).then_some(Advice::CheckOwnNetwork))
-        .with(Advice::merge(steps))
-        .with(situation.readdressing())
-        .with(
-            (lacking > 0 && !unseen.is_empty()).then(|| Advice::BringBack(lacking, unseen.clone())),
-        )
-        .with((is_hopeless && lacks_store).then_some(Advice::RepairStore))
-        .with(
-            is_hopeless
-                .then(|| last_resort(situation))
-                .flatten()
-                .map(|step| Advice::LastResort {
-                    step,
-                    unseen,
-                    suspects,
-                }),
-        )
-        .with(
-            is_wiped
-                .then_some(START_AGAIN)
-                .or(caution)
-                .map(|text| Advice::Text(text.to_owned())),
-        )
+    let instance = me.and_then(|me| ReservedTag::Instance.of(&me.tags));
+    instance.is_some_and(|instance| instance.starts_with("aws:"))
 }
 
 /// Returns the way to rebuild the cluster from one copy that would be accepted now.
 fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
+    let facts = situation.facts;
+
     // The others are still listed as alive for a while after they have failed, and a recovery would wait for them.
-    if situation
+    let has_silent_agent = situation
         .voters
         .iter()
-        .any(|it| it.has_agent() && !it.is_in_contact)
-    {
+        .any(|voter| voter.has_agent() && !voter.is_in_contact);
+    if has_silent_agent || facts.unmanaged_majority().is_some() {
         return None;
     }
-    if situation.facts.unmanaged_majority().is_some() {
-        return None;
-    }
-    if situation
-        .facts
-        .store()
-        .is_some_and(|store| store.can_restore)
-        && situation.facts.has_key()
-    {
+
+    if facts.can_restore() {
         return Some(LastResort::Restore);
     }
-    if situation
-        .facts
+    if facts
         .serverless_cluster()
         .is_some_and(|cluster| !cluster.established)
     {
         return Some(new_bootstrap(situation));
     }
+    recovery_from_survivor(situation)
+}
+
+/// Returns the step that follows from the survivor that `voters recover` would keep, or from its reason to refuse.
+fn recovery_from_survivor(situation: &Situation<'_>) -> Option<LastResort> {
     let facts = situation.facts;
-    let support = facts
-        .server
-        .as_ref()
-        .map_or(Support::None, |server| server.recovery);
-    let is_damaged = |id| {
-        situation
-            .voters
-            .iter()
-            .any(|it| it.id == Some(id) && it.may_be_damaged())
-    };
-    let has_sound_copy = situation
-        .voters
-        .iter()
-        .any(|it| it.is_in_contact && it.has_usable_data());
-    let unmanaged = facts
-        .server
-        .as_ref()
+    let server = facts.server.as_ref();
+    let support = server.map_or(Support::None, |server| server.recovery);
+    let unmanaged = server
         .map(|server| server.unmanaged.clone())
         .unwrap_or_default();
-    match survivors::choose(
+    let choice = survivors::choose(
         (facts.membership, facts.bootstrap, facts.quorum),
         &unmanaged,
         support,
         None,
-    ) {
+    );
+
+    let voters = &situation.voters;
+    let is_damaged = |id| {
+        voters
+            .iter()
+            .any(|voter| voter.id == Some(id) && voter.may_be_damaged())
+    };
+    let has_sound_copy = voters
+        .iter()
+        .any(|voter| voter.is_in_contact && voter.has_usable_data());
+
+    match choice {
+        // The most advanced copy may be damaged, so its server cannot be the one to keep.
         Ok(keep) | Err(Refusal::Running { keep, .. } | Refusal::Uncompared(keep))
             if is_damaged(keep.id) =>
         {
@@ -254,28 +326,36 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
     }
 }
 
+/// Returns the problem of a cluster that cannot form, because too many of its initial members are gone.
+///
 /// The agents cannot bootstrap again by themselves: the missing members may be running behind a partition.
 fn stalled_bootstrap(situation: &Situation<'_>) -> Option<Problem> {
-    let (quorum, voters) = (situation.facts.quorum, &situation.voters);
-    let gone = voters
+    let quorum = situation.facts.quorum;
+    let voters = &situation.voters;
+    let gone: Vec<String> = voters
         .iter()
-        .filter(|voter| !voter.has_agent() && !voter.is_available);
-    let gone: Vec<_> = gone.map(|voter| voter.name.clone()).collect();
-    if gone.is_empty() || voters.len() - gone.len() >= quorum.required || quorum.stale {
+        .filter(|voter| !voter.has_agent() && !voter.is_available)
+        .map(|voter| voter.name.clone())
+        .collect();
+
+    let can_still_form = voters.len() - gone.len() >= quorum.required;
+    if gone.is_empty() || can_still_form || quorum.stale {
         return None;
     }
-    let restart = new_bootstrap(situation);
+
     let message = format!(
         "the cluster cannot form without its initial members {}",
         list(&gone)
     );
-    let problem = Problem::new(Code::BootstrapStalled, None, message)
-        .with_fix("bring them back with their --state-dir");
-    Some(problem.with([Advice::LastResort {
-        step: restart,
+    let bootstrap_again = Advice::LastResort {
+        step: new_bootstrap(situation),
         unseen: gone,
         suspects: Vec::new(),
-    }]))
+    };
+    let problem = Problem::new(Code::BootstrapStalled, None, message)
+        .with_fix("bring them back with their --state-dir")
+        .with([bootstrap_again]);
+    Some(problem)
 }
 
 /// Returns the override that starts again with as many live hosts as there are voters, preferring those voters.
@@ -318,177 +398,211 @@ fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
     Some(Problem::new(Code::BelowTarget, None, message).with_fix(fix))
 }
 
-fn old_servers(situation: &Situation<'_>) -> impl Iterator<Item = Problem> {
-    let replaced = situation
-        .facts
-        .store()
-        .into_iter()
-        .flat_map(|store| &store.replaced_servers);
-    situation
-        .rivals
-        .iter()
-        .chain(replaced.filter(|name| !situation.rivals.contains(name)))
-        .map(|name| {
-            let message = format!(
-                "the server of {name} still runs in a replaced cluster, where any writes are lost"
-            );
-            Problem {
-                is_first: true,
-                ..Problem::new(Code::OldClusterRunning, Some(name), message)
-            }
-            .with([Task::StopServer.on(name)])
-        })
+/// Returns a problem for each server that still runs in a cluster that a recovery has replaced.
+fn old_servers(situation: &Situation<'_>) -> Vec<Problem> {
+    let mut names: Vec<&String> = situation.rivals.iter().collect();
+    if let Some(store) = situation.facts.store() {
+        let known_to_store = store.replaced_servers.iter();
+        names.extend(known_to_store.filter(|name| !situation.rivals.contains(name)));
+    }
+
+    let mut problems = Vec::new();
+    for name in names {
+        let message = format!(
+            "the server of {name} still runs in a replaced cluster, where any writes are lost"
+        );
+        let mut problem = Problem::new(Code::OldClusterRunning, Some(name), message);
+        problem.is_first = true;
+        problems.push(problem.with([Task::StopServer.on(name)]));
+    }
+    problems
 }
 
 /// Returns the step that is left after `voters recover`, which also suspends `--auto-recover`.
 fn pending_restart(situation: &Situation<'_>) -> Option<Problem> {
-    let (me, facts) = (&situation.own_name, situation.facts);
-    let is_pending =
-        facts.bootstrap.decision.group()?.recovers && facts.server.as_ref()?.recovers_on_start;
+    let group = situation.facts.bootstrap.decision.group()?;
+    let server = situation.facts.server.as_ref()?;
+    let awaits_restart = group.recovers && server.recovers_on_start;
+    if !awaits_restart || situation.phase == Phase::Quorate {
+        return None;
+    }
+
+    let me = &situation.own_name;
     let message =
         format!("{me} is to continue as the only voter, which takes a restart of its server");
-    let problem = Problem {
-        is_first: true,
-        ..Problem::new(Code::RestartRequired, Some(me), message)
-    };
-    (is_pending && situation.phase != Phase::Quorate).then(|| {
-        problem.with_fix(
-            "restart it through `exec`, unless you just have or `exec` is staging the data",
-        )
-    })
+    let fix = "restart it through `exec`, unless you just have or `exec` is staging the data";
+    let mut problem = Problem::new(Code::RestartRequired, Some(me), message);
+    problem.is_first = true;
+    Some(problem.with_fix(fix))
 }
 
+/// Returns the reason why an unavailable cluster is not recovered automatically, unless a recovery has been ordered.
 fn blocked_recovery(situation: &Situation<'_>) -> Option<Problem> {
-    let store = situation
-        .facts
-        .store()
-        .filter(|it| it.record.as_ref().is_none_or(|it| it.order.is_none()))?;
-    let message = format!(
-        "the cluster is not recovered automatically, because {}",
-        store.waiting.as_ref()?
-    );
-    matches!(
+    let store = situation.facts.store()?;
+    let is_unavailable = matches!(
         situation.phase,
         Phase::NoQuorum | Phase::NotWritable | Phase::Unreached
-    )
-    .then(|| Problem::new(Code::RecoveryBlocked, None, message))
+    );
+    let is_ordered = store
+        .record
+        .as_ref()
+        .is_some_and(|record| record.order.is_some());
+    if !is_unavailable || is_ordered {
+        return None;
+    }
+
+    let why = store.waiting.as_ref()?;
+    let message = format!("the cluster is not recovered automatically, because {why}");
+    Some(Problem::new(Code::RecoveryBlocked, None, message))
 }
 
 /// Returns the verdict's findings that no other problem covers.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "any other finding is shown as it is"
-)]
 pub(super) fn other_findings(situation: &Situation<'_>) -> Vec<Problem> {
-    let has_grown = situation
+    let mut problems = Vec::new();
+    for (code, finding) in situation.findings() {
+        if !is_about_voter(situation, &code, finding) {
+            problems.extend(finding_as_problem(situation, &code, finding));
+        }
+    }
+    problems
+}
+
+/// Adapts a finding to what this agent knows besides. Returns `None` if it is outdated or says nothing new.
+fn finding_as_problem(
+    situation: &Situation<'_>,
+    code: &Code,
+    finding: &Finding,
+) -> Option<Problem> {
+    let mut problem = Problem::from(finding);
+
+    if matches!(code, Code::NoLeader | Code::WritesFailing) {
+        let lacks_voters = situation.needed() > 0;
+        let follows_from_lost_quorum =
+            *code == Code::NoLeader && situation.phase == Phase::NoQuorum && lacks_voters;
+        if follows_from_lost_quorum || situation.phase == Phase::Unconfirmed {
+            return None;
+        }
+        problem.is_first = !lacks_voters;
+        return Some(problem);
+    }
+
+    let has_grown_since_verdict = situation
         .facts
         .verdict
-        .is_some_and(|it| it.voters().count() < situation.voters.len());
-    let findings = situation
-        .findings()
-        .filter(|(code, finding)| !is_about_voter(situation, code, finding));
-    let problems = findings.filter_map(|(code, finding)| match code {
-        Code::NoLeader if situation.phase == Phase::NoQuorum && situation.needed() > 0 => None,
-        Code::NoLeader | Code::WritesFailing if situation.phase == Phase::Unconfirmed => None,
-        Code::NoLeader | Code::WritesFailing => Some(Problem {
-            is_first: situation.needed() == 0,
-            ..finding.into()
-        }),
-        Code::BelowTarget if has_grown => None,
-        Code::BelowTarget | Code::SpareNotReady if situation.patience().is_some() => {
-            finding.degrades.then(|| Problem {
-                advice: Vec::from_iter(situation.patience()),
-                ..finding.into()
-            })
-        }
-        Code::ScaleDown | Code::ZoneImbalance | Code::SpareNotReady => Some(Problem {
-            next: finding
-                .node
-                .as_ref()
-                .and_then(|it| situation.next_step_for(it)),
-            ..finding.into()
-        }),
-        _ => Some(finding.into()),
-    });
-    problems.collect()
+        .is_some_and(|verdict| verdict.voters().count() < situation.voters.len());
+    if *code == Code::BelowTarget && has_grown_since_verdict {
+        return None;
+    }
+
+    if matches!(code, Code::BelowTarget | Code::SpareNotReady)
+        && let Some(wait) = situation.regrowth_advice()
+    {
+        problem.advice = vec![wait];
+        return finding.degrades.then_some(problem);
+    }
+
+    if matches!(
+        code,
+        Code::ScaleDown | Code::ZoneImbalance | Code::SpareNotReady
+    ) && let Some(node) = &finding.node
+    {
+        problem.next = situation.next_step_for(node);
+    }
+    Some(problem)
 }
 
 /// Returns the planner's next step, unless a `listed` problem has it.
 pub(super) fn planned_removal(situation: &Situation<'_>, listed: &[Problem]) -> Option<Problem> {
     let next = situation.next_step()?;
-    let note = Problem::note(
-        Code::RemovalPlanned,
-        Some(&next.member),
-        format!("{} is due to be removed", next.member),
-    );
-    listed.iter().all(|it| it.next.is_none()).then(|| Problem {
-        next: Some(next.clone()),
-        ..note
-    })
+    if listed.iter().any(|problem| problem.next.is_some()) {
+        return None;
+    }
+
+    let message = format!("{} is due to be removed", next.member);
+    let mut note = Problem::note(Code::RemovalPlanned, Some(&next.member), message);
+    note.next = Some(next.clone());
+    Some(note)
 }
 
 /// Returns the problem of a cluster that has no `listed` fault but is not confirmed to be healthy, or that has just
 /// elected a leader.
 pub(super) fn unconfirmed(situation: &Situation<'_>, listed: &[Problem]) -> Option<Problem> {
-    let facts = situation.facts;
-    let is_in_doubt = if situation.phase == Phase::Quorate {
-        let is_refuted = facts
-            .verdict
-            .is_some_and(|it| it.assess(facts.membership).health != Health::Healthy);
-        !listed.iter().any(|problem| problem.degrades) && (facts.lacks_verdict() || is_refuted)
-    } else {
-        situation.has_local_leader()
-            && listed
-                .iter()
-                .any(|it| matches!(it.code, Code::NoLeader | Code::QuorumLost))
-    };
+    if !is_health_in_doubt(situation, listed) {
+        return None;
+    }
+
     // A server that joins by itself is in the verdict from its admission, but among the voters only once it has started.
-    let mut down = facts
+    let not_started = situation
+        .facts
         .verdict
         .iter()
-        .flat_map(|it| it.voters())
-        .filter(|it| it.state == MemberState::Down);
-    if is_in_doubt
-        && let Some(late) = down.find(|it| situation.voters.iter().all(|voter| voter.id != it.node))
-    {
-        let message = format!(
-            "the server of {} is expected to vote, but is not running as a member",
-            late.name
-        );
-        let fix = format!("if this persists, see the server's log on {}", late.name);
-        return Some(Problem::new(Code::AdmittedNotUp, Some(&late.name), message).with_fix(&fix));
+        .flat_map(|verdict| verdict.voters())
+        .filter(|member| member.state == MemberState::Down)
+        .find(|member| situation.voters.iter().all(|voter| voter.id != member.node));
+    if let Some(member) = not_started {
+        let name = &member.name;
+        let message =
+            format!("the server of {name} is expected to vote, but is not running as a member");
+        let fix = format!("if this persists, see the server's log on {name}");
+        return Some(Problem::new(Code::AdmittedNotUp, Some(name), message).with_fix(fix));
     }
+
     let message = "nothing confirms yet that writes commit and that every voter keeps up";
-    let fix = "wait a few seconds; if this persists, check that the voters' agents have --server and can reach this agent";
-    is_in_doubt.then(|| Problem::new(Code::HealthUnconfirmed, None, message).with_fix(fix))
+    let fix = "wait a few seconds; if this persists, check that the voters' agents have --server \
+               and can reach this agent";
+    Some(Problem::new(Code::HealthUnconfirmed, None, message).with_fix(fix))
+}
+
+/// Returns true if the `listed` problems show a healthy cluster that no verdict confirms, or an outage although the local
+/// server has a leader.
+fn is_health_in_doubt(situation: &Situation<'_>, listed: &[Problem]) -> bool {
+    if situation.phase != Phase::Quorate {
+        let shows_outage = listed
+            .iter()
+            .any(|problem| matches!(problem.code, Code::NoLeader | Code::QuorumLost));
+        return shows_outage && situation.has_local_leader();
+    }
+
+    if listed.iter().any(|problem| problem.degrades) {
+        return false;
+    }
+    let facts = situation.facts;
+    match facts.verdict {
+        Some(verdict) => verdict.assess(facts.membership).health != Health::Healthy,
+        None => facts.lacks_verdict(),
+    }
 }
 
 /// Returns the problem of a cluster that is used only for discovery.
 fn gossip_problem(situation: &Situation<'_>) -> Option<Problem> {
     let membership = situation.facts.membership;
     let outages = datacenter::unreachable(membership);
-    let failed = membership.members.values().filter(|member| {
-        member.status == MemberStatus::Failed
-            && datacenter::of(&member.tags).is_none_or(|it| !outages.contains_key(it))
-    });
-    let mut failed: Vec<_> = failed.map(|member| member.name.to_string()).collect();
-    failed.sort_unstable();
-    if let Some(first) = failed.first() {
-        let message = format!(
-            "{} failed: {}",
-            plural(failed.len(), "agent"),
-            list(&failed)
-        );
-        let forget = format!(
-            "remove a member that is permanently gone, as in `chronik-agent forget {first}`"
-        );
-        return Some(
-            Problem::new(Code::MemberFailed, None, message)
-                .with([Advice::On(Task::StartAgent, failed)])
-                .with_fix(forget),
-        );
+
+    // An unreachable datacenter has one problem for all of its members.
+    let mut failed = Vec::new();
+    for member in membership.members.values() {
+        let is_in_outage =
+            datacenter::of(&member.tags).is_some_and(|name| outages.contains_key(name));
+        if member.status == MemberStatus::Failed && !is_in_outage {
+            failed.push(member.name.to_string());
+        }
     }
-    silent_seeds(situation, Code::NoContact)
+    failed.sort_unstable();
+
+    let Some(first) = failed.first() else {
+        return silent_seeds(situation, Code::NoContact);
+    };
+    let message = format!(
+        "{} failed: {}",
+        plural(failed.len(), "agent"),
+        list(&failed)
+    );
+    let forget =
+        format!("remove a member that is permanently gone, as in `chronik-agent forget {first}`");
+    let problem = Problem::new(Code::MemberFailed, None, message)
+        .with([Advice::On(Task::StartAgent, failed)])
+        .with_fix(forget);
+    Some(problem)
 }
 
 /// Names the seeds of an agent that has reached none. An agent does not answer a host with another key, so that looks
@@ -496,15 +610,18 @@ fn gossip_problem(situation: &Situation<'_>) -> Option<Problem> {
 pub(super) fn silent_seeds(situation: &Situation<'_>, code: Code) -> Option<Problem> {
     let seeds = Vec::from_iter(situation.facts.silent_seeds.iter().map(ToString::to_string));
     let seed = seeds.first()?;
+
     let key = if situation.facts.has_key() {
         "that this host has their gossip key, and not the key or secrets of another cluster"
     } else {
         "whether they have a gossip key, which this host lacks"
     };
     let fix = format!(
-        "start the agents there; if they run, check that these are their gossip ports (7946 by default) and open for TCP \
-         and UDP, and {key}; `chronik-agent join {seed}` shows why that seed fails"
+        "start the agents there; if they run, check that these are their gossip ports (7946 by \
+         default) and open for TCP and UDP, and {key}; `chronik-agent join {seed}` shows why that \
+         seed fails"
     );
+
     let message = format!("no seed is responding: {}", list(&seeds));
     Some(Problem::new(code, Some(&situation.own_name), message).with_fix(fix))
 }

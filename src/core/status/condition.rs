@@ -21,6 +21,13 @@ pub struct Condition {
 }
 
 impl Condition {
+    fn new(code: Code, detail: impl Into<String>) -> Self {
+        Self {
+            code,
+            detail: detail.into(),
+        }
+    }
+
     /// Returns the value of the reserved tag.
     pub fn encode(&self) -> String {
         let text = format!("{} {}", self.code.as_str(), self.detail).replace(char::is_control, " ");
@@ -101,112 +108,121 @@ impl Condition {
             Code::DiskNearlyFull => (format!("{name} reports"), Task::FreeSpace),
             _ => (format!("{name} reports"), Task::SeeStatus),
         };
+
         let message = if self.detail.is_empty() {
             what
         } else {
             format!("{what}: {}", self.detail)
         };
-        Problem::new(self.code.clone(), Some(name), message)
-            .with((!is_local || task != Task::SeeStatus).then(|| task.on(name)))
+        let problem = Problem::new(self.code.clone(), Some(name), message);
+
+        // The reader is looking at this host's status already.
+        if is_local && task == Task::SeeStatus {
+            return problem;
+        }
+        problem.with([task.on(name)])
     }
 }
 
+/// Returns the condition that an agent announces, or the current one if it is this agent.
 pub(super) fn condition_of(facts: &Facts<'_>, agent: &Member) -> Option<Condition> {
     if agent.id == facts.me {
         return own_condition(facts);
     }
     let text = ReservedTag::Condition.of(&agent.tags)?;
     let (code, detail) = text.split_once(' ').unwrap_or((text, ""));
-    Some(Condition {
-        code: Code::named(code),
-        detail: detail.to_owned(),
-    })
+    Some(Condition::new(Code::named(code), detail))
 }
 
+/// Returns the most serious of this host's faults.
 pub(super) fn own_condition(facts: &Facts<'_>) -> Option<Condition> {
-    let obstacle = facts.obstacle.as_ref().map(|obstacle| {
-        let code = match obstacle.kind {
-            ObstacleKind::VolumeMissing => Code::VolumeMissing,
-            ObstacleKind::DiskFull => Code::DiskFull,
-            ObstacleKind::DiskFailing => Code::DiskFailing,
-            ObstacleKind::DataUnreadable => Code::DataUnreadable,
-            ObstacleKind::IncompatibleVersion => Code::IncompatibleVersion,
-            ObstacleKind::CrashLoop => Code::CrashLoop,
-            ObstacleKind::Refused => Code::StartRefused,
-            ObstacleKind::Delayed => Code::StartDelayed,
-        };
-        (code, obstacle.detail.clone())
-    });
-    let waits = facts.bootstrap.decision.reasons();
-    // Faults in the data have a tag of their own, which earlier releases read too.
-    let is_held =
-        facts.is_voter() && facts.server_view().is_none() && HeldBack::of_reasons(waits).is_none();
-    let wait = waits
-        .iter()
-        .find(|it| is_held && degrades(it))
-        .map(|it| (Code::StartDelayed, it.sentence()));
-    let is_recovering = is_held
-        && facts
-            .bootstrap
-            .decision
-            .group()
-            .is_some_and(|it| it.recovers);
-    let wait = wait.or_else(|| {
-        is_recovering.then(|| {
-            (
-                Code::StartDelayed,
-                "`voters recover` is under way".to_owned(),
-            )
-        })
-    });
-    let fault = facts
-        .bootstrap
-        .fault
-        .as_ref()
-        .map(|fault| (Code::Fault, fault.sentence()));
-    // Without replication, no verdict shows what is wrong with a server that is up.
-    let is_unreplicated = facts.verdict.is_some_and(|it| it.replicates_nothing());
-    let unchecked = facts.server.as_ref().filter(|it| {
-        !matches!(it.probe, Probe::Down | Probe::Slow | Probe::Hung)
-            && (it.probe != Probe::Up || is_unreplicated)
-    });
-    let error = unchecked.and_then(|it| Some((Code::LocalServer, it.errors.first()?.clone())));
-    let note = |code| {
-        facts
+    let standalone = |code| {
+        let problem = facts
             .standalone
             .iter()
-            .find(|it| it.code == code)
-            .map(|it| (code, it.message.clone()))
+            .find(|problem| problem.code == code)?;
+        Some(Condition::new(code, &problem.message))
     };
-    let is_slow = facts.is_established()
-        && facts
-            .server
-            .as_ref()
-            .is_some_and(|it| matches!(it.probe, Probe::Slow | Probe::Hung));
-    let error = error.or(is_slow.then(|| {
-        (
-            Code::ServerSlow,
-            "it is overloaded, starting or hung".to_owned(),
-        )
-    }));
-    // No lesser fault of a running server may hide an expiry, because the tolerance depends on it.
-    let fault = note(Code::CertificateExpired)
-        .or(fault)
-        .or(note(Code::TlsFailing));
-    let warnings = [
-        Code::DiskNearlyFull,
-        Code::NextStartFails,
-        Code::CertificateExpiring,
-        Code::DefragBlocked,
-        Code::QuotaNearlyFull,
-        Code::TlsIncomplete,
+    let fault = facts.bootstrap.fault.as_ref();
+
+    let by_severity = [
+        standalone(Code::Defragmenting),
+        launch_obstacle(facts),
+        delayed_start(facts),
+        // No lesser fault of a running server may hide an expiry, because the tolerance depends on it.
+        standalone(Code::CertificateExpired),
+        fault.map(|fault| Condition::new(Code::Fault, fault.sentence())),
+        standalone(Code::TlsFailing),
+        server_error(facts),
+        slow_server(facts),
+        standalone(Code::DiskNearlyFull),
+        standalone(Code::NextStartFails),
+        standalone(Code::CertificateExpiring),
+        standalone(Code::DefragBlocked),
+        standalone(Code::QuotaNearlyFull),
+        standalone(Code::TlsIncomplete),
     ];
-    let warning = warnings.into_iter().find_map(note);
-    let (code, detail) = note(Code::Defragmenting)
-        .or(obstacle)
-        .or(wait)
-        .or(fault)
-        .or(error)
-        .or(warning)?;
-    Some(Condition { code, detail })
+    by_severity.into_iter().flatten().next()
+}
+
+/// Returns what keeps `exec` from running the server.
+fn launch_obstacle(facts: &Facts<'_>) -> Option<Condition> {
+    let obstacle = facts.obstacle.as_ref()?;
+    let code = match obstacle.kind {
+        ObstacleKind::VolumeMissing => Code::VolumeMissing,
+        ObstacleKind::DiskFull => Code::DiskFull,
+        ObstacleKind::DiskFailing => Code::DiskFailing,
+        ObstacleKind::DataUnreadable => Code::DataUnreadable,
+        ObstacleKind::IncompatibleVersion => Code::IncompatibleVersion,
+        ObstacleKind::CrashLoop => Code::CrashLoop,
+        ObstacleKind::Refused => Code::StartRefused,
+        ObstacleKind::Delayed => Code::StartDelayed,
+    };
+    Some(Condition::new(code, &obstacle.detail))
+}
+
+/// Returns why the bootstrap decision keeps this voter's server from running.
+fn delayed_start(facts: &Facts<'_>) -> Option<Condition> {
+    let decision = &facts.bootstrap.decision;
+    let is_stopped_voter = facts.is_voter() && facts.server_view().is_none();
+    // Faults in the data have a tag of their own, which earlier releases read too.
+    if !is_stopped_voter || HeldBack::of_reasons(decision.reasons()).is_some() {
+        return None;
+    }
+
+    if let Some(reason) = decision.reasons().iter().find(|reason| degrades(reason)) {
+        return Some(Condition::new(Code::StartDelayed, reason.sentence()));
+    }
+    if decision.group().is_some_and(|group| group.recovers) {
+        let detail = "`voters recover` is under way";
+        return Some(Condition::new(Code::StartDelayed, detail));
+    }
+    None
+}
+
+/// Returns the first error from polling the local server, unless the server is down or slow, or a verdict covers it.
+fn server_error(facts: &Facts<'_>) -> Option<Condition> {
+    let server = facts.server.as_ref()?;
+    let is_reported = match server.probe {
+        Probe::Down | Probe::Slow | Probe::Hung => false,
+        // Without replication, no verdict shows what is wrong with a server that is up.
+        Probe::Up => facts
+            .verdict
+            .is_some_and(|verdict| verdict.replicates_nothing()),
+        Probe::WrongCluster | Probe::LoginRefused | Probe::Inconclusive => true,
+    };
+    if !is_reported {
+        return None;
+    }
+    Some(Condition::new(Code::LocalServer, server.errors.first()?))
+}
+
+/// Returns the condition of an established cluster's server whose polls time out.
+fn slow_server(facts: &Facts<'_>) -> Option<Condition> {
+    let times_out = matches!(facts.server.as_ref()?.probe, Probe::Slow | Probe::Hung);
+    if !times_out || !facts.is_established() {
+        return None;
+    }
+    let detail = "it is overloaded, starting or hung";
+    Some(Condition::new(Code::ServerSlow, detail))
 }

@@ -126,7 +126,7 @@ impl Facts<'_> {
     pub(super) fn may_follow_leader(&self) -> bool {
         self.server
             .as_ref()
-            .is_some_and(|it| it.has_leader || it.probe == Probe::Slow)
+            .is_some_and(|server| server.has_leader || server.probe == Probe::Slow)
     }
 
     /// Returns the voters that a recovery could not stop, if they are a majority.
@@ -142,6 +142,11 @@ impl Facts<'_> {
         self.backups.as_ref().map(|backups| backups.state)
     }
 
+    /// Returns true if `backup restore` would be accepted, which needs a usable store and a gossip key.
+    pub(super) fn can_restore(&self) -> bool {
+        self.store().is_some_and(|store| store.can_restore) && self.has_key()
+    }
+
     pub(super) fn is_established(&self) -> bool {
         self.bootstrap
             .cluster
@@ -152,8 +157,9 @@ impl Facts<'_> {
     /// Returns the cluster, if no server has shown itself in it, so that the agents keep its voters themselves.
     pub(super) fn serverless_cluster(&self) -> Option<&bootstrap::Cluster> {
         let cluster = self.bootstrap.cluster.as_ref()?;
-        (self.server.is_none() && succession::is_serverless(cluster, self.membership))
-            .then_some(cluster)
+        let is_serverless =
+            self.server.is_none() && succession::is_serverless(cluster, self.membership);
+        is_serverless.then_some(cluster)
     }
 
     pub(super) fn is_voter(&self) -> bool {
@@ -181,16 +187,16 @@ impl Facts<'_> {
 
     /// Returns the latest sender of gossip with another key, unless it has since joined or fallen silent.
     pub(super) fn foreign_sender(&self) -> Option<&ForeignSender> {
-        let recent = self
-            .encryption
-            .stranger
-            .as_ref()
-            .filter(|it| self.now < it.at + FOREIGN_KEY_TTL);
-        recent.filter(|it| {
-            self.membership
-                .active()
-                .all(|member| member.addr != it.from)
-        })
+        let sender = self.encryption.stranger.as_ref()?;
+        if self.now >= sender.at + FOREIGN_KEY_TTL {
+            return None;
+        }
+
+        let has_joined = self
+            .membership
+            .active()
+            .any(|member| member.addr == sender.from);
+        if has_joined { None } else { Some(sender) }
     }
 
     pub fn own_name(&self) -> String {

@@ -20,47 +20,54 @@ use crate::{
 
 /// Maximum number of other hosts whose conditions are listed.
 const MAX_CONDITIONS: usize = 10;
-const POD_CREDENTIAL_FIX: &str = "put root:PASSWORD under the key `secret` of a Secret, and name it in the chart's server.existingSecret";
+const POD_CREDENTIAL_FIX: &str = "put root:PASSWORD under the key `secret` of a Secret, and name \
+                                  it in the chart's server.existingSecret";
 
 /// Returns this host's problems, apart from those that are `listed`.
 pub(super) fn local_problems(situation: &Situation<'_>, listed: &[Problem]) -> Vec<Problem> {
-    let (facts, bootstrap) = (situation.facts, situation.facts.bootstrap);
-    let waits = if situation.phase == Phase::DiscoveryOnly {
-        &[]
-    } else {
-        bootstrap.decision.reasons()
+    let facts = situation.facts;
+    let is_new = |problem: &Problem| {
+        !listed
+            .iter()
+            .any(|other| other.code == problem.code && other.node == problem.node)
     };
-    let fault = bootstrap
-        .fault
-        .iter()
-        .filter(|it| !waits.contains(it) && !bootstrap.remarks.contains(it));
-    let reasons = waits.iter().chain(&bootstrap.remarks).chain(fault);
-    (reasons.filter_map(|reason| reason_problem(situation, reason)))
-        .chain(
-            facts
-                .server
-                .iter()
-                .flat_map(|server| server_problems(situation, server)),
-        )
-        .filter(|local| {
-            !listed
-                .iter()
-                .any(|it| it.code == local.code && it.node == local.node)
-        })
-        .chain(duplicate_address(situation))
-        .chain(settings_notes(situation))
-        .chain(facts.store().into_iter().flat_map(store_notes))
-        .chain(
-            facts
-                .standalone
-                .iter()
-                .filter(|note| {
-                    !listed
-                        .iter()
-                        .any(|it| it.code == note.code && it.node == note.node)
-                })
-                .cloned(),
-        )
+
+    let mut problems = bootstrap_problems(situation);
+    if let Some(server) = &facts.server {
+        problems.extend(server_problems(situation, server));
+    }
+    problems.retain(is_new);
+
+    problems.extend(duplicate_address(situation));
+    problems.extend(repair_off_note(situation));
+    problems.extend(gossip_key_notes(situation));
+    if let Some(store) = facts.store() {
+        problems.extend(store_notes(store));
+    }
+
+    let standalone = facts.standalone.iter().filter(|problem| is_new(problem));
+    problems.extend(standalone.cloned());
+    problems
+}
+
+/// Returns the problems for bootstrap's reasons to wait, its warnings and its fault.
+fn bootstrap_problems(situation: &Situation<'_>) -> Vec<Problem> {
+    let bootstrap = situation.facts.bootstrap;
+
+    let mut reasons: Vec<&Reason> = Vec::new();
+    if situation.phase != Phase::DiscoveryOnly {
+        reasons.extend(bootstrap.decision.reasons());
+    }
+    reasons.extend(&bootstrap.remarks);
+    if let Some(fault) = &bootstrap.fault
+        && !reasons.contains(&fault)
+    {
+        reasons.push(fault);
+    }
+
+    reasons
+        .into_iter()
+        .filter_map(|reason| reason_problem(situation, reason))
         .collect()
 }
 
@@ -71,77 +78,139 @@ fn duplicate_address(situation: &Situation<'_>) -> Option<Problem> {
     let other = facts
         .membership
         .active()
-        .find(|it| it.addr == me.addr && it.name != me.name)?;
+        .find(|member| member.addr == me.addr && member.name != me.name)?;
+
     let message = format!(
         "{} and {} both advertise {}, so one of them cannot be reached",
         me.name, other.name, me.addr
     );
-    let fix = "if both hosts exist, correct --advertise on the one that does not have this address, and restart its agent";
+    let fix = "if both hosts exist, correct --advertise on the one that does not have this \
+               address, and restart its agent";
     Some(Problem::note(Code::DuplicateAddress, Some(&situation.own_name), message).with_fix(fix))
 }
 
 /// Returns the conditions that are not `listed`. They degrade the cluster only if they are faults of a voter.
 pub(super) fn host_conditions(situation: &Situation<'_>, listed: &[Problem]) -> Vec<Problem> {
     let facts = situation.facts;
-    let describe = |agent: &Member| {
-        let name = agent.name.as_str();
-        if Position::of(agent) == Some(Position::Diverged) {
-            let message =
-                format!("the data of {name} may have writes that the recovered cluster lacks");
-            return Some(
-                Problem {
-                    is_first: true,
-                    ..Problem::new(Code::DataDiverged, Some(name), message)
-                }
-                .with_fix(DIVERGED_FIX),
-            );
-        }
-        let condition = condition_of(facts, agent)?;
-        let voter = situation
-            .voters
-            .iter()
-            .find(|voter| voter.id == Some(agent.id));
-        let is_repeated = listed
-            .iter()
-            .any(|it| it.is_about(&condition.code, Some(name)))
-            || condition.code == Code::StartDelayed && voter.is_some()
-            || agent.id == facts.me && !condition.is_obstacle();
-        // Clients may still reach the server of a former voter.
-        let has_data = agent.founding.attestation == Attestation::HoldsData;
-        let is_stray = has_data && condition.code == Code::LocalServer && voter.is_none();
-        let degrades = is_stray && situation.replicates_nothing()
-            || voter.is_some()
-                && matches!(
-                    condition.code,
-                    Code::Fault | Code::LocalServer | Code::CertificateExpired
-                );
-        (!is_repeated).then(|| Problem {
-            degrades,
-            ..condition.describe(name, agent.id == facts.me)
-        })
-    };
-    let heard = facts
+    let mut problems: Vec<Problem> = facts
         .membership
         .active_servers()
-        .filter(|it| it.id == facts.me || !facts.quorum.stale);
-    let mut problems: Vec<_> = heard.filter_map(describe).collect();
-    problems.sort_by_cached_key(|it| {
-        (
-            !it.degrades,
-            it.node.as_ref() != Some(&situation.own_name),
-            it.node.clone(),
-        )
+        .filter(|agent| agent.id == facts.me || !facts.quorum.stale)
+        .filter_map(|agent| host_condition(situation, agent, listed))
+        .collect();
+
+    // Notes go last. Within each group, this host comes first, and then the others by name.
+    problems.sort_by_cached_key(|problem| {
+        let is_note = !problem.degrades;
+        let is_remote = problem.node.as_ref() != Some(&situation.own_name);
+        (is_note, is_remote, problem.node.clone())
     });
     problems.truncate(MAX_CONDITIONS);
     problems
 }
 
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "the other reasons have advice that always applies"
-)]
+/// Returns the problem that an agent announces about its host, unless it is shown elsewhere.
+fn host_condition(
+    situation: &Situation<'_>,
+    agent: &Member,
+    listed: &[Problem],
+) -> Option<Problem> {
+    let name = agent.name.as_str();
+    if Position::of(agent) == Some(Position::Diverged) {
+        let message =
+            format!("the data of {name} may have writes that the recovered cluster lacks");
+        let mut problem = Problem::new(Code::DataDiverged, Some(name), message);
+        problem.is_first = true;
+        return Some(problem.with_fix(DIVERGED_FIX));
+    }
+
+    let condition = condition_of(situation.facts, agent)?;
+    let is_local = agent.id == situation.facts.me;
+    let is_voter = situation
+        .voters
+        .iter()
+        .any(|voter| voter.id == Some(agent.id));
+
+    let is_listed = listed
+        .iter()
+        .any(|problem| problem.is_about(&condition.code, Some(name)));
+    let is_shown_with_voter = is_voter && condition.code == Code::StartDelayed;
+    let is_shown_as_local_problem = is_local && !condition.is_obstacle();
+    if is_listed || is_shown_with_voter || is_shown_as_local_problem {
+        return None;
+    }
+
+    let mut problem = condition.describe(name, is_local);
+    problem.degrades = if is_voter {
+        matches!(
+            condition.code,
+            Code::Fault | Code::LocalServer | Code::CertificateExpired
+        )
+    } else {
+        // Clients may still reach the server of a former voter.
+        let has_data = agent.founding.attestation == Attestation::HoldsData;
+        has_data && condition.code == Code::LocalServer && situation.replicates_nothing()
+    };
+    Some(problem)
+}
+
+/// Returns the problem for one of bootstrap's reasons, or `None` if it is shown elsewhere or would be a false alarm.
 fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem> {
-    let (facts, cause) = (situation.facts, WaitCause::of(reason));
+    let facts = situation.facts;
+    let code = Code::named(reason.code());
+    let cause = WaitCause::of(reason);
+
+    // It is listed with the voter, in the words that the other agents use.
+    if matches!(reason, Reason::ServerStateLost { .. }) && facts.data_lost.contains(&facts.me) {
+        return None;
+    }
+    // A spare has this reason whenever the leader's agent is late to confirm that it is a member.
+    let may_await_confirmation = facts.bootstrap.admits.is_none() && facts.may_follow_leader();
+    if matches!(reason, Reason::RemovedVoter { .. }) && may_await_confirmation {
+        return None;
+    }
+    if *reason == Reason::Alone && !facts.silent_seeds.is_empty() {
+        return silent_seeds(situation, code);
+    }
+
+    // After a restore, the quorum is lost only until the operator confirms the data.
+    let may_follow_restore = matches!(reason, Reason::ServerDisagrees { .. })
+        || cause == Some(WaitCause::SNAPSHOT_RESTORED);
+    let problem = Problem {
+        cause: cause.map(|cause| Code::named(cause.code)),
+        degrades: degrades(reason),
+        is_first: may_follow_restore && situation.phase == Phase::NoQuorum,
+        ..Problem::new(code, Some(&situation.own_name), reason.sentence())
+    };
+    Some(problem.with(advice_for_reason(situation, reason, cause)))
+}
+
+/// Returns the advice for one of bootstrap's reasons, or `None` if that is left to the problem of a voter.
+fn advice_for_reason(
+    situation: &Situation<'_>,
+    reason: &Reason,
+    cause: Option<WaitCause>,
+) -> Option<Advice> {
+    let has_driver = situation.facts.server.is_some();
+    let is_managed_data_loss = has_driver && matches!(reason, Reason::ServerStateLost { .. });
+    let is_about_other_voter = matches!(
+        reason,
+        Reason::VoterDown { .. } | Reason::VoterToReplace { .. }
+    );
+    if is_managed_data_loss || is_about_other_voter {
+        return None;
+    }
+
+    if let Reason::TwoClusters { ours, rival, .. } = reason {
+        let keep = |id| format!("`chronik-agent bootstrap resolve --keep {id}`");
+        return Some(Advice::Text(format!(
+            "if both clusters are wanted, see \"Split brain\" in runbook.md; only if one is to be \
+             abandoned, run either {} or {}",
+            keep(ours),
+            keep(rival)
+        )));
+    }
+
     let passes_in_regrowth = matches!(
         cause,
         Some(WaitCause::CLUSTER_EXISTS | WaitCause::CLUSTER_REPLACED)
@@ -149,180 +218,177 @@ fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem>
         reason,
         Reason::RemovedVoter { .. } | Reason::ServerHoldsData | Reason::ClaimUnconfirmed { .. }
     );
-    let advice = match reason {
-        // It is listed with the voter, in the words that the other agents use.
-        Reason::ServerStateLost { .. } if facts.data_lost.contains(&facts.me) => return None,
-        Reason::ServerStateLost { .. } if facts.server.is_some() => None,
-        // A spare has this reason whenever the leader's agent is late to confirm that it is a member.
-        Reason::RemovedVoter { .. }
-            if facts.bootstrap.admits.is_none() && facts.may_follow_leader() =>
-        {
-            return None;
-        }
-        Reason::Alone if !facts.silent_seeds.is_empty() => {
-            return silent_seeds(situation, Code::named(reason.code()));
-        }
-        Reason::VoterDown { .. } | Reason::VoterToReplace { .. } => None,
-        Reason::TwoClusters { ours, rival, .. } => {
-            let keep = |id| format!("`chronik-agent bootstrap resolve --keep {id}`");
-            Some(Advice::Text(format!(
-                "if both clusters are wanted, see \"Split brain\" in runbook.md; only if one is to be abandoned, run either {} or {}",
-                keep(ours),
-                keep(rival)
-            )))
-        }
-        _ if passes_in_regrowth && situation.patience().is_some() => situation.patience(),
-        _ => Some(Advice::Text(ReasonContext::of(facts).fix(reason))),
-    };
-    // After a restore, the quorum is lost only until the operator confirms the data.
-    let confirms_restore = matches!(reason, Reason::ServerDisagrees { .. })
-        || cause == Some(WaitCause::SNAPSHOT_RESTORED);
-    let problem = Problem {
-        cause: cause.map(|cause| Code::named(cause.code)),
-        degrades: degrades(reason),
-        is_first: confirms_restore && situation.phase == Phase::NoQuorum,
-        ..Problem::new(
-            Code::named(reason.code()),
-            Some(&situation.own_name),
-            reason.sentence(),
-        )
-    };
-    Some(problem.with(advice))
+    if passes_in_regrowth && let Some(wait) = situation.regrowth_advice() {
+        return Some(wait);
+    }
+
+    Some(Advice::Text(ReasonContext::of(situation.facts).fix(reason)))
 }
 
+/// Returns the local server's errors, its unfinished replication, and the servers that wait for it to admit them.
 fn server_problems(situation: &Situation<'_>, server: &LocalServer) -> Vec<Problem> {
-    let (facts, mut problems) = (situation.facts, Vec::new());
-    let (may_start, is_forming) = (
-        facts.bootstrap.decision.reasons().is_empty(),
-        situation.phase == Phase::Forming,
-    );
-    // A server that must wait or has yet to start is expected not to respond.
-    let is_unexpected = match server.probe {
-        _ if facts
-            .standalone
-            .iter()
-            .any(|it| it.code == Code::Defragmenting) =>
-        {
-            false
+    let mut problems = Vec::new();
+    if are_errors_unexpected(situation, server) {
+        for error in &server.errors {
+            problems.push(server_error_problem(situation, server, error));
         }
-        Probe::Up | Probe::WrongCluster | Probe::LoginRefused => true,
-        Probe::Inconclusive => may_start || is_forming,
-        Probe::Down | Probe::Slow | Probe::Hung => {
-            may_start && !is_forming && facts.obstacle.is_none()
-        }
-    };
-    if is_unexpected && situation.phase != Phase::Recovering {
-        let needs_secret =
-            server.probe == Probe::LoginRefused && facts.settings.platform == Platform::Pod;
-        problems.extend(server.errors.iter().map(|error| {
-            Problem {
-                cause: (server.probe == Probe::LoginRefused).then_some(Code::LoginRefused),
-                ..Problem::new(
-                    Code::LocalServer,
-                    Some(&situation.own_name),
-                    format!("local server: {error}"),
-                )
-            }
-            .with(needs_secret.then(|| Advice::Text(POD_CREDENTIAL_FIX.to_owned())))
-        }));
     }
-    problems.extend(server.replication_pending.iter().map(|detail| Problem {
-        degrades: facts.is_voter(),
-        ..Problem::new(
-            Code::ReplicationPending,
-            None,
-            format!("replication is not complete: {detail}"),
-        )
-    }));
-    for (name, code, message) in facts.server_view().iter().flat_map(|server| &server.waits) {
-        // These waits repeat the problem of a voter or of the quorum, with advice that may not apply.
-        let is_repeated = ["quorum_lost", "voter_down", "voter_to_replace"].contains(code)
- // The other cluster's voters look like removed members of this one.
- || facts.bootstrap.remarks.iter().any(|it| matches!(it, Reason::TwoClusters { .. }))
-            || situation.voters.iter().any(|it| it.name == *name && it.server == ServerStatus::DataLost)
-            || ["removed_voter", "admitted_not_up"].contains(code)
-                && (situation.patience().is_some()
-                    || facts
-                        .membership
-                        .active_servers()
-                        .filter_map(Position::of)
-                        .any(Position::has_diverged));
-        if !is_repeated {
-            problems.push(Problem::note(
-                Code::named(code),
-                Some(name),
-                format!("{name} is waiting: {message}"),
-            ));
+
+    if let Some(detail) = &server.replication_pending {
+        let message = format!("replication is not complete: {detail}");
+        let mut problem = Problem::new(Code::ReplicationPending, None, message);
+        problem.degrades = situation.facts.is_voter();
+        problems.push(problem);
+    }
+
+    if server.responds {
+        for (name, code, message) in &server.waits {
+            if !is_wait_explained(situation, name, code) {
+                let message = format!("{name} is waiting: {message}");
+                problems.push(Problem::note(Code::named(code), Some(name), message));
+            }
         }
     }
     problems
 }
 
-fn settings_notes(situation: &Situation<'_>) -> Vec<Problem> {
-    let (facts, mut notes) = (situation.facts, Vec::new());
-    if facts.server.is_some() && situation.phase == Phase::Quorate && situation.voters.len() > 1 {
-        let off = |why| {
-            Problem::note(
-                Code::RepairOff,
-                None,
-                format!("failed voters are not replaced automatically, because {why}"),
-            )
-        };
-        if !facts.has_key() {
-            notes.push(
-                off("there is no gossip key")
-                    .with_fix("give every agent the same --encrypt-key-file"),
-            );
-        } else if !facts.settings.repairs && situation.available < situation.voters.len() {
-            notes.push(off("--replace-failed is never"));
+/// Returns false if the local server is expected not to respond: it must wait, has yet to start, or is paused on purpose.
+fn are_errors_unexpected(situation: &Situation<'_>, server: &LocalServer) -> bool {
+    let facts = situation.facts;
+    let is_defragmenting = facts
+        .standalone
+        .iter()
+        .any(|problem| problem.code == Code::Defragmenting);
+    if is_defragmenting || situation.phase == Phase::Recovering {
+        return false;
+    }
+
+    let may_start = facts.bootstrap.decision.reasons().is_empty();
+    let is_forming = situation.phase == Phase::Forming;
+    match server.probe {
+        Probe::Up | Probe::WrongCluster | Probe::LoginRefused => true,
+        Probe::Inconclusive => may_start || is_forming,
+        Probe::Down | Probe::Slow | Probe::Hung => {
+            may_start && !is_forming && facts.obstacle.is_none()
         }
     }
-    let foreign = facts
-        .foreign_sender()
-        .map(|it| format!("gossip from {} is rejected: {}", it.from.ip(), it.why));
-    let keys = foreign.into_iter().chain(facts.encryption.trouble.clone());
-    notes.extend(
-        keys.map(|message| Problem::note(Code::GossipKey, Some(&situation.own_name), message)),
-    );
+}
+
+fn server_error_problem(situation: &Situation<'_>, server: &LocalServer, error: &str) -> Problem {
+    let message = format!("local server: {error}");
+    let mut problem = Problem::new(Code::LocalServer, Some(&situation.own_name), message);
+
+    if server.probe == Probe::LoginRefused {
+        problem.cause = Some(Code::LoginRefused);
+        if situation.facts.settings.platform == Platform::Pod {
+            return problem.with_fix(POD_CREDENTIAL_FIX);
+        }
+    }
+    problem
+}
+
+/// Returns true if another problem, or a recent recovery, explains why the server of `name` waits with this `code`.
+fn is_wait_explained(situation: &Situation<'_>, name: &str, code: &str) -> bool {
+    let facts = situation.facts;
+
+    // These waits repeat the problem of a voter or of the quorum, with advice that may not apply.
+    let has_lost_data = situation
+        .voters
+        .iter()
+        .any(|voter| voter.name == name && voter.server == ServerStatus::DataLost);
+    if has_lost_data || matches!(code, "quorum_lost" | "voter_down" | "voter_to_replace") {
+        return true;
+    }
+
+    // The other cluster's voters look like removed members of this one.
+    let mut remarks = facts.bootstrap.remarks.iter();
+    if remarks.any(|remark| matches!(remark, Reason::TwoClusters { .. })) {
+        return true;
+    }
+
+    if !matches!(code, "removed_voter" | "admitted_not_up") {
+        return false;
+    }
+    let mut positions = facts.membership.active_servers().filter_map(Position::of);
+    situation.regrowth_advice().is_some() || positions.any(Position::has_diverged)
+}
+
+/// Returns a note if this agent's settings keep a failed voter from being replaced automatically.
+fn repair_off_note(situation: &Situation<'_>) -> Option<Problem> {
+    let facts = situation.facts;
+    let could_repair =
+        facts.server.is_some() && situation.phase == Phase::Quorate && situation.voters.len() > 1;
+    if !could_repair {
+        return None;
+    }
+
+    let note = |why| {
+        let message = format!("failed voters are not replaced automatically, because {why}");
+        Problem::note(Code::RepairOff, None, message)
+    };
+    if !facts.has_key() {
+        let fix = "give every agent the same --encrypt-key-file";
+        return Some(note("there is no gossip key").with_fix(fix));
+    }
+
+    let has_failed_voter = situation.available < situation.voters.len();
+    if has_failed_voter && !facts.settings.repairs {
+        return Some(note("--replace-failed is never"));
+    }
+    None
+}
+
+/// Returns the notes on rejected gossip, and on trouble with this agent's own keys.
+fn gossip_key_notes(situation: &Situation<'_>) -> Vec<Problem> {
+    let note = |message| Problem::note(Code::GossipKey, Some(&situation.own_name), message);
+
+    let mut notes = Vec::new();
+    if let Some(sender) = situation.facts.foreign_sender() {
+        let message = format!(
+            "gossip from {} is rejected: {}",
+            sender.from.ip(),
+            sender.why
+        );
+        notes.push(note(message));
+    }
+    if let Some(trouble) = &situation.facts.encryption.trouble {
+        notes.push(note(trouble.clone()));
+    }
     notes
 }
 
 /// Failures of the store are only notes, because rollouts wait for a healthy cluster, and the store must not hold them up.
 fn store_notes(store: &ControllerState) -> Vec<Problem> {
+    let mut notes = Vec::new();
+
     let error = store.store_error.as_ref().or(store.backup_error.as_ref());
-    let mut notes = Vec::from_iter(error.map(|it| {
-        Problem::note(
-            Code::BackupFailed,
-            None,
-            format!("backups are failing: {it}"),
-        )
-    }));
-    if store.is_overdue {
-        let note = Problem::note(Code::BackupOverdue, None, "recent writes have no backup");
-        let fix = "run `chronik-agent backup now` on the leader's host to see why";
-        notes.push(if error.is_none() {
-            note.with_fix(fix)
-        } else {
-            note
-        });
+    if let Some(error) = error {
+        let message = format!("backups are failing: {error}");
+        notes.push(Problem::note(Code::BackupFailed, None, message));
     }
-    if let (Some(other), false) = (store.conflict, store.hold == Some(Hold::Replaced)) {
+
+    if store.is_overdue {
+        let mut note = Problem::note(Code::BackupOverdue, None, "recent writes have no backup");
+        if error.is_none() {
+            note = note.with_fix("run `chronik-agent backup now` on the leader's host to see why");
+        }
+        notes.push(note);
+    }
+
+    if let Some(other) = store.conflict
+        && store.hold != Some(Hold::Replaced)
+    {
         let message = format!(
             "the backup store belongs to another cluster, {other}, so this one is not backed up"
         );
-        notes.push(
-            Problem::note(Code::BackupConflict, None, message)
-                .with_fix(
-                    "if this host should join that cluster, correct its seeds and gossip key; otherwise give it its own --backup URL",
-                ),
-        );
+        let fix = "if this host should join that cluster, correct its seeds and gossip key; \
+                   otherwise give it its own --backup URL";
+        notes.push(Problem::note(Code::BackupConflict, None, message).with_fix(fix));
     }
-    notes.extend(store.unprepared.iter().map(|(name, why)| {
-        Problem::note(
-            Code::RecoveryUnprepared,
-            Some(name),
-            format!("{name} is not ready for a recovery: {why}"),
-        )
-    }));
+
+    for (name, why) in &store.unprepared {
+        let message = format!("{name} is not ready for a recovery: {why}");
+        notes.push(Problem::note(Code::RecoveryUnprepared, Some(name), message));
+    }
     notes
 }

@@ -24,13 +24,12 @@ pub struct Problem {
 
 impl Problem {
     pub fn new(code: Code, node: Option<&str>, message: impl Into<String>) -> Self {
-        let (node, message) = (node.map(str::to_owned), message.into());
         Self {
             code,
             cause: None,
             degrades: true,
-            node,
-            message,
+            node: node.map(str::to_owned),
+            message: message.into(),
             advice: Vec::new(),
             next: None,
             is_first: false,
@@ -60,20 +59,19 @@ impl Problem {
     }
 }
 
+/// Returns the safest advice of the first of `problems` that is about the node `name`.
+pub(super) fn first_step_for<'a>(name: &str, problems: &'a [Problem]) -> Option<&'a Advice> {
+    let problem = problems
+        .iter()
+        .find(|problem| problem.node.as_deref() == Some(name))?;
+    problem.advice.first()
+}
+
 impl From<&Finding> for Problem {
-    fn from(
-        Finding {
-            code,
-            degrades,
-            node,
-            message,
-            fix,
-        }: &Finding,
-    ) -> Self {
-        Self {
-            degrades: *degrades,
-            ..Self::new(Code::named(code), node.as_deref(), message)
-        }
-        .with(fix.clone().map(Advice::Text))
+    fn from(finding: &Finding) -> Self {
+        let code = Code::named(&finding.code);
+        let mut problem = Self::new(code, finding.node.as_deref(), &finding.message);
+        problem.degrades = finding.degrades;
+        problem.with(finding.fix.clone().map(Advice::Text))
     }
 }

@@ -41,139 +41,238 @@ pub(super) fn degrades(reason: &Reason) -> bool {
 
 impl<'a> ReasonContext<'a> {
     pub(super) fn of(facts: &Facts<'a>) -> Self {
-        let Facts {
-            me,
-            membership,
-            bootstrap,
-            quorum,
-            ..
-        } = *facts;
-        let has_readable_data = facts.server.as_ref().map(|server| server.has_readable_data);
-        let (has_key, has_providers) = (facts.has_key(), facts.settings.has_providers);
         Self {
-            me,
-            membership,
-            bootstrap,
-            quorum,
-            has_readable_data,
-            has_key,
-            has_providers,
+            me: facts.me,
+            membership: facts.membership,
+            bootstrap: facts.bootstrap,
+            quorum: facts.quorum,
+            has_readable_data: facts.server.as_ref().map(|server| server.has_readable_data),
+            has_key: facts.has_key(),
+            has_providers: facts.settings.has_providers,
         }
     }
 
+    /// Returns the fix for `reason` that suits this agent's situation, or else the reason's general remedy.
     pub fn fix(&self, reason: &Reason) -> String {
-        let has_driver = self.has_readable_data.is_some();
-        let me = self
-            .membership
-            .members
-            .get(&self.me)
-            .map_or_else(|| self.me.to_string(), |me| me.name.to_string());
+        self.fix_without_repair(reason)
+            .or_else(|| self.fix_by_repair(reason))
+            .or_else(|| self.fix_for_joining(reason))
+            .unwrap_or_else(|| reason.remedy())
+    }
+
+    /// Returns the fix for a fault in the local data that replacing this server would not or could not correct.
+    fn fix_without_repair(&self, reason: &Reason) -> Option<String> {
+        let is_left_out = matches!(
+            reason,
+            Reason::RemovedVoter { .. } | Reason::ClusterGivenUp { .. }
+        );
+        if is_left_out && self.has_diverged() {
+            return Some(DIVERGED_FIX.to_owned());
+        }
+
+        let is_outdated = matches!(
+            reason,
+            Reason::ServerStateOld { .. } | Reason::ServerBehind { .. }
+        );
+        if is_outdated && self.affects_all_voters(reason) {
+            let step = if self.has_readable_data == Some(true) {
+                "run `chronik-agent voters recover` on the host with the newest data"
+            } else {
+                "delete .chronik-server-starts in each data directory"
+            };
+            return Some(format!(
+                "no voter has those writes; to continue without them, {step}"
+            ));
+        }
+
+        let needs_quorum = matches!(
+            reason,
+            Reason::ServerStateLost { .. }
+                | Reason::ServerBehind { .. }
+                | Reason::RemovedVoter { .. }
+        );
+        if needs_quorum && self.has_driver() && !self.quorum.has_quorum() {
+            let fix = "keep any data, and first restore the quorum as `chronik-agent status` \
+                       advises";
+            return Some(fix.to_owned());
+        }
+        None
+    }
+
+    /// Returns the fix for a fault in the local data that is corrected by replacing this server, or by moving its data aside.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "no repair corrects the other reasons"
+    )]
+    fn fix_by_repair(&self, reason: &Reason) -> Option<String> {
+        let me = self.name_of(self.me);
         let replace = format!("run `chronik-agent voters replace {me}` on another voter's host");
+
         // Maintenance mode or `--replace-failed never` can still prevent the repair; `status` and `exec` say so.
-        match (reason, has_driver && self.has_key) {
-            (Reason::RemovedVoter { .. } | Reason::ClusterGivenUp { .. }, _) if self.membership.members.get(&self.me).and_then(Position::of).is_some_and(Position::has_diverged) => DIVERGED_FIX.to_owned(),
-            (Reason::ServerStateOld { .. } | Reason::ServerBehind { .. }, _) if self.affects_all_voters(reason) => {
-                let step = if self.has_readable_data == Some(true) {
-                    "run `chronik-agent voters recover` on the host with the newest data"
-                } else {
-                    "delete .chronik-server-starts in each data directory"
-                };
-                format!("no voter has those writes; to continue without them, {step}")
+        let is_automatic = self.has_driver() && self.has_key;
+        let fix = match reason {
+            Reason::ServerStateLost { .. } if is_automatic => {
+                format!("unless `status` shows a planned repair, {replace}")
             }
-            (Reason::ServerStateLost { .. } | Reason::ServerBehind { .. } | Reason::RemovedVoter { .. }, _) if has_driver && !self.quorum.has_quorum() => {
-                "keep any data, and first restore the quorum as `chronik-agent status` advises".to_owned()
+            Reason::ServerStateLost { .. } if self.has_driver() => replace,
+            Reason::ServerBehind { .. } | Reason::RemovedVoter { .. } if is_automatic => {
+                format!("unless `exec` does so itself, {}", reason.remedy())
             }
-            (Reason::ServerStateLost { .. }, true) => format!("unless `status` shows a planned repair, {replace}"),
-            (Reason::ServerStateLost { .. }, false) if has_driver => replace,
-            (Reason::ServerBehind { .. }, false) => format!("move its data directory aside, and {replace}"),
-            (Reason::ServerBehind { .. } | Reason::RemovedVoter { .. }, true) => format!("unless `exec` does so itself, {}", reason.remedy()),
-            (Reason::ClusterGivenUp { .. }, true) if self.bootstrap.replaced_data().is_some() => "keep that data; `exec` moves it aside once the recovered cluster works, or says why not".to_owned(),
-            (Reason::ClaimUnconfirmed { .. }, _) if survivors::lost_successor(self.membership, self.bootstrap).is_some() => {
-                "start one of them; if they are permanently gone, the last copy may be a backup or in .chronik-old-data: see \"A recovered cluster is lost again\" in runbook.md".to_owned()
+            Reason::ServerBehind { .. } => format!("move its data directory aside, and {replace}"),
+            Reason::ClusterGivenUp { .. }
+                if is_automatic && self.bootstrap.replaced_data().is_some() =>
+            {
+                "keep that data; `exec` moves it aside once the recovered cluster works, or says \
+                 why not"
+                    .to_owned()
             }
-            (Reason::NobodyAdmits, _) if self.quorum.has_quorum() => "if this persists, check that the voters' agents have --server".to_owned(),
-            (Reason::TooFewServers { have, need }, _) => self.enlist_running_agents(need.saturating_sub(*have)).unwrap_or_else(|| reason.remedy()),
-            (Reason::Unanswered { missing, .. }, _) => {
-                let name = |id| self.membership.members.get(id).map_or_else(|| id.to_string(), |it| it.name.to_string());
-                let mut names: Vec<_> = missing.0.iter().map(name).collect();
-                names.sort_unstable();
-                format!("if this persists, check the status on {}; with --join-only or --cluster-id, an agent does not vote", DisplayList(names))
+            _ => return None,
+        };
+        Some(fix)
+    }
+
+    /// Returns the fix for a server that cannot bootstrap or join, if this agent knows more than the reason's remedy.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other reasons have a remedy that always applies"
+    )]
+    fn fix_for_joining(&self, reason: &Reason) -> Option<String> {
+        let fix = match reason {
+            Reason::TooFewServers { have, need } => {
+                return self.enlist_running_agents(need.saturating_sub(*have));
             }
-            (Reason::NoSeeds, _) if self.has_providers => "make the provider list the other servers".to_owned(),
-            (Reason::ServerHoldsData, _) if self.bootstrap.cluster.is_some() => {
-                "send its cluster_id with PUT /v1/server; if it belongs to another cluster, move the data aside".to_owned()
+            Reason::Unanswered { missing, .. } => {
+                return Some(self.check_silent_acceptors(&missing.0));
             }
-            (Reason::ServerDisagrees { .. }, _) if has_driver => {
-                "if all servers were restored, run `chronik-agent bootstrap adopt`; otherwise move this data aside".to_owned()
+            Reason::ClaimUnconfirmed { .. }
+                if survivors::lost_successor(self.membership, self.bootstrap).is_some() =>
+            {
+                "start one of them; if they are permanently gone, the last copy may be a backup \
+                 or in .chronik-old-data: see \"A recovered cluster is lost again\" in runbook.md"
             }
-            _ => reason.remedy(),
+            Reason::NobodyAdmits if self.quorum.has_quorum() => {
+                "if this persists, check that the voters' agents have --server"
+            }
+            Reason::NoSeeds if self.has_providers => "make the provider list the other servers",
+            Reason::ServerHoldsData if self.bootstrap.cluster.is_some() => {
+                "send its cluster_id with PUT /v1/server; if it belongs to another cluster, move \
+                 the data aside"
+            }
+            Reason::ServerDisagrees { .. } if self.has_driver() => {
+                "if all servers were restored, run `chronik-agent bootstrap adopt`; otherwise \
+                 move this data aside"
+            }
+            _ => return None,
+        };
+        Some(fix.to_owned())
+    }
+
+    /// Returns the advice about the agents that have not answered this node's ballot.
+    fn check_silent_acceptors(&self, missing: &[NodeId]) -> String {
+        let mut names: Vec<String> = missing.iter().map(|id| self.name_of(*id)).collect();
+        names.sort_unstable();
+        format!(
+            "if this persists, check the status on {}; with --join-only or --cluster-id, an agent \
+             does not vote",
+            DisplayList(names)
+        )
+    }
+
+    fn has_driver(&self) -> bool {
+        self.has_readable_data.is_some()
+    }
+
+    /// Returns true if the local data may have writes that a recovered cluster lacks.
+    fn has_diverged(&self) -> bool {
+        let me = self.membership.members.get(&self.me);
+        me.and_then(Position::of)
+            .is_some_and(Position::has_diverged)
+    }
+
+    fn name_of(&self, id: NodeId) -> String {
+        match self.membership.members.get(&id) {
+            Some(member) => member.name.to_string(),
+            None => id.to_string(),
         }
     }
 
     /// Returns how to make agents that already run count towards the bootstrap, which lacks `missing` servers.
     fn enlist_running_agents(&self, missing: usize) -> Option<String> {
         let me = self.membership.members.get(&self.me)?;
-        let (expect, is_named) = (me.expect?, me.founding.named.is_some());
-        let flag = if is_named {
+        let expect = me.expect?;
+        let flag = if me.founding.named.is_some() {
             "the same --founders".to_owned()
         } else {
             format!("--bootstrap-expect {expect}")
         };
-        let (mut unset, mut with_data, mut observers) = (Vec::new(), Vec::new(), Vec::new());
-        for peer in self
-            .membership
-            .members
-            .values()
-            .filter(|it| it.id != self.me && it.status.is_active())
-        {
+
+        let mut observers = Vec::new();
+        let mut with_other_settings = Vec::new();
+        let mut with_data = Vec::new();
+        for peer in self.membership.members.values() {
+            if peer.id == self.me || !peer.status.is_active() {
+                continue;
+            }
             if peer.role == Role::Observer {
                 observers.push(peer.name.as_str());
             } else if peer.expect != me.expect || peer.founding.named != me.founding.named {
-                unset.push(peer.name.as_str());
+                with_other_settings.push(peer.name.as_str());
             } else if peer.founding.attestation == Attestation::HoldsData {
                 with_data.push(peer.name.as_str());
             }
         }
-        let are_all_running = unset.len() + with_data.len() >= missing;
-        let names = |mut names: Vec<&str>| {
-            names.sort_unstable();
-            (!names.is_empty()).then(|| DisplayList(names).to_string())
-        };
-        let mut steps =
-            Vec::from_iter(names(unset).map(|it| format!("restart the agent with {flag} on {it}")));
-        steps.extend(
-            names(with_data)
-                .map(|it| format!("check the status on {it}, where the server has data")),
-        );
-        if !are_all_running {
-            let observers = names(observers).map(|it| format!("; --role observer excludes {it}"));
-            if steps.is_empty() && observers.is_none() {
-                return None;
-            }
+        let are_enough_running = with_other_settings.len() + with_data.len() >= missing;
+
+        let mut steps = Vec::new();
+        if let Some(names) = sorted_names(with_other_settings) {
+            steps.push(format!("restart the agent with {flag} on {names}"));
+        }
+        if let Some(names) = sorted_names(with_data) {
             steps.push(format!(
-                "start the others, or check the network{}",
-                observers.unwrap_or_default()
+                "check the status on {names}, where the server has data"
             ));
         }
-        (!steps.is_empty()).then(|| steps.join("; then "))
+
+        if !are_enough_running {
+            let start_others = "start the others, or check the network";
+            if let Some(names) = sorted_names(observers) {
+                steps.push(format!("{start_others}; --role observer excludes {names}"));
+            } else if !steps.is_empty() {
+                steps.push(start_others.to_owned());
+            }
+        }
+
+        if steps.is_empty() {
+            return None;
+        }
+        Some(steps.join("; then "))
     }
 
     /// Returns true if every other voter's server is held back for the same reason, so that none can replace this one.
     fn affects_all_voters(&self, reason: &Reason) -> bool {
-        let is_held = |voter| {
-            !self.quorum.stale
-                && HeldBack::of_voter(voter, self.membership)
-                    .is_some_and(|it| it.code == reason.code())
+        let Some(cluster) = &self.bootstrap.cluster else {
+            return false;
         };
-        let cluster = self
-            .bootstrap
-            .cluster
-            .as_ref()
-            .filter(|cluster| cluster.has_voter(self.me));
-        cluster.is_some_and(|it| {
-            it.voters
-                .iter()
-                .all(|voter| voter.id == Some(self.me) || is_held(voter))
+        if !cluster.has_voter(self.me) {
+            return false;
+        }
+
+        let mut others = cluster
+            .voters
+            .iter()
+            .filter(|voter| voter.id != Some(self.me));
+        others.all(|voter| {
+            let held = HeldBack::of_voter(voter, self.membership);
+            !self.quorum.stale && held.is_some_and(|held| held.code == reason.code())
         })
     }
+}
+
+/// Formats `names` in sorted order, or returns `None` if there are none.
+fn sorted_names(mut names: Vec<&str>) -> Option<String> {
+    if names.is_empty() {
+        return None;
+    }
+    names.sort_unstable();
+    Some(DisplayList(names).to_string())
 }

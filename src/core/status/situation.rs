@@ -9,7 +9,7 @@ use super::{
 use crate::{
     bootstrap::{Attestation, Reason},
     disaster_recovery::Hold,
-    membership::MemberStatus,
+    membership::{Member, MemberStatus},
     problem_code::Code,
     quorum::QuorumStatus,
     shared_state::{
@@ -56,16 +56,17 @@ impl<'a> Situation<'a> {
     pub(super) fn new(facts: &'a Facts<'a>) -> Self {
         let voters = facts.voters();
         let available = voters.iter().filter(|voter| voter.is_available).count();
-        let rivals = Vec::from_iter(
-            survivors::second_cluster(facts.membership)
-                .iter()
-                .map(|it| it.name.to_string()),
-        );
+
+        let rivals: Vec<String> = survivors::second_cluster(facts.membership)
+            .iter()
+            .map(|member| member.name.to_string())
+            .collect();
         let phase = if rivals.is_empty() {
             phase(facts, &voters, available)
         } else {
             Phase::Conflict
         };
+
         Self {
             facts,
             own_name: facts.own_name(),
@@ -86,7 +87,7 @@ impl<'a> Situation<'a> {
         let unseen = self
             .voters
             .iter()
-            .filter(|it| !it.is_in_contact && !it.is_available && it.held.is_none());
+            .filter(|voter| !voter.is_in_contact && !voter.is_available && voter.held.is_none());
         unseen.map(|voter| voter.name.clone()).collect()
     }
 
@@ -106,7 +107,11 @@ impl<'a> Situation<'a> {
 
     /// Returns true if writes fail, and too few voters have kept their addresses to register the new ones of the others.
     pub(super) fn is_stranded(&self) -> bool {
-        let unmoved = self.voters.iter().filter(|it| it.moved.is_none()).count();
+        let unmoved = self
+            .voters
+            .iter()
+            .filter(|voter| voter.moved.is_none())
+            .count();
         matches!(self.phase, Phase::NoQuorum | Phase::NotWritable)
             && !self.has_local_leader()
             && unmoved < self.facts.quorum.required
@@ -114,37 +119,42 @@ impl<'a> Situation<'a> {
 
     /// Returns the way to keep the new addresses, if every voter's data can be compared, so that it loses nothing.
     pub(super) fn readdressing(&self) -> Option<Advice> {
-        let is_intact = |it: &VoterState| it.is_in_contact && it.has_usable_data();
-        let how = if self.facts.store().is_some_and(|it| it.can_restore) && self.facts.has_key() {
-            "run `chronik-agent backup restore`, which rebuilds the cluster from the most advanced voter"
+        let are_all_intact = self
+            .voters
+            .iter()
+            .all(|voter| voter.is_in_contact && voter.has_usable_data());
+        if !self.is_stranded() || !are_all_intact {
+            return None;
+        }
+
+        let how = if self.facts.can_restore() {
+            "run `chronik-agent backup restore`, which rebuilds the cluster from the most advanced \
+             voter"
         } else {
             "follow \"Changing addresses\" in servers/etcd.md"
         };
-        (self.is_stranded() && self.voters.iter().all(is_intact)).then(|| {
-            Advice::Text(format!(
-                "to keep the new addresses instead, {how}; neither way loses an acknowledged write"
-            ))
-        })
+        Some(Advice::Text(format!(
+            "to keep the new addresses instead, {how}; neither way loses an acknowledged write"
+        )))
     }
 
     /// Returns the advice to wait while a recovered cluster grows back. Any other would disturb it.
-    pub(super) fn patience(&self) -> Option<Advice> {
-        let backups = self
-            .facts
-            .backups
-            .as_ref()
-            .filter(|it| it.state.conflict.is_none())?;
-        let recovery = backups
-            .state
-            .record
-            .as_ref()
-            .filter(|it| it.order.is_none())?
-            .last_recovery
-            .as_ref()?;
-        let advice = || {
-            Advice::Text("the cluster has just been recovered; check again in a minute".to_owned())
-        };
-        (backups.unix_ms.abs_diff(recovery.unix_ms) < REGROWTH_MS).then(advice)
+    pub(super) fn regrowth_advice(&self) -> Option<Advice> {
+        let backups = self.facts.backups.as_ref()?;
+        let record = backups.state.record.as_ref()?;
+        let is_of_other_cluster = backups.state.conflict.is_some();
+        let is_recovery_under_way = record.order.is_some();
+        if is_of_other_cluster || is_recovery_under_way {
+            return None;
+        }
+
+        let recovery = record.last_recovery.as_ref()?;
+        if backups.unix_ms.abs_diff(recovery.unix_ms) >= REGROWTH_MS {
+            return None;
+        }
+
+        let advice = "the cluster has just been recovered; check again in a minute";
+        Some(Advice::Text(advice.to_owned()))
     }
 
     pub(super) fn findings(&self) -> impl Iterator<Item = (Code, &Finding)> {
@@ -155,7 +165,7 @@ impl<'a> Situation<'a> {
         };
         verdict
             .into_iter()
-            .flat_map(|it| &it.findings)
+            .flat_map(|verdict| &verdict.findings)
             .map(|finding| (Code::named(&finding.code), finding))
     }
 
@@ -175,45 +185,59 @@ impl<'a> Situation<'a> {
 
     /// Returns the advice to replace `voter`, if the planner would accept that and plans nothing itself.
     pub(super) fn replacement(&self, voter: &str) -> Option<Advice> {
-        let verdict = self
-            .facts
-            .verdict
-            .filter(|it| self.phase == Phase::Quorate && it.next.is_none())?;
-        let voter = verdict
+        let verdict = self.facts.verdict?;
+        let is_replaceable = verdict
             .replaceable
             .as_ref()?
             .iter()
-            .find(|it| *it == voter)?
-            .clone();
+            .any(|name| name == voter);
+        if self.phase != Phase::Quorate || verdict.next.is_some() || !is_replaceable {
+            return None;
+        }
+
         // The request needs an agent whose server knows the leader.
         let host = self
             .voters
             .iter()
-            .find(|it| it.is_available && it.responds_locally)?
-            .name
-            .clone();
-        Some(Advice::Replace { voter, host })
+            .find(|other| other.is_available && other.responds_locally)?;
+        Some(Advice::Replace {
+            voter: voter.to_owned(),
+            host: host.name.clone(),
+        })
     }
 
     /// Returns a host whose server is a learner or waits to be added, if there is one for each missing voter.
     pub(super) fn successor(&self) -> Option<String> {
-        let is_learner = |id| {
-            self.facts
-                .verdict
-                .and_then(|it| it.member(id))
-                .is_some_and(|it| !it.is_voter)
-        };
-        let waiting = self.facts.membership.active_servers().filter(|it| {
-            self.voters.iter().all(|voter| voter.id != Some(it.id))
-                && (it.founding.attestation == Attestation::Blank || is_learner(it.id))
-                && !condition_of(self.facts, it).is_some_and(|it| it.needs_operator())
-        });
-        let names = Vec::from_iter(waiting.map(|it| it.name.to_string()));
-        names
-            .iter()
-            .min()
-            .filter(|_| names.len() >= self.voters.len() - self.available)
-            .cloned()
+        let names: Vec<String> = self
+            .facts
+            .membership
+            .active_servers()
+            .filter(|agent| self.is_waiting_to_vote(agent))
+            .map(|agent| agent.name.to_string())
+            .collect();
+
+        let missing_voters = self.voters.len() - self.available;
+        if names.len() < missing_voters {
+            return None;
+        }
+        names.into_iter().min()
+    }
+
+    /// Returns true if the server of `agent` is empty or a learner, and could become a voter without an operator's help.
+    fn is_waiting_to_vote(&self, agent: &Member) -> bool {
+        if self.voters.iter().any(|voter| voter.id == Some(agent.id)) {
+            return false;
+        }
+
+        let is_empty = agent.founding.attestation == Attestation::Blank;
+        let member = self
+            .facts
+            .verdict
+            .and_then(|verdict| verdict.member(agent.id));
+        let is_learner = member.is_some_and(|member| !member.is_voter);
+        let is_blocked =
+            condition_of(self.facts, agent).is_some_and(|condition| condition.needs_operator());
+        (is_empty || is_learner) && !is_blocked
     }
 
     /// Returns true if the verdict names data that has one copy.
@@ -224,7 +248,11 @@ impl<'a> Situation<'a> {
 
     /// Returns true if the verdict says so of the whole cluster, rather than of one member.
     pub(super) fn replicates_nothing(&self) -> bool {
-        self.follows_verdict() && self.facts.verdict.is_some_and(|it| it.replicates_nothing())
+        self.follows_verdict()
+            && self
+                .facts
+                .verdict
+                .is_some_and(|verdict| verdict.replicates_nothing())
     }
 
     fn follows_verdict(&self) -> bool {
@@ -235,75 +263,96 @@ impl<'a> Situation<'a> {
     }
 }
 
+/// Classifies the cluster's state. Where several phases apply, the one that is checked first wins.
 fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
-    let Facts {
-        quorum, bootstrap, ..
-    } = facts;
-    let is_writable = facts.is_writable();
+    let quorum = facts.quorum;
+    let hold = facts.store().and_then(|store| store.hold);
+    let do_writes_commit = facts.is_writable() == Some(true);
+    let do_writes_fail = facts.is_writable() == Some(false);
+
     // The servers can keep their quorum while most agents are down.
     let has_leader =
-        is_writable == Some(true) || facts.server_view().is_some_and(|it| it.has_leader);
+        do_writes_commit || facts.server_view().is_some_and(|server| server.has_leader);
     let has_quorum = available >= quorum.required && (quorum.has_quorum() || has_leader);
+
+    if facts.bootstrap.quarantine().is_some() {
+        return Phase::Quarantine;
+    }
+    // The other servers may be slow to stop, or unable to.
+    let still_works = has_quorum && do_writes_commit;
+    if matches!(hold, Some(Hold::Recovering | Hold::Importing)) && !still_works {
+        return Phase::Recovering;
+    }
+    if quorum.status == QuorumStatus::Conflict {
+        return Phase::Conflict;
+    }
+    if is_discovery_only(facts) {
+        return Phase::DiscoveryOnly;
+    }
+
     // Without a driver, the cluster may never be reported as established.
-    let is_forming = quorum.status == QuorumStatus::Forming
-        || !facts.is_established()
-            && (facts.server.is_some() || quorum.has_quorum() && !has_quorum);
-    match facts.store().and_then(|store| store.hold) {
-        _ if bootstrap.quarantine().is_some() => Phase::Quarantine,
-        // The other servers may be slow to stop, or unable to.
-        Some(Hold::Recovering | Hold::Importing) if !has_quorum || is_writable != Some(true) => {
-            Phase::Recovering
-        }
-        _ if quorum.status == QuorumStatus::Conflict => Phase::Conflict,
-        _ if is_discovery_only(facts) => Phase::DiscoveryOnly,
-        Some(Hold::ClusterExists | Hold::Replaced) if is_forming => Phase::Unreached,
-        _ if is_forming => Phase::Forming,
-        _ if (!has_quorum || is_writable == Some(false)) && may_be_slow(facts, voters) => {
-            Phase::Unconfirmed
-        }
-        _ if !has_quorum => Phase::NoQuorum,
-        _ if is_writable == Some(false) => Phase::NotWritable,
-        _ => Phase::Quorate,
+    let have_only_agents_quorum = quorum.has_quorum() && !has_quorum;
+    let awaits_first_start =
+        !facts.is_established() && (facts.server.is_some() || have_only_agents_quorum);
+    if quorum.status == QuorumStatus::Forming || awaits_first_start {
+        let exists_elsewhere = matches!(hold, Some(Hold::ClusterExists | Hold::Replaced));
+        return if exists_elsewhere {
+            Phase::Unreached
+        } else {
+            Phase::Forming
+        };
+    }
+
+    if has_quorum && !do_writes_fail {
+        Phase::Quorate
+    } else if may_be_slow(facts, voters) {
+        Phase::Unconfirmed
+    } else if has_quorum {
+        Phase::NotWritable
+    } else {
+        Phase::NoQuorum
     }
 }
 
 /// Returns true if slow hosts or an election can explain the failed checks.
 fn may_be_slow(facts: &Facts<'_>, voters: &[VoterState]) -> bool {
-    // A silent agent says nothing about its server, unless the local server has lost its leader too.
-    let may_follow = facts.may_follow_leader();
-    let may_run = |it: &&VoterState| match it.server {
-        _ if it.is_available => true,
-        ServerStatus::DataLost => false,
-        ServerStatus::Up | ServerStatus::Starting | ServerStatus::Down | ServerStatus::Unknown => {
-            it.responds_locally
-                || it.has_condition(&[Code::ServerSlow])
-                || may_follow && !it.is_in_contact && it.agent != Some(MemberStatus::Left)
-        }
-    };
-    facts
+    let has_just_committed = facts
         .committed_at
-        .is_some_and(|at| facts.now < at + TIMEOUT_GRACE)
-        && voters.iter().filter(may_run).count() >= facts.quorum.required
+        .is_some_and(|at| facts.now < at + TIMEOUT_GRACE);
+    let maybe_running = voters.iter().filter(|voter| may_be_running(facts, voter));
+    has_just_committed && maybe_running.count() >= facts.quorum.required
 }
 
-fn is_discovery_only(
-    Facts {
-        bootstrap,
-        server,
-        membership,
-        ..
-    }: &Facts<'_>,
-) -> bool {
-    bootstrap
+/// Returns true if the voter's server runs, or may only be too slow to show it.
+fn may_be_running(facts: &Facts<'_>, voter: &VoterState) -> bool {
+    if voter.is_available {
+        return true;
+    }
+    if voter.server == ServerStatus::DataLost {
+        return false;
+    }
+    if voter.responds_locally || voter.has_condition(&[Code::ServerSlow]) {
+        return true;
+    }
+
+    // A silent agent says nothing about its server, unless the local server has lost its leader too.
+    let is_agent_silent = !voter.is_in_contact && voter.agent != Some(MemberStatus::Left);
+    is_agent_silent && facts.may_follow_leader()
+}
+
+/// Returns true if there is no cluster and no local server, and no agent is configured to bootstrap one.
+fn is_discovery_only(facts: &Facts<'_>) -> bool {
+    let bootstrap = facts.bootstrap;
+    let never_bootstraps = bootstrap
         .decision
         .reasons()
         .iter()
-        .any(|it| matches!(it, Reason::ExpectNotSet | Reason::Observer))
-        && bootstrap.cluster.is_none()
-        && server.is_none()
-        && bootstrap.server.is_none()
-        && membership
-            .members
-            .values()
-            .all(|member| member.expect.is_none())
+        .any(|reason| matches!(reason, Reason::ExpectNotSet | Reason::Observer));
+    let has_server = facts.server.is_some() || bootstrap.server.is_some();
+    if !never_bootstraps || has_server || bootstrap.cluster.is_some() {
+        return false;
+    }
+
+    let mut members = facts.membership.members.values();
+    members.all(|member| member.expect.is_none())
 }

@@ -26,20 +26,37 @@ const DATA_HOLDS: &[Code] = &[Code::OnlyCopy, Code::ReplicasUnavailable];
 
 /// Returns at most one problem for each voter. An unreachable datacenter stands for all of its voters.
 pub(super) fn voter_problems(situation: &Situation<'_>) -> Vec<Problem> {
-    let (mut outages, mut explained) = (Vec::new(), Vec::new());
+    let mut outages = Vec::new();
+    let mut in_outage = Vec::new();
     for (name, lost) in datacenter::unreachable(situation.facts.membership) {
         let mut names: Vec<_> = lost.iter().map(|member| member.name.to_string()).collect();
         names.sort_unstable();
+
         let message = format!("datacenter {name} is unreachable: {} failed", list(&names));
-        let next = names.iter().find_map(|name| situation.next_step_for(name));
-        let problem = Problem {
-            next,
-            ..Problem::new(Code::DatacenterUnreachable, None, message)
-        };
+        let mut problem = Problem::new(Code::DatacenterUnreachable, None, message);
+        problem.next = names.iter().find_map(|name| situation.next_step_for(name));
         outages.push(problem.with_fix(format!("check the network connection to {name}")));
-        explained.extend(names);
+        in_outage.extend(names);
     }
-    let is_listed = |voter: &&VoterState| match situation.phase {
+
+    let mut problems = Vec::new();
+    for voter in &situation.voters {
+        if is_listed_separately(situation, voter, &in_outage) {
+            problems.extend(voter_problem(situation, voter));
+        }
+    }
+    problems.extend(outages);
+    problems
+}
+
+/// Returns false if the cluster's phase, this agent's own isolation or a datacenter's outage explains the voter's state.
+/// `in_outage` names the members of the unreachable datacenters.
+fn is_listed_separately(
+    situation: &Situation<'_>,
+    voter: &VoterState,
+    in_outage: &[String],
+) -> bool {
+    match situation.phase {
         Phase::DiscoveryOnly | Phase::Conflict | Phase::Quarantine | Phase::Recovering => false,
         Phase::NoQuorum | Phase::Unconfirmed if situation.facts.quorum.stale => {
             voter.is_in_contact || voter.server == ServerStatus::DataLost
@@ -49,35 +66,39 @@ pub(super) fn voter_problems(situation: &Situation<'_>) -> Vec<Problem> {
         | Phase::Quorate
         | Phase::Unconfirmed
         | Phase::NotWritable
-        | Phase::NoQuorum => voter.is_available || !explained.contains(&voter.name),
-    };
-    situation
-        .voters
-        .iter()
-        .filter(is_listed)
-        .filter_map(|it| voter_problem(situation, it))
-        .chain(outages)
-        .collect()
+        | Phase::NoQuorum => voter.is_available || !in_outage.contains(&voter.name),
+    }
 }
 
 /// Returns true if `finding` is part of a voter's problem, or is explained by it.
 pub(super) fn is_about_voter(situation: &Situation<'_>, code: &Code, finding: &Finding) -> bool {
-    situation.voters.iter().find(|voter| Some(&voter.name) == finding.node.as_ref()).is_some_and(|voter| {
-        SYMPTOMS.contains(code)
-            || DATA_HOLDS.contains(code) && is_down(voter)
-            // A successor that waits for its start needs no replacement itself.
-            || *code == Code::DataReassigned && voter.has_condition(&[Code::StartDelayed])
-            || *code == Code::LeaderAgentDown && voter.server == ServerStatus::Up && !voter.has_agent()
-    })
+    let mut voters = situation.voters.iter();
+    let Some(voter) = voters.find(|voter| Some(&voter.name) == finding.node.as_ref()) else {
+        return false;
+    };
+
+    if DATA_HOLDS.contains(code) {
+        return is_down(voter);
+    }
+    if *code == Code::DataReassigned {
+        // A successor that waits for its start needs no replacement itself.
+        return voter.has_condition(&[Code::StartDelayed]);
+    }
+    if *code == Code::LeaderAgentDown {
+        return voter.server == ServerStatus::Up && !voter.has_agent();
+    }
+    SYMPTOMS.contains(code)
 }
 
+/// Returns the verdict's first finding about `voter` that has one of these codes.
 fn finding(situation: &Situation<'_>, voter: &VoterState, codes: &[Code]) -> Option<Problem> {
-    let found = situation
+    situation
         .findings()
-        .find(|(code, it)| codes.contains(code) && it.node.as_ref() == Some(&voter.name));
-    found.map(|(_, finding)| finding.into())
+        .find(|(code, finding)| codes.contains(code) && finding.node.as_ref() == Some(&voter.name))
+        .map(|(_, finding)| finding.into())
 }
 
+/// Returns the problem of a voter whose server was handed over to run without an agent.
 fn ejected(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
     if !situation.facts.is_ejected(voter.id?) {
         return None;
@@ -92,278 +113,313 @@ fn ejected(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
         )
     };
     let message = format!("{} is ejected, and its server {state}", voter.name);
-    let fix = "check etcd on that host; then eject the other hosts too, or see \"Return to the agents\" in eject.md";
+    let fix = "check etcd on that host; then eject the other hosts too, or see \"Return to the \
+               agents\" in eject.md";
     Some(Problem::new(code, Some(&voter.name), message).with_fix(fix))
 }
 
+/// Returns the one problem that best explains the voter's state, or `None` if it works.
 fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
-    let (name, next) = (&voter.name, situation.next_step_for(&voter.name));
-    let is_local = voter.id == Some(situation.facts.me);
-    if let Some(condition) = voter
-        .condition
-        .as_ref()
-        .filter(|it| it.code == Code::Defragmenting)
-    {
-        let degrades = is_down(voter) || voter.progress != Some(Progress::Current);
-        return Some(Problem {
-            degrades,
-            ..condition.describe(name, is_local)
-        });
+    if let Some(mut problem) = condition_problem(situation, voter, &Code::Defragmenting) {
+        problem.degrades = is_down(voter) || voter.progress != Some(Progress::Current);
+        return Some(problem);
     }
-    if let Some(problem) = ejected(situation, voter) {
+
+    let next = situation.next_step_for(&voter.name);
+    let agent_problem = ejected(situation, voter)
+        .or_else(|| other_key(voter))
+        .or_else(|| agent_down(situation, voter));
+    if let Some(problem) = agent_problem {
         return Some(Problem { next, ..problem });
-    }
-    if voter.has_other_key {
-        let code = if voter.is_available {
-            Code::AgentDown
-        } else {
-            Code::VoterFailed
-        };
-        let problem = Problem::new(
-            code,
-            Some(name),
-            format!("an agent on {name} has another gossip key or cluster name than this one"),
-        );
-        return Some(
-            Problem {
-                cause: Some(Code::GossipKey),
-                next,
-                ..problem
-            }
-            .with([Task::ShareKey.on(name)]),
-        );
-    }
-    if voter.server == ServerStatus::Up
-        && !voter.has_agent()
-        && voter.progress != Some(Progress::Stalled)
-    {
-        let (cause, message) = match finding(situation, voter, &[Code::LeaderAgentDown]) {
-            Some(finding) => (Some(finding.code), finding.message),
-            None => (
-                None,
-                format!(
-                    "the agent of {name} {}, but its server is up",
-                    agent_state(voter)
-                ),
-            ),
-        };
-        return Some(
-            Problem {
-                cause,
-                next,
-                ..Problem::new(Code::AgentDown, Some(name), message)
-            }
-            .with([Task::StartAgent.on(name)]),
-        );
     }
     if let Some(problem) = changed_address(situation, voter) {
         return Some(problem);
     }
-    if !is_down(voter) {
-        if let Some(slow) = voter
-            .condition
-            .as_ref()
-            .filter(|it| it.code == Code::ServerSlow)
-        {
-            return Some(Problem {
-                next,
-                ..slow.describe(name, is_local)
-            });
-        }
-        // Without a quorum, nothing replicates.
-        let is_telling =
-            |it: &Problem| it.code != Code::VoterUnverified || situation.phase != Phase::NoQuorum;
-        return finding(situation, voter, SYMPTOMS)
-            .filter(is_telling)
-            .map(|symptom| Problem { next, ..symptom });
-    }
-    let cause = Problem {
-        next,
-        ..root_cause(situation, voter)
+
+    let problem = if is_down(voter) {
+        down_server(situation, voter)
+    } else {
+        impaired_server(situation, voter)?
     };
-    let is_plain = matches!(cause.cause, None | Some(Code::ServerSlow))
-        && matches!(cause.code, Code::VoterFailed | Code::ServerDown);
-    if is_plain
-        && situation.phase == Phase::Quorate
-        && finding(situation, voter, &[Code::MaintenanceTurn]).is_some()
-    {
-        let message = format!("the server of {name} is down during its turn");
-        return Some(Problem {
-            cause: Some(Code::MaintenanceTurn),
-            message,
-            advice: Vec::new(),
-            ..cause
-        });
-    }
-    Some(match finding(situation, voter, DATA_HOLDS) {
-        // The usual fix, a replacement, would be refused.
-        Some(Problem {
-            code,
-            message,
-            advice,
-            ..
-        }) => Problem {
-            cause: Some(code),
-            message: format!("{}; {message}", cause.message),
-            advice,
-            ..cause
-        },
-        None => cause.with(otherwise(situation, voter)),
-    })
+    Some(Problem { next, ..problem })
 }
 
+/// Describes the condition that the voter's agent announces, if it has this code.
+fn condition_problem(
+    situation: &Situation<'_>,
+    voter: &VoterState,
+    code: &Code,
+) -> Option<Problem> {
+    let condition = voter.condition.as_ref()?;
+    if condition.code != *code {
+        return None;
+    }
+    let is_local = voter.id == Some(situation.facts.me);
+    Some(condition.describe(&voter.name, is_local))
+}
+
+/// Returns the problem of a voter whose host sends gossip that this agent rejects.
+fn other_key(voter: &VoterState) -> Option<Problem> {
+    if !voter.has_other_key {
+        return None;
+    }
+
+    let name = &voter.name;
+    let code = if voter.is_available {
+        Code::AgentDown
+    } else {
+        Code::VoterFailed
+    };
+    let message =
+        format!("an agent on {name} has another gossip key or cluster name than this one");
+    let mut problem = Problem::new(code, Some(name), message);
+    problem.cause = Some(Code::GossipKey);
+    Some(problem.with([Task::ShareKey.on(name)]))
+}
+
+/// Returns the problem of a voter whose server works, but whose agent is gone.
+fn agent_down(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
+    let does_server_work =
+        voter.server == ServerStatus::Up && voter.progress != Some(Progress::Stalled);
+    if !does_server_work || voter.has_agent() {
+        return None;
+    }
+
+    let name = &voter.name;
+    let state = agent_state(voter);
+    let message = format!("the agent of {name} {state}, but its server is up");
+    let mut problem = Problem::new(Code::AgentDown, Some(name), message);
+    if let Some(finding) = finding(situation, voter, &[Code::LeaderAgentDown]) {
+        problem.cause = Some(finding.code);
+        problem.message = finding.message;
+    }
+    Some(problem.with([Task::StartAgent.on(name)]))
+}
+
+/// Returns the problem of a voter that is not down, but is slow or does not keep up.
+fn impaired_server(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
+    if let Some(problem) = condition_problem(situation, voter, &Code::ServerSlow) {
+        return Some(problem);
+    }
+
+    // Without a quorum, nothing replicates.
+    let symptom = finding(situation, voter, SYMPTOMS)?;
+    if symptom.code == Code::VoterUnverified && situation.phase == Phase::NoQuorum {
+        return None;
+    }
+    Some(symptom)
+}
+
+/// Returns the problem of a voter that is down: its root cause, with advice that suits the cluster's state.
+fn down_server(situation: &Situation<'_>, voter: &VoterState) -> Problem {
+    let mut problem = root_cause(situation, voter);
+
+    let has_no_specific_fault = matches!(problem.cause, None | Some(Code::ServerSlow))
+        && matches!(problem.code, Code::VoterFailed | Code::ServerDown);
+    let has_turn = finding(situation, voter, &[Code::MaintenanceTurn]).is_some();
+    if has_no_specific_fault && has_turn && situation.phase == Phase::Quorate {
+        problem.cause = Some(Code::MaintenanceTurn);
+        problem.message = format!("the server of {} is down during its turn", voter.name);
+        problem.advice.clear();
+        return problem;
+    }
+
+    // The usual fix, a replacement, would be refused.
+    if let Some(hold) = finding(situation, voter, DATA_HOLDS) {
+        problem.cause = Some(hold.code);
+        problem.message = format!("{}; {}", problem.message, hold.message);
+        problem.advice = hold.advice;
+        return problem;
+    }
+
+    problem.with(replacement_advice(situation, voter))
+}
+
+/// Returns the problem of a voter whose only fault is a new address that no quorum can register.
 fn changed_address(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
+    let (old, new) = voter.moved.as_ref()?;
+
     // A crash loop is not a separate fault: a server exits if it is still configured to listen on its former address.
-    let has_other_fault = voter.held.is_some()
-        || voter.server == ServerStatus::DataLost
-        || voter
-            .condition
-            .as_ref()
-            .is_some_and(|it| it.needs_operator() && it.code != Code::CrashLoop);
-    let (old, new) = voter
-        .moved
+    let is_blocked = voter
+        .condition
         .as_ref()
-        .filter(|_| situation.is_stranded() && voter.is_in_contact && !has_other_fault)?;
+        .is_some_and(|condition| condition.needs_operator() && condition.code != Code::CrashLoop);
+    let has_other_fault =
+        is_blocked || voter.held.is_some() || voter.server == ServerStatus::DataLost;
+    if has_other_fault || !voter.is_in_contact || !situation.is_stranded() {
+        return None;
+    }
+
+    let name = &voter.name;
     let message = format!(
-        "the address of {} has changed from {old} to {new}, and no quorum can register that",
-        voter.name
+        "the address of {name} has changed from {old} to {new}, and no quorum can register that"
     );
-    let problem = Problem::new(Code::AddressChanged, Some(&voter.name), message)
-        .with([Task::RestoreAddress.on(&voter.name)]);
+    let problem = Problem::new(Code::AddressChanged, Some(name), message)
+        .with([Task::RestoreAddress.on(name)]);
+
     // A lost quorum has this advice itself.
-    Some(
-        problem.with(
-            situation
-                .readdressing()
-                .filter(|_| situation.phase == Phase::NotWritable),
-        ),
-    )
+    if situation.phase == Phase::NotWritable {
+        return Some(problem.with(situation.readdressing()));
+    }
+    Some(problem)
 }
 
 /// Returns why a voter is down, with the harmless step that brings it back.
 fn root_cause(situation: &Situation<'_>, voter: &VoterState) -> Problem {
     let name = &voter.name;
-    let problem = |code, message: String, task: Task| {
-        Problem::new(code, Some(name), message).with([task.on(name)])
+    let code = if !voter.is_in_contact {
+        Code::VoterFailed
+    } else if voter.server == ServerStatus::Starting {
+        Code::ServerNotStarted
+    } else {
+        Code::ServerDown
     };
-    let down = match voter.server {
-        _ if !voter.is_in_contact => Code::VoterFailed,
-        ServerStatus::Starting => Code::ServerNotStarted,
-        ServerStatus::Up | ServerStatus::Down | ServerStatus::DataLost | ServerStatus::Unknown => {
-            Code::ServerDown
-        }
+
+    // A missing volume is reported before any fault in the data, and other obstacles after.
+    let obstacle = match start_obstacle(situation, voter) {
+        Some(obstacle) if obstacle.code == Code::VolumeMissing => return obstacle,
+        other => other,
     };
-    // An agent of an earlier release reports its missing volume only to the planner.
-    let unmounted = finding(situation, voter, &[Code::VolumeMissing]).map(|it| Condition {
-        code: it.code,
-        detail: String::new(),
-    });
-    let obstacle = voter
-        .condition
-        .clone()
-        .filter(Condition::is_obstacle)
-        .or(unmounted);
-    match (
-        voter.held,
-        obstacle.map(|it| it.describe(name, voter.id == Some(situation.facts.me))),
-    ) {
-        (_, Some(obstacle)) if obstacle.code == Code::VolumeMissing => obstacle,
-        (Some(held), _) => Problem {
-            cause: Some(Code::named(held.code)),
-            ..problem(
-                down,
-                format!("the server of {name} is held back: it {}", held.predicate),
-                Task::RestoreData,
-            )
-        },
-        _ if voter.server == ServerStatus::DataLost => problem(
-            Code::DataLost,
-            format!("the server of {name} has lost its data"),
-            Task::FindData,
-        ),
-        (_, Some(obstacle)) if obstacle.code == Code::StartRefused => obstacle,
-        (_, Some(obstacle)) => Problem {
-            code: down,
+
+    if let Some(held) = voter.held {
+        let message = format!("the server of {name} is held back: it {}", held.predicate);
+        let mut problem = Problem::new(code, Some(name), message);
+        problem.cause = Some(Code::named(held.code));
+        return problem.with([Task::RestoreData.on(name)]);
+    }
+    if voter.server == ServerStatus::DataLost {
+        let message = format!("the server of {name} has lost its data");
+        return Problem::new(Code::DataLost, Some(name), message).with([Task::FindData.on(name)]);
+    }
+
+    match obstacle {
+        Some(obstacle) if obstacle.code == Code::StartRefused => obstacle,
+        Some(obstacle) => Problem {
+            code,
             cause: Some(obstacle.code),
             ..obstacle
         },
-        _ if !voter.is_in_contact => {
-            let advice =
-                scale_up(situation, Some(name)).unwrap_or_else(|| Task::StartHost.on(name));
-            let message = format!(
-                "voter {name} is unavailable: its agent {}",
-                agent_state(voter)
-            );
-            Problem::new(down, Some(name), message).with([advice])
-        }
-        _ if voter.responds_locally => {
-            let ports = list(&Vec::from_iter(voter.endpoints.values().cloned()));
-            let message = format!(
-                "the server of {name} responds to its agent, but not to the other hosts ({ports})"
-            );
-            Problem {
-                cause: Some(Code::ServerUnreachable),
-                ..problem(down, message, Task::CheckPorts)
-            }
-        }
-        _ if voter.has_condition(&[Code::ServerSlow]) => {
-            let message = format!("the server of {name} keeps timing out, but its agent is alive");
-            let task = if situation.phase == Phase::Unconfirmed {
-                Task::CheckLoad
-            } else {
-                Task::CheckHang
-            };
-            Problem {
-                cause: Some(Code::ServerSlow),
-                ..problem(down, message, task)
-            }
-        }
-        _ if voter.server == ServerStatus::Starting => problem(
-            down,
-            format!("the server of {name} does not respond yet"),
-            Task::StartFirstServer,
-        ),
-        _ => problem(
-            down,
-            format!("the server of {name} does not respond, but its agent is alive"),
-            Task::StartServer,
-        ),
+        None => unresponsive_voter(situation, voter, code),
     }
 }
 
+/// Describes what keeps the voter's server from starting, according to its agent or to the verdict.
+fn start_obstacle(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
+    let is_local = voter.id == Some(situation.facts.me);
+    if let Some(condition) = &voter.condition
+        && condition.is_obstacle()
+    {
+        return Some(condition.describe(&voter.name, is_local));
+    }
+
+    // An agent of an earlier release reports its missing volume only to the planner.
+    let unmounted = finding(situation, voter, &[Code::VolumeMissing])?;
+    let condition = Condition {
+        code: unmounted.code,
+        detail: String::new(),
+    };
+    Some(condition.describe(&voter.name, is_local))
+}
+
+/// Returns the problem of a voter that is down for no reported reason, by what responds and what does not.
+fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code) -> Problem {
+    let name = &voter.name;
+
+    if !voter.is_in_contact {
+        let state = agent_state(voter);
+        let message = format!("voter {name} is unavailable: its agent {state}");
+        let advice = scale_up(situation, Some(name)).unwrap_or_else(|| Task::StartHost.on(name));
+        return Problem::new(code, Some(name), message).with([advice]);
+    }
+
+    if voter.responds_locally {
+        let ports = list(&Vec::from_iter(voter.endpoints.values().cloned()));
+        let message = format!(
+            "the server of {name} responds to its agent, but not to the other hosts ({ports})"
+        );
+        let mut problem = Problem::new(code, Some(name), message);
+        problem.cause = Some(Code::ServerUnreachable);
+        return problem.with([Task::CheckPorts.on(name)]);
+    }
+
+    if voter.has_condition(&[Code::ServerSlow]) {
+        let message = format!("the server of {name} keeps timing out, but its agent is alive");
+        let task = if situation.phase == Phase::Unconfirmed {
+            Task::CheckLoad
+        } else {
+            Task::CheckHang
+        };
+        let mut problem = Problem::new(code, Some(name), message);
+        problem.cause = Some(Code::ServerSlow);
+        return problem.with([task.on(name)]);
+    }
+
+    if voter.server == ServerStatus::Starting {
+        let message = format!("the server of {name} does not respond yet");
+        return Problem::new(code, Some(name), message).with([Task::StartFirstServer.on(name)]);
+    }
+
+    let message = format!("the server of {name} does not respond, but its agent is alive");
+    Problem::new(code, Some(name), message).with([Task::StartServer.on(name)])
+}
+
 /// Returns what to do if the voter cannot be brought back, unless the agents do that themselves.
-fn otherwise(situation: &Situation<'_>, voter: &VoterState) -> Option<Advice> {
+fn replacement_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<Advice> {
+    let facts = situation.facts;
     let name = &voter.name;
     if situation.phase != Phase::Quorate || voter.held.is_some() {
         return None;
     }
-    if situation.facts.serverless_cluster().is_some() && !voter.is_in_contact {
+
+    if facts.serverless_cluster().is_some() && !voter.is_in_contact {
         return Some(Advice::Text(format!(
-            "if it is permanently gone and this cluster has no server, start a new host and run `chronik-agent voters \
-             replace {name}`, or give every server's agent --replace-voters, which does that automatically"
+            "if it is permanently gone and this cluster has no server, start a new host and run \
+             `chronik-agent voters replace {name}`, or give every server's agent \
+             --replace-voters, which does that automatically"
         )));
     }
-    if situation.facts.server.is_none() && situation.facts.verdict.is_none() {
-        let advice =
-            || Advice::Text("otherwise replace the member with the server's own tool".to_owned());
-        return (voter.server == ServerStatus::DataLost).then(advice);
+
+    let is_unmanaged = facts.server.is_none() && facts.verdict.is_none();
+    if is_unmanaged {
+        if voter.server != ServerStatus::DataLost {
+            return None;
+        }
+        let advice = "otherwise replace the member with the server's own tool";
+        return Some(Advice::Text(advice.to_owned()));
     }
-    let (is_pod, is_planned) = (
-        situation.facts.settings.platform == Platform::Pod,
-        situation.next_step_for(name).is_some(),
-    );
-    let needs_successor =
-        !is_pod && !is_planned && (!voter.is_in_contact || voter.may_be_damaged());
-    situation.replacement(name).or_else(|| match (voter.is_in_contact, situation.successor()) {
-        (_, Some(successor)) if needs_successor && successor == situation.own_name => Some(Advice::Text(
-            "otherwise this host is waiting to take its place, and `chronik-agent bootstrap` says why it cannot yet"
-                .to_owned(),
-        )),
-        (_, Some(successor)) if needs_successor => Some(Advice::AwaitSuccessor(successor)),
-        (false, _) if is_pod || needs_successor => Some(Advice::AddHost(name.clone())),
-        (true, _) if needs_successor => Some(Advice::AddSuccessor),
-        _ => None,
-    })
+
+    situation
+        .replacement(name)
+        .or_else(|| successor_advice(situation, voter))
+}
+
+/// Returns the advice on finding a host for the place of a voter that cannot be replaced yet.
+fn successor_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<Advice> {
+    let name = &voter.name;
+    if situation.facts.settings.platform == Platform::Pod {
+        if voter.is_in_contact {
+            return None;
+        }
+        return Some(Advice::AddHost(name.clone()));
+    }
+
+    let is_planned = situation.next_step_for(name).is_some();
+    let may_not_return = !voter.is_in_contact || voter.may_be_damaged();
+    if is_planned || !may_not_return {
+        return None;
+    }
+
+    let advice = match situation.successor() {
+        Some(successor) if successor == situation.own_name => {
+            let text = "otherwise this host is waiting to take its place, and `chronik-agent \
+                        bootstrap` says why it cannot yet";
+            Advice::Text(text.to_owned())
+        }
+        Some(successor) => Advice::AwaitSuccessor(successor),
+        None if voter.is_in_contact => Advice::AddSuccessor,
+        None => Advice::AddHost(name.clone()),
+    };
+    Some(advice)
 }
 
 /// Returns the advice for a quorum that is lost because `pod`, or any, was scaled away without leaving the cluster.
@@ -374,18 +430,26 @@ pub(super) fn scale_up(situation: &Situation<'_>, pod: Option<&str>) -> Option<A
         .iter()
         .filter_map(|voter| pod_ordinal(&voter.name, statefulset))
         .max()?;
-    let ordinal = pod.map_or(Some(last), |pod| pod_ordinal(pod, statefulset))?;
-    (ordinal >= *replicas && situation.phase != Phase::Quorate).then(|| {
-        Advice::Text(format!(
-            "run `kubectl scale statefulset {statefulset} --replicas {}`, because the cluster can shrink only \
-             while it has a quorum",
-            last.saturating_add(1)
-        ))
-    })
+    let ordinal = match pod {
+        Some(pod) => pod_ordinal(pod, statefulset)?,
+        None => last,
+    };
+
+    let is_scaled_away = ordinal >= *replicas;
+    if !is_scaled_away || situation.phase == Phase::Quorate {
+        return None;
+    }
+
+    Some(Advice::Text(format!(
+        "run `kubectl scale statefulset {statefulset} --replicas {}`, because the cluster can \
+         shrink only while it has a quorum",
+        last.saturating_add(1)
+    )))
 }
 
 fn is_down(voter: &VoterState) -> bool {
-    voter.held.is_some() || !voter.is_available && voter.server != ServerStatus::Up
+    let is_unresponsive = !voter.is_available && voter.server != ServerStatus::Up;
+    voter.held.is_some() || is_unresponsive
 }
 
 fn agent_state(voter: &VoterState) -> &'static str {

@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     condition::{Condition, condition_of},
-    facts::Facts,
+    facts::{Facts, ProbedMember},
 };
 use crate::{
     bootstrap::Voter,
-    membership::{MemberStatus, held_back::HeldBack},
+    membership::{Member, MemberStatus, held_back::HeldBack},
     node::{Endpoints, NodeId},
     problem_code::Code,
+    quorum::Missing,
     shared_state::verdict::{MemberState, MemberVerdict},
     survivors::{Position, Support},
 };
@@ -137,148 +138,222 @@ impl Facts<'_> {
             .is_some_and(|server| server.unmanaged.is_ejected(id, self.membership))
     }
 
+    /// Returns true if gossip with another key has recently come from the voter's host.
     fn has_other_key(&self, voter: &Voter) -> bool {
-        let endpoints = voter
+        let Some(sender) = self.foreign_sender() else {
+            return false;
+        };
+
+        let mut addresses: Vec<SocketAddr> = voter
             .endpoints
             .values()
-            .filter_map(|it| it.parse::<SocketAddr>().ok());
-        let mut addresses = self
-            .membership
-            .agent_of(voter)
-            .map(|agent| agent.addr)
-            .into_iter()
-            .chain(endpoints);
+            .filter_map(|endpoint| endpoint.parse().ok())
+            .collect();
+        if let Some(agent) = self.membership.agent_of(voter) {
+            addresses.push(agent.addr);
+        }
+
         // Agents on loopback stand for separate hosts.
-        self.foreign_sender().is_some_and(|sender| {
-            addresses.any(|it| {
-                it == sender.from || it.ip() == sender.from.ip() && !it.ip().is_loopback()
-            })
-        })
+        if sender.from.ip().is_loopback() {
+            addresses.contains(&sender.from)
+        } else {
+            addresses.iter().any(|addr| addr.ip() == sender.from.ip())
+        }
     }
 
+    /// Returns the voter's recorded and announced peer address, if they differ. See [`VoterState::moved`].
     fn moved(&self, voter: &Voter) -> Option<(String, String)> {
-        let names = self
-            .server
-            .as_ref()
-            .filter(|it| it.recovery == Support::Ranked)?
-            .peer_endpoints;
+        let server = self.server.as_ref()?;
+        if server.recovery != Support::Ranked {
+            return None;
+        }
+
         let (name, old) = voter
             .endpoints
             .iter()
-            .find(|(name, _)| names.contains(&name.as_str()))?;
+            .find(|(name, _)| server.peer_endpoints.contains(&name.as_str()))?;
         let new = self.membership.agent_of(voter)?.endpoints.get(name)?;
-        (old != new).then(|| (old.clone(), new.clone()))
+        if old == new {
+            return None;
+        }
+        Some((old.clone(), new.clone()))
     }
 
+    /// Combines what gossip, the quorum, the local server and the verdict say about one voter.
     fn voter(&self, voter: &Voter) -> VoterState {
-        let Self {
-            membership, quorum, ..
-        } = self;
-        let agent = membership.agent_of(voter);
+        let agent = self.membership.agent_of(voter);
         let id = agent.map(|agent| agent.id).or(voter.id);
         let name = agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string());
-        let missing = quorum
+
+        let missing = self
+            .quorum
             .missing
             .iter()
             .find(|missing| missing.id == id && missing.name == name);
-        let view = self.server_view();
-        let listed = view
-            .iter()
-            .flat_map(|view| &view.members)
-            .find(|it| match id {
-                Some(_) => it.id == id,
-                None => voter
-                    .endpoints
-                    .values()
-                    .any(|endpoint| Some(endpoint) == it.address.as_ref()),
-            });
-        let assessed = self.verdict.and_then(|verdict| {
-            let listed_name = listed.map_or(&name, |listed| &listed.name);
-            let by_name = || {
-                verdict
-                    .members
-                    .iter()
-                    .find(|it| it.node.is_none() && it.name == *listed_name)
-            };
-            id.and_then(|id| verdict.member(id)).or_else(by_name)
-        });
+        let probed = self.probed_member(voter, id);
+        let assessed = self.assessed_member(id, probed.map_or(&name, |probed| &probed.name));
         let progress = assessed.map(|member| self.progress(member));
-        // The verdict outranks the local probe, which also fails if only this host cannot reach the server.
-        let conclusive = assessed
-            .filter(|it| it.state != MemberState::Unknown && it.state_now(membership) == it.state);
-        let is_up = conclusive
-            .map(|it| it.state != MemberState::Down)
-            .or(listed.and_then(|it| it.is_up));
-        let unmanaged = self.server.as_ref().map(|server| &server.unmanaged);
-        let is_listening = unmanaged.is_some_and(|it| it.is_running(voter, membership));
-        let is_up = is_up.or(is_listening.then_some(true));
-        // The last report of an agent that is gone or out of contact says nothing about its server now.
-        let is_silent =
-            missing.is_some_and(|it| quorum.stale || it.status == Some(MemberStatus::Suspect));
-        let reporter =
-            agent.filter(|agent| agent.id == self.me || agent.status.is_active() && !is_silent);
+
+        let reporter = agent.filter(|agent| self.is_in_contact(agent, missing));
         let condition = reporter.and_then(|agent| condition_of(self, agent));
-        let is_slow = condition
-            .as_ref()
-            .is_some_and(|it| it.code == Code::ServerSlow);
-        let reported = reporter
-            .and_then(|agent| agent.founding.server_up)
-            .filter(|is_up| !is_up || !is_slow);
-        // Without a driver or a heartbeat, only `exec` knows that the server does not run.
-        let is_blocked = condition.as_ref().is_some_and(Condition::needs_operator);
-        let server = match [reported, is_up]
-            .into_iter()
-            .flatten()
-            .min()
-            .or(is_blocked.then_some(false))
-        {
-            _ if id.is_some_and(|id| self.data_lost.contains(&id)) => ServerStatus::DataLost,
-            Some(true) => ServerStatus::Up,
-            Some(false) if self.is_established() => ServerStatus::Down,
-            Some(false) => ServerStatus::Starting,
-            None => ServerStatus::Unknown,
+        let reported_up = reporter.and_then(|agent| reported_up(agent, condition.as_ref()));
+        let observed_up = self.observed_up(voter, assessed, probed);
+        let server = self.server_status(id, [reported_up, observed_up], condition.as_ref());
+
+        let is_presumed_up = server == ServerStatus::Unknown && missing.is_none();
+        let is_alive = server == ServerStatus::Up || is_presumed_up;
+        let held = if missing.is_some() && !self.quorum.stale {
+            HeldBack::of_voter(voter, self.membership).filter(|held| *held != HeldBack::DATA_LOST)
+        } else {
+            None
         };
-        let is_leader = match (view, self.claimed_leader, assessed) {
-            (None, Some(leader), _) => id == Some(leader),
-            (_, _, Some(it)) if view.is_none() || self.is_writable() == Some(true) => it.is_leader,
-            _ => {
-                view.is_some_and(|it| id.is_some() && it.leader == id)
-                    || listed.is_some_and(|it| it.is_leader)
-            }
+
+        // Commands accept the planner's name.
+        let name = match assessed {
+            Some(member) if agent.is_none() => member.name.clone(),
+            Some(_) | None => name,
         };
-        let is_alive =
-            server == ServerStatus::Up || server == ServerStatus::Unknown && missing.is_none();
-        let held =
-            HeldBack::of_voter(voter, membership).filter(|held| *held != HeldBack::DATA_LOST);
+        let endpoints = agent.map_or(&voter.endpoints, |agent| &agent.endpoints);
+        let log_index = reporter.and_then(Position::of).and_then(Position::index);
+
         VoterState {
-            // Commands accept the planner's name.
-            name: assessed
-                .filter(|_| agent.is_none())
-                .map_or(name, |it| it.name.clone()),
+            name,
             id,
             agent: agent.map(|agent| agent.status),
             server,
             progress,
-            is_leader: server == ServerStatus::Up && is_leader,
+            is_leader: server == ServerStatus::Up && self.is_leader(id, assessed, probed),
             is_available: is_alive && progress != Some(Progress::Stalled),
             moved: self.moved(voter),
             down_since: missing.and_then(|missing| missing.since),
-            held: if missing.is_some() && !quorum.stale {
-                held
-            } else {
-                None
-            },
+            held,
             is_in_contact: reporter.is_some(),
-            is_ranked: reporter
-                .and_then(Position::of)
-                .and_then(Position::index)
-                .is_some(),
+            is_ranked: log_index.is_some(),
             has_other_key: reporter.is_none() && self.has_other_key(voter),
-            responds_locally: reported == Some(true),
+            responds_locally: reported_up == Some(true),
             condition,
-            endpoints: agent
-                .map_or(&voter.endpoints, |agent| &agent.endpoints)
-                .clone(),
+            endpoints: endpoints.clone(),
         }
     }
+
+    /// Finds a voter among the members that the local server lists: by its agent `id`, or by its address if it has none.
+    fn probed_member(&self, voter: &Voter, id: Option<NodeId>) -> Option<&ProbedMember> {
+        let mut members = self.server_view()?.members.iter();
+        if id.is_some() {
+            return members.find(|member| member.id == id);
+        }
+
+        members.find(|member| {
+            voter
+                .endpoints
+                .values()
+                .any(|endpoint| Some(endpoint) == member.address.as_ref())
+        })
+    }
+
+    /// Finds a voter in the verdict: by its agent `id`, or else by `name` among the members without a known agent.
+    fn assessed_member(&self, id: Option<NodeId>, name: &str) -> Option<&MemberVerdict> {
+        let verdict = self.verdict?;
+        if let Some(member) = id.and_then(|id| verdict.member(id)) {
+            return Some(member);
+        }
+        verdict
+            .members
+            .iter()
+            .find(|member| member.node.is_none() && member.name == name)
+    }
+
+    /// Returns false for an agent that is gone or out of contact, whose last report says nothing about its server now.
+    fn is_in_contact(&self, agent: &Member, missing: Option<&Missing>) -> bool {
+        if agent.id == self.me {
+            return true;
+        }
+        let is_silent = missing.is_some_and(|missing| {
+            self.quorum.stale || missing.status == Some(MemberStatus::Suspect)
+        });
+        agent.status.is_active() && !is_silent
+    }
+
+    /// Returns whether a voter's server is up, according to anything but its own agent.
+    fn observed_up(
+        &self,
+        voter: &Voter,
+        assessed: Option<&MemberVerdict>,
+        probed: Option<&ProbedMember>,
+    ) -> Option<bool> {
+        // The verdict outranks the local probe, which also fails if only this host cannot reach the server.
+        if let Some(member) = assessed
+            && member.state != MemberState::Unknown
+            && member.state_now(self.membership) == member.state
+        {
+            return Some(member.state != MemberState::Down);
+        }
+        if let Some(is_up) = probed.and_then(|probed| probed.is_up) {
+            return Some(is_up);
+        }
+
+        let unmanaged = &self.server.as_ref()?.unmanaged;
+        unmanaged.is_running(voter, self.membership).then_some(true)
+    }
+
+    /// Returns a server's status from the `opinions` on whether it is up. Any opinion that it is down prevails.
+    fn server_status(
+        &self,
+        id: Option<NodeId>,
+        opinions: [Option<bool>; 2],
+        condition: Option<&Condition>,
+    ) -> ServerStatus {
+        if id.is_some_and(|id| self.data_lost.contains(&id)) {
+            return ServerStatus::DataLost;
+        }
+
+        let down = if self.is_established() {
+            ServerStatus::Down
+        } else {
+            ServerStatus::Starting
+        };
+        if opinions.contains(&Some(false)) {
+            return down;
+        }
+        if opinions.contains(&Some(true)) {
+            return ServerStatus::Up;
+        }
+
+        // Without a driver or a heartbeat, only `exec` knows that the server does not run.
+        if condition.is_some_and(Condition::needs_operator) {
+            return down;
+        }
+        ServerStatus::Unknown
+    }
+
+    /// Returns true if the voter leads. If the local server responds, its view counts unless the verdict shows that writes
+    /// commit. Otherwise the agents' claims count, and failing those, the verdict.
+    fn is_leader(
+        &self,
+        id: Option<NodeId>,
+        assessed: Option<&MemberVerdict>,
+        probed: Option<&ProbedMember>,
+    ) -> bool {
+        let Some(local_server) = self.server_view() else {
+            return match self.claimed_leader {
+                Some(leader) => id == Some(leader),
+                None => assessed.is_some_and(|member| member.is_leader),
+            };
+        };
+
+        if let Some(member) = assessed
+            && self.is_writable() == Some(true)
+        {
+            return member.is_leader;
+        }
+        let is_named_leader = id.is_some() && local_server.leader == id;
+        is_named_leader || probed.is_some_and(|probed| probed.is_leader)
+    }
+}
+
+/// Returns whether an agent says that its server is up. That is not believed of a server that it also calls slow.
+fn reported_up(agent: &Member, condition: Option<&Condition>) -> Option<bool> {
+    let is_up = agent.founding.server_up?;
+    let is_slow = condition.is_some_and(|condition| condition.code == Code::ServerSlow);
+    if is_up && is_slow { None } else { Some(is_up) }
 }

@@ -97,7 +97,10 @@ impl FounderExpectation {
     /// Returns the quorum of a ballot that counts more than 2N - 1 `servers`, or `None` for any other ballot. It leaves
     /// out N - 1 servers, so it overlaps every set of N among them.
     pub(crate) fn large_quorum(&self, servers: usize) -> Option<usize> {
-        (servers > self.most_servers()?).then(|| servers - self.expect() + 1)
+        if servers <= self.most_servers()? {
+            return None;
+        }
+        Some(servers - self.expect() + 1)
     }
 
     /// Returns the number of counted servers above which an agent does not take part in ballots, or `None` if the
@@ -112,8 +115,11 @@ impl FounderExpectation {
         let Self::Named(NamedFounders(ids)) = self else {
             return None;
         };
+
         let mut hash = Sha256::new();
-        ids.iter().for_each(|id| hash.update(id.as_bytes()));
+        for id in ids {
+            hash.update(id.as_bytes());
+        }
         Some(u64::from_be_bytes(id_hash::truncate_digest(hash)))
     }
 
@@ -139,10 +145,10 @@ impl<C> Encode<C> for FounderExpectation {
             Self::Count(count) => e.u8(0)?.u16(count.get())?.ok(),
             Self::Named(founders) => {
                 e.u8(1)?.array(founders.0.len() as u64)?;
-                founders
-                    .0
-                    .iter()
-                    .try_for_each(|id| cbor::node_id::encode(id, e, context))
+                for id in founders.ids() {
+                    cbor::node_id::encode(id, e, context)?;
+                }
+                Ok(())
             }
         }
     }
@@ -156,15 +162,17 @@ impl<'b, C> Decode<'b, C> for FounderExpectation {
                  members",
             ));
         }
+
         match d.u8()? {
             0 => Ok(Self::Count(d.decode_with(context)?)),
             1 => {
                 let length = d.array()?.ok_or_else(|| {
                     decode::Error::message("indefinite-length lists are not supported")
                 })?;
-                let ids: BTreeSet<NodeId> = (0..length)
-                    .map(|_| cbor::node_id::decode(d, context))
-                    .collect::<Result<_, _>>()?;
+                let mut ids = BTreeSet::new();
+                for _ in 0..length {
+                    ids.insert(cbor::node_id::decode(d, context)?);
+                }
                 Ok(Self::Named(ids.try_into().map_err(decode::Error::custom)?))
             }
             _ => Err(decode::Error::message(

@@ -4,8 +4,6 @@ use sha2::{Digest as _, Sha256};
 
 /// Returns the first `N` bytes of the digest.
 pub(crate) fn truncate_digest<const N: usize>(hash: Sha256) -> [u8; N] {
-    std::array::from_fn({
-        let whole = hash.finalize();
-        move |at| whole[at]
-    })
+    let digest = hash.finalize();
+    std::array::from_fn(|index| digest[index])
 }

@@ -39,7 +39,9 @@ impl ClusterId {
         hash.update(b"chronik-adopted-1");
         hash.update([u8::try_from(name.as_str().len()).unwrap_or(u8::MAX)]);
         hash.update(name.as_str());
-        voters.iter().for_each(|id| hash.update(id.as_bytes()));
+        for id in voters {
+            hash.update(id.as_bytes());
+        }
         id_hash::truncate_digest(hash).into()
     }
 
@@ -219,9 +221,9 @@ impl InitialConfig {
     /// Replaces each initial cluster member's node id with the result of `rename`. The cluster id and the initial
     /// members' member numbers stay the same, so the cluster id is no longer the hash of the returned configuration.
     pub(crate) fn map_founder_ids(mut self, rename: impl Fn(NodeId) -> NodeId) -> Self {
-        self.founders
-            .iter_mut()
-            .for_each(|founder| founder.id = rename(founder.id));
+        for founder in &mut self.founders {
+            founder.id = rename(founder.id);
+        }
         self
     }
 
@@ -267,6 +269,12 @@ impl InitialConfig {
         self.operator.as_ref()
     }
 
+    /// Returns true if this is an override that names the cluster `id` among those that it replaces.
+    pub(crate) fn replaces(&self, id: ClusterId) -> bool {
+        self.operator()
+            .is_some_and(|operator| operator.overrides.contains(&id))
+    }
+
     /// Returns the entry for the node `id`, if it is an initial cluster member.
     pub fn founder(&self, id: NodeId) -> Option<&Founder> {
         self.founders.iter().find(|founder| founder.id == id)
@@ -292,16 +300,19 @@ impl InitialConfig {
             operator,
             ..
         } = self;
+
         let mut hash = Sha256::new();
         let mut field = |bytes: &[u8]| {
             hash.update((bytes.len() as u64).to_be_bytes());
             hash.update(bytes);
         };
         let number = |count: usize| (count as u64).to_be_bytes();
+
         field(b"chronik-founding-1");
         field(name.as_str().as_bytes());
         field(&ballot.round.to_be_bytes());
         field(ballot.node.as_bytes());
+
         field(&number(founders.len()));
         for founder in founders {
             field(founder.id.as_bytes());
@@ -313,6 +324,7 @@ impl InitialConfig {
                 field(address.as_bytes());
             }
         }
+
         if let Some(operator) = operator {
             field(if operator.forced {
                 b"operator, forced"

@@ -79,19 +79,29 @@ impl AdmissionStatus {
     /// Returns true if the status is within the size limits and has no characters that could be misread on a command
     /// line.
     pub(crate) fn is_valid(&self) -> bool {
-        let plain =
-            |text: &str| text.len() <= MAX_TEXT_BYTES && !text.chars().any(char::is_control);
-        let is_address = |address: &String| plain(address) && !address.contains([',', ' ', '=']);
-        let has_addresses = |member: &Voter| member.endpoints.values().all(is_address);
-        let is_plain = match &self.wait {
+        let has_plain_delay = match &self.wait {
             Some(AdmissionDelay::VoterToReplace(name) | AdmissionDelay::VoterDown(name)) => {
-                plain(name)
+                is_plain_text(name)
             }
-            Some(AdmissionDelay::Other(message, remedy)) => plain(message) && plain(remedy),
+            Some(AdmissionDelay::Other(message, remedy)) => {
+                is_plain_text(message) && is_plain_text(remedy)
+            }
             Some(AdmissionDelay::EnoughVoters(..) | AdmissionDelay::Removed) | None => true,
         };
-        is_plain && self.members.len() <= MAX_MEMBERS && self.members.iter().all(has_addresses)
+        if !has_plain_delay || self.members.len() > MAX_MEMBERS {
+            return false;
+        }
+
+        self.members
+            .iter()
+            .flat_map(|member| member.endpoints.values())
+            .all(|address| is_plain_text(address) && !address.contains([',', ' ', '=']))
     }
+}
+
+/// Returns true if `text` is within the size limit and has no control characters.
+fn is_plain_text(text: &str) -> bool {
+    text.len() <= MAX_TEXT_BYTES && !text.chars().any(char::is_control)
 }
 
 impl AdmissionDelay {
@@ -113,30 +123,45 @@ impl AdmissionDelay {
 
 /// The latest admission status received, with its arrival time and sender.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct AdmissionStatusCache(Option<(AdmissionStatus, Instant)>, Option<NodeId>);
+pub(crate) struct AdmissionStatusCache(Option<ReceivedStatus>);
+
+#[derive(Debug, Clone)]
+struct ReceivedStatus {
+    status: AdmissionStatus,
+    from: NodeId,
+    received_at: Instant,
+}
 
 impl AdmissionStatusCache {
     /// Stores an admission status, replacing the previous one.
     pub(crate) fn store(&mut self, from: NodeId, status: AdmissionStatus, now: Instant) {
-        *self = Self(Some((status, now)), Some(from));
+        self.0 = Some(ReceivedStatus {
+            status,
+            from,
+            received_at: now,
+        });
     }
 
     /// Returns the agent that sent the cached admission status, or `None` if there is no status or it has expired.
     pub(crate) fn sender(&self) -> Option<NodeId> {
-        self.1.filter(|_| self.0.is_some())
+        self.0.as_ref().map(|received| received.from)
     }
 
     /// Discards the status if it has expired. Otherwise returns its expiry time.
     pub(crate) fn expire(&mut self, now: Instant) -> Option<Instant> {
-        self.0.take_if(|(_, at)| *at + STATUS_TTL <= now);
-        self.0.as_ref().map(|(_, at)| *at + STATUS_TTL)
+        let expires_at = self.0.as_ref()?.received_at + STATUS_TTL;
+        if expires_at <= now {
+            self.0 = None;
+            return None;
+        }
+        Some(expires_at)
     }
 
     /// Returns the stored status if it is about this cluster.
     pub(crate) fn for_cluster(&self, cluster_id: ClusterId) -> Option<&AdmissionStatus> {
         self.0
             .as_ref()
-            .map(|(status, _)| status)
+            .map(|received| &received.status)
             .filter(|status| status.cluster_id == cluster_id)
     }
 }

@@ -57,17 +57,19 @@ impl EmptyDataCheck {
         draw: impl FnOnce() -> u32,
     ) {
         let target = Some((cluster_id, founders));
-        if self.target != target {
-            // The low bits leave room to number all rounds of this check.
-            let number = u64::from(draw()) << 31;
-            *self = Self {
-                target,
-                number,
-                peer_check_at: self.peer_check_at,
-                ..Self::default()
-            };
-            self.end_round();
+        if self.target == target {
+            return;
         }
+
+        // The low bits leave room to number all rounds of this check.
+        let number = u64::from(draw()) << 31;
+        *self = Self {
+            target,
+            number,
+            peer_check_at: self.peer_check_at,
+            ..Self::default()
+        };
+        self.end_round();
     }
 
     /// Ends the check and discards its results.
@@ -96,10 +98,11 @@ impl EmptyDataCheck {
     pub(crate) fn poll_requests(&mut self, now: Instant) -> Option<EmptyDataRequests> {
         let is_due = self
             .requested_at
-            .is_none_or(|asked| asked + REQUEST_INTERVAL <= now);
+            .is_none_or(|at| at + REQUEST_INTERVAL <= now);
         if !self.is_running() || !is_due {
             return None;
         }
+
         self.requested_at = Some(now);
         Some(EmptyDataRequests {
             number: self.number,
@@ -111,15 +114,16 @@ impl EmptyDataCheck {
     /// Returns the next time at which this check needs attention: when a request must be resent, or when the local
     /// server's start stops being delayed for another initial cluster member's check.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let next = self
-            .requested_at
-            .filter(|_| self.is_running())
-            .map(|asked| asked + REQUEST_INTERVAL);
-        let free = self
+        let resend_at = if self.is_running() {
+            self.requested_at.map(|at| at + REQUEST_INTERVAL)
+        } else {
+            None
+        };
+        let hold_ends_at = self
             .peer_check_at
             .map(|at| at + START_HOLD_DURATION)
-            .filter(|free| *free > now);
-        [next, free].into_iter().flatten().min()
+            .filter(|end| *end > now);
+        [resend_at, hold_ends_at].into_iter().flatten().min()
     }
 
     /// Records an initial cluster member's answer to whether its server has no data. If `is_empty` is false, all
@@ -132,6 +136,7 @@ impl EmptyDataCheck {
         if number != self.number || !is_asked || self.has_passed() {
             return;
         }
+
         if is_empty {
             self.confirmed.insert(from);
             self.end_round();
@@ -142,7 +147,13 @@ impl EmptyDataCheck {
         }
     }
 
+    /// Ends the current round if every initial member has confirmed. With no other member to ask, all rounds end at once.
     fn end_round(&mut self) {
+        let has_others_to_ask = self
+            .target
+            .as_ref()
+            .is_some_and(|(_, founders)| !founders.is_empty());
+
         while self.is_running() && self.unconfirmed().is_empty() {
             self.rounds += 1;
             self.number += 1;
@@ -150,11 +161,8 @@ impl EmptyDataCheck {
             if !self.has_passed() {
                 self.confirmed.clear();
             }
-            if self
-                .target
-                .as_ref()
-                .is_some_and(|(_, founders)| !founders.is_empty())
-            {
+
+            if has_others_to_ask {
                 break;
             }
         }

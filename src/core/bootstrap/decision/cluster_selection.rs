@@ -11,8 +11,11 @@ use crate::{
         },
         config::BootstrapPolicy,
         operator::override_proposal,
-        replicated::{active_clusters::ActiveClusters, state::DirectiveScope},
-        storage::{record::BootstrapRecord, start_history::StartHistory},
+        replicated::{
+            active_clusters::{ActiveClusters, ClusterEvidence},
+            state::DirectiveScope,
+        },
+        storage::record::BootstrapRecord,
     },
     node::NodeId,
 };
@@ -44,11 +47,13 @@ pub(crate) fn bypasses_founders(
             *id != inputs.own_entry().id && inputs.electorate().ids.contains_key(id);
         may_bootstrap || cluster.is_some_and(|cluster| cluster.has_voter(*id))
     };
-    inputs.config().admission != BootstrapPolicy::Found
-        && !founders.iter().any(is_eligible)
-        && inputs
-            .alive_servers()
-            .any(|node| is_eligible(&node.founder.id))
+
+    let only_joins = inputs.config().admission != BootstrapPolicy::Found;
+    let names_eligible_server = founders.iter().any(is_eligible);
+    let has_eligible_peer = inputs
+        .alive_servers()
+        .any(|node| is_eligible(&node.founder.id));
+    only_joins && !names_eligible_server && has_eligible_peer
 }
 
 impl DecisionContext<'_> {
@@ -61,14 +66,14 @@ impl DecisionContext<'_> {
         if let Some(pinned) = self.inputs.pinned_cluster() {
             return clusters.contains_key(&pinned).then_some(pinned);
         }
-        let only = || {
-            (clusters.len() == 1)
-                .then(|| clusters.keys().next().copied())
-                .flatten()
-        };
-        self.local_server_cluster()
-            .or_else(only)
-            .or_else(|| self.unchallenged_cluster())
+
+        if let Some(id) = self.local_server_cluster() {
+            return Some(id);
+        }
+        if clusters.len() == 1 {
+            return clusters.keys().next().copied();
+        }
+        self.unchallenged_cluster()
     }
 
     /// Returns the cluster that has this node as an initial member, if all competing clusters of the same name can be
@@ -78,21 +83,30 @@ impl DecisionContext<'_> {
     /// belongs to it, and all its initial members are live join-only agents. Current agents refuse such an override,
     /// but older versions accept it.
     fn unchallenged_cluster(&self) -> Option<ClusterId> {
-        let Self {
-            saved,
-            inputs,
-            active,
-        } = self;
-        let only_joins = |id| inputs.is_in_view(id) && !inputs.electorate().ids.contains_key(&id);
-        let is_bypass = |initial_config: &InitialConfig| {
-            initial_config.operator().is_some() && initial_config.ids().all(only_joins)
+        let clusters = self.active.clusters.values();
+        let contenders: Vec<_> = clusters
+            .filter(|evidence| !self.is_unused_join_only_override(evidence))
+            .collect();
+        let [only] = contenders[..] else {
+            return None;
         };
-        let mut rest = active.clusters.values().filter(|it| {
-            !(it.reporters.is_empty() && it.initial_config.as_deref().is_some_and(is_bypass))
-        });
-        let initial_config = rest.next()?.initial_config.as_deref()?;
-        (rest.next().is_none() && initial_config.founder(saved.node_id()).is_some())
-            .then(|| initial_config.id())
+
+        let initial_config = only.initial_config.as_deref()?;
+        let is_founder = only.has_founder(self.saved.node_id());
+        is_founder.then_some(initial_config.id())
+    }
+
+    /// Returns true for an override that no server reports, and whose initial members are all live join-only agents.
+    fn is_unused_join_only_override(&self, evidence: &ClusterEvidence<'_>) -> bool {
+        let Some(initial_config) = &evidence.initial_config else {
+            return false;
+        };
+
+        let inputs = self.inputs;
+        let only_joins = |id| inputs.is_in_view(id) && !inputs.electorate().ids.contains_key(&id);
+        evidence.reporters.is_empty()
+            && initial_config.operator().is_some()
+            && initial_config.ids().all(only_joins)
     }
 
     /// Returns true if the local server has data and nothing links that data to this cluster. Joining could discard the
@@ -103,25 +117,26 @@ impl DecisionContext<'_> {
             inputs,
             active,
         } = self;
-        let Some(server) = inputs
-            .server()
-            .filter(|it| it.has_state && it.cluster_id.is_none())
-        else {
+        let Some(server) = inputs.server_with_data() else {
             return false;
         };
-        let has_joined = saved
-            .start_history(cluster.id)
-            .is_some_and(StartHistory::may_have_started)
-            || inputs
-                .admission_status(cluster.id)
-                .is_some_and(|status| status.is_listed);
+        if server.cluster_id.is_some() {
+            return false;
+        }
+
+        let admission = inputs.admission_status(cluster.id);
+        let is_admitted = admission.is_some_and(|status| status.is_listed);
+        if is_admitted || saved.may_have_started_in(cluster.id) {
+            return false;
+        }
+
         // An agent that has lost its own state recognises a member by its server id or its endpoints.
+        let holders = active.holders(cluster.id, &|id| inputs.is_alive(id));
         let is_local =
             |voter| rollback_guard::agent_of(voter, cluster, inputs) == Some(saved.node_id());
-        let holders = active.holders(cluster.id, &|id| inputs.is_alive(id));
-        !(has_joined
-            || holders.contains_key(&server.server_id)
-            || cluster.voters.iter().any(is_local))
+        let is_recognised =
+            holders.contains_key(&server.server_id) || cluster.voters.iter().any(is_local);
+        !is_recognised
     }
 
     /// Returns the active cluster that the local server belongs to, even if other clusters have the same name.
@@ -139,80 +154,81 @@ impl DecisionContext<'_> {
             inputs,
             active,
         } = self;
-        let held = inputs
-            .server()
-            .filter(|server| server.has_state)
-            .and_then(|server| server.cluster_id);
-        let started = saved
-            .notes
-            .as_ref()
-            .filter(|history| history.may_have_started())
-            .map(|history| history.cluster_id);
-        let reported = saved
-            .own_report()
-            .and_then(|report| report.group.as_ref())
-            .map(|group| group.cluster_id);
-        let is_alive = |id| inputs.is_alive(id);
-        let founded = active.clusters.iter().find_map(|(id, evidence)| {
-            let is_founder = evidence
-                .initial_config
-                .as_ref()?
-                .founder(saved.node_id())
-                .is_some();
-            (is_founder && active.cluster(*id, &is_alive)?.established).then_some(*id)
-        });
-        let is_proven = |id: &ClusterId| {
-            active
-                .clusters
-                .get(id)
-                .is_some_and(|evidence| evidence.initial_config.is_some())
-        };
-        let accepted = override_proposal::accepted_overrides(
+        let has_initial_config = |id: &ClusterId| active.initial_config(*id).is_some();
+
+        let overrides = override_proposal::accepted_overrides(
             &saved.knowledge,
             saved.node_id(),
             &active.directives,
         );
-        let accepted = accepted.into_iter().map(InitialConfig::id).find(is_proven);
-        let proven = [accepted, held, started, reported, founded]
+        let accepted = overrides
             .into_iter()
-            .flatten()
-            .find(is_proven);
-        proven.or(reported.filter(|id| active.clusters.contains_key(id)))
+            .map(InitialConfig::id)
+            .find(has_initial_config);
+        let of_data = inputs
+            .server_with_data()
+            .and_then(|server| server.cluster_id);
+        let started = saved.started_cluster();
+        let reported = saved.own_group().map(|group| group.cluster_id);
+        let founded = self.running_cluster_founded_here();
+
+        let candidates = [accepted, of_data, started, reported, founded];
+        if let Some(id) = candidates.into_iter().flatten().find(has_initial_config) {
+            return Some(id);
+        }
+        reported.filter(|id| active.clusters.contains_key(id))
+    }
+
+    /// Returns the first established cluster that has this node as an initial member.
+    fn running_cluster_founded_here(&self) -> Option<ClusterId> {
+        let is_alive = |id| self.inputs.is_alive(id);
+        for (id, evidence) in &self.active.clusters {
+            if evidence.has_founder(self.saved.node_id())
+                && let Some(cluster) = self.active.cluster(*id, &is_alive)
+                && cluster.established
+            {
+                return Some(*id);
+            }
+        }
+        None
     }
 
     /// Returns true if this node consents to being an initial member of the cluster: it accepted the initial
     /// configuration, its server was already told to start, or the configuration matches its own bootstrap settings.
     /// Other nodes' signatures are not enough, because any node can sign a configuration that names others.
     pub(crate) fn consents_to_be_founder(&self, cluster: &Cluster) -> bool {
+        self.is_acceptable_config(cluster)
+            || self.saved.has_accepted(cluster.id)
+            || self.saved.may_have_started_in(cluster.id)
+    }
+
+    /// Returns true if the cluster's initial configuration matches this node's bootstrap settings, or has a source that
+    /// this node trusts: an override, or its own state from before the upgrade to key-based ids.
+    fn is_acceptable_config(&self, cluster: &Cluster) -> bool {
         let Self { saved, inputs, .. } = self;
-        let is_operators = cluster
+        let own_expectation = inputs.config().terms.as_ref();
+        let is_override = cluster
             .founding
             .as_ref()
             .is_some_and(|initial_config| initial_config.operator().is_some());
-        let certificate = saved.knowledge.foundings.get(&cluster.id);
-        let expectation = certificate.map(|certificate| certificate.terms().1);
-        let own_terms = inputs.config().terms.as_ref();
-        let is_acceptable = match cluster.founding.as_ref().filter(|_| certificate.is_none()) {
-            None => is_operators || expectation == own_terms,
-            // Without a certificate there are no bootstrap settings to compare, and no founder has consented to an
-            // override.
-            Some(initial_config) => {
-                saved
-                    .authority()
-                    .former_ids()
-                    .own()
-                    .is_some_and(|own| own.cluster_id == Some(cluster.id))
-                    || is_operators && saved.words == DirectiveScope::Everywhere
-                    || own_terms.is_some_and(|expectation| {
-                        expectation.expect() == initial_config.founders().len()
-                    })
-            }
+
+        if let Some(certificate) = saved.knowledge.foundings.get(&cluster.id) {
+            let (_, expectation) = certificate.terms();
+            return is_override || own_expectation == Some(expectation);
+        }
+        let Some(initial_config) = &cluster.founding else {
+            return own_expectation.is_none();
         };
-        is_acceptable
-            || saved.has_accepted(cluster.id)
-            || saved
-                .start_history(cluster.id)
-                .is_some_and(StartHistory::may_have_started)
+
+        // Without a certificate there are no bootstrap settings to compare, and no founder has consented to an
+        // override.
+        let own_origin = saved.authority().former_ids().own();
+        let was_own_cluster =
+            own_origin.is_some_and(|origin| origin.cluster_id == Some(cluster.id));
+        let is_trusted_override = is_override && saved.words == DirectiveScope::Everywhere;
+        let has_expected_size = own_expectation
+            .is_some_and(|expectation| expectation.expect() == initial_config.founders().len());
+        was_own_cluster || is_trusted_override || has_expected_size
     }
 
     /// Returns the address of another live agent that had the same node id as this one before both were upgraded to
@@ -222,11 +238,13 @@ impl DecisionContext<'_> {
     /// data, so that a false claim cannot keep it from starting.
     pub(crate) fn migrated_duplicate(&self) -> Option<SocketAddr> {
         let Self { saved, inputs, .. } = self;
-        let applies = saved.words == DirectiveScope::Everywhere || !inputs.server_holds_data();
-        let mut claimants = saved
-            .authority()
-            .former_ids()
-            .claimants(saved.former_id().filter(|_| applies)?);
+        let has_key = saved.words == DirectiveScope::Everywhere;
+        if !has_key && inputs.server_holds_data() {
+            return None;
+        }
+
+        let former_id = saved.former_id()?;
+        let mut claimants = saved.authority().former_ids().claimants(former_id);
         let other = claimants.find(|id| *id != saved.node_id() && inputs.is_alive(*id))?;
         Some(inputs.peer_view().nodes.get(&other)?.founder.addr)
     }

@@ -19,7 +19,7 @@ use crate::bootstrap::{
 
 /// Returns the cluster id derived from the local server's data, if that data names a cluster.
 pub(crate) fn derived_id(inputs: &DecisionInputs) -> Option<ClusterId> {
-    let server = inputs.server().filter(|server| server.has_state)?;
+    let server = inputs.server_with_data()?;
     ClusterId::of_server_data(&inputs.config().cluster_name, &server.server_id)
 }
 
@@ -37,83 +37,113 @@ pub(crate) fn identify(record: &BootstrapRecord, inputs: &mut DecisionInputs) {
     let Some(derived) = derived_id(inputs) else {
         return;
     };
-    let reported = inputs.server().and_then(|server| server.cluster_id);
+
     // This runs after every input, and a running server has normally named its cluster already.
+    let reported = inputs.server().and_then(|server| server.cluster_id);
     if reported.is_some_and(|id| id != derived) {
         return;
     }
+
     let active = record.active_clusters();
-    let has_resumed = record.start_history(derived).is_some();
-    let original = record.aliases(&active).remove(&derived);
-    // If a cluster's id is derived from its data, then data that yields another id is foreign to it.
-    let is_comparable = || {
-        let published = record.published_ids(&active);
-        let are_all_derived =
-            !published.is_empty() && published.iter().all(|(derived, id)| derived == id);
-        // Without a gossip key, only this agent's own history can be trusted to show that.
-        let has_run_as_derived = record.notes.as_ref().is_some_and(|history| {
-            let last = history.last_start.as_ref();
-            let id = last.and_then(|last| {
-                ClusterId::of_server_data(&inputs.config().cluster_name, &last.server_id)
-            });
-            id == Some(history.cluster_id) && active.clusters.contains_key(&history.cluster_id)
-        });
-        active.clusters.contains_key(&derived)
-            || has_run_as_derived
-            || record.words == DirectiveScope::Everywhere && are_all_derived
-    };
-    match original {
-        Some(original) if has_resumed => set_cluster(inputs, original),
-        None if reported.is_none() && is_comparable() => set_cluster(inputs, derived),
-        _ => {}
+    if let Some(original) = record.aliases(&active).remove(&derived) {
+        let has_resumed_under_alias = record.start_history(derived).is_some();
+        if has_resumed_under_alias {
+            set_cluster(inputs, original);
+        }
+    } else if reported.is_none() && uses_derived_ids(record, inputs, &active, derived) {
+        set_cluster(inputs, derived);
     }
+}
+
+/// Returns true if the active clusters are known by ids that are derived from data, so that the local data's id, `derived`,
+/// can be compared with them. Data that yields another id than such a cluster's is foreign to it.
+fn uses_derived_ids(
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+    active: &ActiveClusters<'_>,
+    derived: ClusterId,
+) -> bool {
+    if active.clusters.contains_key(&derived) {
+        return true;
+    }
+
+    if let Some(history) = &record.notes
+        && let Some(last_start) = &history.last_start
+    {
+        let name = &inputs.config().cluster_name;
+        let has_run_under_derived_id =
+            ClusterId::of_server_data(name, &last_start.server_id) == Some(history.cluster_id);
+        if has_run_under_derived_id && active.clusters.contains_key(&history.cluster_id) {
+            return true;
+        }
+    }
+
+    // Without a gossip key, only this agent's own history can be trusted.
+    if record.words != DirectiveScope::Everywhere {
+        return false;
+    }
+    let published = record.published_ids(active);
+    !published.is_empty() && published.iter().all(|(derived, id)| derived == id)
 }
 
 /// Attributes the local server's data to its derived cluster id if no agent within reach can know a cluster, and the
 /// servers without data are too few to bootstrap one. `obstacles` are the unmet preconditions of a ballot.
 pub(crate) fn claim(record: &BootstrapRecord, inputs: &mut DecisionInputs, obstacles: &[Reason]) {
-    let is_unidentified = inputs
-        .server()
-        .is_some_and(|server| server.cluster_id.is_none());
-    let Some(derived) = derived_id(inputs).filter(|_| is_unidentified) else {
+    let Some(derived) = derived_id(inputs) else {
         return;
     };
     let Some(expected) = inputs.config().terms.as_ref().map(|terms| terms.expect()) else {
         return;
     };
-    let is_harmless = |reason: &Reason| {
-        matches!(
-            reason,
-            Reason::ServerHoldsData | Reason::TooFewServers { .. } | Reason::TooManyServers { .. }
-        )
-    };
-    // A vote, an operator directive or an earlier cluster shows that this agent has not simply lost its state.
-    let has_no_history = record.accepted_id().is_none()
-        && record.knowledge.foundings.is_empty()
-        && record
-            .active_clusters()
-            .directives
-            .retired_clusters
-            .is_empty();
-    let has_asked_around =
-        obstacles.iter().all(is_harmless) && !inputs.peer_view().unheard_providers;
-    let (with_data, others): (Vec<_>, Vec<_>) = inputs
-        .alive_servers()
-        .partition(|node| node.attestation == Attestation::HoldsData);
-    let (with_data, others) = (with_data.len() + 1, others.len());
+
+    let is_identified = inputs
+        .server()
+        .is_some_and(|server| server.cluster_id.is_some());
     let has_key = record.words == DirectiveScope::Everywhere;
-    if has_key
-        && has_no_history
-        && has_asked_around
-        && with_data > expected / 2
-        && others < expected
-    {
-        tracing::info!(
-            cluster = %derived, servers_with_data = with_data, expected,
-            "no agent knows a cluster, but most servers have data: resuming the cluster recorded in that data"
-        );
-        set_cluster(inputs, derived);
+    if is_identified || !has_key || has_history(record) {
+        return;
     }
+
+    let has_asked_all_agents =
+        obstacles.iter().all(allows_claim) && !inputs.peer_view().unheard_providers;
+    if !has_asked_all_agents {
+        return;
+    }
+
+    let peers_with_data = inputs
+        .alive_servers()
+        .filter(|node| node.attestation == Attestation::HoldsData)
+        .count();
+    let other_peers = inputs.alive_servers().count() - peers_with_data;
+    let with_data = peers_with_data + 1;
+    let majority_has_data = with_data > expected / 2;
+    let others_could_bootstrap = other_peers >= expected;
+    if !majority_has_data || others_could_bootstrap {
+        return;
+    }
+
+    tracing::info!(
+        cluster = %derived, servers_with_data = with_data, expected,
+        "no agent knows a cluster, but most servers have data: resuming the cluster recorded in \
+         that data"
+    );
+    set_cluster(inputs, derived);
+}
+
+/// Returns true if a vote, an operator directive or an earlier cluster shows that this agent has not simply lost its state.
+fn has_history(record: &BootstrapRecord) -> bool {
+    let directives = record.active_clusters().directives;
+    record.accepted_id().is_some()
+        || !record.knowledge.foundings.is_empty()
+        || !directives.retired_clusters.is_empty()
+}
+
+/// Returns true if an unmet precondition of a ballot concerns only the local data or the number of servers.
+fn allows_claim(obstacle: &Reason) -> bool {
+    matches!(
+        obstacle,
+        Reason::ServerHoldsData | Reason::TooFewServers { .. } | Reason::TooManyServers { .. }
+    )
 }
 
 fn set_cluster(inputs: &mut DecisionInputs, id: ClusterId) {
@@ -138,31 +168,32 @@ pub(super) fn group_from_data(
     group: Group,
 ) -> Result<Group, Reason> {
     let is_alive = |id| inputs.is_alive(id);
-    let is_reported = !active
+    let reports = active
         .authority
-        .authoritative_reports(cluster.id, None, &is_alive)
-        .is_empty();
-    if is_reported || derived_id(inputs) != Some(cluster.id) {
+        .authoritative_reports(cluster.id, None, &is_alive);
+    let is_resumed_from_data = reports.is_empty() && derived_id(inputs) == Some(cluster.id);
+    if !is_resumed_from_data {
         return Ok(group);
     }
+
     // Copies of one member's data have the same server id, so they count once.
-    let holders = active.holders(cluster.id, &is_alive);
-    let agents = holders
-        .values()
-        .filter(|id| is_alive(**id))
-        .filter_map(|id| inputs.announced(*id));
-    let voters: Vec<_> = agents
-        .map(|agent| Voter {
-            ordinal: None,
-            ..Voter::founder(0, agent)
-        })
-        .collect();
-    let expected = inputs
-        .config()
-        .terms
-        .as_ref()
-        .map_or(0, |terms| terms.expect());
-    if voters.len() > expected / 2 && voters.iter().any(|voter| voter.id == Some(saved.node_id())) {
+    let mut voters = Vec::new();
+    for holder in active.holders(cluster.id, &is_alive).into_values() {
+        if is_alive(holder)
+            && let Some(agent) = inputs.announced(holder)
+        {
+            voters.push(Voter {
+                ordinal: None,
+                ..Voter::founder(0, agent)
+            });
+        }
+    }
+
+    let expectation = inputs.config().terms.as_ref();
+    let expected = expectation.map_or(0, |expectation| expectation.expect());
+    let is_majority = voters.len() > expected / 2;
+    let includes_local_server = voters.iter().any(|voter| voter.id == Some(saved.node_id()));
+    if is_majority && includes_local_server {
         Ok(Group { voters, ..group })
     } else {
         Err(Reason::ServerHoldsData)

@@ -192,6 +192,8 @@ impl DecisionInputs {
         let Some(node) = self.peer_view.nodes.get(&id).filter(|node| node.is_alive()) else {
             return false;
         };
+
+        // Of two live peers at one address, the one with the higher id counts as the newer.
         let addr = node.founder.addr;
         let is_successor = |(other, successor): (&NodeId, &PeerViewEntry)| {
             *other > id && successor.is_alive() && successor.founder.addr == addr
@@ -278,16 +280,21 @@ impl DecisionInputs {
 
     /// Notes that the voter list lacks the local server.
     pub(crate) fn record_unlisted(&mut self) {
-        self.is_empty_since_removal = self.server.as_ref().is_some_and(|it| !it.has_state);
+        self.is_empty_since_removal = self.server_is_empty();
     }
 
     /// Returns true if the local server was removed and added again, although neither its id nor a number shows that. The
     /// voter list alone may be wrong, and the leader alone may have missed a start.
     pub(crate) fn is_added_again(&self, id: ClusterId) -> bool {
-        self.config.entry == ServerJoinMethod::Admitted
-            && self.admission_status(id).is_some_and(|it| {
-                it.is_readmission() || it.is_listed && self.is_empty_since_removal
-            })
+        if self.config.entry != ServerJoinMethod::Admitted {
+            return false;
+        }
+        let Some(status) = self.admission_status(id) else {
+            return false;
+        };
+
+        let is_listed_after_removal = status.is_listed && self.is_empty_since_removal;
+        status.is_readmission() || is_listed_after_removal
     }
 
     /// Discards the stored admission status.
@@ -330,11 +337,14 @@ impl DecisionInputs {
         if self.server_holds_data() && !report.has_state && !self.is_starting {
             self.clear_admission_status();
         }
-        self.is_empty_since_removal &= !report.has_state
-            && self
-                .server
-                .as_ref()
-                .is_some_and(|it| it.server_id == report.server_id);
+
+        let is_same_server = self
+            .server()
+            .is_some_and(|last| last.server_id == report.server_id);
+        if report.has_state || !is_same_server {
+            self.is_empty_since_removal = false;
+        }
+
         self.server = Some(report);
     }
 
@@ -346,12 +356,12 @@ impl DecisionInputs {
     /// server id and start counter as in `history`. This means that the first response was lost and the server never
     /// started.
     pub(crate) fn is_repeated_start_request(&self, history: &StartHistory) -> bool {
-        let start = self
-            .server
-            .as_ref()
-            .and_then(|server| Some((&server.server_id, server.starts?)));
-        self.is_starting
-            && start.is_some_and(|(server, number)| history.progress_of(server) == Some(number))
+        let Some(server) = &self.server else {
+            return false;
+        };
+        let is_same_start =
+            server.starts.is_some() && history.progress_of(&server.server_id) == server.starts;
+        self.is_starting && is_same_start
     }
 
     /// Records that the local server has just shown that it is waiting to start.
@@ -369,7 +379,7 @@ impl DecisionInputs {
         let waits = self
             .last_waiting_at
             .is_some_and(|since| now < since + SERVER_WAITING_TTL);
-        waits && self.server.as_ref().is_some_and(|server| !server.has_state)
+        waits && self.server_is_empty()
     }
 
     /// Returns whether the local server has data and whether it is waiting to start. These facts decide whether this
@@ -401,7 +411,9 @@ impl DecisionInputs {
 
     /// Records that the disk has every change.
     pub(crate) fn mark_durable(&mut self) {
-        self.storage.is_in_memory &= self.storage.fault.is_some();
+        if self.storage.fault.is_none() {
+            self.storage.is_in_memory = false;
+        }
     }
 
     /// Returns the fault, unless the agent carries on from memory.
@@ -423,10 +435,11 @@ impl DecisionInputs {
 
     /// Records a write failure, unless the more serious fault of an unreadable record is already set.
     pub(crate) fn set_save_failed(&mut self, why: String, is_in_memory: bool) {
-        if !matches!(
+        let is_unreadable = matches!(
             self.storage.fault,
             Some(Reason::Fault { .. } | Reason::OldRecord)
-        ) {
+        );
+        if !is_unreadable {
             self.storage = StorageHealth {
                 fault: Some(Reason::SaveFailed { why }),
                 is_in_memory,
@@ -436,10 +449,11 @@ impl DecisionInputs {
 
     /// Clears a write failure. Returns true if there was one.
     pub(crate) fn clear_save_failed(&mut self) -> bool {
-        self.storage
-            .fault
-            .take_if(|fault| matches!(fault, Reason::SaveFailed { .. }))
-            .is_some()
+        let had_failed = matches!(self.storage.fault, Some(Reason::SaveFailed { .. }));
+        if had_failed {
+            self.storage.fault = None;
+        }
+        had_failed
     }
 
     /// Returns the settings and state with which this node currently takes part in ballots.
@@ -459,6 +473,7 @@ impl DecisionInputs {
         }
     }
 
+    /// Returns the reason why this node refuses every ballot at the moment, if it does.
     fn refusal(&self) -> Option<Refusal> {
         if self.storage.fault.is_some() || self.peer_view.duplicate.is_some() {
             Some(Refusal::Fault)
@@ -489,10 +504,19 @@ impl DecisionInputs {
         self.server.as_ref().is_some_and(|server| server.has_state)
     }
 
+    /// Returns the local server's report, if it says that the server has data.
+    pub(crate) fn server_with_data(&self) -> Option<&ServerReport> {
+        self.server().filter(|server| server.has_state)
+    }
+
+    /// Returns true if the local server has reported that it has no data.
+    pub(crate) fn server_is_empty(&self) -> bool {
+        self.server().is_some_and(|server| !server.has_state)
+    }
+
     /// Returns true if the local server has no data and is of a kind that adds itself to the cluster when it starts.
     pub(crate) fn is_newcomer(&self) -> bool {
-        self.config.entry == ServerJoinMethod::ByItself
-            && self.server.as_ref().is_some_and(|server| !server.has_state)
+        self.config.entry == ServerJoinMethod::ByItself && self.server_is_empty()
     }
 
     /// Returns whether the local server has data, has none, or has not said yet.

@@ -60,11 +60,12 @@ impl RecoveryRequest {
     /// recovery from quorum loss. Either its index has advanced or, for servers whose index changes only with the
     /// members, its agent had already heard of the request.
     pub(crate) fn has_majority_returned(self, record: &BootstrapRecord) -> bool {
-        let groups = cluster_reports(record, self.cluster_id);
-        let mut heard = groups.iter().filter_map(|group| group.heard);
-        reported_index(record, self.cluster_id) > self.reported_index
-            || heard
-                .any(|heard| heard.reporter == self.node_id && heard.number >= self.report_number)
+        let has_index_advanced = reported_index(record, self.cluster_id) > self.reported_index;
+        let has_reported_after_request = cluster_reports(record, self.cluster_id)
+            .iter()
+            .filter_map(|group| group.heard)
+            .any(|heard| heard.reporter == self.node_id && heard.number >= self.report_number);
+        has_index_advanced || has_reported_after_request
     }
 
     /// Returns the latest voters that another server has reported, which this request has given up.
@@ -81,7 +82,7 @@ impl RecoveryRequest {
     /// Returns true if the voter list that this node currently gossips is still the one that the recovery request
     /// published.
     pub(crate) fn is_current(self, record: &BootstrapRecord) -> bool {
-        let own = record.own_report().and_then(|own| own.group.as_ref());
+        let own = record.own_group();
         record.node_id() == self.node_id
             && own.is_some_and(|own| {
                 own.cluster_id == self.cluster_id
@@ -98,35 +99,54 @@ pub(crate) fn dropped_by(
     cluster: &Cluster,
     decision: &Decision,
 ) -> Option<(NodeId, bool)> {
-    let own = record.own_report()?.group.as_ref()?;
-    let lists = |id| own.voters.iter().any(|voter| voter.id == Some(id));
-    if cluster.has_voter(record.node_id()) || !lists(record.node_id()) {
+    let me = record.node_id();
+    let own = record.own_group()?;
+    let has_lost_vote = own.has_voter(me) && !cluster.has_voter(me);
+    if !has_lost_vote {
         return None;
     }
-    if own.cluster_id != cluster.id {
-        let is_given_up = matches!(decision.reasons(), [Reason::ClusterGivenUp { .. }]);
-        let mut directives = summarize_directives(&record.knowledge.words);
-        let kept = directives
-            .find(|it| is_given_up && it.replaced_cluster() == Some(own.cluster_id))?
-            .node;
-        return Some((kept, lists(kept)));
+
+    let kept = if own.cluster_id == cluster.id {
+        kept_under_same_id(record, own)?
+    } else {
+        kept_under_new_id(record, own.cluster_id, decision)?
+    };
+    Some((kept, own.has_voter(kept)))
+}
+
+/// Returns the agent whose recovery has superseded the `own` voter list without changing the cluster id.
+fn kept_under_same_id(record: &BootstrapRecord, own: &GroupReport) -> Option<NodeId> {
+    let newest = record.authority().newest_generation(own.cluster_id);
+    if own.generation == newest {
+        return None;
     }
-    let newest = record.authority().newest_generation(cluster.id);
-    let is_kept = |id: &&NodeId| {
-        let voter = Voter {
-            id: Some(**id),
+
+    // A generation has only a digest of its voters, so each known agent is tried as the only voter.
+    record.knowledge.reports.keys().copied().find(|id| {
+        let only_voter = Voter {
+            id: Some(*id),
             ordinal: None,
             name: None,
             endpoints: Endpoints::new(),
         };
-        own.generation != newest && own.generation.next(&[voter]).named == newest.named
-    };
-    record
-        .knowledge
-        .reports
-        .keys()
-        .find(is_kept)
-        .map(|kept| (*kept, lists(*kept)))
+        own.generation.next(&[only_voter]).named == newest.named
+    })
+}
+
+/// Returns the agent whose recovery has replaced the cluster `replaced`, if the local server waits only because its cluster
+/// was given up.
+fn kept_under_new_id(
+    record: &BootstrapRecord,
+    replaced: ClusterId,
+    decision: &Decision,
+) -> Option<NodeId> {
+    if !matches!(decision.reasons(), [Reason::ClusterGivenUp { .. }]) {
+        return None;
+    }
+
+    summarize_directives(&record.knowledge.words)
+        .find(|directive| directive.replaced_cluster() == Some(replaced))
+        .map(|directive| directive.node)
 }
 
 /// Returns the highest log index at which a server has published the cluster's voter list. Servers publish it only
@@ -146,10 +166,7 @@ pub(crate) fn reported_index(record: &BootstrapRecord, id: ClusterId) -> u64 {
 /// has superseded.
 fn cluster_reports(record: &BootstrapRecord, id: ClusterId) -> Vec<&GroupReport> {
     let active = record.active_clusters();
-    let initial_config = active
-        .clusters
-        .get(&id)
-        .and_then(|evidence| evidence.initial_config.as_deref());
+    let initial_config = active.initial_config(id);
     let reports = active
         .authority
         .authoritative_reports(id, initial_config, &|_| true);

@@ -14,7 +14,7 @@ use crate::{
         server_report::KnownAgent,
         storage::record::BootstrapRecord,
     },
-    node::NodeId,
+    node::{EndpointName, NodeId},
 };
 
 /// Returns the reason to wait if an empty local server has the endpoint of a voter that may have run. `announced` holds
@@ -25,40 +25,55 @@ pub(super) fn wait_reason(
     record: &BootstrapRecord,
     inputs: &DecisionInputs,
 ) -> Option<Reason> {
-    let me = inputs.own_entry();
-    if cluster.has_voter(me.id) {
+    if cluster.has_voter(inputs.own_entry().id) {
         return None;
     }
-    let occupant = |voters: &[Voter]| {
-        me.endpoints.iter().find_map(|(name, address)| {
-            // An endpoint that the servers share, such as a load balancer's, identifies none of them.
-            let mut owners = voters
-                .iter()
-                .filter(|voter| voter.endpoints.get(name) == Some(address));
-            let voter = owners.next().filter(|_| owners.next().is_none())?;
-            // Gossip may not supply the endpoints of an agent that failed before this one started.
-            let ran_here = |agent: &KnownAgent<'_>| {
-                agent.ran_unlisted()
-                    && agent
-                        .entry
-                        .endpoints
-                        .get(name)
-                        .is_none_or(|it| it == address)
-            };
-            let may_have_run = match voter.id {
-                Some(id) => voters.len() > 1 || !inputs.is_alive(id),
-                None => {
-                    cluster.founding.is_none()
-                        || known_agents(cluster, record, inputs).iter().any(ran_here)
-                }
-            };
-            may_have_run.then(|| format!("{name}={address} belongs to voter {voter}"))
-        })
-    };
-    let details = occupant(&cluster.voters).or_else(|| occupant(announced))?;
-    let remedy = "remove that voter with the server's own tool, then list the remaining ones with `chronik-agent bootstrap \
-         complete --voter VOTER` on one of their hosts";
+
+    let details = describe_reused_endpoint(&cluster.voters, cluster, record, inputs)
+        .or_else(|| describe_reused_endpoint(announced, cluster, record, inputs))?;
+    let remedy = "remove that voter with the server's own tool, then list the remaining ones with \
+                  `chronik-agent bootstrap complete --voter VOTER` on one of their hosts";
     Some(WaitCause::ENDPOINT_IN_USE.reason(&details, remedy))
+}
+
+/// Describes the first local endpoint that belongs to one of `voters`, if that voter may have run.
+fn describe_reused_endpoint(
+    voters: &[Voter],
+    cluster: &Cluster,
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+) -> Option<String> {
+    for (name, address) in &inputs.own_entry().endpoints {
+        // An endpoint that the servers share, such as a load balancer's, identifies none of them.
+        let owners: Vec<&Voter> = voters
+            .iter()
+            .filter(|voter| voter.endpoints.get(name) == Some(address))
+            .collect();
+        let [voter] = owners[..] else {
+            continue;
+        };
+
+        let may_have_run = if let Some(id) = voter.id {
+            voters.len() > 1 || !inputs.is_alive(id)
+        } else {
+            let is_older_than_agents = cluster.founding.is_none();
+            is_older_than_agents
+                || known_agents(cluster, record, inputs)
+                    .iter()
+                    .any(|agent| may_have_run_at(agent, name, address))
+        };
+        if may_have_run {
+            return Some(format!("{name}={address} belongs to voter {voter}"));
+        }
+    }
+    None
+}
+
+/// Returns true if the server of a departed agent may have run as the voter that is known only by this endpoint.
+fn may_have_run_at(agent: &KnownAgent<'_>, name: &EndpointName, address: &str) -> bool {
+    // Gossip may not supply the endpoints of an agent that failed before this one started.
+    let announced = agent.entry.endpoints.get(name);
+    agent.ran_unlisted() && announced.is_none_or(|announced| announced == address)
 }
 
 /// Returns true if only the voter list can show that the local server is new, so that the list must be up to date.
@@ -67,13 +82,18 @@ pub(super) fn needs_current_voters(
     record: &BootstrapRecord,
     inputs: &DecisionInputs,
 ) -> bool {
-    inputs.config().entry == ServerJoinMethod::Free
-        && inputs.server().is_some_and(|server| !server.has_state)
-        && !inputs.own_entry().endpoints.is_empty()
-        && !cluster.has_say(record.node_id())
-        && record
-            .start_history(cluster.id)
-            .is_none_or(|history| !history.named && !history.begun)
+    let starts_without_admission = inputs.config().entry == ServerJoinMethod::Free;
+    let has_endpoints = !inputs.own_entry().endpoints.is_empty();
+    let is_founder_or_voter = cluster.has_say(record.node_id());
+    let was_listed_or_started = record
+        .start_history(cluster.id)
+        .is_some_and(|history| history.named || history.begun);
+
+    starts_without_admission
+        && inputs.server_is_empty()
+        && has_endpoints
+        && !is_founder_or_voter
+        && !was_listed_or_started
 }
 
 /// Returns the agents to which a voter list can refer: those that gossip knows, and the remaining founders.
@@ -82,27 +102,28 @@ pub(crate) fn known_agents<'a>(
     record: &BootstrapRecord,
     inputs: &'a DecisionInputs,
 ) -> Vec<KnownAgent<'a>> {
-    let reports = &record.knowledge.reports;
-    let lists = reports
-        .values()
-        .filter_map(|it| it.group.as_ref())
-        .filter(|it| it.cluster_id == cluster.id);
-    let listed: Vec<NodeId> = lists
-        .flat_map(|list| &list.voters)
-        .filter_map(|voter| voter.id)
+    let state = &record.knowledge;
+    let listed: Vec<NodeId> = state
+        .groups()
+        .filter(|group| group.cluster_id == cluster.id)
+        .flat_map(|group| group.voter_ids())
         .collect();
+
     // Gossip comes first: it knows the address of a founder that has moved since.
-    let known = inputs.known_nodes();
+    let in_gossip = inputs.known_nodes();
     let founders = cluster.founding.iter().flat_map(InitialConfig::founders);
-    let gone = founders.filter(|founder| known.iter().all(|node| node.id != founder.id));
-    let agents = known.iter().copied().chain(gone).map(|entry| KnownAgent {
-        entry,
-        is_alive: inputs.is_alive(entry.id),
-        holds_data: reports
-            .get(&entry.id)
-            .and_then(|report| report.holds.as_ref())
-            .is_some_and(|claim| claim.cluster_id == cluster.id),
-        was_listed: cluster.has_say(entry.id) || listed.contains(&entry.id),
-    });
-    agents.collect()
+    let other_founders =
+        founders.filter(|founder| in_gossip.iter().all(|node| node.id != founder.id));
+
+    let mut agents = Vec::new();
+    for entry in in_gossip.iter().copied().chain(other_founders) {
+        let claim = state.data_claim_of(entry.id);
+        agents.push(KnownAgent {
+            entry,
+            is_alive: inputs.is_alive(entry.id),
+            holds_data: claim.is_some_and(|claim| claim.cluster_id == cluster.id),
+            was_listed: cluster.has_say(entry.id) || listed.contains(&entry.id),
+        });
+    }
+    agents
 }

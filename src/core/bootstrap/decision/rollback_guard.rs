@@ -13,14 +13,16 @@ use std::{collections::BTreeSet, time::Instant};
 use super::{
     DecisionOutcome,
     inputs::DecisionInputs,
-    instruction::Decision,
     reason::{Reason, list_format::DisplayList, wait_cause::WaitCause},
     reused_endpoint::needs_current_voters,
 };
 use crate::{
     bootstrap::{
-        cluster::{Cluster, Voter, initial_config::ClusterId},
-        storage::record::BootstrapRecord,
+        cluster::{
+            Cluster, Voter,
+            initial_config::{ClusterId, Founder},
+        },
+        storage::{record::BootstrapRecord, start_history::is_further},
     },
     node::NodeId,
 };
@@ -129,46 +131,60 @@ impl RollbackGuard {
         inputs: &DecisionInputs,
         now: Instant,
     ) -> Vec<NodeId> {
-        let retry_at = self.retry_at.take().filter(|at| now < *at);
+        let timing = inputs.config().timing;
+        let scheduled_retry = self.retry_at.take();
         let search_until = *self
             .search_until
-            .get_or_insert(now + SEARCH_FACTOR * inputs.config().timing.patience);
-        let Some(cluster) = cluster.filter(|cluster| !self.checked.contains(&cluster.id)) else {
+            .get_or_insert(now + SEARCH_FACTOR * timing.patience);
+
+        let Some(cluster) = cluster else {
             return Vec::new();
         };
+        if self.checked.contains(&cluster.id) {
+            return Vec::new();
+        }
+
         // A cluster that this process voted to create has no history from before the process started.
         let is_new =
             record.accepted_id() == Some(cluster.id) && self.accepted_at_start != Some(cluster.id);
-        let missing = self.missing(cluster, record, inputs);
-        let is_returning = !is_new
-            && self.is_cluster_down
-            && cluster.established
-            && cluster.has_voter(record.node_id());
-        if is_returning && missing.need == 0 && !missing.silent.is_empty() && now < search_until {
-            self.retry_at = Some(search_until.min(now + inputs.config().timing.retry));
-            return Vec::new();
-        }
-        if is_new || missing.need == 0 {
+        if is_new {
             self.checked.insert(cluster.id);
             return Vec::new();
         }
-        let is_needed =
-            cluster.has_voter(record.node_id()) || guard_applies(cluster, record, inputs);
-        let agents = missing
+
+        let is_voter = cluster.has_voter(record.node_id());
+        let unanswered = self.unanswered_voters(cluster, record, inputs);
+        if unanswered.need == 0 {
+            // After an outage, the cluster may have been recovered on a voter that has not answered.
+            let returns_from_outage = self.is_cluster_down && cluster.established && is_voter;
+            if returns_from_outage && !unanswered.silent.is_empty() && now < search_until {
+                self.retry_at = Some(search_until.min(now + timing.retry));
+            } else {
+                self.checked.insert(cluster.id);
+            }
+            return Vec::new();
+        }
+
+        let needs_answers = is_voter || guard_applies(cluster, record, inputs);
+        let agents_to_ask: Vec<NodeId> = unanswered
             .voters
             .iter()
-            .filter_map(|voter| agent_of(voter, cluster, inputs));
-        let agents: Vec<NodeId> = agents.filter(|id| inputs.is_in_view(*id)).collect();
-        if !is_needed || agents.is_empty() || inputs.blocking_fault().is_some() {
+            .filter_map(|voter| agent_of(voter, cluster, inputs))
+            .filter(|id| inputs.is_in_view(*id))
+            .collect();
+        if !needs_answers || agents_to_ask.is_empty() || inputs.blocking_fault().is_some() {
             return Vec::new();
         }
-        if retry_at.is_some() {
-            self.retry_at = retry_at;
+
+        let is_backing_off = scheduled_retry.is_some_and(|at| now < at);
+        if is_backing_off {
+            self.retry_at = scheduled_retry;
             return Vec::new();
         }
+
         self.retry_factor = (2 * self.retry_factor).min(MAX_RETRY_FACTOR);
-        self.retry_at = Some(now + self.retry_factor * inputs.config().timing.retry);
-        agents
+        self.retry_at = Some(now + self.retry_factor * timing.retry);
+        agents_to_ask
     }
 
     /// Replaces a decision that would start the server with `wait`, unless peers have confirmed that its data was not
@@ -179,62 +195,66 @@ impl RollbackGuard {
         saved: &BootstrapRecord,
         inputs: &DecisionInputs,
     ) {
-        let cluster = outcome
-            .cluster
-            .as_ref()
-            .filter(|_| outcome.decision.group().is_some());
-        if let Some(reason) = cluster.and_then(|cluster| self.reason(cluster, saved, inputs)) {
-            outcome.decision = Decision::Wait {
-                reasons: vec![reason],
-            };
-            outcome.warnings.clear();
+        let starts_server = outcome.decision.group().is_some();
+        if starts_server
+            && let Some(cluster) = &outcome.cluster
+            && let Some(reason) = self.wait_reason(cluster, saved, inputs)
+        {
+            outcome.replace_with_wait(vec![reason]);
         }
     }
 
-    fn reason(
+    /// Returns the reason why the guard keeps the local server from starting, if it does.
+    fn wait_reason(
         &self,
         cluster: &Cluster,
         saved: &BootstrapRecord,
         inputs: &DecisionInputs,
     ) -> Option<Reason> {
-        if inputs.server().is_none() && recorded_progress(saved) > self.progress_at_start {
-            return Some(WaitCause::AGENT_ROLLED_BACK.reason(
-                "",
-                "start the server through `chronik-agent exec`, or send its data status with PUT /v1/server",
-            ));
+        // Without a report from the server, only a peer's copy of an earlier report can have raised the counter.
+        let has_progress_grown = is_further(recorded_progress(saved), self.progress_at_start);
+        if inputs.server().is_none() && has_progress_grown {
+            let remedy = "start the server through `chronik-agent exec`, or send its data status \
+                          with PUT /v1/server";
+            return Some(WaitCause::AGENT_ROLLED_BACK.reason("", remedy));
         }
+
         if self.open.contains(&cluster.id) || !guard_applies(cluster, saved, inputs) {
             return None;
         }
         if let Some(fault) = inputs.blocking_fault() {
             return Some(fault.clone());
         }
+
         let UnansweredVoters {
             voters,
             need,
             silent,
-        } = self.missing(cluster, saved, inputs);
-        if need == 0 && !silent.is_empty() && !self.checked.contains(&cluster.id) {
-            let limit = (SEARCH_FACTOR * inputs.config().timing.patience).as_secs();
-            let remedy = format!("nothing to do, the server starts within {limit} s");
-            return Some(
-                WaitCause::RECOVERY_CHECK.reason(&DisplayList(silent).to_string(), &remedy),
-            );
-        }
+        } = self.unanswered_voters(cluster, saved, inputs);
         if need == 0 {
-            return Some(Reason::Saving);
+            let is_searching = !silent.is_empty() && !self.checked.contains(&cluster.id);
+            if !is_searching {
+                return Some(Reason::Saving);
+            }
+
+            let limit = (SEARCH_FACTOR * inputs.config().timing.patience).as_secs();
+            let details = DisplayList(silent).to_string();
+            let remedy = format!("nothing to do, the server starts within {limit} s");
+            return Some(WaitCause::RECOVERY_CHECK.reason(&details, &remedy));
         }
-        let is_new = needs_current_voters(cluster, saved, inputs);
-        let cause = if is_new {
+
+        let cause = if needs_current_voters(cluster, saved, inputs) {
             WaitCause::VOTER_LIST_CHECK
         } else {
             WaitCause::ROLLBACK_CHECK
         };
-        Some(cause.reason(
-            &format!("{need} more of these voters' agents ({})", DisplayList(voters)),
-            "start those agents, or check the network and --retry-join; if they are permanently lost, see \
-                     \"Rollback guard\" in docs/bootstrapping.md",
-        ))
+        let details = format!(
+            "{need} more of these voters' agents ({})",
+            DisplayList(voters)
+        );
+        let remedy = "start those agents, or check the network and --retry-join; if they are \
+                      permanently lost, see \"Rollback guard\" in docs/bootstrapping.md";
+        Some(cause.reason(&details, remedy))
     }
 
     /// Returns the voters whose agents must still answer before a rollback of the local data can be ruled out.
@@ -242,31 +262,47 @@ impl RollbackGuard {
     /// A majority of the voters' agents must answer, counting this one. That majority may itself be out of date, so
     /// every live voter's agent must answer too. A peer that advertises the same state digest must still be asked: a
     /// rolled-back agent reuses report sequence numbers, so equal digests do not prove equal state.
-    fn missing<'a>(
+    fn unanswered_voters<'a>(
         &self,
         cluster: &'a Cluster,
         record: &BootstrapRecord,
         inputs: &DecisionInputs,
     ) -> UnansweredVoters<'a> {
-        let agents = cluster
-            .voters
-            .iter()
-            .filter_map(|voter| Some((voter, agent_of(voter, cluster, inputs)?)));
-        let mut agents: Vec<_> = agents
-            .filter(|(_, id)| !record.knowledge.is_gone(*id))
-            .collect();
-        let minority = agents.len().saturating_sub(1) / 2;
-        agents.retain(|(_, id)| *id != record.node_id() && !self.answered.contains(id));
-        let silent = agents.iter().map(|(voter, _)| *voter).collect();
-        let mut need = agents.len().saturating_sub(minority);
-        if need == 0 {
-            agents.retain(|(_, id)| inputs.is_alive(*id));
-            need = agents.len();
+        let mut agent_count: usize = 0;
+        let mut silent = Vec::new();
+        let mut silent_but_alive = Vec::new();
+        for voter in &cluster.voters {
+            let Some(agent) = agent_of(voter, cluster, inputs) else {
+                continue;
+            };
+            if record.knowledge.is_gone(agent) {
+                continue;
+            }
+            agent_count += 1;
+
+            if agent == record.node_id() || self.answered.contains(&agent) {
+                continue;
+            }
+            silent.push(voter);
+            if inputs.is_alive(agent) {
+                silent_but_alive.push(voter);
+            }
         }
-        UnansweredVoters {
-            voters: agents.into_iter().map(|(voter, _)| voter).collect(),
-            need,
-            silent,
+
+        let minority = agent_count.saturating_sub(1) / 2;
+        let short_of_majority = silent.len().saturating_sub(minority);
+        if short_of_majority > 0 {
+            UnansweredVoters {
+                need: short_of_majority,
+                voters: silent.clone(),
+                silent,
+            }
+        } else {
+            UnansweredVoters {
+                need: silent_but_alive.len(),
+                voters: silent_but_alive,
+                silent,
+            }
         }
     }
 }
@@ -278,42 +314,46 @@ pub(crate) fn agent_of(
     cluster: &Cluster,
     inputs: &DecisionInputs,
 ) -> Option<NodeId> {
+    if voter.id.is_some_and(|id| inputs.is_alive(id)) {
+        return voter.id;
+    }
+
     // An agent that is a voter itself cannot answer for a second one, even if the two have swapped addresses.
-    let successor = || {
-        let mut agents = inputs.known_nodes().into_iter().filter(|agent| {
-            let is_announced = |(name, address)| agent.endpoints.get(name) == Some(address);
-            !voter.endpoints.is_empty()
-                && voter.endpoints.iter().all(is_announced)
-                && inputs.is_alive(agent.id)
-        });
-        agents
-            .find(|agent| !cluster.has_voter(agent.id))
-            .map(|agent| agent.id)
-    };
+    let successor = inputs.known_nodes().into_iter().find(|agent| {
+        has_endpoints_of(agent, voter) && inputs.is_alive(agent.id) && !cluster.has_voter(agent.id)
+    });
+    if let Some(successor) = successor {
+        return Some(successor.id);
+    }
+
     // An agent that is known only by its former id has not migrated, so it has no reports to remember.
-    voter
-        .id
-        .filter(|id| inputs.is_alive(*id))
-        .or_else(successor)
-        .or(voter.id.filter(|id| !id.is_legacy()))
+    voter.id.filter(|id| !id.is_legacy())
+}
+
+/// Returns true if `voter` has endpoints, and `agent` advertises all of them.
+fn has_endpoints_of(agent: &Founder, voter: &Voter) -> bool {
+    let is_advertised = |(name, address)| agent.endpoints.get(name) == Some(address);
+    !voter.endpoints.is_empty() && voter.endpoints.iter().all(is_advertised)
 }
 
 /// Returns true if the local server must wait for peers to confirm that its data was not rolled back. Returns false if
 /// no answer from a peer could prevent the start.
 fn guard_applies(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionInputs) -> bool {
-    match inputs.server() {
-        None => recorded_progress(record).is_some(),
-        // Without a counter, `exec` still has to learn whether its server was removed.
-        Some(server) if server.has_state => server.starts.is_some() || server.once,
-        // The snapshot may predate a voter's first start. A retried start request has already passed the guard.
-        Some(_) => {
-            let is_retry = record
-                .start_history(cluster.id)
-                .is_some_and(|history| inputs.is_repeated_start_request(history));
-            cluster.has_voter(record.node_id()) && !is_retry
-                || needs_current_voters(cluster, record, inputs)
-        }
+    let Some(server) = inputs.server() else {
+        return recorded_progress(record).is_some();
+    };
+
+    // Without a counter, `exec` still has to learn whether its server was removed.
+    if server.has_state {
+        return server.starts.is_some() || server.once;
     }
+
+    // The snapshot may predate a voter's first start. A retried start request has already passed the guard.
+    let is_retry = record
+        .start_history(cluster.id)
+        .is_some_and(|history| inputs.is_repeated_start_request(history));
+    let is_unchecked_voter = cluster.has_voter(record.node_id()) && !is_retry;
+    is_unchecked_voter || needs_current_voters(cluster, record, inputs)
 }
 
 fn recorded_progress(record: &BootstrapRecord) -> Option<u64> {

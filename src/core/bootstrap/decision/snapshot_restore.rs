@@ -30,13 +30,14 @@ fn is_freshly_restored(cluster: &Cluster, inputs: &DecisionInputs) -> bool {
 /// Returns the reason to wait for a server whose log is shorter than before because it was restored under its previous
 /// identity. Such data may be the only good copy, so it is not reported as outdated.
 pub(super) fn unconfirmed_reason(cluster: &Cluster, inputs: &DecisionInputs) -> Option<Reason> {
-    is_freshly_restored(cluster, inputs).then(|| {
-        WaitCause::SNAPSHOT_RESTORED.reason(
-        "",
-        "if all servers were restored, run `chronik-agent bootstrap adopt` on one of them; if the cluster \
-             still runs, move this data aside so that the server can rejoin as a new member",
-    )
-    })
+    if !is_freshly_restored(cluster, inputs) {
+        return None;
+    }
+
+    let remedy = "if all servers were restored, run `chronik-agent bootstrap adopt` on one of \
+                  them; if the cluster still runs, move this data aside so that the server can \
+                  rejoin as a new member";
+    Some(WaitCause::SNAPSHOT_RESTORED.reason("", remedy))
 }
 
 /// Returns true if the local server's data is freshly restored, and an operator has named it as a voter since it last
@@ -59,21 +60,27 @@ pub(crate) fn report_ending_confirmation(
     record: &BootstrapRecord,
     inputs: &DecisionInputs,
 ) -> Option<GroupReport> {
-    let index = inputs.server().filter(|server| !server.once)?.starts?;
+    let server = inputs.server()?;
+    let log_index = server.starts?;
+    let is_heartbeat = !server.once;
+    if !is_heartbeat {
+        return None;
+    }
+
     let has_run =
         data_identity::proves(inputs, cluster.id) && !is_freshly_restored(cluster, inputs);
     if !has_run || inputs.recovery().is_some() || inputs.fault().is_some() {
         return None;
     }
+
     let (own, generation) = open_confirmation(cluster, record, inputs)?;
-    let index = ListIndex {
-        is_given: true,
-        value: index,
-    };
     let report = GroupReport {
         voters: cluster.voters.clone(),
         generation,
-        index,
+        index: ListIndex {
+            is_given: true,
+            value: log_index,
+        },
         ..own.clone()
     };
     report.has_same_voters(own).then_some(report)
@@ -87,15 +94,18 @@ fn open_confirmation<'a>(
     inputs: &DecisionInputs,
 ) -> Option<(&'a GroupReport, VoterListGeneration)> {
     let own = record
-        .own_report()?
-        .group
-        .as_ref()
+        .own_group()
         .filter(|own| own.cluster_id == cluster.id)?;
     let current = record
         .active_clusters()
         .generation(cluster.id, record.node_id(), &|id| inputs.is_alive(id))?;
+    let has_operator_set_voters = current.number > 0;
+
     // A running etcd always supplies an index, so an own list without one is the operator's.
-    let is_open =
-        current.number > 0 && (own.generation.number < current.number || !own.index.is_given);
-    is_open.then_some((own, current))
+    let has_run_since = own.generation.number >= current.number && own.index.is_given;
+    if has_operator_set_voters && !has_run_since {
+        Some((own, current))
+    } else {
+        None
+    }
 }

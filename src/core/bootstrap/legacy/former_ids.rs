@@ -6,16 +6,14 @@ use std::{borrow::Cow, collections::BTreeMap};
 use super::report_fields::{self, MigrationOrigin};
 use crate::{
     bootstrap::{
-        cluster::{
-            Voter,
-            initial_config::{ClusterId, InitialConfig},
-        },
+        cluster::initial_config::{ClusterId, InitialConfig},
         replicated::{
-            signed_server_report::GroupReport,
+            signed_server_report::{GroupReport, Report},
             state::{DirectiveScope, MAX_INITIAL_CONFIGS, ReplicatedState},
         },
     },
     node::NodeId,
+    signing::Signed,
 };
 
 /// Translates between the node ids of old agent versions and the key-based ids that replaced them on upgrade, according
@@ -44,9 +42,10 @@ impl<'a> FormerIds<'a> {
         } else {
             MigrationOrigin::of(self.state.reports.get(&id)?)?.former_id
         };
+
         let is_withdrawn =
             self.scope == DirectiveScope::Here && id != self.me && self.state.is_forgotten(former);
-        (!is_withdrawn).then_some(former)
+        if is_withdrawn { None } else { Some(former) }
     }
 
     /// Returns the nodes that claim to have had the id `former` before their upgrade to key-based ids. There are
@@ -66,10 +65,12 @@ impl<'a> FormerIds<'a> {
         if !id.is_legacy() {
             return id;
         }
+
         let mut claimants: Vec<NodeId> = self.claimants(id).collect();
         if claimants.contains(&self.me) {
             return self.me;
         }
+
         if claimants.len() > 1 {
             claimants.retain(|id| !self.state.is_gone(*id));
         }
@@ -87,17 +88,19 @@ impl<'a> FormerIds<'a> {
 
     /// Returns true if two lists have the same voters, whether they use pre-migration node ids or new ones.
     pub(crate) fn same_voters(self, one: &GroupReport, other: &GroupReport) -> bool {
-        let by_former_id = |group: &GroupReport| {
-            let rename = |voter: &Voter| Voter {
-                id: voter.id.map(|id| self.former(id).unwrap_or(id)),
-                ..voter.clone()
-            };
-            GroupReport {
-                voters: group.voters.iter().map(rename).collect(),
-                ..*group
-            }
-        };
-        one.has_same_voters(other) || by_former_id(one).has_same_voters(&by_former_id(other))
+        one.has_same_voters(other)
+            || self
+                .with_former_ids(one)
+                .has_same_voters(&self.with_former_ids(other))
+    }
+
+    /// Returns a copy of a voter list in which every migrated voter has its former id.
+    fn with_former_ids(self, group: &GroupReport) -> GroupReport {
+        let mut group = group.clone();
+        for voter in &mut group.voters {
+            voter.id = voter.id.map(|id| self.former(id).unwrap_or(id));
+        }
+        group
     }
 
     /// Returns an initial configuration with its initial members' pre-migration node ids replaced by their new ones.
@@ -120,33 +123,44 @@ impl<'a> FormerIds<'a> {
     /// ids translated to current ones. They have no certificate, because old versions did not sign votes. Each stays in
     /// effect even after the node that published it is gone.
     pub(crate) fn uncertified_configs(self) -> BTreeMap<ClusterId, InitialConfig> {
-        let ReplicatedState {
-            reports,
-            foundings: certified,
-            ..
-        } = self.state;
-        let (mut found, mut budget) = (BTreeMap::new(), MAX_INITIAL_CONFIGS);
-        for report in reports.get(&self.me).into_iter().chain(reports.values()) {
-            let id = MigrationOrigin::of(report).and_then(|origin| origin.cluster_id);
-            let Some(id) = id
-                .filter(|id| budget > 0 && !certified.contains_key(id) && !found.contains_key(id))
-            else {
+        let reports = &self.state.reports;
+        let mut found = BTreeMap::new();
+        let mut budget = MAX_INITIAL_CONFIGS;
+
+        // This node's own report comes first, so that the others cannot use up the budget before it.
+        let own_report = reports.get(&self.me);
+        for report in own_report.into_iter().chain(reports.values()) {
+            let Some(id) = MigrationOrigin::of(report).and_then(|origin| origin.cluster_id) else {
                 continue;
             };
+            let is_known = self.state.foundings.contains_key(&id) || found.contains_key(&id);
+            if is_known || budget == 0 {
+                continue;
+            }
             budget -= 1;
-            // The digest covers the cluster name, which `record 1` did not store and which may have changed.
-            let is_valid = |initial_config: &InitialConfig| {
-                initial_config.id() == id
-                    && initial_config.is_legacy()
-                    && initial_config.ids().all(NodeId::is_legacy)
-                    && (report.signer() == self.me || initial_config.is_genuine(report.cluster()))
-            };
-            if let Some(initial_config) =
-                report_fields::embedded_initial_config(report).filter(is_valid)
-            {
+
+            if let Some(initial_config) = self.valid_embedded_config(report, id) {
                 found.insert(id, initial_config.map_founder_ids(|id| self.successor(id)));
             }
         }
         found
+    }
+
+    /// Returns the initial configuration embedded in `report`, if it is a valid pre-migration one of the cluster `id`.
+    fn valid_embedded_config(
+        self,
+        report: &Signed<Report>,
+        id: ClusterId,
+    ) -> Option<InitialConfig> {
+        let initial_config = report_fields::embedded_initial_config(report)?;
+        let predates_migration =
+            initial_config.is_legacy() && initial_config.ids().all(NodeId::is_legacy);
+        if initial_config.id() != id || !predates_migration {
+            return None;
+        }
+
+        // The digest covers the cluster name, which `record 1` did not store and which may have changed.
+        let is_trusted = report.signer() == self.me || initial_config.is_genuine(report.cluster());
+        is_trusted.then_some(initial_config)
     }
 }

@@ -28,6 +28,7 @@ pub(in crate::bootstrap) fn rename_founders(inputs: &mut DecisionInputs, record:
     };
     let ids = record.authority().former_ids();
     let renamed: BTreeSet<NodeId> = named.ids().iter().map(|id| ids.successor(*id)).collect();
+
     // A list that names one node twice must not turn into a shorter one with a smaller quorum.
     if renamed.len() == named.ids().len() {
         inputs.set_terms(renamed.try_into().ok().map(FounderExpectation::Named));
@@ -45,26 +46,27 @@ pub(in crate::bootstrap) fn explain_unmigrated_founders(
     let Some(FounderExpectation::Named(named)) = &inputs.config().terms else {
         return preconditions;
     };
-    let missing: Vec<NodeId> = named
+    let unmigrated: Vec<NodeId> = named
         .ids()
         .iter()
         .copied()
         .filter(|id| id.is_legacy())
         .collect();
-    if !missing.is_empty() && record.former_id().is_some() {
-        preconditions.reasons.retain(|reason| {
-            !matches!(
-                reason,
-                Reason::TermsChanged { .. } | Reason::FoundersDiffer { .. }
-            )
-        });
-        preconditions
-            .reasons
-            .push(WaitCause::FOUNDERS_NOT_UPGRADED.reason(
-                &DisplayList(missing).to_string(),
-                "upgrade and start those agents, each with its own state directory",
-            ));
+    if unmigrated.is_empty() || record.former_id().is_none() {
+        return preconditions;
     }
+
+    let reasons = &mut preconditions.reasons;
+    reasons.retain(|reason| {
+        !matches!(
+            reason,
+            Reason::TermsChanged { .. } | Reason::FoundersDiffer { .. }
+        )
+    });
+
+    let details = DisplayList(unmigrated).to_string();
+    let remedy = "upgrade and start those agents, each with its own state directory";
+    reasons.push(WaitCause::FOUNDERS_NOT_UPGRADED.reason(&details, remedy));
     preconditions
 }
 
@@ -73,7 +75,8 @@ pub(in crate::bootstrap) fn rename_voters(
     report: &EstablishedReport,
     record: &BootstrapRecord,
 ) -> EstablishedReport {
-    let (ids, mut report) = (record.authority().former_ids(), report.clone());
+    let ids = record.authority().former_ids();
+    let mut report = report.clone();
     for voter in &mut report.voters {
         if let VoterRef::Id(id) = &mut voter.voter {
             *id = ids.successor(*id);
@@ -85,20 +88,19 @@ pub(in crate::bootstrap) fn rename_voters(
 /// Returns `group`, but with the previous voter list if the server's new list is empty. This applies only to nodes
 /// upgraded from the old state format, where the previous list may be the only copy.
 pub(in crate::bootstrap) fn keep_voters(
-    group: GroupReport,
+    mut group: GroupReport,
     record: &BootstrapRecord,
 ) -> GroupReport {
-    let before = record.own_report().and_then(|own| own.group.as_ref());
-    match before
-        .filter(|before| before.cluster_id == group.cluster_id && record.former_id().is_some())
+    let was_migrated = record.former_id().is_some();
+    if was_migrated
+        && group.voters.is_empty()
+        && let Some(previous) = record.own_group()
+        && previous.cluster_id == group.cluster_id
     {
-        Some(before) if group.voters.is_empty() => GroupReport {
-            voters: before.voters.clone(),
-            index: before.index,
-            ..group
-        },
-        _ => group,
+        group.voters.clone_from(&previous.voters);
+        group.index = previous.index;
     }
+    group
 }
 
 /// Updates the voter list that this node gossips, as peers are upgraded to key-based node ids. Returns true if that
@@ -110,22 +112,33 @@ pub(in crate::bootstrap) fn update_report(
     paxos: &mut PaxosInstance,
     inputs: &DecisionInputs,
 ) -> bool {
-    let record = paxos.record();
-    let ids = record.authority().former_ids();
-    let Some(own) = record.own_report().filter(|_| inputs.fault().is_none()) else {
-        return false;
-    };
-    let was_local = ids.own().is_some_and(|origin| origin.is_local);
-    let is_local = was_local && inputs.config().role == Role::Observer;
-    let group = match &own.group {
-        Some(group) if is_local => is_listed_elsewhere(group, ids).then_some(None),
-        Some(group) => with_current_ids(group, ids).map(Some),
-        None => None,
-    };
-    if group.is_none() && is_local == was_local {
+    if inputs.fault().is_some() {
         return false;
     }
-    let group = group.unwrap_or_else(|| own.group.clone());
+    let record = paxos.record();
+    let Some(own) = record.own_report() else {
+        return false;
+    };
+
+    let ids = record.authority().former_ids();
+    let was_local = ids.own().is_some_and(|origin| origin.is_local);
+    let is_local = was_local && inputs.config().role == Role::Observer;
+
+    let current = own.group.as_ref();
+    let group = if is_local {
+        if !current.is_some_and(|group| is_listed_elsewhere(group, ids)) {
+            return false;
+        }
+        None
+    } else if let Some(renamed) = current.and_then(|group| with_current_ids(group, ids)) {
+        Some(renamed)
+    } else if was_local {
+        // The list is unchanged, but the node is no longer an observer and must now gossip it.
+        current.cloned()
+    } else {
+        return false;
+    };
+
     let report = Report {
         number: own.number + 1,
         group,
@@ -138,22 +151,19 @@ pub(in crate::bootstrap) fn update_report(
 /// Stops announcing a competing cluster of the same name that this node carried over from the old state format.
 pub(in crate::bootstrap) fn retract_rival(paxos: &mut PaxosInstance) {
     let record = paxos.record();
-    let has_rival = record
-        .authority()
-        .former_ids()
-        .own()
-        .is_some_and(|origin| origin.rival.is_some());
-    if let Some(own) = record.own_report().filter(|_| has_rival) {
-        paxos.store_report(
-            Report {
-                number: own.number + 1,
-                ..own.clone()
-            },
-            |origin| origin.rival = None,
-        );
+    let origin = record.authority().former_ids().own();
+    let has_rival = origin.is_some_and(|origin| origin.rival.is_some());
+
+    if has_rival && let Some(own) = record.own_report() {
+        let report = Report {
+            number: own.number + 1,
+            ..own.clone()
+        };
+        paxos.store_report(report, |origin| origin.rival = None);
     }
 }
 
+/// Returns true if another node has published voters for the cluster of `group`.
 fn is_listed_elsewhere(group: &GroupReport, ids: FormerIds<'_>) -> bool {
     let others = ids
         .state
@@ -166,17 +176,13 @@ fn is_listed_elsewhere(group: &GroupReport, ids: FormerIds<'_>) -> bool {
 
 /// Returns the voter list with pre-migration node ids replaced by new ones, or `None` if nothing changes.
 fn with_current_ids(group: &GroupReport, ids: FormerIds<'_>) -> Option<GroupReport> {
-    let has_successor = |id: NodeId| ids.successor(id) != id;
-    group
-        .voters
-        .iter()
-        .any(|voter| voter.id.is_some_and(has_successor))
-        .then(|| {
-            let mut group = group.clone();
-            group
-                .voters
-                .iter_mut()
-                .for_each(|voter| voter.id = voter.id.map(|id| ids.successor(id)));
-            group
-        })
+    if group.voter_ids().all(|id| ids.successor(id) == id) {
+        return None;
+    }
+
+    let mut group = group.clone();
+    for voter in &mut group.voters {
+        voter.id = voter.id.map(|id| ids.successor(id));
+    }
+    Some(group)
 }

@@ -102,46 +102,51 @@ impl LegacyRecord {
             claim,
         } = self.founding;
         let cluster = cluster.map(Cluster::from);
-        let is_voter = cluster
-            .iter()
-            .flat_map(|it| &it.voters)
-            .any(|voter| voter.is(former_id, endpoints));
-        let has_seat = is_voter
-            || cluster
-                .as_ref()
-                .is_some_and(|cluster| cluster.has_founder(former_id));
+        let cluster = cluster.as_ref();
+        let initial_config = cluster.and_then(|cluster| cluster.founding.as_ref());
+
+        let is_voter = cluster.is_some_and(|cluster| {
+            cluster
+                .voters
+                .iter()
+                .any(|voter| voter.is(former_id, endpoints))
+        });
+        let is_founder = cluster.is_some_and(|cluster| cluster.has_founder(former_id));
+        let is_member = is_voter || is_founder;
+
         // A list would make this cluster the node's own, and so end a conflict in which a non-member has to wait.
-        let is_listed = |cluster: &&Cluster| cluster.established && (has_seat || rival.is_none());
-        let group = cluster.as_ref().filter(is_listed).map(to_group_report);
-        let initial_config = cluster
-            .as_ref()
-            .and_then(|cluster| cluster.founding.as_ref());
+        let may_publish_list = is_member || rival.is_none();
+        let group = match cluster {
+            Some(cluster) if cluster.established && may_publish_list => {
+                Some(to_group_report(cluster))
+            }
+            Some(_) | None => None,
+        };
+
+        let list_says_all = group.is_some() && initial_config.is_none();
+        let cluster_id = if list_says_all {
+            None
+        } else {
+            cluster.map(|cluster| cluster.id)
+        };
         let origin = MigrationOrigin {
             former_id,
-            cluster_id: cluster
-                .as_ref()
-                .map(|it| it.id)
-                .filter(|_| initial_config.is_some() || group.is_none()),
+            cluster_id,
             rival,
-            is_local: role == Role::Observer && !has_seat,
+            is_local: role == Role::Observer && !is_member,
         };
-        let report = origin.sign(
-            initial_config,
-            &key,
-            name,
-            Report {
-                number: 1,
-                group,
-                ..Report::default()
-            },
-        );
+        let report = Report {
+            number: 1,
+            group,
+            ..Report::default()
+        };
+        let report = origin.sign(initial_config, &key, name, report);
+
         let mut record = BootstrapRecord {
             cluster_name: Some(name.clone()),
             promised,
             accepted,
-            notes: cluster
-                .as_ref()
-                .map(|cluster| to_start_history(cluster, claim, is_voter, has_seat)),
+            notes: cluster.map(|cluster| to_start_history(cluster, claim, is_voter, is_member)),
             ..BootstrapRecord::blank(key)
         };
         record.knowledge.reports.insert(record.node_id(), report);
@@ -153,37 +158,23 @@ impl LegacyRecord {
 }
 
 impl From<StoredCluster> for Cluster {
-    fn from(
-        StoredCluster {
-            id,
-            founding,
-            voters,
-            config_index,
-            established,
-        }: StoredCluster,
-    ) -> Self {
-        let initial_config = founding.map(
-            |StoredFounding {
-                 id,
-                 ballot,
-                 founders,
-                 operator,
-             }| {
-                let operator = operator.map(|it| Override {
-                    overrides: it.overrides,
-                    ..Override::default()
-                });
-                InitialConfig::from_legacy_parts(id, ballot, founders, operator)
-            },
-        );
+    fn from(stored: StoredCluster) -> Self {
         Self {
-            id,
-            founding: initial_config,
-            voters,
-            config_index,
-            established,
+            id: stored.id,
+            founding: stored.founding.map(to_initial_config),
+            voters: stored.voters,
+            config_index: stored.config_index,
+            established: stored.established,
         }
     }
+}
+
+fn to_initial_config(stored: StoredFounding) -> InitialConfig {
+    let operator = stored.operator.map(|operator| Override {
+        overrides: operator.overrides,
+        ..Override::default()
+    });
+    InitialConfig::from_legacy_parts(stored.id, stored.ballot, stored.founders, operator)
 }
 
 /// Converts the stored voter list into the form in which agents gossip it.
@@ -194,16 +185,18 @@ fn to_group_report(cluster: &Cluster) -> GroupReport {
         .founding
         .clone()
         .map(Cluster::founded)
-        .map(|it| it.voters)
+        .map(|initial| initial.voters)
         .unwrap_or_default();
     let is_given = cluster.config_index > 0 || cluster.voters != founders;
-    let mut voters = cluster.voters.clone();
+
     // Reported endpoints were not validated, and a report with an invalid one cannot be decoded.
-    voters.iter_mut().for_each(|voter| {
+    let mut voters = cluster.voters.clone();
+    for voter in &mut voters {
         voter
             .endpoints
-            .retain(|_, addr| check_endpoint(addr).is_ok())
-    });
+            .retain(|_, addr| check_endpoint(addr).is_ok());
+    }
+
     GroupReport {
         cluster_id: cluster.id,
         index: ListIndex {
@@ -223,21 +216,24 @@ fn to_start_history(
     cluster: &Cluster,
     claim: Option<Claim>,
     is_voter: bool,
-    has_seat: bool,
+    is_member: bool,
 ) -> StartHistory {
     let server_id = claim
         .filter(|claim| claim.cluster_id == cluster.id)
         .map(|claim| claim.server_id);
+
     // `exec` named servers by a UUID in a hidden file, which survives `rm -r DIR/*`. Other ids are lost with the data.
     let was_launched = server_id
         .as_ref()
         .is_some_and(|id| Uuid::parse_str(&id.to_string()).is_ok());
+    let is_running_voter = cluster.established && is_voter;
+
     StartHistory {
         told: server_id.map_or(BootstrapRecipient::Nobody, BootstrapRecipient::Server),
-        begun: was_launched || cluster.established && is_voter,
+        begun: was_launched || is_running_voter,
         named: is_voter,
         // A server that was told to join may have done so without any list showing it.
-        newcomer: !has_seat,
+        newcomer: !is_member,
         ..StartHistory::new(cluster.id)
     }
 }

@@ -65,6 +65,7 @@ impl MigrationOrigin {
         name: &ClusterName,
         report: Report,
     ) -> Signed<Report> {
+        // Encode the report as usual, and read past the header of its map.
         let plain = minicbor::to_vec(&report).expect("writing to a vector cannot fail");
         let mut fields = Decoder::new(&plain);
         let count = fields
@@ -72,6 +73,8 @@ impl MigrationOrigin {
             .ok()
             .flatten()
             .expect("a report is a map with a length");
+
+        // Write a header for two more entries, then those entries, then the original ones.
         let mut bytes = Vec::new();
         Encoder::new(&mut bytes)
             .map(count + 2)
@@ -84,6 +87,7 @@ impl MigrationOrigin {
             })
             .expect("writing to a vector cannot fail");
         bytes.extend(&plain[fields.position()..]);
+
         Signed::with_bytes(key, name, report, bytes)
     }
 }
@@ -93,7 +97,11 @@ impl MigrationOrigin {
 pub(crate) fn embedded_initial_config(report: &Signed<Report>) -> Option<InitialConfig> {
     let mut fields = decoder_at_origin(report)?;
     fields.skip().ok()?;
-    (fields.u8().ok()? == INITIAL_CONFIG_KEY).then(|| fields.decode().ok())?
+    let key = fields.u8().ok()?;
+    if key != INITIAL_CONFIG_KEY {
+        return None;
+    }
+    fields.decode().ok()
 }
 
 /// Returns true if this server status is gossiped to other nodes, not kept locally.
@@ -104,5 +112,6 @@ pub(crate) fn is_replicated(report: &Signed<Report>) -> bool {
 fn decoder_at_origin(report: &Signed<Report>) -> Option<Decoder<'_>> {
     let mut fields = Decoder::new(report.bytes());
     fields.map().ok()?;
-    (fields.u8().ok()? == ORIGIN_KEY).then_some(fields)
+    let key = fields.u8().ok()?;
+    (key == ORIGIN_KEY).then_some(fields)
 }

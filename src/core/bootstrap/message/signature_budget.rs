@@ -98,21 +98,21 @@ impl Message {
             cluster_name,
             body: RawCborItem(body),
         } = minicbor::decode(bytes)?;
+
         let body = match minicbor::decode(body) {
-            Ok(RawStateBody::Known(known)) if can_ask => Body::Known(Box::new(verify_new_entries(
-                &known,
-                record,
-                MAX_VERIFIED_PER_PUSH,
-            )?)),
+            Ok(RawStateBody::Known(state)) if can_ask => {
+                let state = verify_new_entries(&state, record, MAX_VERIFIED_PER_PUSH)?;
+                Body::Known(Box::new(state))
+            }
             Ok(RawStateBody::Answer(RawStateResponse { number, knowledge }))
                 if is_awaited(number) =>
             {
-                Body::Answer(Box::new(ReplicatedStateResponse {
-                    number,
-                    knowledge: verify_new_entries(&knowledge, record, MAX_VERIFIED_PER_RESPONSE)?,
-                }))
+                let knowledge = verify_new_entries(&knowledge, record, MAX_VERIFIED_PER_RESPONSE)?;
+                Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge }))
             }
+            // An empty push stands in for state that is dropped unread.
             Ok(RawStateBody::Known(_) | RawStateBody::Answer(_)) => Body::Known(Box::default()),
+            // The other kinds of message carry no replicated state.
             Err(error) if error.is_unknown_variant() => minicbor::decode(body)?,
             Err(error) => return Err(error),
         };
@@ -127,58 +127,40 @@ fn verify_new_entries(
     max: usize,
 ) -> Result<ReplicatedState, Error> {
     let known = &record.knowledge;
-    let (mut unseen, mut left) = (ReplicatedState::default(), max);
+    let mut new = ReplicatedState::default();
+    let mut left = max;
+    // The rollback guard relies on a response including this node's own report, so one check is reserved for it.
     let mut reserved = usize::from(max == MAX_VERIFIED_PER_RESPONSE);
+
+    // The keys are those of the encoding of `ReplicatedState`.
     let mut lists = Decoder::new(state.0);
-    for part in lists.map_iter()? {
-        let (kind, RawCborItem(list)): (u32, _) = part?;
-        match kind {
+    for entry in lists.map_iter()? {
+        let (key, RawCborItem(list)): (u32, _) = entry?;
+        match key {
             0 => {
-                for certificate in Decoder::new(list).array_iter()? {
-                    let RawCborItem(bytes) = certificate?;
-                    let RawCertificate {
-                        founding: initial_config,
-                        acceptances,
-                    } = minicbor::decode(bytes)?;
-                    let count = Decoder::new(acceptances.0).array()?;
-                    let is_sound = count.is_some_and(|count| count <= 2 * MOST_FOUNDERS as u64);
-                    if record.wants_initial_config(initial_config.id()) && is_sound && left > 0 {
-                        left -= 1;
-                        let certificate: Certificate = minicbor::decode(bytes)?;
-                        unseen.foundings.insert(certificate.id(), certificate);
-                    }
+                for certificate in verify_certificates(list, record, &mut left)? {
+                    new.foundings.insert(certificate.id(), certificate);
                 }
             }
             1 => {
-                let is_lost = |from, report: &Report| {
-                    from == record.node_id() && record.is_behind_own_report(report)
-                };
-                let wanted = |from, report: &Report| {
-                    known.wants_report(from, report.number) || is_lost(from, report)
-                };
-                let mut reports = verify_statements(list, &mut left, wanted)?;
-                if left == 0 && reserved > 0 {
-                    // The rollback guard relies on a response including this node's own report.
-                    reports.extend(verify_statements(list, &mut reserved, is_lost)?);
-                }
-                unseen.reports = reports
+                let reports = verify_reports(list, record, &mut left, &mut reserved)?;
+                new.reports = reports
                     .into_iter()
                     .map(|report| (report.signer(), report))
                     .collect();
             }
             2 => {
-                let wanted = |from, _: &Retirement| known.wants_retirement(from);
-                let retired = verify_statements(list, &mut left, wanted)?;
-                unseen.retired = retired
+                let is_new = |from, _: &Retirement| known.wants_retirement(from);
+                let retired = verify_statements(list, &mut left, is_new)?;
+                new.retired = retired
                     .into_iter()
                     .map(|retired| (retired.signer(), retired))
                     .collect();
             }
             3 if record.words == DirectiveScope::Everywhere => {
-                let directives = verify_statements(list, &mut left, |_, directive: &Directive| {
-                    known.wants_directive(directive.id())
-                })?;
-                unseen.words = directives
+                let is_new = |_, directive: &Directive| known.wants_directive(directive.id());
+                let directives = verify_statements(list, &mut left, is_new)?;
+                new.words = directives
                     .into_iter()
                     .map(|directive| (directive.id(), directive))
                     .collect();
@@ -186,7 +168,50 @@ fn verify_new_entries(
             _ => {}
         }
     }
-    Ok(unseen)
+    Ok(new)
+}
+
+/// Verifies and returns the certificates in the CBOR array `list` that `record` lacks. Each uses up one of the checks that
+/// are `left`.
+fn verify_certificates(
+    list: &[u8],
+    record: &BootstrapRecord,
+    left: &mut usize,
+) -> Result<Vec<Certificate>, Error> {
+    let mut verified = Vec::new();
+    for certificate in Decoder::new(list).array_iter()? {
+        let RawCborItem(bytes) = certificate?;
+        let raw: RawCertificate<'_> = minicbor::decode(bytes)?;
+        let signatures = Decoder::new(raw.acceptances.0).array()?;
+        let is_within_limit = signatures.is_some_and(|count| count <= 2 * MOST_FOUNDERS as u64);
+
+        if record.wants_initial_config(raw.founding.id()) && is_within_limit && *left > 0 {
+            *left -= 1;
+            verified.push(minicbor::decode(bytes)?);
+        }
+    }
+    Ok(verified)
+}
+
+/// Verifies and returns the reports in the CBOR array `list` that `record` lacks. Once no checks are `left`, the `reserved`
+/// ones are spent on a report of this node that its record has lost.
+fn verify_reports(
+    list: &[u8],
+    record: &BootstrapRecord,
+    left: &mut usize,
+    reserved: &mut usize,
+) -> Result<Vec<Signed<Report>>, Error> {
+    let is_lost_own_report =
+        |from, report: &Report| from == record.node_id() && record.is_behind_own_report(report);
+    let is_new = |from, report: &Report| {
+        record.knowledge.wants_report(from, report.number) || is_lost_own_report(from, report)
+    };
+
+    let mut reports = verify_statements(list, left, is_new)?;
+    if *left == 0 && *reserved > 0 {
+        reports.extend(verify_statements(list, reserved, is_lost_own_report)?);
+    }
+    Ok(reports)
 }
 
 /// Decodes the signed statements in the CBOR array `list`, and returns those that `wanted` selects, with their

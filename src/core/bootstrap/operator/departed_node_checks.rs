@@ -1,7 +1,5 @@
 //! Validates the operator commands about departed nodes (`vouch --gone` and `forget`) against this node's view.
 
-use std::net::SocketAddr;
-
 use super::{
     VouchRefused,
     directive::{DirectiveAction, GoneTarget},
@@ -25,20 +23,19 @@ pub(crate) fn build_gone_directive(
     inputs: &DecisionInputs,
 ) -> Result<DirectiveAction, VouchRefused> {
     let electorate = inputs.electorate();
-    let is_target = |(id, at): &(&NodeId, &SocketAddr)| {
-        gone == GoneTarget::Id(**id) || gone == GoneTarget::Addr(**at)
-    };
-    let mut ids = electorate
-        .ids
-        .iter()
-        .filter(is_target)
-        .map(|(id, _)| *id)
-        .peekable();
-    let is_silent = matches!(gone, GoneTarget::Addr(addr) if electorate.silent.contains(&addr));
-    if ids.peek().is_none() && !is_silent {
+    let mut servers = Vec::new();
+    for (id, addr) in &electorate.ids {
+        if gone == GoneTarget::Id(*id) || gone == GoneTarget::Addr(*addr) {
+            servers.push(*id);
+        }
+    }
+
+    let is_unanswered_seed =
+        matches!(gone, GoneTarget::Addr(addr) if electorate.silent.contains(&addr));
+    if servers.is_empty() && !is_unanswered_seed {
         return Err(VouchRefused::NotCounted(gone));
     }
-    if ids.any(|id| inputs.is_alive(id)) {
+    if servers.iter().any(|id| inputs.is_alive(*id)) {
         return Err(VouchRefused::Alive(gone));
     }
     Ok(gone.to_action())
@@ -62,14 +59,16 @@ pub(crate) fn build_tombstone(
     if inputs.is_in_view(id) {
         return Err(ForgetRefused::Alive(inputs.name_of(id)));
     }
-    let is_founder = || {
-        ids.uncertified_configs()
-            .values()
-            .any(|initial_config| initial_config.founder(id).is_some())
-    };
-    if last.is_none() && !record.knowledge.mentions(id) && !is_founder() {
+
+    let is_legacy_founder = ids
+        .uncertified_configs()
+        .values()
+        .any(|initial_config| initial_config.founder(id).is_some());
+    let is_known = last.is_some() || record.knowledge.mentions(id) || is_legacy_founder;
+    if !is_known {
         return Err(ForgetRefused::Unknown(id));
     }
+
     let counts = inputs.electorate().ids.contains_key(&id);
     Ok(NodeTombstone {
         id,
@@ -83,11 +82,13 @@ pub(crate) fn build_tombstone(
 /// where such commands stay local. With encryption the command reaches the forgotten node, which cancels it by
 /// publishing a new report.
 pub(crate) fn remove_tombstones_of_live_nodes(paxos: &mut PaxosInstance, inputs: &DecisionInputs) {
-    if inputs.config().words == DirectiveScope::Here {
-        let forgotten = paxos.replicated_state().tombstones_by_node();
-        forgotten
-            .into_keys()
-            .filter(|id| inputs.is_in_view(*id))
-            .for_each(|id| paxos.remove_tombstones(id));
+    if inputs.config().words != DirectiveScope::Here {
+        return;
+    }
+
+    for id in paxos.replicated_state().tombstones_by_node().into_keys() {
+        if inputs.is_in_view(id) {
+            paxos.remove_tombstones(id);
+        }
     }
 }

@@ -229,44 +229,68 @@ pub(crate) struct DirectiveEffects {
 impl DirectiveEffects {
     /// Computes the combined effect of a set of operator commands.
     pub(crate) fn compute(directives: &BTreeMap<DirectiveId, Signed<Directive>>) -> Self {
-        let is_overruled = |id: &DirectiveId, directive: &Directive| {
-            directives.values().any(|later| {
-                later.seen.contains(id)
-                    && later.said.is_about_clusters() == directive.said.is_about_clusters()
-            })
-        };
-        let in_effect = directives.iter().filter(|(id, directive)| {
-            !directive.said.is_about_clusters() || !is_overruled(id, directive)
-        });
-        let (mut kept, mut ended, mut effects) =
-            (BTreeSet::new(), BTreeSet::new(), Self::default());
-        for (_, directive) in in_effect {
+        let mut effects = Self::default();
+        let mut kept = BTreeSet::new();
+
+        for (id, directive) in directives {
+            if directive.said.is_about_clusters() && is_overruled(id, directives) {
+                continue;
+            }
             match &directive.said {
-                DirectiveAction::Keep { kept: id, given_up } => {
-                    kept.insert(*id);
-                    ended.extend(given_up);
+                DirectiveAction::Keep {
+                    kept: cluster,
+                    given_up,
+                } => {
+                    kept.insert(*cluster);
+                    effects.retired_clusters.extend(given_up);
                 }
-                DirectiveAction::Over(id) => _ = ended.insert(*id),
-                DirectiveAction::GoneId(id) => _ = effects.gone_nodes.insert(*id),
-                DirectiveAction::GoneAddr(addr) => _ = effects.gone_addrs.insert(*addr),
+                DirectiveAction::Over(cluster) => {
+                    effects.retired_clusters.insert(*cluster);
+                }
+                DirectiveAction::GoneId(node) => {
+                    effects.gone_nodes.insert(*node);
+                }
+                DirectiveAction::GoneAddr(addr) => {
+                    effects.gone_addrs.insert(*addr);
+                }
                 DirectiveAction::Forgotten(_) => {}
             }
         }
+
         // A retired cluster stays retired after a later directive, unless that directive keeps this very cluster.
-        let all = directives
-            .values()
-            .filter_map(|directive| match &directive.said {
-                DirectiveAction::Over(id) => Some(*id),
-                DirectiveAction::Keep { .. }
-                | DirectiveAction::GoneId(_)
-                | DirectiveAction::GoneAddr(_)
-                | DirectiveAction::Forgotten(_) => None,
-            });
-        ended.extend(all.filter(|id| !kept.contains(id)));
-        effects.disputed_clusters = kept.intersection(&ended).copied().collect();
-        effects.retired_clusters = ended;
+        for directive in directives.values() {
+            if let DirectiveAction::Over(cluster) = directive.said
+                && !kept.contains(&cluster)
+            {
+                effects.retired_clusters.insert(cluster);
+            }
+        }
+
+        effects.disputed_clusters = kept
+            .intersection(&effects.retired_clusters)
+            .copied()
+            .collect();
         effects
     }
+
+    /// Returns true if a directive gives up the cluster, and none contradicts that.
+    pub(crate) fn has_ended(&self, id: ClusterId) -> bool {
+        self.retired_clusters.contains(&id) && !self.disputed_clusters.contains(&id)
+    }
+
+    /// Returns the clusters for which [`Self::has_ended`] is true.
+    pub(crate) fn ended_clusters(&self) -> impl Iterator<Item = ClusterId> {
+        self.retired_clusters
+            .difference(&self.disputed_clusters)
+            .copied()
+    }
+}
+
+/// Returns true if a directive about clusters was issued with knowledge of the directive `id`.
+fn is_overruled(id: &DirectiveId, directives: &BTreeMap<DirectiveId, Signed<Directive>>) -> bool {
+    directives
+        .values()
+        .any(|later| later.seen.contains(id) && later.said.is_about_clusters())
 }
 
 impl DirectiveAction {
@@ -277,6 +301,11 @@ impl DirectiveAction {
             Self::GoneAddr(addr) => Some(GoneTarget::Addr(*addr)),
             Self::Keep { .. } | Self::Over(_) | Self::Forgotten(_) => None,
         }
+    }
+
+    /// Returns true if this is a `forget` command for the node `id`.
+    pub(crate) fn forgets(&self, id: NodeId) -> bool {
+        matches!(self, Self::Forgotten(tombstone) if tombstone.id == id)
     }
 
     fn is_about_clusters(&self) -> bool {

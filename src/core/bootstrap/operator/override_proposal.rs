@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use super::{directive::DirectiveEffects, override_reply::OverrideReply};
 use crate::{
     bootstrap::{
-        cluster::initial_config::{ClusterId, InitialConfig},
-        paxos::certificate::Certificate,
+        cluster::initial_config::InitialConfig, paxos::certificate::Certificate,
         replicated::state::ReplicatedState,
     },
     node::NodeId,
@@ -55,22 +54,24 @@ pub(crate) fn is_complete(state: &ReplicatedState, initial_config: &InitialConfi
 
 /// Returns all known operator overrides, whether or not their initial cluster members have accepted them.
 pub(crate) fn list_proposals(state: &ReplicatedState) -> impl Iterator<Item = OverrideProposal> {
-    let all = state
+    state
         .foundings
         .values()
-        .filter(|founding| founding.operator().is_some());
-    all.map(|founding| {
-        let missing = founding
-            .ids()
-            .filter(|id| !has_accepted(state, founding, *id));
-        let missing = missing
-            .map(|id| (id, reply_of(state, founding, id).cloned()))
-            .collect();
-        OverrideProposal {
-            founding: founding.founding().clone(),
-            missing,
+        .filter(|certificate| certificate.operator().is_some())
+        .map(|certificate| describe_proposal(state, certificate))
+}
+
+fn describe_proposal(state: &ReplicatedState, initial_config: &InitialConfig) -> OverrideProposal {
+    let mut missing = BTreeMap::new();
+    for id in initial_config.ids() {
+        if !has_accepted(state, initial_config, id) {
+            missing.insert(id, reply_of(state, initial_config, id).cloned());
         }
-    })
+    }
+    OverrideProposal {
+        founding: initial_config.clone(),
+        missing,
+    }
 }
 
 /// Returns the operator overrides (hand-picked lists of initial members) that this node has accepted and that still
@@ -83,33 +84,27 @@ pub(crate) fn accepted_overrides<'a>(
     me: NodeId,
     effects: &DirectiveEffects,
 ) -> Vec<&'a InitialConfig> {
-    let is_ended = |initial_config: &InitialConfig| {
-        effects.retired_clusters.contains(&initial_config.id())
-            && !effects.disputed_clusters.contains(&initial_config.id())
-    };
-    let operators = || {
-        state
-            .foundings
-            .values()
-            .map(Certificate::founding)
-            .filter(|initial_config| !is_ended(initial_config))
-    };
-    let names = |other: &InitialConfig, id: ClusterId| {
-        other
-            .operator()
-            .is_some_and(|operator| operator.overrides.contains(&id))
-    };
-    let is_named = |initial_config: &InitialConfig| {
-        operators().any(|other| {
-            names(other, initial_config.id())
-                && (has_accepted(state, other, me) || is_complete(state, other))
-        })
-    };
-    operators()
-        .filter(|initial_config| {
-            has_accepted(state, initial_config, me) && !is_named(initial_config)
-        })
-        .collect()
+    let configs = state
+        .foundings
+        .values()
+        .map(Certificate::founding)
+        .filter(|initial_config| !effects.has_ended(initial_config.id()));
+
+    let mut accepted = Vec::new();
+    for initial_config in configs.clone() {
+        if !has_accepted(state, initial_config, me) {
+            continue;
+        }
+
+        let is_replaced = configs
+            .clone()
+            .filter(|later| later.replaces(initial_config.id()))
+            .any(|later| has_accepted(state, later, me) || is_complete(state, later));
+        if !is_replaced {
+            accepted.push(initial_config);
+        }
+    }
+    accepted
 }
 
 /// Returns an override that this node has accepted but that is still waiting for other initial cluster members.

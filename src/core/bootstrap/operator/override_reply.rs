@@ -44,15 +44,22 @@ impl fmt::Display for OverrideReply {
             Self::Accepted => f.write_str("has accepted"),
             Self::Unnamed(clusters) => {
                 let clusters = DisplayList(clusters.iter().copied().collect());
-                write!(f, "knows cluster {clusters}, which this `bootstrap override` does not replace")
+                write!(
+                    f,
+                    "knows cluster {clusters}, which this `bootstrap override` does not replace"
+                )
             }
-            Self::Established(cluster) => write!(f, "knows that cluster {cluster} has already formed"),
+            Self::Established(cluster) => {
+                write!(f, "knows that cluster {cluster} has already formed")
+            }
             Self::Doubted => f.write_str("cannot vote in the bootstrap until its agent is reset"),
             Self::Unsaid => f.write_str(
-                "does not accept operator commands from other agents without --encrypt-key-file: run the same command \
-                 on its own agent",
+                "does not accept operator commands from other agents without \
+                 --encrypt-key-file: run the same command on its own agent",
             ),
-            Self::Begun => f.write_str("has a server that has been started, holds data, or was told to start"),
+            Self::Begun => {
+                f.write_str("has a server that has been started, holds data, or was told to start")
+            }
         }
     }
 }

@@ -8,7 +8,6 @@ use crate::{
             initial_config::{Founder, InitialConfig},
         },
         message::{Accept, AcceptedBefore, Body, Nack, Prepare, Promise, Refusal},
-        replicated::state::ReplicatedState,
         storage::record::{AcceptedProposal, BootstrapRecord},
     },
     node::ClusterName,
@@ -40,11 +39,12 @@ impl BootstrapRecord {
         if self.knows_cluster() {
             return Body::state_push(&self.knowledge);
         }
-        if let Err(refusal) =
-            self.check_ballot(prepare.ballot, &prepare.terms, &prepare.counted, part)
-        {
+
+        let allowed = self.check_ballot(prepare.ballot, &prepare.terms, &prepare.counted, part);
+        if let Err(refusal) = allowed {
             return self.nack(prepare.ballot, refusal, part);
         }
+
         self.promised = Some(prepare.ballot);
         Body::Promise(Box::new(self.promise(prepare.ballot, part)))
     }
@@ -67,34 +67,29 @@ impl BootstrapRecord {
         if self.knows_cluster() {
             return Body::state_push(&self.knowledge);
         }
+
         let allowed = self
             .check_ballot(accept.ballot, &accept.terms, &accept.counted, part)
             .and_then(|()| check_proposed_config(accept, part));
         if let Err(refusal) = allowed {
             return self.nack(accept.ballot, refusal, part);
         }
+
         self.promised = Some(accept.ballot);
         self.accepted = Some(AcceptedProposal {
             ballot: accept.ballot,
             terms: accept.terms.clone(),
             founding: accept.founding.clone(),
         });
-        let Accept {
-            ballot,
-            terms: expectation,
-            founding: initial_config,
-            ..
-        } = accept;
-        Body::Accepted(
-            Acceptance::sign(
-                &self.key,
-                part.cluster_name,
-                *ballot,
-                expectation,
-                initial_config,
-            )
-            .into(),
-        )
+
+        let acceptance = Acceptance::sign(
+            &self.key,
+            part.cluster_name,
+            accept.ballot,
+            &accept.terms,
+            &accept.founding,
+        );
+        Body::Accepted(Box::new(acceptance))
     }
 
     /// Returns this node's last Paxos accept, if it must still be included in promises. The accept is void if the
@@ -103,18 +98,18 @@ impl BootstrapRecord {
     /// Call this only while no cluster is active. It assumes that any configuration with a certificate belongs to an
     /// abandoned cluster.
     pub(crate) fn binding_accept(&self) -> Option<&AcceptedProposal> {
-        let ReplicatedState {
-            foundings: certificates,
-            retired,
-            ..
-        } = &self.knowledge;
-        let is_retired = |initial_config: &InitialConfig| {
-            certificates.contains_key(&initial_config.id())
-                || initial_config.ids().all(|id| retired.contains_key(&id))
-        };
-        self.accepted
-            .as_ref()
-            .filter(|accepted| !is_retired(&accepted.founding) && !self.is_superseded(accepted))
+        let accepted = self.accepted.as_ref()?;
+        let state = &self.knowledge;
+
+        let is_abandoned = state.foundings.contains_key(&accepted.founding.id());
+        let are_all_founders_retired = accepted
+            .founding
+            .ids()
+            .all(|id| state.retired.contains_key(&id));
+        if is_abandoned || are_all_founders_retired || self.is_superseded(accepted) {
+            return None;
+        }
+        Some(accepted)
     }
 
     /// Returns true if a Paxos accept from before the upgrade to key-based node ids can be ignored. There are two
@@ -122,23 +117,21 @@ impl BootstrapRecord {
     ///
     /// In the second, the initial members were set with `--founders` and all have been upgraded. The old ballot can
     /// then never complete, and any initial member that had seen it succeed would have reported the cluster.
-    fn is_superseded(
-        &self,
-        AcceptedProposal {
-            terms: expectation,
-            founding: initial_config,
-            ..
-        }: &AcceptedProposal,
-    ) -> bool {
+    fn is_superseded(&self, accepted: &AcceptedProposal) -> bool {
+        let initial_config = &accepted.founding;
+        if !initial_config.is_legacy() {
+            return false;
+        }
+
         let ids = self.authority().former_ids();
-        let have_migrated = || {
-            initial_config
-                .ids()
-                .all(|id| ids.claimants(id).next().is_some())
-        };
-        initial_config.is_legacy()
-            && (ids.uncertified_configs().contains_key(&initial_config.id())
-                || matches!(expectation, FounderExpectation::Named(_)) && have_migrated())
+        let was_chosen = ids.uncertified_configs().contains_key(&initial_config.id());
+        if was_chosen {
+            return true;
+        }
+
+        let has_named_founders = matches!(accepted.terms, FounderExpectation::Named(_));
+        let has_migrated = |id| ids.claimants(id).next().is_some();
+        has_named_founders && initial_config.ids().all(has_migrated)
     }
 
     /// Checks whether this acceptor may vote in a ballot, in either Paxos phase. This node must be taking part, have
@@ -151,7 +144,8 @@ impl BootstrapRecord {
         electorate: &Electorate,
         part: &Participation<'_>,
     ) -> Result<(), Refusal> {
-        let mine = part.terms?;
+        let own_expectation = part.terms?;
+
         // Another record with this key may have voted, so this one must not vote, even after a restart.
         if self.doubt.is_some() {
             return Err(Refusal::Fault);
@@ -160,21 +154,24 @@ impl BootstrapRecord {
         if self.pending_override().is_some() {
             return Err(Refusal::NotTakingPart);
         }
-        let accepted_on_others = self
+
+        let has_accepted_under_other_terms = self
             .binding_accept()
-            .is_some_and(|accepted| accepted.terms != *mine);
-        if mine != expectation || accepted_on_others {
+            .is_some_and(|accepted| accepted.terms != *own_expectation);
+        if own_expectation != expectation || has_accepted_under_other_terms {
             return Err(Refusal::OtherTerms);
         }
-        if !mine.counts(self.node_id()) {
+        if !own_expectation.counts(self.node_id()) {
             return Err(Refusal::NotTakingPart);
         }
+
         if self.promised.is_some_and(|promised| promised > ballot) {
             return Err(Refusal::Promised);
         }
         if !ballot.is_within_round_limit(self.promised) {
             return Err(Refusal::TooFar);
         }
+
         let Some(max) = part.server_limit else {
             return Ok(());
         };
@@ -182,6 +179,7 @@ impl BootstrapRecord {
         if both.len() > max {
             return Err(Refusal::TooManyServers);
         }
+
         // The proposer must count this server and every server counted here. Otherwise its quorum may be too small
         // for them together with those that other acceptors count.
         if !electorate.ids.contains_key(&self.node_id()) || both.len() > electorate.len() {
@@ -202,6 +200,7 @@ impl BootstrapRecord {
     }
 }
 
+/// Checks that a proposed configuration is valid for its ballot and, if it is new, lists this server correctly.
 fn check_proposed_config(accept: &Accept, part: &Participation<'_>) -> Result<(), Refusal> {
     let initial_config: &InitialConfig = &accept.founding;
     let genuine = initial_config.is_genuine(part.cluster_name)
@@ -211,6 +210,7 @@ fn check_proposed_config(accept: &Accept, part: &Participation<'_>) -> Result<()
     if !genuine {
         return Err(Refusal::NotGenuine);
     }
+
     // A configuration carried over from an earlier ballot may already be chosen, and may list this server's old
     // addresses. Rejecting it would leave the other nodes with a configuration that they can neither complete nor drop.
     let is_new = initial_config.ballot() == accept.ballot;

@@ -152,29 +152,34 @@ impl TryFrom<UnvalidatedCertificate> for Certificate {
             .first()
             .ok_or(InvalidConfigCertificate::Nobody)?;
         let name = first.cluster();
-        let is_alike = |other: &Signed<Acceptance>| other.cluster() == name && **other == **first;
-        if !acceptances.iter().all(is_alike) || first.digest != initial_config.digest(name) {
+
+        let are_all_equal = acceptances
+            .iter()
+            .all(|other| other.cluster() == name && **other == **first);
+        if !are_all_equal || first.digest != initial_config.digest(name) {
             return Err(InvalidConfigCertificate::Mixed);
         }
+
         let is_genuine = initial_config.is_genuine(name) && initial_config.ballot() <= first.ballot;
         if !is_genuine || !initial_config.matches_expectation(&first.terms) {
             return Err(InvalidConfigCertificate::NotGenuine);
         }
+
         let signers: BTreeSet<NodeId> = acceptances.iter().map(Signed::signer).collect();
-        let counted = signers.iter().filter(|id| first.terms.counts(**id)).count();
-        // An override needs only the signature of the node where the operator issued it.
-        let (count, enough) = match initial_config.operator() {
-            Some(_) => (
-                usize::from(signers.contains(&initial_config.ballot().node)),
-                1,
-            ),
-            None => (counted, first.terms.quorum()),
-        };
-        if count < enough {
-            Err(InvalidConfigCertificate::TooFew(count, enough))
+        if initial_config.operator().is_some() {
+            // An override needs only the signature of the node where the operator issued it.
+            if !signers.contains(&initial_config.ballot().node) {
+                return Err(InvalidConfigCertificate::TooFew(0, 1));
+            }
         } else {
-            Ok(Self(claimed))
+            let votes = signers.iter().filter(|id| first.terms.counts(**id)).count();
+            let quorum = first.terms.quorum();
+            if votes < quorum {
+                return Err(InvalidConfigCertificate::TooFew(votes, quorum));
+            }
         }
+
+        Ok(Self(claimed))
     }
 }
 

@@ -28,12 +28,8 @@ impl Electorate {
     /// twice.
     pub fn len(&self) -> usize {
         let known: BTreeSet<&SocketAddr> = self.ids.values().collect();
-        self.ids.len()
-            + self
-                .silent
-                .iter()
-                .filter(|addr| !known.contains(addr))
-                .count()
+        let unknown = self.silent.iter().filter(|addr| !known.contains(addr));
+        self.ids.len() + unknown.count()
     }
 
     /// Returns true if no server is counted.
@@ -43,10 +39,9 @@ impl Electorate {
 
     /// Adds the servers in `other` to this set.
     pub(crate) fn merge(&mut self, other: &Self) {
-        other
-            .ids
-            .iter()
-            .for_each(|(id, addr)| _ = self.ids.entry(*id).or_insert(*addr));
+        for (id, addr) in &other.ids {
+            self.ids.entry(*id).or_insert(*addr);
+        }
         self.silent.extend(&other.silent);
     }
 
@@ -70,10 +65,22 @@ impl<C> Encode<C> for Electorate {
             cbor::node_id::encode(id, e, context)?;
             cbor::text::encode(addr, e, context)?;
         }
+
         e.array(self.silent.len() as u64)?;
-        self.silent
-            .iter()
-            .try_for_each(|addr| cbor::text::encode(addr, e, context))
+        for addr in &self.silent {
+            cbor::text::encode(addr, e, context)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the length of a CBOR map or array, unless it is indefinite or above the limit.
+fn checked_length(length: Option<u64>) -> Result<u64, minicbor::decode::Error> {
+    match length {
+        Some(length) if length <= MAX_ENTRIES => Ok(length),
+        _ => Err(minicbor::decode::Error::message(
+            "bootstrap node list is too long or has no length",
+        )),
     }
 }
 
@@ -82,26 +89,19 @@ impl<'b, C> Decode<'b, C> for Electorate {
         d: &mut minicbor::Decoder<'b>,
         context: &mut C,
     ) -> Result<Self, minicbor::decode::Error> {
-        let bounded = |length: Option<u64>| {
-            length
-                .filter(|length| *length <= MAX_ENTRIES)
-                .ok_or_else(|| {
-                    minicbor::decode::Error::message(
-                        "bootstrap node list is too long or has no length",
-                    )
-                })
-        };
         if d.array()? != Some(2) {
             return Err(minicbor::decode::Error::message(
                 "the list of bootstrap participants is malformed",
             ));
         }
+
         let mut electorate = Self::default();
-        for _ in 0..bounded(d.map()?)? {
+        for _ in 0..checked_length(d.map()?)? {
             let id = cbor::node_id::decode(d, context)?;
-            electorate.ids.insert(id, cbor::text::decode(d, context)?);
+            let addr = cbor::text::decode(d, context)?;
+            electorate.ids.insert(id, addr);
         }
-        for _ in 0..bounded(d.array()?)? {
+        for _ in 0..checked_length(d.array()?)? {
             electorate.silent.insert(cbor::text::decode(d, context)?);
         }
         Ok(electorate)

@@ -25,7 +25,7 @@ use crate::{
         operator::{
             self, LocalServerDataState,
             author::Author,
-            directive::{Directive, DirectiveAction, DirectiveId},
+            directive::{Directive, DirectiveAction},
             override_proposal::{self, OverrideProposal},
             override_reply::OverrideReply,
         },
@@ -95,13 +95,18 @@ impl PaxosInstance {
         seeds: &BTreeSet<SocketAddr>,
         part: &Participation<'_>,
     ) {
-        self.oversized_electorate.take_if(|refused| {
-            refused
-                .silent
-                .retain(|addr| !seeds.contains(addr) || part.electorate.silent.contains(addr));
-            refused.merge(part.electorate);
-            part.server_limit.is_some_and(|max| refused.len() <= max)
-        });
+        let Some(oversized) = &mut self.oversized_electorate else {
+            return;
+        };
+
+        oversized
+            .silent
+            .retain(|addr| !seeds.contains(addr) || part.electorate.silent.contains(addr));
+        oversized.merge(part.electorate);
+
+        if part.server_limit.is_some_and(|max| oversized.len() <= max) {
+            self.oversized_electorate = None;
+        }
     }
 
     /// Handles a Paxos message or a state request, and returns the response if one is needed.
@@ -118,6 +123,7 @@ impl PaxosInstance {
             Body::Accept(accept) if accept.ballot.node == from => {
                 Some(self.record.handle_accept(accept, part))
             }
+            // Only the owner of a ballot may ask for votes in it.
             Body::Prepare(_) | Body::Accept(_) => None,
             Body::Promise(promise) => {
                 self.record_vote(part, |round, expectation| {
@@ -133,11 +139,7 @@ impl PaxosInstance {
                 None
             }
             Body::Nack(nack) => {
-                let refused = nack.refusal == Refusal::Promised;
-                let higher = nack.promised.is_some_and(|promised| promised > nack.ballot);
-                self.round
-                    .take_if(|round| round.ballot() == nack.ballot && refused && higher);
-                self.extend_electorate_from_nack(nack, part);
+                self.handle_nack(nack, part);
                 None
             }
             // [`Self::learn`] handles replicated state, and the no-data check is not part of Paxos.
@@ -151,6 +153,7 @@ impl PaxosInstance {
                 knowledge: self.replicated_state().clone(),
             }))),
         };
+
         self.drop_round_if_preempted();
         answer
     }
@@ -161,20 +164,30 @@ impl PaxosInstance {
         add: impl FnOnce(&mut PaxosRound, &FounderExpectation),
     ) {
         self.extend_electorate_from_local(part);
-        if let (Some(round), Ok(expectation)) = (&mut self.round, part.terms) {
+        if let Some(round) = &mut self.round
+            && let Ok(expectation) = part.terms
+        {
             add(round, expectation);
         }
     }
 
-    /// Handles a refusal (`Nack`) that lists the servers known to the acceptor, by adding them to this ballot's
-    /// possible participants. If there are now too many for quorums to overlap, the ballot is abandoned. Otherwise the
-    /// request is retried with the larger set.
-    fn extend_electorate_from_nack(&mut self, nack: &Nack, part: &Participation<'_>) {
-        let is_of_it = self
-            .round
-            .as_ref()
+    /// Handles a refusal of this node's ballot. The ballot ends if the acceptor has promised a higher one.
+    ///
+    /// If the refusal lists the servers known to the acceptor, they are added to this ballot's possible participants. If
+    /// there are now too many for quorums to overlap, the ballot is abandoned. Otherwise the request is retried with the
+    /// larger set.
+    fn handle_nack(&mut self, nack: &Nack, part: &Participation<'_>) {
+        let is_current_ballot = self
+            .round()
             .is_some_and(|round| round.ballot() == nack.ballot);
-        if let Some(electorate) = nack.counted.as_ref().filter(|_| is_of_it) {
+        if !is_current_ballot {
+            return;
+        }
+
+        let has_promised_higher = nack.promised.is_some_and(|promised| promised > nack.ballot);
+        if nack.refusal == Refusal::Promised && has_promised_higher {
+            self.round = None;
+        } else if let Some(electorate) = &nack.counted {
             self.extend_electorate(electorate, part);
         }
     }
@@ -184,17 +197,27 @@ impl PaxosInstance {
         self.extend_electorate(part.electorate, part);
     }
 
+    /// Adds servers to the current ballot's participants and adapts its quorum. Ends the ballot if they exceed the server
+    /// limit, or if its configuration was selected by a quorum that is now too small.
     fn extend_electorate(&mut self, electorate: &Electorate, part: &Participation<'_>) {
         let Some(round) = &mut self.round else { return };
+
         let all = round.extend_electorate(electorate);
         if part.server_limit.is_some_and(|max| all.len() > max) {
             self.oversized_electorate = Some(all.clone());
             self.round = None;
-        } else if let Ok(expectation) = part.terms {
-            let quorum = part.server_limit.and(expectation.large_quorum(all.len()));
-            if !round.set_large_quorum(quorum) {
-                self.round = None;
-            }
+            return;
+        }
+
+        let Ok(expectation) = part.terms else { return };
+        let quorum = if part.server_limit.is_some() {
+            expectation.large_quorum(all.len())
+        } else {
+            None
+        };
+        let may_continue = round.set_large_quorum(quorum);
+        if !may_continue {
+            self.round = None;
         }
     }
 
@@ -206,17 +229,16 @@ impl PaxosInstance {
         name: &ClusterName,
         scope: DirectiveScope,
     ) -> bool {
-        let is_later = theirs
+        let me = self.me();
+        let has_lost_report = theirs
             .reports
-            .get(&self.me())
-            .is_some_and(|mine| self.record.is_behind_own_report(mine));
-        let is_missed = self.record.missing_certificate(theirs, name).is_some();
-        is_later
-            || is_missed
-            || self
-                .record
-                .knowledge
-                .would_merge(theirs, name, self.me(), scope)
+            .get(&me)
+            .is_some_and(|report| self.record.is_behind_own_report(report));
+        let has_missing_certificate = self.record.missing_certificate(theirs, name).is_some();
+
+        has_lost_report
+            || has_missing_certificate
+            || self.replicated_state().would_merge(theirs, name, me, scope)
     }
 
     /// Merges a peer's replicated state, and returns true if it contained anything new.
@@ -228,56 +250,56 @@ impl PaxosInstance {
     ) -> bool {
         let me = self.me();
         let mut has_changed = self.record.knowledge.merge(theirs, name, me, scope);
+
+        // The configuration that this node voted for is stored even if the merge had no room for it.
         if let Some(certificate) = self.record.missing_certificate(theirs, name) {
-            self.record
-                .knowledge
-                .foundings
-                .insert(certificate.id(), certificate.clone());
+            let certificates = &mut self.record.knowledge.foundings;
+            certificates.insert(certificate.id(), certificate.clone());
             has_changed = true;
         }
+
         // The peer has a report from this node that the record lacks, so the record was rolled back or copied.
-        if let Some(mine) = theirs
-            .reports
-            .get(&me)
-            .filter(|report| report.is_within_limits())
-            && self.record.is_behind_own_report(mine)
+        if let Some(remembered) = theirs.reports.get(&me)
+            && remembered.is_within_limits()
+            && self.record.is_behind_own_report(remembered)
         {
-            let mut content = self.record.own_report().cloned().unwrap_or_default();
-            // Accepting an override is irrevocable, so restore those acceptances.
-            let accepted = mine
-                .consents
-                .iter()
-                .filter(|(_, reply)| **reply == OverrideReply::Accepted);
-            content
-                .consents
-                .extend(accepted.map(|(id, reply)| (*id, reply.clone())));
-            if let Some(remembered) = mine
-                .holds
-                .as_ref()
-                .filter(|it| !self.record.is_claim_of_copy(it))
-            {
-                content.holds = Some(self.record.restore_progress(remembered));
-            }
-            let report = Report {
-                number: mine.number + 1,
-                ..content
-            };
-            self.record
-                .store_report(name, report, |origin| origin.is_local = false);
+            self.restore_own_report(remembered, name);
             has_changed = true;
         }
+
         // An operator has forgotten this node. A report with a new sequence number shows that it is alive.
         if self.replicated_state().is_forgotten(me) {
-            let report = self.record.own_report().cloned().unwrap_or_default();
-            let report = Report {
-                number: report.number + 1,
-                ..report
-            };
+            let mut report = self.record.own_report().cloned().unwrap_or_default();
+            report.number += 1;
             self.record
                 .store_report(name, report, |origin| origin.is_local = false);
         }
+
         self.drop_round_if_preempted();
         has_changed
+    }
+
+    /// Publishes a report that supersedes `remembered`, a peer's copy of one that this node's record has lost. It keeps the
+    /// accepted overrides and the data's progress from that copy.
+    fn restore_own_report(&mut self, remembered: &Report, name: &ClusterName) {
+        let mut report = self.record.own_report().cloned().unwrap_or_default();
+        report.number = remembered.number + 1;
+
+        // Accepting an override is irrevocable, so restore those acceptances.
+        for (id, reply) in &remembered.consents {
+            if *reply == OverrideReply::Accepted {
+                report.consents.insert(*id, OverrideReply::Accepted);
+            }
+        }
+
+        if let Some(claim) = &remembered.holds
+            && !self.record.is_claim_of_copy(claim)
+        {
+            report.holds = Some(self.record.restore_progress(claim));
+        }
+
+        self.record
+            .store_report(name, report, |origin| origin.is_local = false);
     }
 
     /// Removes all stored `forget` orders for the node.
@@ -319,7 +341,9 @@ impl PaxosInstance {
         if let Some(cluster) = cluster {
             let history = self.record.start_history_mut(cluster.id);
             history.named = true;
-            history.newcomer &= !cluster.established;
+            if cluster.established {
+                history.newcomer = false;
+            }
         }
     }
 
@@ -327,20 +351,20 @@ impl PaxosInstance {
     /// it has not accepted yet. The replies depend on the local `server`'s state, and are stored in the status that
     /// this node gossips. Returns true if any reply has changed.
     pub(crate) fn evaluate_overrides(&mut self, server: LocalServerDataState) -> bool {
-        let offers: Vec<OverrideProposal> =
+        let proposals: Vec<OverrideProposal> =
             override_proposal::list_proposals(self.replicated_state()).collect();
+
         let mut has_changed = false;
-        for OverrideProposal {
-            founding: initial_config,
-            missing,
-        } in offers
-        {
-            let Some(previous) = missing.get(&self.me()) else {
+        for proposal in proposals {
+            let Some(previous_reply) = proposal.missing.get(&self.me()) else {
                 continue;
             };
-            let reply = operator::reply_to_override(&self.record, &initial_config, server);
-            if previous.as_ref() != Some(&reply) {
-                self.update_report(|own| _ = own.consents.insert(initial_config.id(), reply));
+
+            let reply = operator::reply_to_override(&self.record, &proposal.founding, server);
+            if previous_reply.as_ref() != Some(&reply) {
+                self.update_report(|own| {
+                    own.consents.insert(proposal.founding.id(), reply);
+                });
                 has_changed = true;
             }
         }
@@ -352,36 +376,40 @@ impl PaxosInstance {
         let Some(name) = &self.record.cluster_name else {
             return;
         };
-        let (key, me) = (&self.record.key, self.record.key.id());
-        let ReplicatedState {
-            words: directives, ..
-        } = &mut self.record.knowledge;
-        let seen: BTreeSet<DirectiveId> = directives.keys().copied().collect();
-        let own = directives
+        let me = self.me();
+        let directives = &mut self.record.knowledge.words;
+
+        let last_own_number = directives
             .values()
             .filter(|directive| directive.node == me)
-            .map(|directive| directive.number);
-        let number = own.max().unwrap_or(0) + 1;
+            .map(|directive| directive.number)
+            .max();
         let directive = Directive {
             said: action,
             node: me,
-            number,
-            seen,
+            number: last_own_number.unwrap_or(0) + 1,
+            seen: directives.keys().copied().collect(),
             by,
         };
         directive.log();
-        directives.insert(directive.id(), Signed::new(key, name, directive));
+
+        let id = directive.id();
+        directives.insert(id, Signed::new(&self.record.key, name, directive));
         self.drop_round_if_preempted();
     }
 
     /// Ends this node's ballot if the node has promised a higher one, knows an active cluster or has accepted an
     /// override.
     fn drop_round_if_preempted(&mut self) {
-        let promised = self.record.promised;
-        let known = self.round.is_some()
-            && (self.record.knows_cluster() || self.record.pending_override().is_some());
-        self.round
-            .take_if(|round| known || promised > Some(round.ballot()));
+        let Some(round) = &self.round else { return };
+
+        let record = &self.record;
+        let has_promised_higher = record
+            .promised
+            .is_some_and(|promised| promised > round.ballot());
+        if has_promised_higher || record.knows_cluster() || record.pending_override().is_some() {
+            self.round = None;
+        }
     }
 
     /// Marks the persistent state as copied or rolled back, which stops this node from voting until it gets a new key.
@@ -394,7 +422,9 @@ impl PaxosInstance {
             .values()
             .any(|evidence| evidence.initial_config.is_some());
         if !is_founded {
-            self.record.doubt = self.record.doubt.max(Some(distrust));
+            let earlier = self.record.doubt.unwrap_or(distrust);
+            let most_severe = earlier.max(distrust);
+            self.record.doubt = Some(most_severe);
             self.round = None;
         }
     }
@@ -414,14 +444,15 @@ impl PaxosInstance {
             round,
             node: self.me(),
         };
+
         let mut paxos_round = PaxosRound::new(ballot, part.electorate.clone());
         self.oversized_electorate = None;
-        let answer = self
-            .record
-            .handle_prepare(&paxos_round.prepare(expectation), part);
+        let prepare = paxos_round.prepare(expectation);
+        let answer = self.record.handle_prepare(&prepare, part);
         let Body::Promise(promise) = answer else {
             return None;
         };
+
         paxos_round.add_promise(self.me(), *promise, expectation);
         self.round = Some(paxos_round);
         self.extend_electorate_from_local(part);
@@ -436,14 +467,19 @@ impl PaxosInstance {
         choose: impl FnOnce(&Promises) -> Option<Vec<Founder>>,
     ) -> bool {
         self.extend_electorate_from_local(part);
-        let (Some(round), Ok(expectation)) = (&mut self.round, part.terms) else {
+
+        let Some(round) = &mut self.round else {
             return false;
         };
-        if !round.propose(part.cluster_name, expectation, choose) {
+        let Ok(expectation) = part.terms else {
             return false;
+        };
+
+        let has_proposed = round.propose(part.cluster_name, expectation, choose);
+        if has_proposed {
+            self.cast_own_accept(part);
         }
-        self.cast_own_accept(part);
-        true
+        has_proposed
     }
 
     /// Lets any quorum complete the ballot from now on, instead of requiring every proposed initial cluster member.
@@ -455,17 +491,20 @@ impl PaxosInstance {
         self.cast_own_accept(part);
     }
 
+    /// Passes the ballot's phase 2 request to this node's own acceptor, if that vote is wanted and still outstanding.
     fn cast_own_accept(&mut self, part: &Participation<'_>) {
         let me = self.me();
-        let (Some(round), Ok(expectation)) = (&mut self.round, part.terms) else {
-            return;
-        };
+        let Some(round) = &mut self.round else { return };
+        let Ok(expectation) = part.terms else { return };
         if !round.should_send_accept(me) || round.has_responded(me) {
             return;
         }
-        if let Some(accept) = round.accept(expectation)
-            && let Body::Accepted(acceptance) = self.record.handle_accept(&accept, part)
-        {
+
+        let Some(accept) = round.accept(expectation) else {
+            return;
+        };
+        let response = self.record.handle_accept(&accept, part);
+        if let Body::Accepted(acceptance) = response {
             round.add_accepted(*acceptance, part.cluster_name, expectation);
         }
     }

@@ -16,7 +16,7 @@ use crate::{
             },
         },
         peer_view::{Attestation, Contact, PeerViewEntry, SeedListing},
-        storage::distrust_reasons::UntrustedRecord,
+        storage::{distrust_reasons::UntrustedRecord, record::BootstrapRecord},
     },
     node::{NodeId, Role},
 };
@@ -39,32 +39,17 @@ impl BallotPreconditions {
     pub(crate) fn check(inputs: &DecisionInputs, paxos: &PaxosInstance, now: Instant) -> Self {
         let record = paxos.record();
         let config = inputs.config();
-        let mut reasons = Vec::new();
-        let mut eligible = BTreeSet::new();
-        let mut wake = None;
-        reasons.extend(inputs.fault().cloned());
-        reasons.extend(record.doubt.map(UntrustedRecord::reason));
-        // This only blocks the ballot. The decision reports the pending override instead.
-        if record.pending_override().is_some() {
-            reasons.push(Reason::AboutToAgree);
-        }
-        if inputs.server_holds_data() {
-            reasons.push(Reason::ServerHoldsData);
-        }
-        let peer_view = inputs.peer_view();
-        let alive = peer_view.nodes.values().filter(|node| node.is_alive());
-        // If a peer advertises a cluster, wait to learn about it, unless it is already known here as retired.
-        let is_news = |id: &ClusterId| !record.knowledge.foundings.contains_key(id);
-        if let Some(cluster_id) = alive
-            .clone()
-            .filter_map(|node| node.cluster_id)
-            .find(is_news)
-        {
+        let mut reasons = local_obstacles(inputs, record);
+
+        if let Some(cluster_id) = unknown_advertised_cluster(inputs, record) {
             reasons.push(Reason::Learning { cluster_id });
         }
         let incompatible = inputs.protocols().reason(inputs.electorate());
-        let is_blocked = incompatible.is_some();
+        let has_incompatible_peer = incompatible.is_some();
         reasons.extend(incompatible);
+
+        let mut eligible = BTreeSet::new();
+        let mut next_deadline = None;
         if config.role == Role::Observer {
             reasons.push(Reason::Observer);
         } else if let BootstrapPolicy::Only(cluster_id) = config.admission {
@@ -75,32 +60,70 @@ impl BallotPreconditions {
             eligible = eligible_servers(inputs, expectation, record.node_id());
             check_servers(inputs, paxos, expectation, eligible.len(), &mut reasons);
             // These reasons would describe an incompatible peer as silent.
-            if !is_blocked {
+            if !has_incompatible_peer {
                 check_server_limit(inputs, paxos, expectation, &eligible, now, &mut reasons);
-                wake = check_seeds(inputs, now, &mut reasons);
+                next_deadline = check_seeds(inputs, now, &mut reasons);
             }
         } else {
             reasons.push(Reason::ExpectNotSet);
         }
-        let needs_others = config
-            .terms
-            .as_ref()
-            .is_none_or(|expectation| expectation.expect() > 1);
-        if alive.count() == 0 && needs_others && !is_blocked {
-            reasons.push(if peer_view.seeds == 0 {
-                Reason::NoSeeds
-            } else {
-                Reason::Alone
-            });
+
+        if !has_incompatible_peer {
+            reasons.extend(isolation_reason(inputs));
         }
         Self {
             reasons,
             eligible,
-            next_deadline: wake,
+            next_deadline,
         }
     }
 }
 
+/// Returns the reasons against a ballot that lie in this agent's own state or in its server's.
+fn local_obstacles(inputs: &DecisionInputs, record: &BootstrapRecord) -> Vec<Reason> {
+    let mut reasons = Vec::new();
+    reasons.extend(inputs.fault().cloned());
+    reasons.extend(record.doubt.map(UntrustedRecord::reason));
+
+    // This only blocks the ballot. The decision reports the pending override instead.
+    if record.pending_override().is_some() {
+        reasons.push(Reason::AboutToAgree);
+    }
+    if inputs.server_holds_data() {
+        reasons.push(Reason::ServerHoldsData);
+    }
+    reasons
+}
+
+/// Returns a cluster that a live peer advertises, unless it is already known here as retired.
+fn unknown_advertised_cluster(
+    inputs: &DecisionInputs,
+    record: &BootstrapRecord,
+) -> Option<ClusterId> {
+    let peers = inputs.peer_view().nodes.values();
+    peers
+        .filter(|node| node.is_alive())
+        .filter_map(|node| node.cluster_id)
+        .find(|id| !record.knowledge.foundings.contains_key(id))
+}
+
+/// Returns the reason to wait if this node needs other servers, but knows no live peer.
+fn isolation_reason(inputs: &DecisionInputs) -> Option<Reason> {
+    let peer_view = inputs.peer_view();
+    let expectation = inputs.config().terms.as_ref();
+    let needs_others = expectation.is_none_or(|expectation| expectation.expect() > 1);
+    if !needs_others || peer_view.nodes.values().any(PeerViewEntry::is_alive) {
+        return None;
+    }
+
+    if peer_view.seeds == 0 {
+        Some(Reason::NoSeeds)
+    } else {
+        Some(Reason::Alone)
+    }
+}
+
+/// Returns the servers that could become initial members now, including this one.
 fn eligible_servers(
     inputs: &DecisionInputs,
     expectation: &FounderExpectation,
@@ -110,23 +133,25 @@ fn eligible_servers(
     let is_large = expectation
         .large_quorum(inputs.electorate().len())
         .is_some();
-    let fits = |node: &&PeerViewEntry| {
-        (node.contact == Contact::Direct || is_large)
-            && node.cluster_id.is_none()
-            && node.attestation != Attestation::HoldsData
-            && node.expect.map(usize::from) == Some(expectation.expect())
-            && node.named == expectation.named_digest()
-    };
-    let others = inputs
-        .alive_servers()
-        .filter(fits)
-        .map(|node| node.founder.id);
-    others
-        .chain([me])
-        .filter(|id| expectation.counts(*id))
-        .collect()
+    let named = expectation.named_digest();
+
+    let mut eligible = BTreeSet::from([me]);
+    for node in inputs.alive_servers() {
+        let is_in_contact = node.contact == Contact::Direct || is_large;
+        let is_unused = node.cluster_id.is_none() && node.attestation != Attestation::HoldsData;
+        let has_same_settings =
+            node.expect.map(usize::from) == Some(expectation.expect()) && node.named == named;
+        if is_in_contact && is_unused && has_same_settings {
+            eligible.insert(node.founder.id);
+        }
+    }
+
+    eligible.retain(|id| expectation.counts(*id));
+    eligible
 }
 
+/// Checks that this node may vote under `expectation`, that the `have` eligible servers are enough, and that no live server
+/// has other settings.
 fn check_servers(
     inputs: &DecisionInputs,
     paxos: &PaxosInstance,
@@ -135,10 +160,11 @@ fn check_servers(
     reasons: &mut Vec<Reason>,
 ) {
     let record = paxos.record();
+    let accepted = record.binding_accept();
     let expect = expectation.expect();
-    if let Some(accepted) = record
-        .binding_accept()
-        .filter(|accepted| accepted.terms != *expectation)
+
+    if let Some(accepted) = accepted
+        && accepted.terms != *expectation
     {
         reasons.push(Reason::TermsChanged {
             accepted: accepted.terms.expect(),
@@ -148,8 +174,9 @@ fn check_servers(
     if !expectation.counts(record.node_id()) {
         reasons.push(Reason::NotNamed);
     }
+
     // With `--founders`, a majority is enough to complete a configuration that was already accepted.
-    let need = if record.binding_accept().is_some() {
+    let need = if accepted.is_some() {
         expectation.quorum()
     } else {
         expect
@@ -157,35 +184,47 @@ fn check_servers(
     if have < need {
         reasons.push(Reason::TooFewServers { have, need });
     }
-    let differs = |node: &PeerViewEntry| {
-        let theirs = node
-            .expect
-            .filter(|theirs| usize::from(*theirs) != expect)?;
-        node.cluster_id.is_none().then(|| OtherExpect {
-            name: node.founder.name.clone(),
-            expect: theirs,
-        })
-    };
-    let others: Vec<_> = inputs.alive_servers().filter_map(differs).collect();
-    if !others.is_empty() {
-        reasons.push(Reason::ExpectMismatch {
-            expect,
-            others: DisplayList(others),
-        });
-    }
+
+    check_peer_settings(inputs, expectation, reasons);
+}
+
+/// Checks that every live server that waits to bootstrap has the same `--bootstrap-expect` or `--founders` as this one.
+fn check_peer_settings(
+    inputs: &DecisionInputs,
+    expectation: &FounderExpectation,
+    reasons: &mut Vec<Reason>,
+) {
+    let expect = expectation.expect();
     let named = expectation.named_digest();
-    let is_other = |node: &&PeerViewEntry| {
-        node.cluster_id.is_none() && node.expect.is_some() && node.named != named
-    };
-    let others: Vec<_> = inputs
+
+    let mut with_other_count = Vec::new();
+    let mut with_other_founders = Vec::new();
+    for node in inputs
         .alive_servers()
-        .filter(is_other)
-        .map(|node| node.founder.name.clone())
-        .collect();
-    if !others.is_empty() {
-        reasons.push(Reason::FoundersDiffer {
-            others: DisplayList(others),
-        });
+        .filter(|node| node.cluster_id.is_none())
+    {
+        let Some(their_count) = node.expect else {
+            continue;
+        };
+        let name = &node.founder.name;
+        if usize::from(their_count) != expect {
+            with_other_count.push(OtherExpect {
+                name: name.clone(),
+                expect: their_count,
+            });
+        }
+        if node.named != named {
+            with_other_founders.push(name.clone());
+        }
+    }
+
+    if !with_other_count.is_empty() {
+        let others = DisplayList(with_other_count);
+        reasons.push(Reason::ExpectMismatch { expect, others });
+    }
+    if !with_other_founders.is_empty() {
+        let others = DisplayList(with_other_founders);
+        reasons.push(Reason::FoundersDiffer { others });
     }
 }
 
@@ -198,22 +237,28 @@ fn check_server_limit(
     now: Instant,
     reasons: &mut Vec<Reason>,
 ) {
-    let (Some(limit), Some(small_limit)) = (expectation.server_limit(), expectation.most_servers())
-    else {
+    let Some(limit) = expectation.server_limit() else {
         return;
     };
+    let Some(small_limit) = expectation.most_servers() else {
+        return;
+    };
+
     let counted = inputs.electorate();
     let voting = eligible
         .iter()
         .filter(|id| counted.ids.contains_key(id))
         .count();
-    // See `PaxosRound::can_propose`.
+
+    // A large ballot needs all but N - 1 of the counted servers, and all of them to adopt an accepted configuration. See
+    // `PaxosRound::can_propose`.
     let may_be_absent = if paxos.record().binding_accept().is_some() {
         0
     } else {
         expectation.expect() - 1
     };
     let max = (voting + may_be_absent).clamp(small_limit, limit);
+
     if counted.len() > max {
         reasons.push(too_many_servers_reason(inputs, counted, max, now));
     } else if let Some(electorate) = paxos.oversized_electorate() {
@@ -223,13 +268,11 @@ fn check_server_limit(
 
 /// Describes an unanswered seed address, with how long it has been unresponsive and which providers list it.
 fn describe_unanswered_seed(inputs: &DecisionInputs, addr: SocketAddr, now: Instant) -> SilentAddr {
-    let listed = inputs
-        .peer_view()
-        .unanswered_seeds
-        .get(&addr)
-        .map(|SeedListing { since, by }| {
-            (now.saturating_duration_since(*since).into(), by.clone())
-        });
+    let listing = inputs.peer_view().unanswered_seeds.get(&addr);
+    let listed = listing.map(|SeedListing { since, by }| {
+        let silence = now.saturating_duration_since(*since);
+        (silence.into(), by.clone())
+    });
     SilentAddr { addr, listed }
 }
 
@@ -240,78 +283,79 @@ pub(super) fn too_many_servers_reason(
     max: usize,
     now: Instant,
 ) -> Reason {
-    let name = |(id, addr): (&NodeId, &SocketAddr)| {
-        let name = inputs.name_of(*id);
-        let id = id.to_string();
-        (
-            if name == id {
-                id
-            } else {
-                format!("{name} ({id})")
-            },
-            *addr,
-        )
-    };
     // A long list is truncated for display, so the servers that are down come first.
     let mut servers: Vec<_> = electorate.ids.iter().collect();
     servers.sort_by_cached_key(|(id, _)| inputs.is_alive(**id));
-    let who = ElectorateSummary {
-        servers: servers.into_iter().map(name).collect(),
-        silent: electorate
-            .silent
-            .iter()
-            .map(|addr| describe_unanswered_seed(inputs, *addr, now))
-            .collect(),
-    };
+
+    let servers = servers
+        .into_iter()
+        .map(|(id, addr)| (name_with_id(inputs, *id), *addr))
+        .collect();
+    let silent = electorate
+        .silent
+        .iter()
+        .map(|addr| describe_unanswered_seed(inputs, *addr, now))
+        .collect();
     Reason::TooManyServers {
         known: electorate.len(),
         most: max,
-        who,
+        who: ElectorateSummary { servers, silent },
     }
 }
 
+/// Returns `NAME (ID)`, or only the id if the node's name is unknown.
+fn name_with_id(inputs: &DecisionInputs, id: NodeId) -> String {
+    let name = inputs.name_of(id);
+    let id = id.to_string();
+    if name == id {
+        id
+    } else {
+        format!("{name} ({id})")
+    }
+}
+
+/// Checks that the providers' lists are complete, and that every seed has answered or timed out. Returns the time at which
+/// the next seed times out.
 fn check_seeds(
     inputs: &DecisionInputs,
     now: Instant,
     reasons: &mut Vec<Reason>,
 ) -> Option<Instant> {
     let config = inputs.config();
-    let timeout = config.timing.patience;
-    let counts = |addr: &SocketAddr| inputs.electorate().silent.contains(addr);
-    let unanswered = &inputs.peer_view().unanswered_seeds;
-    // Skip addresses that an operator has declared gone.
-    let unanswered: Vec<(&SocketAddr, Instant)> = unanswered
-        .iter()
-        .filter(|(addr, _)| counts(addr))
-        .map(|(addr, listed)| (addr, listed.since))
-        .collect();
-    let strict = config.seed_gate == SeedGate::Strict;
-    let unchecked = &inputs.protocols().unchecked;
-    let holds = unanswered
-        .iter()
-        .filter(|(addr, since)| strict || now < *since + timeout || unchecked.contains(addr));
-    let addrs: Vec<_> = holds
-        .map(|(addr, _)| describe_unanswered_seed(inputs, **addr, now))
-        .collect();
+    let is_strict = config.seed_gate == SeedGate::Strict;
 
     let coverage = inputs.seed_coverage();
     if coverage.is_partial {
-        reasons.push(WaitCause::PARTIAL_SEEDS.reason(
-            "",
-            "wait until it ends; the provider's warning in the log has details",
-        ));
+        let remedy = "wait until it ends; the provider's warning in the log has details";
+        reasons.push(WaitCause::PARTIAL_SEEDS.reason("", remedy));
     }
-    if coverage.is_first_poll_running || strict && inputs.peer_view().unheard_providers {
+    let awaits_provider = is_strict && inputs.peer_view().unheard_providers;
+    if coverage.is_first_poll_running || awaits_provider {
         reasons.push(Reason::UnheardProviders);
     }
-    if !addrs.is_empty() {
+
+    let mut awaited = Vec::new();
+    let mut timeouts = Vec::new();
+    for (addr, listing) in &inputs.peer_view().unanswered_seeds {
+        // Skip addresses that an operator has declared gone.
+        if !inputs.electorate().silent.contains(addr) {
+            continue;
+        }
+
+        let times_out_at = listing.since + config.timing.patience;
+        let has_timed_out = times_out_at <= now;
+        if is_strict || !has_timed_out || inputs.protocols().unchecked.contains(addr) {
+            awaited.push(describe_unanswered_seed(inputs, *addr, now));
+        }
+        if !is_strict && !has_timed_out {
+            timeouts.push(times_out_at);
+        }
+    }
+
+    if !awaited.is_empty() {
         reasons.push(Reason::UnheardSeeds {
-            addrs: DisplayList(addrs),
+            addrs: DisplayList(awaited),
         });
     }
-    unanswered
-        .iter()
-        .map(|(_, since)| *since + timeout)
-        .filter(|end| !strict && *end > now)
-        .min()
+    timeouts.into_iter().min()
 }

@@ -45,44 +45,57 @@ impl Proposer<'_> {
     pub(crate) fn drive(mut self, preconditions: BallotPreconditions) -> Vec<Reason> {
         let mut reasons = preconditions.reasons;
         self.track_absent_founders();
-        let mismatch = |reason: &Reason| {
+
+        let takes_part = self.inputs.participation().terms.is_ok();
+        let do_settings_differ = reasons.iter().any(|reason| {
             matches!(
                 reason,
                 Reason::ExpectMismatch { .. } | Reason::FoundersDiffer { .. }
             )
-        };
-        let takes_part = self.inputs.participation().terms.is_ok();
-        if self.paxos.round().is_some() && (!takes_part || reasons.iter().any(mismatch)) {
+        });
+        let must_abandon = !takes_part || do_settings_differ;
+        if must_abandon && self.paxos.round().is_some() {
             self.paxos.abandon_round();
             self.timers.on_ballot_failed(self.now);
         }
+
+        // A new ballot needs all preconditions, a stable set of servers, and the end of the backoff.
         if self.paxos.round().is_none() {
             if !reasons.is_empty() {
                 self.timers.reset_settle_timer();
                 self.timers.wake_at(preconditions.next_deadline);
                 return reasons;
             }
-            let settled = self.timers.settles_at(&preconditions.eligible, self.now);
-            if self.now < settled {
-                self.timers.wake_at(settled);
+
+            let settles_at = self.timers.settles_at(&preconditions.eligible, self.now);
+            if self.now < settles_at {
+                self.timers.wake_at(settles_at);
                 return vec![Reason::Settling];
             }
-            let attempt = self.timers.next_attempt(self.now);
-            if attempt <= self.now {
+
+            let attempt_at = self.timers.next_attempt(self.now);
+            if attempt_at <= self.now {
                 self.start();
             } else {
-                self.timers.wake_at(attempt);
+                self.timers.wake_at(attempt_at);
             }
         }
+
         self.advance();
-        let missing = self
-            .paxos
-            .round()
-            .map(|round| self.pending_acceptors(round))
-            .unwrap_or_default();
+        self.describe_progress(&mut reasons);
+        reasons
+    }
+
+    /// Adds the reasons that say how far the ballot has come, and whose responses it lacks.
+    fn describe_progress(&self, reasons: &mut Vec<Reason>) {
+        let missing = match self.paxos.round() {
+            Some(round) => self.pending_acceptors(round),
+            None => BTreeSet::new(),
+        };
         if reasons.is_empty() && missing.is_empty() {
             reasons.extend(self.too_few_promises_reason());
         }
+
         reasons.push(match self.paxos.record().promised {
             None => Reason::AboutToAgree,
             Some(ballot) if missing.is_empty() => Reason::Agreeing { ballot },
@@ -91,15 +104,15 @@ impl Proposer<'_> {
                 missing: DisplayList(missing.into_iter().collect()),
             },
         });
-        reasons
     }
 
     /// Returns the reason to wait if a large ballot lacks promises. The missing servers may be known only to acceptors.
     fn too_few_promises_reason(&self) -> Option<Reason> {
-        let (round, expectation) = (self.paxos.round()?, self.inputs.config().terms.as_ref()?);
-        let max = round
-            .insufficient_promises(expectation)?
-            .max(expectation.most_servers()?);
+        let round = self.paxos.round()?;
+        let expectation = self.inputs.config().terms.as_ref()?;
+        let promises = round.insufficient_promises(expectation)?;
+
+        let max = promises.max(expectation.most_servers()?);
         Some(preconditions::too_many_servers_reason(
             self.inputs,
             round.electorate(),
@@ -112,20 +125,20 @@ impl Proposer<'_> {
     /// directly. When such a timeout expires, a ballot stops requiring that initial member's vote and needs only a
     /// quorum.
     fn track_absent_founders(&mut self) {
-        let listed = self
-            .paxos
-            .record()
-            .binding_accept()
-            .into_iter()
-            .flat_map(|accepted| accepted.founding.ids());
-        let known = &self.inputs.peer_view().nodes;
-        let here = |id: &NodeId| {
-            known
-                .get(id)
-                .is_some_and(|node| node.contact == Contact::Direct)
-        };
-        let me = self.paxos.me();
-        let absent = listed.filter(|id| *id != me && !here(id)).collect();
+        let peers = &self.inputs.peer_view().nodes;
+        let mut absent = BTreeSet::new();
+
+        if let Some(accepted) = self.paxos.record().binding_accept() {
+            for id in accepted.founding.ids() {
+                let is_in_contact = peers
+                    .get(&id)
+                    .is_some_and(|node| node.contact == Contact::Direct);
+                if id != self.paxos.me() && !is_in_contact {
+                    absent.insert(id);
+                }
+            }
+        }
+
         self.timers.set_absent_founders(&absent, self.now);
     }
 
@@ -139,97 +152,126 @@ impl Proposer<'_> {
     /// Advances the current ballot as far as the responses received so far allow.
     fn advance(&mut self) {
         self.try_propose();
-        if self.has_founder_timed_out() {
+
+        let has_timed_out = self.poll_founder_timeout();
+        if has_timed_out {
             self.paxos.relax(&self.inputs.participation());
             self.timers.reset_resend_timer();
             self.try_propose();
         }
-        if let Some(state) = self.paxos.conclude(&self.inputs.participation()) {
-            self.outbox
-                .push_to_all(self.inputs.replica_ids(), &Body::state_push(state));
-            return;
+
+        match self.paxos.conclude(&self.inputs.participation()) {
+            Some(state) => {
+                let push = Body::state_push(state);
+                self.outbox.push_to_all(self.inputs.replica_ids(), &push);
+            }
+            None => self.send_pending_requests(),
         }
-        self.send_pending_requests();
     }
 
     /// Enters phase 2 once a quorum has promised and the other servers have either responded or timed out.
     fn try_propose(&mut self) {
-        let (Some(expectation), Some(round)) = (&self.inputs.config().terms, self.paxos.round())
-        else {
+        let Some(expectation) = &self.inputs.config().terms else {
+            return;
+        };
+        let Some(round) = self.paxos.round() else {
             return;
         };
         if !round.can_propose(expectation) {
             return;
         }
-        let all_answered = self.pending_acceptors(round).is_empty();
+
+        let have_all_answered = self.pending_acceptors(round).is_empty();
         let extra_retries = if self.lacks_a_zone(round) {
             MISSING_ZONE_RETRIES
         } else {
             0
         };
-        let until = self.timers.gather_until(extra_retries, self.now);
-        if !all_answered && self.now < until {
-            self.timers.wake_at(until);
+        let gather_until = self.timers.gather_until(extra_retries, self.now);
+        if !have_all_answered && self.now < gather_until {
+            self.timers.wake_at(gather_until);
             return;
         }
-        let known = &self.inputs.peer_view().nodes;
+
+        let peers = &self.inputs.peer_view().nodes;
         let part = self.inputs.participation();
-        if self.paxos.propose(&part, |promises| {
-            choose_founders(expectation, promises, known)
-        }) {
+        let has_proposed = self.paxos.propose(&part, |promises| {
+            choose_founders(expectation, promises, peers)
+        });
+        if has_proposed {
             self.timers.reset_resend_timer();
         }
     }
 
     /// Returns true if a zone has live servers, but none of them has promised.
     fn lacks_a_zone(&self, round: &PaxosRound) -> bool {
-        let known = &self.inputs.peer_view().nodes;
-        let zone = |id: &NodeId| known.get(id)?.zone.as_deref();
-        let promised = known
+        let peers = &self.inputs.peer_view().nodes;
+        let zone_of = |id: &NodeId| peers.get(id)?.zone.as_deref();
+
+        let mut covered: BTreeSet<&str> = peers
             .keys()
             .filter(|id| round.has_responded(**id))
-            .filter_map(zone);
-        let covered: BTreeSet<_> = promised.chain(self.inputs.participation().zone).collect();
+            .filter_map(zone_of)
+            .collect();
+        if let Some(own_zone) = self.inputs.participation().zone {
+            covered.insert(own_zone);
+        }
+
         self.pending_acceptors(round)
             .iter()
-            .filter_map(zone)
+            .filter_map(zone_of)
             .any(|zone| !covered.contains(zone))
     }
 
     /// Returns true if the ballot has waited too long (`BallotTiming::patience`) for the vote of a proposed initial
     /// cluster member. The caller then lets any quorum complete the ballot.
-    fn has_founder_timed_out(&mut self) -> bool {
-        let (Some(round), Some(expectation)) = (self.paxos.round(), &self.inputs.config().terms)
-        else {
+    fn poll_founder_timeout(&mut self) -> bool {
+        let Some(round) = self.paxos.round() else {
+            return false;
+        };
+        let Some(expectation) = &self.inputs.config().terms else {
             return false;
         };
         if round.is_relaxed() {
             return false;
         }
+
         let missing = round.missing_founders(expectation);
-        missing
+        for id in &missing {
+            self.timers.start_response_timeout(*id, self.now);
+        }
+
+        let deadlines = missing
             .iter()
-            .for_each(|id| self.timers.start_response_timeout(*id, self.now));
-        let first = missing
-            .iter()
-            .filter_map(|id| self.timers.response_deadline(*id))
-            .min();
-        self.timers.wake_at(first.filter(|first| *first > self.now));
-        first.is_some_and(|first| first <= self.now)
+            .filter_map(|id| self.timers.response_deadline(*id));
+        let Some(first_deadline) = deadlines.min() else {
+            return false;
+        };
+        if self.now < first_deadline {
+            self.timers.wake_at(first_deadline);
+            return false;
+        }
+        true
     }
 
     /// Sends the current request to the servers that have not responded, at most once per `retry` interval.
     fn send_pending_requests(&mut self) {
-        let (Some(round), Some(expectation)) = (self.paxos.round(), &self.inputs.config().terms)
-        else {
+        let Some(round) = self.paxos.round() else {
             return;
         };
-        if self.timers.poll_resend(self.now) {
-            let request = round.current_request(expectation);
-            for id in self.pending_acceptors(round) {
-                self.timers.start_response_timeout(id, self.now);
-                self.outbox.push(id, request.clone());
-            }
+        let Some(expectation) = &self.inputs.config().terms else {
+            return;
+        };
+
+        let is_due = self.timers.poll_resend(self.now);
+        if !is_due {
+            return;
+        }
+
+        let request = round.current_request(expectation);
+        for id in self.pending_acceptors(round) {
+            self.timers.start_response_timeout(id, self.now);
+            self.outbox.push(id, request.clone());
         }
     }
 
@@ -251,34 +293,36 @@ impl Proposer<'_> {
 fn choose_founders(
     expectation: &FounderExpectation,
     promises: &Promises,
-    known: &BTreeMap<NodeId, PeerViewEntry>,
+    peers: &BTreeMap<NodeId, PeerViewEntry>,
 ) -> Option<Vec<Founder>> {
-    match expectation {
-        FounderExpectation::Named(named) => named
-            .ids()
-            .iter()
-            .map(|id| {
-                let promised = promises.get(id).map(|promise| promise.founder.clone());
-                promised.or_else(|| known.get(id).map(|node| node.founder.clone()))
-            })
-            .collect(),
-        FounderExpectation::Count(_) => Some(pick_across_zones(promises, expectation.expect())),
+    let FounderExpectation::Named(named) = expectation else {
+        return Some(pick_across_zones(promises, expectation.expect()));
+    };
+
+    let mut founders = Vec::new();
+    for id in named.ids() {
+        let founder = match promises.get(id) {
+            Some(promise) => &promise.founder,
+            None => &peers.get(id)?.founder,
+        };
+        founders.push(founder.clone());
     }
+    Some(founders)
 }
 
 /// Picks `count` of the servers that promised, round-robin across their zones.
 fn pick_across_zones(promises: &Promises, count: usize) -> Vec<Founder> {
-    let mut taken: BTreeMap<Option<&str>, usize> = BTreeMap::new();
-    let mut rounds: Vec<(usize, &Founder)> = promises
-        .values()
-        .map(|promise| {
-            let round = taken.entry(promise.zone.as_deref()).or_default();
-            *round += 1;
-            (*round, &promise.founder)
-        })
-        .collect();
-    rounds.sort_by_key(|(round, founder)| (*round, founder.id));
-    rounds
+    let mut servers_per_zone: BTreeMap<Option<&str>, usize> = BTreeMap::new();
+    let mut ranked: Vec<(usize, &Founder)> = Vec::new();
+    for promise in promises.values() {
+        let rank_in_zone = servers_per_zone.entry(promise.zone.as_deref()).or_default();
+        *rank_in_zone += 1;
+        ranked.push((*rank_in_zone, &promise.founder));
+    }
+
+    // The first server of every zone comes before the second of any.
+    ranked.sort_by_key(|(rank_in_zone, founder)| (*rank_in_zone, founder.id));
+    ranked
         .into_iter()
         .take(count)
         .map(|(_, founder)| founder.clone())

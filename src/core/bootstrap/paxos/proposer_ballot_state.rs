@@ -80,7 +80,7 @@ impl PaxosRound {
     /// because its configuration was selected from the promises of a smaller quorum.
     #[must_use]
     pub(crate) fn set_large_quorum(&mut self, quorum: Option<usize>) -> bool {
-        let has_grown = quorum > self.large_quorum;
+        let has_grown = quorum.is_some_and(|new| self.large_quorum.is_none_or(|old| new > old));
         self.large_quorum = quorum;
         !has_grown || matches!(self.phase, BallotPhase::Preparing(_))
     }
@@ -90,7 +90,8 @@ impl PaxosRound {
         let BallotPhase::Preparing(promises) = &self.phase else {
             return None;
         };
-        (self.large_quorum.is_some() && !self.can_propose(expectation)).then_some(promises.len())
+        let needs_more = self.large_quorum.is_some() && !self.can_propose(expectation);
+        needs_more.then_some(promises.len())
     }
 
     pub(crate) fn ballot(&self) -> Ballot {
@@ -118,25 +119,15 @@ impl PaxosRound {
 
     /// Builds the phase 2 request, or returns `None` during phase 1.
     pub(crate) fn accept(&self, expectation: &FounderExpectation) -> Option<Accept> {
-        match &self.phase {
-            BallotPhase::Preparing(_) => None,
-            BallotPhase::Accepting {
-                founding: initial_config,
-                ..
-            } => {
-                let (expectation, initial_config, electorate) = (
-                    expectation.clone(),
-                    initial_config.clone(),
-                    self.electorate.clone(),
-                );
-                Some(Accept {
-                    ballot: self.ballot,
-                    terms: expectation,
-                    founding: initial_config,
-                    counted: electorate,
-                })
-            }
-        }
+        let BallotPhase::Accepting { founding, .. } = &self.phase else {
+            return None;
+        };
+        Some(Accept {
+            ballot: self.ballot,
+            terms: expectation.clone(),
+            founding: founding.clone(),
+            counted: self.electorate.clone(),
+        })
     }
 
     /// Builds the request for the current phase.
@@ -200,15 +191,18 @@ impl PaxosRound {
         expectation: &FounderExpectation,
         alive: impl Iterator<Item = NodeId>,
     ) -> BTreeSet<NodeId> {
-        let asked = |id: &NodeId| {
-            expectation.counts(*id)
-                && (matches!(self.phase, BallotPhase::Preparing(_)) || self.should_send_accept(*id))
-        };
-        let founders = self.missing_founders(expectation);
-        let targets = alive.filter(asked).chain(founders);
-        targets
-            .filter(|id| *id != self.ballot.node && !self.has_responded(*id))
-            .collect()
+        let is_preparing = matches!(self.phase, BallotPhase::Preparing(_));
+        let mut pending = self.missing_founders(expectation);
+        for id in alive {
+            let is_asked = is_preparing || self.should_send_accept(id);
+            if is_asked && expectation.counts(id) && !self.has_responded(id) {
+                pending.insert(id);
+            }
+        }
+
+        let proposer = self.ballot.node;
+        pending.remove(&proposer);
+        pending
     }
 
     /// Returns the proposed initial cluster members that have not responded in the current Paxos phase. A ballot waits
@@ -268,18 +262,21 @@ impl PaxosRound {
         if !self.can_propose(expectation) {
             return false;
         }
-        let initial_config = match highest_accepted(promises) {
-            Some(accepted) => Some(accepted.founding.clone()),
-            None => choose(promises)
-                .map(|founders| InitialConfig::new(cluster_name, self.ballot, founders, None)),
-        };
-        let Some(initial_config) = initial_config else {
+
+        let initial_config = if let Some(accepted) = highest_accepted(promises) {
+            accepted.founding.clone()
+        } else if let Some(founders) = choose(promises) {
+            InitialConfig::new(cluster_name, self.ballot, founders, None)
+        } else {
             return false;
         };
-        let all_promised = initial_config.ids().all(|id| promises.contains_key(&id));
-        if !(self.is_relaxed || all_promised) || !initial_config.matches_expectation(expectation) {
+
+        let have_all_founders_promised = initial_config.ids().all(|id| promises.contains_key(&id));
+        let has_enough_promises = self.is_relaxed || have_all_founders_promised;
+        if !has_enough_promises || !initial_config.matches_expectation(expectation) {
             return false;
         }
+
         self.phase = BallotPhase::Accepting {
             founding: initial_config,
             accepted: BTreeMap::new(),
@@ -312,28 +309,39 @@ impl PaxosRound {
         else {
             return None;
         };
-        let all = initial_config.ids().all(|id| accepted.contains_key(&id));
-        let quorum = self.is_relaxed && accepted.len() >= expectation.quorum();
-        if !(all || quorum)
-            || self
-                .large_quorum
-                .is_some_and(|needed| accepted.len() < needed)
+
+        let have_all_founders_accepted = initial_config.ids().all(|id| accepted.contains_key(&id));
+        let has_relaxed_quorum = self.is_relaxed && accepted.len() >= expectation.quorum();
+        if !have_all_founders_accepted && !has_relaxed_quorum {
+            return None;
+        }
+        if self
+            .large_quorum
+            .is_some_and(|needed| accepted.len() < needed)
         {
             return None;
         }
+
         let mut acceptances: Vec<_> = accepted.values().cloned().collect();
         if self.large_quorum.is_some() {
-            // Every agent stores, forwards and verifies the certificate, which is valid with N acceptances.
+            // Every agent stores, forwards and verifies the certificate, which is valid with N acceptances. Those of the
+            // founders sort first, and so are kept.
             acceptances
                 .sort_by_key(|acceptance| initial_config.founder(acceptance.signer()).is_none());
             acceptances.truncate(expectation.quorum());
         }
-        Certificate::new(initial_config.clone(), acceptances)
-            .inspect_err(|error| {
-                tracing::error!(%error, "the chosen initial cluster members were agreed, but the signed votes \
-                    for them are not valid")
-            })
-            .ok()
+
+        match Certificate::new(initial_config.clone(), acceptances) {
+            Ok(certificate) => Some(certificate),
+            Err(error) => {
+                tracing::error!(
+                    %error,
+                    "the chosen initial cluster members were agreed, but the signed votes for \
+                     them are not valid"
+                );
+                None
+            }
+        }
     }
 }
 

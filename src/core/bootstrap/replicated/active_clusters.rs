@@ -7,8 +7,8 @@ use std::{
 };
 
 use super::{
-    authoritative_reports::{IsAlive, ReportAuthority},
-    signed_server_report::{ReportRef, VoterListGeneration},
+    authoritative_reports::{IsAlive, ReportAuthority, VoterListSelection},
+    signed_server_report::{GroupReport, ReportRef, ServerDataClaim, VoterListGeneration},
     state::{DirectiveScope, ReplicatedState},
 };
 use crate::{
@@ -24,7 +24,6 @@ use crate::{
             forget_directive::NodeTombstone,
             override_proposal,
         },
-        paxos::certificate::Certificate,
     },
     node::NodeId,
 };
@@ -49,7 +48,42 @@ pub(crate) struct ClusterEvidence<'a> {
     pub(crate) reporters: BTreeSet<NodeId>,
 }
 
+impl ClusterEvidence<'_> {
+    /// Returns true if the node `id` is one of the cluster's initial members.
+    pub(crate) fn has_founder(&self, id: NodeId) -> bool {
+        self.initial_config
+            .as_ref()
+            .is_some_and(|initial_config| initial_config.founder(id).is_some())
+    }
+}
+
 impl ReplicatedState {
+    /// Returns the voter lists in all reports, whichever cluster they belong to.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &GroupReport> {
+        self.reports
+            .values()
+            .filter_map(|report| report.group.as_ref())
+    }
+
+    /// Returns the voter list that a node has published.
+    pub(crate) fn group_of(&self, id: NodeId) -> Option<&GroupReport> {
+        self.reports.get(&id)?.group.as_ref()
+    }
+
+    /// Returns what a node has published about its server's data.
+    pub(crate) fn data_claim_of(&self, id: NodeId) -> Option<&ServerDataClaim> {
+        self.reports.get(&id)?.holds.as_ref()
+    }
+
+    /// Returns true if any initial configuration or any voter list names the node.
+    pub(crate) fn lists(&self, id: NodeId) -> bool {
+        let is_founder = self
+            .foundings
+            .values()
+            .any(|certificate| certificate.founder(id).is_some());
+        is_founder || self.groups().any(|group| group.has_voter(id))
+    }
+
     /// Returns true if an operator has removed the node with `forget`, and it has not gossiped a new server status
     /// since.
     pub(crate) fn is_forgotten(&self, id: NodeId) -> bool {
@@ -71,18 +105,7 @@ impl ReplicatedState {
 
     /// Returns true if the node has gossiped a server status, or is listed as an initial cluster member or a voter.
     pub(crate) fn mentions(&self, id: NodeId) -> bool {
-        let groups = self
-            .reports
-            .values()
-            .filter_map(|report| report.group.as_ref());
-        let mut voters = groups
-            .flat_map(|group| &group.voters)
-            .filter_map(|voter| voter.id);
-        let is_founder = self
-            .foundings
-            .values()
-            .any(|certificate| certificate.founder(id).is_some());
-        self.reports.contains_key(&id) || is_founder || voters.any(|voter| voter == id)
+        self.reports.contains_key(&id) || self.lists(id)
     }
 
     /// Returns the nodes that operators have forgotten, each with the latest run of its agent that a `forget` command
@@ -92,14 +115,15 @@ impl ReplicatedState {
         for tombstone in self.tombstones() {
             let known = forgotten.entry(tombstone.id).or_insert(*tombstone);
             known.counts |= tombstone.counts;
-            known.last = known.last.max(tombstone.last);
+            known.last = [known.last, tombstone.last].into_iter().flatten().max();
         }
         forgotten
     }
 
     /// Removes all stored `forget` orders for the node.
     pub(crate) fn remove_tombstones(&mut self, id: NodeId) {
-        self.words.retain(|_, directive| !matches!(&directive.said, DirectiveAction::Forgotten(forgotten) if forgotten.id == id));
+        self.words
+            .retain(|_, directive| !directive.said.forgets(id));
     }
 
     fn tombstones(&self) -> impl Iterator<Item = &NodeTombstone> {
@@ -120,48 +144,47 @@ impl<'a> ActiveClusters<'a> {
     /// override. `held` is the cluster that the local server belongs to. No override removes that one here; the caller
     /// passes `None` once this node has accepted its replacement.
     pub(crate) fn compute(authority: ReportAuthority<'a>, held: Option<ClusterId>) -> Self {
-        let state = authority.state;
-        let effects = DirectiveEffects::compute(&state.words);
-        let mut clusters: BTreeMap<ClusterId, ClusterEvidence<'_>> = BTreeMap::new();
-        let complete =
-            |certificate: &&Certificate| override_proposal::is_complete(state, certificate);
-        for certificate in state.foundings.values().filter(complete) {
-            clusters.entry(certificate.id()).or_default().initial_config =
-                Some(authority.former_ids().with_current_ids(certificate));
-        }
-        for (id, initial_config) in authority.former_ids().uncertified_configs() {
-            clusters.entry(id).or_default().initial_config = Some(Cow::Owned(initial_config));
-        }
-        for (reporter, report) in state
-            .reports
-            .iter()
-            .filter(|(reporter, _)| !state.is_gone(**reporter))
-        {
-            for id in report.claimed_clusters().chain(
-                MigrationOrigin::of(report)
-                    .into_iter()
-                    .flat_map(MigrationOrigin::claimed_clusters),
-            ) {
-                clusters.entry(id).or_default().reporters.insert(*reporter);
-            }
-        }
-        // A cluster stays active if the directive that gives it up is contradicted by another.
-        let is_ended = |id: &ClusterId| {
-            effects.retired_clusters.contains(id) && !effects.disputed_clusters.contains(id)
-        };
+        let directives = DirectiveEffects::compute(&authority.state.words);
+        let mut clusters = collect_evidence(authority);
+
         clusters.retain(|id, evidence| {
+            // A cluster stays active if the directive that gives it up is contradicted by another.
+            if directives.has_ended(*id) {
+                return false;
+            }
+
             let initial_config = evidence.initial_config.as_deref();
-            let is_retired = initial_config
-                .is_some_and(|initial_config| are_all_voters_gone(authority, initial_config));
-            !is_ended(id)
-                && !is_retired
-                && (held == Some(*id) || !is_overridden(authority, *id, initial_config))
+            if initial_config
+                .is_some_and(|initial_config| are_all_voters_gone(authority, initial_config))
+            {
+                return false;
+            }
+            held == Some(*id) || !is_overridden(authority, *id, initial_config)
         });
+
         Self {
             authority,
             clusters,
-            directives: effects,
+            directives,
         }
+    }
+
+    /// Returns the initial configuration of the cluster `id`, if it is active and has one.
+    pub(crate) fn initial_config(&self, id: ClusterId) -> Option<&InitialConfig> {
+        self.clusters.get(&id)?.initial_config.as_deref()
+    }
+
+    /// Compares the voter lists of the cluster `id`, or returns `None` if it is not active.
+    fn select_voter_list(
+        &self,
+        id: ClusterId,
+        is_alive: IsAlive<'_>,
+    ) -> Option<VoterListSelection<'a>> {
+        let initial_config = self.clusters.get(&id)?.initial_config.as_deref();
+        Some(
+            self.authority
+                .select_voter_list(id, initial_config, is_alive),
+        )
     }
 
     /// Returns the nodes that no longer need to be counted as possible participants in a bootstrap vote. These are the
@@ -178,31 +201,28 @@ impl<'a> ActiveClusters<'a> {
 
     /// Returns the current state of the cluster `id`, or `None` if it is not active.
     pub(crate) fn cluster(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<Cluster> {
-        let initial_config = self.clusters.get(&id)?.initial_config.as_deref();
-        let voting = self
-            .authority
-            .select_voter_list(id, initial_config, is_alive);
-        let mut voters = match (voting.list, initial_config) {
+        let selection = self.select_voter_list(id, is_alive)?;
+        let initial_config = self.initial_config(id);
+        let mut voters = match (selection.list, initial_config) {
             (Some(list), _) => list.group.voters.clone(),
             (None, Some(initial_config)) => Cluster::founded(initial_config.clone()).voters,
             (None, None) => Vec::new(),
         };
+
+        // A listed agent may have migrated to a new id since, or another agent may have taken over its server.
         for voter in &mut voters {
-            voter.id = voter.id.map(|voter| {
-                self.authority.current_agent_of(
-                    self.authority.former_ids().voter(voter),
-                    id,
-                    is_alive,
-                )
-            });
+            if let Some(listed_id) = voter.id {
+                let migrated_id = self.authority.former_ids().voter(listed_id);
+                voter.id = Some(self.authority.current_agent_of(migrated_id, id, is_alive));
+            }
         }
-        let index = voting.list.map_or(0, |list| list.group.index.value);
+
         Some(Cluster {
             id,
             founding: initial_config.cloned(),
             voters,
-            config_index: index,
-            established: voting.established,
+            config_index: selection.list.map_or(0, |list| list.group.index.value),
+            established: selection.established,
         })
     }
 
@@ -212,13 +232,10 @@ impl<'a> ActiveClusters<'a> {
         id: ClusterId,
         is_alive: IsAlive<'_>,
     ) -> Option<[Vec<Voter>; 2]> {
-        let voting = self.authority.select_voter_list(
-            id,
-            self.clusters.get(&id)?.initial_config.as_deref(),
-            is_alive,
-        );
-        let (list, differs) = (voting.list?, voting.conflicting?);
-        Some([list.group.voters.clone(), differs.group.voters.clone()])
+        let selection = self.select_voter_list(id, is_alive)?;
+        let selected = selection.list?.group;
+        let conflicting = selection.conflicting?.group;
+        Some([selected.voters.clone(), conflicting.voters.clone()])
     }
 
     /// Returns the generation of the cluster's current voter list, or `None` if `node` is not in that list. The
@@ -229,18 +246,10 @@ impl<'a> ActiveClusters<'a> {
         node: NodeId,
         is_alive: IsAlive<'_>,
     ) -> Option<VoterListGeneration> {
-        let list = self
-            .authority
-            .select_voter_list(
-                id,
-                self.clusters.get(&id)?.initial_config.as_deref(),
-                is_alive,
-            )
-            .list?;
-        let is_named = list.group.voters.iter().any(|voter| {
-            voter.id.map(|id| self.authority.former_ids().successor(id)) == Some(node)
-        });
-        is_named.then_some(list.group.generation)
+        let group = self.select_voter_list(id, is_alive)?.list?.group;
+        let ids = self.authority.former_ids();
+        let is_listed = group.voter_ids().any(|voter| ids.successor(voter) == node);
+        is_listed.then_some(group.generation)
     }
 
     /// Returns the author and sequence number of the gossiped server status from which the cluster's current voter list
@@ -250,11 +259,7 @@ impl<'a> ActiveClusters<'a> {
         id: ClusterId,
         is_alive: IsAlive<'_>,
     ) -> Option<ReportRef> {
-        let initial_config = self.clusters.get(&id)?.initial_config.as_deref();
-        self.authority
-            .select_voter_list(id, initial_config, is_alive)
-            .list
-            .map(|list| list.source)
+        Some(self.select_voter_list(id, is_alive)?.list?.source)
     }
 
     /// Maps each server that holds data of this cluster to its agent.
@@ -268,38 +273,37 @@ impl<'a> ActiveClusters<'a> {
         is_alive: IsAlive<'_>,
     ) -> BTreeMap<ServerId, NodeId> {
         let ReportAuthority { state, me, scope } = self.authority;
-        let initial_config = self
-            .clusters
-            .get(&id)
-            .and_then(|evidence| evidence.initial_config.as_deref());
-        let named = self
+        let trusted = self
             .authority
-            .authoritative_nodes(id, initial_config, is_alive)
+            .authoritative_nodes(id, self.initial_config(id), is_alive)
             .unwrap_or_default();
+
         let mut claimants: BTreeMap<&ServerId, Vec<NodeId>> = BTreeMap::new();
-        for (reporter, report) in state.reports.iter().filter(|(id, _)| !state.is_gone(**id)) {
-            if let Some(holding) = report
-                .holds
-                .as_ref()
-                .filter(|holding| holding.cluster_id == id)
+        for (reporter, report) in &state.reports {
+            if let Some(claim) = &report.holds
+                && claim.cluster_id == id
+                && !state.is_gone(*reporter)
             {
                 claimants
-                    .entry(&holding.server_id)
+                    .entry(&claim.server_id)
                     .or_default()
                     .push(*reporter);
             }
         }
-        let rank = |id: &NodeId| (is_alive(*id), named.contains(id), *id == me);
-        let holder = |agents: Vec<NodeId>| {
-            let best = agents.iter().map(rank).max();
-            let mut best = agents.iter().filter(|agent| Some(rank(agent)) == best);
-            let first = best.next().copied();
-            first.filter(|_| scope == DirectiveScope::Everywhere || best.next().is_none())
-        };
-        claimants
-            .into_iter()
-            .filter_map(|(server, agents)| Some((server.clone(), holder(agents)?)))
-            .collect()
+
+        // Ranks are compared from left to right, and true beats false.
+        let rank = |agent: &NodeId| (is_alive(*agent), trusted.contains(agent), *agent == me);
+        let mut holders = BTreeMap::new();
+        for (server_id, mut agents) in claimants {
+            let best_rank = agents.iter().map(rank).max();
+            agents.retain(|agent| Some(rank(agent)) == best_rank);
+
+            let may_be_forged = agents.len() > 1 && scope != DirectiveScope::Everywhere;
+            if !may_be_forged && let Some(agent) = agents.first() {
+                holders.insert(server_id.clone(), *agent);
+            }
+        }
+        holders
     }
 
     /// Returns the initial member whose place `node` holds in the cluster. That is `node` itself if it is an initial
@@ -310,29 +314,59 @@ impl<'a> ActiveClusters<'a> {
         node: NodeId,
         is_alive: IsAlive<'_>,
     ) -> Option<NodeId> {
-        let initial_config = self.clusters.get(&id)?.initial_config.as_deref()?;
+        let initial_config = self.initial_config(id)?;
         initial_config
             .ids()
             .find(|founder| self.authority.current_agent_of(*founder, id, is_alive) == node)
     }
 }
 
+/// Returns every cluster that an initial configuration or a report names, whether it is still active or not.
+fn collect_evidence(authority: ReportAuthority<'_>) -> BTreeMap<ClusterId, ClusterEvidence<'_>> {
+    let state = authority.state;
+    let ids = authority.former_ids();
+    let mut clusters: BTreeMap<ClusterId, ClusterEvidence<'_>> = BTreeMap::new();
+
+    for certificate in state.foundings.values() {
+        if override_proposal::is_complete(state, certificate) {
+            let evidence = clusters.entry(certificate.id()).or_default();
+            evidence.initial_config = Some(ids.with_current_ids(certificate));
+        }
+    }
+    for (id, initial_config) in ids.uncertified_configs() {
+        clusters.entry(id).or_default().initial_config = Some(Cow::Owned(initial_config));
+    }
+
+    for (reporter, report) in &state.reports {
+        if state.is_gone(*reporter) {
+            continue;
+        }
+        let origin = MigrationOrigin::of(report);
+        let known_before_migration = origin
+            .into_iter()
+            .flat_map(MigrationOrigin::claimed_clusters);
+        for id in report.claimed_clusters().chain(known_before_migration) {
+            clusters.entry(id).or_default().reporters.insert(*reporter);
+        }
+    }
+    clusters
+}
+
 /// Returns true if every voter in the cluster's latest voter list has been reset or removed with `forget`, which means
 /// that the cluster no longer exists. The latest list is used even if the node that reported it is itself gone.
 fn are_all_voters_gone(authority: ReportAuthority<'_>, initial_config: &InitialConfig) -> bool {
-    let named =
+    let reports =
         authority.authoritative_reports(initial_config.id(), Some(initial_config), &|_| true);
-    let lists = named
+    let latest_list = reports
         .iter()
-        .filter(|report| !report.group.voters.is_empty());
-    let is_gone = |id: NodeId| {
-        authority
-            .state
-            .is_gone(authority.former_ids().successor(id))
-    };
-    match lists.max_by_key(|report| (report.group.generation, report.group.index)) {
-        Some(last) => last
-            .group
+        .map(|report| report.group)
+        .filter(|group| !group.voters.is_empty())
+        .max_by_key(|group| (group.generation, group.index));
+
+    let ids = authority.former_ids();
+    let is_gone = |id: NodeId| authority.state.is_gone(ids.successor(id));
+    match latest_list {
+        Some(list) => list
             .voters
             .iter()
             .all(|voter| voter.id.is_some_and(is_gone)),
@@ -351,38 +385,47 @@ fn is_overridden(
     id: ClusterId,
     initial_config: Option<&InitialConfig>,
 ) -> bool {
-    let is_weaker = || {
-        let agreed = initial_config.filter(|initial_config| initial_config.operator().is_none());
-        agreed.is_some()
-            && !authority
-                .select_voter_list(id, initial_config, &|_| true)
-                .established
+    let state = authority.state;
+    let was_chosen_by_paxos =
+        initial_config.is_some_and(|initial_config| initial_config.operator().is_none());
+
+    for other in state.foundings.values() {
+        let is_other_override = other.id() != id && other.operator().is_some();
+        let is_in_effect = is_other_override
+            && is_trusted_override(authority, other, initial_config)
+            && override_proposal::is_complete(state, other);
+        if !is_in_effect {
+            continue;
+        }
+
+        if other.replaces(id) {
+            return true;
+        }
+        if was_chosen_by_paxos {
+            let selection = authority.select_voter_list(id, initial_config, &|_| true);
+            if !selection.established {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+/// Returns true if the override `new` comes from a real operator, as far as the cluster `replaced` is concerned: there is a
+/// gossip key, or this node has accepted it, or a majority of that cluster's initial members have.
+fn is_trusted_override(
+    authority: ReportAuthority<'_>,
+    new: &InitialConfig,
+    replaced: Option<&InitialConfig>,
+) -> bool {
+    let has_accepted = |node| override_proposal::has_accepted(authority.state, new, node);
+    if authority.scope == DirectiveScope::Everywhere || has_accepted(authority.me) {
+        return true;
+    }
+
+    let Some(replaced) = replaced else {
+        return false;
     };
-    let has_accepted =
-        |other: &InitialConfig, node| override_proposal::has_accepted(authority.state, other, node);
-    let have_left = |other: &InitialConfig| {
-        let left = initial_config
-            .into_iter()
-            .flat_map(InitialConfig::ids)
-            .filter(|id| has_accepted(other, *id));
-        initial_config
-            .is_some_and(|initial_config| left.count() > initial_config.founders().len() / 2)
-    };
-    let counts = |other: &InitialConfig| {
-        authority.scope == DirectiveScope::Everywhere
-            || has_accepted(other, authority.me)
-            || have_left(other)
-    };
-    let is_stronger = |other: &InitialConfig| {
-        let is_other = other.id() != id
-            && counts(other)
-            && override_proposal::is_complete(authority.state, other);
-        let operator = other.operator().filter(|_| is_other);
-        operator.is_some_and(|operator| operator.overrides.contains(&id) || is_weaker())
-    };
-    authority
-        .state
-        .foundings
-        .values()
-        .any(|other| is_stronger(other))
+    let acceptances = replaced.ids().filter(|id| has_accepted(*id)).count();
+    acceptances > replaced.founders().len() / 2
 }

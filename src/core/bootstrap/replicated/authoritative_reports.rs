@@ -91,54 +91,81 @@ impl<'a> ReportAuthority<'a> {
         initial_config: Option<&InitialConfig>,
         is_alive: IsAlive<'_>,
     ) -> Option<BTreeSet<NodeId>> {
-        let lists = |reporter: &NodeId| {
-            let group = self
-                .state
-                .reports
-                .get(reporter)
-                .and_then(|report| report.group.as_ref());
-            group
-                .filter(|group| group.cluster_id == id)
-                .into_iter()
-                .flat_map(|group| &group.voters)
-        };
-        let first: BTreeSet<NodeId> = match initial_config {
-            Some(initial_config) if !initial_config.is_legacy() => initial_config.ids().collect(),
-            _ if self.scope == DirectiveScope::Everywhere => return None,
-            _ if lists(&self.me).next().is_some() => [self.me].into(),
-            _ => initial_config
-                .filter(|initial_config| initial_config.founder(self.me).is_some())?
-                .ids()
-                .collect(),
-        };
-        let spread = |mut named: BTreeSet<NodeId>, inherits: bool| loop {
-            let before = named.len();
-            let listed: BTreeSet<NodeId> = named
+        let mut trusted = self.roots_of_trust(id, initial_config)?;
+        let has_key = self.scope == DirectiveScope::Everywhere;
+        self.spread_trust(&mut trusted, id, has_key);
+
+        if !has_key && !trusted.iter().any(|node| is_alive(*node)) {
+            self.spread_trust(&mut trusted, id, true);
+        }
+        Some(trusted)
+    }
+
+    /// Returns the nodes with which trust starts, or `None` if every node is trusted.
+    fn roots_of_trust(
+        self,
+        id: ClusterId,
+        initial_config: Option<&InitialConfig>,
+    ) -> Option<BTreeSet<NodeId>> {
+        if let Some(initial_config) = initial_config
+            && !initial_config.is_legacy()
+        {
+            return Some(initial_config.ids().collect());
+        }
+
+        // The cluster is older than its agents, or than key-based ids.
+        if self.scope == DirectiveScope::Everywhere {
+            return None;
+        }
+        if !self.voters_listed_by(self.me, id).is_empty() {
+            return Some(BTreeSet::from([self.me]));
+        }
+
+        let initial_config = initial_config?;
+        let is_founder = initial_config.founder(self.me).is_some();
+        is_founder.then(|| initial_config.ids().collect())
+    }
+
+    /// Adds the voters that the `trusted` nodes list, until there are no more. With `includes_takeovers`, also adds the agents
+    /// that have taken over a trusted node's server.
+    fn spread_trust(self, trusted: &mut BTreeSet<NodeId>, id: ClusterId, includes_takeovers: bool) {
+        let ids = self.former_ids();
+        loop {
+            let listed: BTreeSet<NodeId> = trusted
                 .iter()
-                .flat_map(lists)
+                .flat_map(|node| self.voters_listed_by(*node, id))
                 .filter_map(|voter| voter.id)
                 .collect();
+            let mut found: Vec<NodeId> = listed.iter().copied().collect();
+
             // Iterating over reporters bounds the work, however many former ids the lists contain.
-            let (ids, reporters) = (self.former_ids(), self.state.reports.keys());
-            let formers = reporters
-                .filter_map(|id| ids.former(*id))
-                .filter(|former| listed.contains(former));
-            let voters = formers
-                .map(|former| ids.successor(former))
-                .chain(listed.iter().copied());
-            let seats = named
-                .iter()
-                .filter(|_| inherits)
-                .flat_map(|seat| self.agents_of_same_server(*seat, id));
-            let more: Vec<NodeId> = voters.chain(seats).collect();
-            named.extend(more);
-            if named.len() == before {
-                return named;
+            for reporter in self.state.reports.keys() {
+                if let Some(former) = ids.former(*reporter)
+                    && listed.contains(&former)
+                {
+                    found.push(ids.successor(former));
+                }
             }
-        };
-        let named = spread(first, self.scope == DirectiveScope::Everywhere);
-        let are_gone = self.scope == DirectiveScope::Here && !named.iter().any(|id| is_alive(*id));
-        Some(if are_gone { spread(named, true) } else { named })
+            if includes_takeovers {
+                for node in trusted.iter() {
+                    found.extend(self.agents_of_same_server(*node, id));
+                }
+            }
+
+            let count_before = trusted.len();
+            trusted.extend(found);
+            if trusted.len() == count_before {
+                return;
+            }
+        }
+    }
+
+    /// Returns the voters that `reporter` has published for the cluster `id`, if any.
+    fn voters_listed_by(self, reporter: NodeId, id: ClusterId) -> &'a [Voter] {
+        match self.state.group_of(reporter) {
+            Some(group) if group.cluster_id == id => &group.voters,
+            Some(_) | None => &[],
+        }
     }
 
     /// Returns the voter lists published by the nodes in `named`, or of all nodes if it is `None`.
@@ -161,21 +188,21 @@ impl<'a> ReportAuthority<'a> {
         initial_config: Option<&InitialConfig>,
         is_alive: IsAlive<'_>,
     ) -> Vec<AuthoritativeReport<'a>> {
-        let reports = self.reports_by(self.authoritative_nodes(id, initial_config, is_alive));
-        let of_it = reports.filter_map(|(reporter, report)| {
-            let group = report
-                .group
-                .as_ref()
-                .filter(|group| group.cluster_id == id)?;
-            Some(AuthoritativeReport {
-                source: ReportRef {
+        let trusted = self.authoritative_nodes(id, initial_config, is_alive);
+
+        let mut reports = Vec::new();
+        for (reporter, report) in self.reports_by(trusted) {
+            if let Some(group) = &report.group
+                && group.cluster_id == id
+            {
+                let source = ReportRef {
                     reporter: *reporter,
                     number: report.number,
-                },
-                group,
-            })
-        });
-        of_it.collect()
+                };
+                reports.push(AuthoritativeReport { source, group });
+            }
+        }
+        reports
     }
 
     /// Returns the candidates for a cluster's voter list: those published by trusted nodes, such as initial members and
@@ -189,6 +216,7 @@ impl<'a> ReportAuthority<'a> {
     ) -> Vec<AuthoritativeReport<'a>> {
         let mut reports = self.authoritative_reports(id, initial_config, is_alive);
         reports.retain(|report| !self.state.is_gone(report.source.reporter));
+
         let newest = reports
             .iter()
             .map(|report| report.group.generation.number)
@@ -204,22 +232,26 @@ impl<'a> ReportAuthority<'a> {
         node: NodeId,
         cluster_id: ClusterId,
     ) -> impl Iterator<Item = NodeId> {
-        let reports = &self.state.reports;
-        let holding = move |report: &Report| {
-            report
-                .holds
-                .clone()
-                .filter(|holding| holding.cluster_id == cluster_id)
-        };
-        let held = reports.get(&node).and_then(|report| holding(report));
-        let former = self.former_ids().former(node);
-        let others = reports.iter().filter(move |(other, report)| {
-            let same =
-                |held: &ServerDataClaim| holding(report).is_some_and(|it| it.is_same_server(held));
-            let is_namesake = former.is_some() && self.former_ids().former(**other) == former;
-            **other != node && (held.as_ref().is_some_and(same) || is_namesake)
-        });
-        others.map(|(other, _)| *other)
+        let claim = self
+            .state
+            .data_claim_of(node)
+            .filter(|claim| claim.cluster_id == cluster_id);
+        let ids = self.former_ids();
+        let former_id = ids.former(node);
+
+        let others = self.state.reports.keys().copied();
+        others.filter(move |other| {
+            let has_same_data = claim.is_some_and(|claim| self.claims_same_server(*other, claim));
+            let has_same_former_id = former_id.is_some() && ids.former(*other) == former_id;
+            *other != node && (has_same_data || has_same_former_id)
+        })
+    }
+
+    /// Returns true if `node` reports data of the server and the cluster that `claim` names.
+    fn claims_same_server(self, node: NodeId, claim: &ServerDataClaim) -> bool {
+        self.state
+            .data_claim_of(node)
+            .is_some_and(|theirs| theirs.is_same_server(claim))
     }
 
     /// Determines a cluster's current voters by picking the highest-versioned list that a trusted node has published. A
@@ -230,25 +262,28 @@ impl<'a> ReportAuthority<'a> {
         initial_config: Option<&InitialConfig>,
         is_alive: IsAlive<'_>,
     ) -> VoterListSelection<'a> {
+        let ids = self.former_ids();
         let reports = self.valid_reports(id, initial_config, is_alive);
         let established = initial_config.is_none() || !reports.is_empty();
-        let lists = reports.iter().filter(|list| {
-            !list.group.voters.is_empty() && !list.is_refuted(&reports, self.former_ids(), is_alive)
+
+        let mut candidates = reports.clone();
+        candidates.retain(|list| {
+            !list.group.voters.is_empty() && !list.is_refuted(&reports, ids, is_alive)
         });
-        let mut lists: Vec<AuthoritativeReport<'_>> = lists.copied().collect();
-        lists.sort_by_key(|list| std::cmp::Reverse((list.group.index, list.source)));
-        let list = lists.first().copied();
-        let differs = list.and_then(|top| {
-            let rival = |other: &&AuthoritativeReport<'_>| {
-                let is_equal = other.group.index == top.group.index
-                    || other.group.generation.named != top.group.generation.named;
-                is_equal && !self.former_ids().same_voters(other.group, top.group)
-            };
-            lists.iter().find(rival).copied()
+
+        // The highest version comes first. The author breaks ties, so that every node selects the same list.
+        candidates.sort_by_key(|list| std::cmp::Reverse((list.group.index, list.source)));
+        let list = candidates.first().copied();
+        let conflicting = list.and_then(|selected| {
+            candidates
+                .iter()
+                .copied()
+                .find(|other| selected.conflicts_with(other, ids))
         });
+
         VoterListSelection {
             list,
-            conflicting: differs,
+            conflicting,
             established,
         }
     }
@@ -264,19 +299,16 @@ impl<'a> ReportAuthority<'a> {
         let mut lists = Vec::new();
 
         while let Some(reporter) = unread.pop() {
-            let group = self
-                .state
-                .reports
-                .get(&reporter)
-                .and_then(|report| report.group.as_ref());
-            let Some(group) =
-                group.filter(|group| group.cluster_id == id && !group.voters.is_empty())
-            else {
+            let Some(group) = self.state.group_of(reporter) else {
                 continue;
             };
+            if group.cluster_id != id || group.voters.is_empty() {
+                continue;
+            }
 
-            for voter in group.voters.iter().filter_map(|voter| voter.id) {
-                if trusted.insert(voter) {
+            for voter in group.voter_ids() {
+                let is_new = trusted.insert(voter);
+                if is_new {
                     unread.push(voter);
                 }
             }
@@ -297,10 +329,12 @@ impl<'a> ReportAuthority<'a> {
         cluster_id: ClusterId,
         is_alive: IsAlive<'_>,
     ) -> NodeId {
-        let successor = self
-            .agents_of_same_server(voter, cluster_id)
-            .find(|other| is_alive(*other));
-        successor.filter(|_| !is_alive(voter)).unwrap_or(voter)
+        if is_alive(voter) {
+            return voter;
+        }
+        self.agents_of_same_server(voter, cluster_id)
+            .find(|other| is_alive(*other))
+            .unwrap_or(voter)
     }
 
     /// Returns the gossiped server statuses used to find this cluster's highest counter values, such as member numbers
@@ -308,13 +342,12 @@ impl<'a> ReportAuthority<'a> {
     /// encryption only trusted nodes are included, so that an attacker cannot exhaust a counter by reporting a huge
     /// value.
     fn counter_reports(self, id: ClusterId) -> impl Iterator<Item = &'a Signed<Report>> {
-        let named = || self.authoritative_nodes(id, self.initial_config(id).as_deref(), &|_| true);
-        let named = if self.scope == DirectiveScope::Here {
-            named()
+        let trusted = if self.scope == DirectiveScope::Here {
+            self.authoritative_nodes(id, self.initial_config(id).as_deref(), &|_| true)
         } else {
             None
         };
-        self.reports_by(named).map(|(_, report)| report)
+        self.reports_by(trusted).map(|(_, report)| report)
     }
 
     fn cluster_reports(self, id: ClusterId) -> impl Iterator<Item = &'a GroupReport> {
@@ -340,23 +373,19 @@ impl<'a> ReportAuthority<'a> {
     /// Returns true if the server in `claim` is also claimed by an agent that has been a voter together with this node.
     /// An earlier or later agent of this node's own server does not count, because the two are never listed together.
     pub(crate) fn is_claimed_by_other_voter(self, claim: &ServerDataClaim) -> bool {
-        let initial_config = self.initial_config(claim.cluster_id);
-        let founders = initial_config
+        let mut lists: Vec<Vec<NodeId>> = Vec::new();
+        if let Some(initial_config) = self.initial_config(claim.cluster_id) {
+            lists.push(initial_config.ids().collect());
+        }
+        for group in self.cluster_reports(claim.cluster_id) {
+            lists.push(group.voter_ids().collect());
+        }
+
+        lists
             .iter()
-            .map(|initial_config| initial_config.ids().collect());
-        let lists = self.cluster_reports(claim.cluster_id);
-        let lists = lists.map(|group| group.voters.iter().filter_map(|voter| voter.id).collect());
-        let claims_it = |id: &NodeId| {
-            let held = self
-                .state
-                .reports
-                .get(id)
-                .and_then(|report| report.holds.as_ref());
-            *id != self.me && held.is_some_and(|held| held.is_same_server(claim))
-        };
-        founders
-            .chain(lists)
-            .any(|ids: Vec<NodeId>| ids.contains(&self.me) && ids.iter().any(claims_it))
+            .filter(|voters| voters.contains(&self.me))
+            .flatten()
+            .any(|voter| *voter != self.me && self.claims_same_server(*voter, claim))
     }
 
     /// Returns the highest ordinal (integer member id) ever assigned to a member of this cluster.
@@ -364,17 +393,15 @@ impl<'a> ReportAuthority<'a> {
         let founders = self
             .initial_config(id)
             .map_or(0, |initial_config| initial_config.founders().len());
-        let shown = self.cluster_reports(id).flat_map(|group| {
-            group
-                .voters
-                .iter()
-                .filter_map(|voter| voter.ordinal)
-                .chain(group.highest_number)
-        });
-        shown
-            .max()
-            .unwrap_or(0)
-            .max(u16::try_from(founders).unwrap_or(u16::MAX))
+        let mut highest = u16::try_from(founders).unwrap_or(u16::MAX);
+
+        for group in self.cluster_reports(id) {
+            highest = highest.max(group.highest_number.unwrap_or(0));
+            for voter in &group.voters {
+                highest = highest.max(voter.ordinal.unwrap_or(0));
+            }
+        }
+        highest
     }
 
     /// Returns the latest voter list generation, which advances each time an operator sets the cluster's voters.
@@ -412,27 +439,40 @@ impl AuthoritativeReport<'_> {
         ids: FormerIds<'_>,
         is_alive: IsAlive<'_>,
     ) -> bool {
-        let is_denial = |other: &&AuthoritativeReport<'_>| {
-            let is_of_this = |heard: ReportRef| {
-                heard.reporter == self.source.reporter && heard.number >= self.source.number
-            };
-            other.group.index < self.group.index
-                && other.group.heard.is_some_and(is_of_this)
-                && !other.group.voters.is_empty()
-                && !ids.same_voters(other.group, self.group)
-        };
-        let deniers = reports
-            .iter()
-            .filter(is_denial)
-            .map(|other| other.source.reporter);
-        let deniers: Vec<_> = deniers.map(|id| (id, ids.former(id))).collect();
-        let denies = |voter: &&Voter| {
-            let is_voter =
-                |id, former: Option<_>| voter.id.is_some_and(|it| it == id || Some(it) == former);
-            deniers
-                .iter()
-                .any(|(id, former)| is_voter(*id, *former) && is_alive(*id))
-        };
-        self.group.voters.iter().filter(denies).count() > self.group.voters.len() / 2
+        // The list may name a voter by its current id or by its former one.
+        let mut deniers = Vec::new();
+        for other in reports {
+            let author = other.source.reporter;
+            if other.contradicts(self, ids) && is_alive(author) {
+                deniers.push(author);
+                deniers.extend(ids.former(author));
+            }
+        }
+
+        let denials = self
+            .group
+            .voter_ids()
+            .filter(|voter| deniers.contains(voter))
+            .count();
+        denials > self.group.voters.len() / 2
+    }
+
+    /// Returns true if this list has other voters and a lower version than `newer`, although its author had seen `newer`.
+    fn contradicts(&self, newer: &AuthoritativeReport<'_>, ids: FormerIds<'_>) -> bool {
+        let has_seen_newer = self.group.heard.is_some_and(|heard| {
+            heard.reporter == newer.source.reporter && heard.number >= newer.source.number
+        });
+
+        has_seen_newer
+            && self.group.index < newer.group.index
+            && !self.group.voters.is_empty()
+            && !ids.same_voters(self.group, newer.group)
+    }
+
+    /// Returns true if `other` has different voters, and either the same version or another operator command as its origin.
+    fn conflicts_with(&self, other: &AuthoritativeReport<'_>, ids: FormerIds<'_>) -> bool {
+        let has_same_version = other.group.index == self.group.index;
+        let has_other_origin = other.group.generation.named != self.group.generation.named;
+        (has_same_version || has_other_origin) && !ids.same_voters(other.group, self.group)
     }
 }

@@ -146,15 +146,15 @@ pub struct VoterListGeneration {
 impl VoterListGeneration {
     /// Returns the successor of this voter list generation, for an operator command that names these voters.
     pub(crate) fn next(self, voters: &[Voter]) -> Self {
-        let mut names: Vec<String> = voters
-            .iter()
-            .map(|voter| {
-                voter
-                    .id
-                    .map_or_else(|| format!("{:?}", voter.endpoints), |id| id.to_string())
-            })
-            .collect();
+        let mut names = Vec::new();
+        for voter in voters {
+            names.push(match voter.id {
+                Some(id) => id.to_string(),
+                None => format!("{:?}", voter.endpoints),
+            });
+        }
         names.sort();
+
         let hash = Sha256::new_with_prefix(names.join("\n"));
         Self {
             number: self.number + 1,
@@ -213,17 +213,14 @@ impl Report {
     /// Returns true if the sizes and counters in this gossiped server status are within the limits that every honest
     /// agent observes.
     pub(crate) fn is_within_limits(&self) -> bool {
-        let fits = |group: &GroupReport| {
-            let own = group.index.is_given || group.index.value < SEQUENCE_NUMBER_LIMIT;
-            own && group.voters.len() <= MAX_VOTERS
-                && group.generation.number < SEQUENCE_NUMBER_LIMIT
-        };
-        let starts = self.holds.as_ref().and_then(|holding| holding.starts);
-        let is_counted = starts.is_none_or(|starts| starts <= Epoch::LAST.0);
+        let progress = self.holds.as_ref().and_then(|claim| claim.starts);
         self.number < SEQUENCE_NUMBER_LIMIT
-            && is_counted
+            && progress.is_none_or(|progress| progress <= Epoch::LAST.0)
             && self.consents.len() <= MAX_OVERRIDE_REPLIES
-            && self.group.as_ref().is_none_or(fits)
+            && self
+                .group
+                .as_ref()
+                .is_none_or(GroupReport::is_within_limits)
     }
 
     /// Returns the ids of the clusters that this server status mentions: the one whose data the server holds, and the
@@ -236,6 +233,23 @@ impl Report {
 }
 
 impl GroupReport {
+    /// Returns the ids of the voters whose agents are known.
+    pub(crate) fn voter_ids(&self) -> impl Iterator<Item = NodeId> {
+        self.voters.iter().filter_map(|voter| voter.id)
+    }
+
+    /// Returns true if the list names the agent `id`.
+    pub(crate) fn has_voter(&self, id: NodeId) -> bool {
+        self.voter_ids().any(|voter| voter == id)
+    }
+
+    fn is_within_limits(&self) -> bool {
+        let has_valid_index = self.index.is_given || self.index.value < SEQUENCE_NUMBER_LIMIT;
+        has_valid_index
+            && self.voters.len() <= MAX_VOTERS
+            && self.generation.number < SEQUENCE_NUMBER_LIMIT
+    }
+
     /// True if both lists name the same voters, in any order.
     pub(crate) fn has_same_voters(&self, other: &Self) -> bool {
         let is_in =

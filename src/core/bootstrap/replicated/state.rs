@@ -85,17 +85,21 @@ impl ReplicatedState {
     ) -> bool {
         let before = self.clone();
         self.insert_missing(theirs, name, me, scope);
-        for (id, retirement) in self
-            .retired
-            .iter()
-            .filter(|(id, _)| !before.retired.contains_key(id))
-        {
-            tracing::info!(by = %retirement.by, "operator command: node {id} is reset and gets a new id");
+
+        for (id, retirement) in &self.retired {
+            if !before.retired.contains_key(id) {
+                tracing::info!(
+                    by = %retirement.by,
+                    "operator command: node {id} is reset and gets a new id"
+                );
+            }
         }
-        self.words
-            .iter()
-            .filter(|(id, _)| !before.words.contains_key(id))
-            .for_each(|(_, directive)| directive.log());
+        for (id, directive) in &self.words {
+            if !before.words.contains_key(id) {
+                directive.log();
+            }
+        }
+
         *self != before
     }
 
@@ -112,6 +116,7 @@ impl ReplicatedState {
         merged != *self
     }
 
+    /// Copies the entries of `theirs` that belong to the cluster `name`, are new here, and fit within the size limits.
     fn insert_missing(
         &mut self,
         theirs: &Self,
@@ -127,12 +132,14 @@ impl ReplicatedState {
                 self.foundings.insert(*id, certificate.clone());
             }
         }
+
         for (id, retirement) in &theirs.retired {
-            let is_theirs = retirement.cluster() == name && retirement.id == *id;
-            if *id != me && is_theirs && self.wants_retirement(*id) {
+            let is_valid = retirement.cluster() == name && retirement.id == *id;
+            if *id != me && is_valid && self.wants_retirement(*id) {
                 self.retired.insert(*id, retirement.clone());
             }
         }
+
         for (reporter, report) in &theirs.reports {
             let is_wanted =
                 self.wants_report(*reporter, report.number) && report.is_within_limits();
@@ -140,11 +147,11 @@ impl ReplicatedState {
                 self.reports.insert(*reporter, report.clone());
             }
         }
+
         if scope == DirectiveScope::Everywhere {
             for (id, directive) in &theirs.words {
-                let is_of_its_node =
-                    directive.cluster() == name && directive.node == directive.signer();
-                if is_of_its_node && self.wants_directive(*id) {
+                let is_valid = directive.cluster() == name && directive.node == directive.signer();
+                if is_valid && self.wants_directive(*id) {
                     self.words.insert(*id, directive.clone());
                 }
             }
@@ -159,10 +166,10 @@ impl ReplicatedState {
     /// Returns true if an agent's gossiped server status is newer than the stored one, or is the agent's first and the
     /// size limit allows storing it.
     pub(crate) fn wants_report(&self, reporter: NodeId, number: u64) -> bool {
-        let has_room = || self.reports.len() < MAX_REPORTS || self.is_founder_or_voter(reporter);
-        self.reports
-            .get(&reporter)
-            .map_or_else(has_room, |known| number > known.number)
+        match self.reports.get(&reporter) {
+            Some(known) => number > known.number,
+            None => self.reports.len() < MAX_REPORTS || self.is_founder_or_voter(reporter),
+        }
     }
 
     /// Returns true if the retirement of this id is new and the size limit allows storing it.
@@ -180,19 +187,16 @@ impl ReplicatedState {
     /// Entries from such nodes are stored even when the replicated state is full, so that other peers cannot crowd them
     /// out.
     fn is_founder_or_voter(&self, id: NodeId) -> bool {
-        let group = |founder| {
-            self.reports
-                .get(&founder)
-                .and_then(|report| report.group.as_ref())
-        };
         let mut founders = self
             .foundings
             .values()
             .flat_map(|certificate| certificate.ids());
         founders.any(|founder| {
-            let listed =
-                group(founder).is_some_and(|group| group.voters.iter().any(|it| it.id == Some(id)));
-            founder == id || listed
+            let list = self
+                .reports
+                .get(&founder)
+                .and_then(|report| report.group.as_ref());
+            founder == id || list.is_some_and(|list| list.has_voter(id))
         })
     }
 
@@ -205,25 +209,34 @@ impl ReplicatedState {
     /// Returns a digest for detecting that two nodes' states differ, or `None` if the state is empty. Operator commands
     /// are excluded if they apply only locally.
     pub(crate) fn digest(&self, scope: DirectiveScope) -> Option<u64> {
-        let directive_ids = self
-            .words
-            .keys()
-            .filter(|_| scope == DirectiveScope::Everywhere);
         let mut hash = Sha256::new();
-        let mut any = false;
+        let mut is_empty = true;
         let mut add = |tag: u8, bytes: &[u8]| {
-            any = true;
+            is_empty = false;
             hash.update([tag]);
             hash.update(bytes);
         };
-        self.foundings.keys().for_each(|id| add(0, id.as_bytes()));
+
+        for id in self.foundings.keys() {
+            add(0, id.as_bytes());
+        }
         for (reporter, report) in self.replicated_reports() {
             add(1, reporter.as_bytes());
             add(2, &report.number.to_be_bytes());
         }
-        self.retired.keys().for_each(|id| add(3, id.as_bytes()));
-        directive_ids.for_each(|id| add(4, id.as_bytes()));
-        any.then(|| u64::from_be_bytes(id_hash::truncate_digest(hash)))
+        for id in self.retired.keys() {
+            add(3, id.as_bytes());
+        }
+        if scope == DirectiveScope::Everywhere {
+            for id in self.words.keys() {
+                add(4, id.as_bytes());
+            }
+        }
+
+        if is_empty {
+            return None;
+        }
+        Some(u64::from_be_bytes(id_hash::truncate_digest(hash)))
     }
 }
 
@@ -235,21 +248,28 @@ impl<C> Encode<C> for ReplicatedState {
         e: &mut minicbor::Encoder<W>,
         context: &mut C,
     ) -> Result<(), minicbor::encode::Error<W::Error>> {
-        e.map(4)?.u8(0)?.array(self.foundings.len() as u64)?;
-        self.foundings
-            .values()
-            .try_for_each(|certificate| certificate.encode(e, context))?;
+        e.map(4)?;
+
+        e.u8(0)?.array(self.foundings.len() as u64)?;
+        for certificate in self.foundings.values() {
+            certificate.encode(e, context)?;
+        }
+
         e.u8(1)?.array(self.replicated_reports().count() as u64)?;
-        self.replicated_reports()
-            .try_for_each(|(_, report)| report.encode(e, context))?;
+        for (_, report) in self.replicated_reports() {
+            report.encode(e, context)?;
+        }
+
         e.u8(2)?.array(self.retired.len() as u64)?;
-        self.retired
-            .values()
-            .try_for_each(|retirement| retirement.encode(e, context))?;
+        for retirement in self.retired.values() {
+            retirement.encode(e, context)?;
+        }
+
         e.u8(3)?.array(self.words.len() as u64)?;
-        self.words
-            .values()
-            .try_for_each(|directive| directive.encode(e, context))
+        for directive in self.words.values() {
+            directive.encode(e, context)?;
+        }
+        Ok(())
     }
 }
 
@@ -260,6 +280,7 @@ impl<'b, C> Decode<'b, C> for ReplicatedState {
     ) -> Result<Self, minicbor::decode::Error> {
         let indefinite =
             || minicbor::decode::Error::message("indefinite-length lists are not supported");
+
         let mut state = Self::default();
         for _ in 0..d.map()?.ok_or_else(indefinite)? {
             match d.u8()? {

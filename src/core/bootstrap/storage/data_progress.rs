@@ -1,6 +1,6 @@
 //! Records which cluster's data the local server holds and how far that data has progressed.
 
-use super::start_history::StartHistory;
+use super::record::BootstrapRecord;
 use crate::bootstrap::{
     cluster::{Cluster, initial_config::ClusterId},
     decision::{data_identity, inputs::DecisionInputs, instruction::Decision, snapshot_restore},
@@ -40,89 +40,145 @@ pub(crate) fn record_server_data(
     is_guarded: bool,
 ) -> bool {
     let record = paxos.record();
-    let selected = cluster.map(|cluster| cluster.id);
     // Data of an earlier cluster must not be attributed to the current one.
-    let is_empty = inputs.server().is_some_and(|server| !server.has_state);
-    let is_of_other = |history: &StartHistory| {
-        history.may_have_started()
-            && selected.is_some_and(|selected| selected != history.cluster_id)
-    };
-    let is_proven = selected.is_some_and(|id| data_identity::proves(inputs, id));
-    if !is_empty && !is_proven && record.notes.as_ref().is_some_and(is_of_other) {
+    if cluster.is_some_and(|cluster| may_be_of_other_cluster(record, inputs, cluster.id)) {
         return false;
     }
+
     let me = record.node_id();
-    let named = cluster.filter(|cluster| cluster.has_voter(me));
-    let is_here = |id: &ClusterId| {
-        named.is_some()
-            || record
-                .start_history(*id)
-                .is_some_and(StartHistory::may_have_started)
-    };
+    let votes_in = cluster.filter(|cluster| cluster.has_voter(me));
     let Some(server) = inputs.server().cloned() else {
-        paxos.record_listed_as_voter(named);
+        paxos.record_listed_as_voter(votes_in);
         return false;
     };
-    let of = server
-        .cluster_id
-        .or(selected.filter(is_here))
-        .filter(|_| server.has_state);
-    let held = of.filter(|of| match selected {
-        Some(selected) => *of == selected,
-        None => {
-            let clusters = record.active_clusters().clusters;
-            clusters.is_empty() || clusters.contains_key(of)
-        }
-    });
-    let is_open = selected.is_none() && server.has_state && of.is_none();
-    paxos.record_listed_as_voter(named);
-    if named.is_some() && server.has_state {
+
+    let data_cluster = cluster_of_data(record, &server, cluster);
+    paxos.record_listed_as_voter(votes_in);
+    if votes_in.is_some() && server.has_state {
         // An admission is valid for one join only.
         inputs.clear_admission_status();
     }
-    if let (Some(id), Some(cluster)) = (held, cluster) {
-        let number = cluster
-            .voters
-            .iter()
-            .find(|voter| voter.id == Some(me))
-            .and_then(|voter| voter.ordinal);
-        paxos.update_start_history(id, |history| history.record_started(number, false));
-    }
-    if let (Some(id), Some(starts)) = (held, server.starts) {
-        let is_old = paxos.record().highest_progress(&server.server_id, id) > Some(starts);
-        let is_restored =
-            || cluster.is_some_and(|it| snapshot_restore::is_confirmed(it, paxos.record(), inputs));
-        if is_old && inputs.recovering_cluster() != Some(id) && !is_restored() {
-            return false; // Restored data is published only if an operator has chosen to continue with it.
+
+    if let Some(id) = data_cluster {
+        let may_publish = record_start(paxos, inputs, &server, id, cluster);
+        if !may_publish {
+            return false;
         }
-        paxos.update_start_history(id, |history| {
-            history.record_progress(&server.server_id, starts, is_old)
-        });
     }
-    let before = paxos
-        .record()
-        .own_report()
-        .and_then(|own| own.holds.as_ref());
-    let holds = held.map(|cluster_id| {
+
+    // Until the data's cluster is known, there is nothing to publish, and no reason to withdraw an earlier claim.
+    let is_unidentified = server.has_state && server.cluster_id.is_none() && cluster.is_none();
+    if is_unidentified {
+        return false;
+    }
+    publish_data_claim(paxos, inputs, server, data_cluster, is_guarded)
+}
+
+/// Returns true if the local server was started in a cluster other than `selected`, and may still have that data.
+fn may_be_of_other_cluster(
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+    selected: ClusterId,
+) -> bool {
+    let has_started_elsewhere = record.started_cluster().is_some_and(|id| id != selected);
+    has_started_elsewhere && !inputs.server_is_empty() && !data_identity::proves(inputs, selected)
+}
+
+/// Returns the cluster to which the server's data is attributed. Returns `None` if there is no data, if its cluster is
+/// unknown, or if this node knows only other clusters or has `selected` another.
+fn cluster_of_data(
+    record: &BootstrapRecord,
+    server: &ServerReport,
+    selected: Option<&Cluster>,
+) -> Option<ClusterId> {
+    if !server.has_state {
+        return None;
+    }
+
+    let Some(selected) = selected else {
+        let reported = server.cluster_id?;
+        let active = record.active_clusters().clusters;
+        let is_plausible = active.is_empty() || active.contains_key(&reported);
+        return is_plausible.then_some(reported);
+    };
+
+    let is_of_selected = match server.cluster_id {
+        Some(reported) => reported == selected.id,
+        None => selected.has_voter(record.node_id()) || record.may_have_started_in(selected.id),
+    };
+    is_of_selected.then_some(selected.id)
+}
+
+/// Notes in the start history that the server has data of the cluster `id`, and how far it has progressed. Returns false if
+/// the data has gone backwards without an operator's consent, so that it must not be published.
+fn record_start(
+    paxos: &mut PaxosInstance,
+    inputs: &DecisionInputs,
+    server: &ServerReport,
+    id: ClusterId,
+    cluster: Option<&Cluster>,
+) -> bool {
+    if let Some(cluster) = cluster {
+        let me = paxos.me();
+        let own_entry = cluster.voters.iter().find(|voter| voter.id == Some(me));
+        let ordinal = own_entry.and_then(|voter| voter.ordinal);
+        paxos.update_start_history(id, |history| history.record_started(ordinal, false));
+    }
+
+    let Some(progress) = server.starts else {
+        return true;
+    };
+    let highest = paxos.record().highest_progress(&server.server_id, id);
+    let is_outdated = highest.is_some_and(|highest| progress < highest);
+
+    // Restored data is published only if an operator has chosen to continue with it.
+    if is_outdated {
+        let is_recovering = inputs.recovering_cluster() == Some(id);
+        let is_confirmed_restore = cluster
+            .is_some_and(|cluster| snapshot_restore::is_confirmed(cluster, paxos.record(), inputs));
+        if !is_recovering && !is_confirmed_restore {
+            return false;
+        }
+    }
+
+    paxos.update_start_history(id, |history| {
+        history.record_progress(&server.server_id, progress, is_outdated)
+    });
+    true
+}
+
+/// Publishes that the server has data of `data_cluster`, or withdraws the claim if that is `None`. Returns true if this
+/// agent's report has changed.
+fn publish_data_claim(
+    paxos: &mut PaxosInstance,
+    inputs: &DecisionInputs,
+    server: ServerReport,
+    data_cluster: Option<ClusterId>,
+    is_guarded: bool,
+) -> bool {
+    let published = paxos.record().own_data_claim();
+    let claim = data_cluster.map(|cluster_id| {
         // Some drivers report a running server without the counter that `exec` gave. Peers must not lose it.
-        let kept = before
-            .filter(|before| before.cluster_id == cluster_id)
-            .and_then(|before| before.starts);
+        let published_progress = published
+            .filter(|published| published.cluster_id == cluster_id)
+            .and_then(|published| published.starts);
         ServerDataClaim {
             server_id: server.server_id,
             cluster_id,
-            starts: server.starts.or(kept),
+            starts: server.starts.or(published_progress),
         }
     });
-    // Peers may have the only record of the progress since the last successful write.
-    let is_only_record = inputs.is_in_memory() && holds.is_none();
-    let is_frozen = is_open
-        || is_only_record
-        || inputs.blocking_fault().is_some()
-        || is_guarded && before.is_some();
-    let changes = !is_frozen && before != holds.as_ref();
-    if changes {
-        paxos.update_report(|own| own.holds = holds);
+    if published == claim.as_ref() {
+        return false;
     }
-    changes
+
+    // Peers may have the only record of the progress since the last successful write.
+    let would_erase_only_record = inputs.is_in_memory() && claim.is_none();
+    let would_overwrite_evidence = is_guarded && published.is_some();
+    if would_erase_only_record || would_overwrite_evidence || inputs.blocking_fault().is_some() {
+        return false;
+    }
+
+    paxos.update_report(|own| own.holds = claim);
+    true
 }

@@ -82,28 +82,34 @@ impl Outbox {
     }
 
     pub(crate) fn push_to_all(&mut self, all: Vec<NodeId>, body: &Body) {
-        all.into_iter().for_each(|to| self.push(to, body.clone()));
+        for to in all {
+            self.push(to, body.clone());
+        }
     }
 
     /// Marks the end of handling one event. The messages queued during it are held until `record`, the resulting
     /// persistent state, has been written to disk.
     pub(crate) fn commit(&mut self, record: &BootstrapRecord) {
         self.has_changed |= *record != *self.submitted;
+
+        // After a change, the messages wait for the version that will be handed out next.
         let version = self.submitted_version + u64::from(self.has_changed);
-        self.held.extend(
-            self.uncommitted
-                .drain(..)
-                .map(|outgoing| HeldBootstrapMessage { version, outgoing }),
-        );
-        self.held
-            .drain(..self.held.len().saturating_sub(MAX_HELD_MESSAGES));
+        for outgoing in self.uncommitted.drain(..) {
+            self.held
+                .push_back(HeldBootstrapMessage { version, outgoing });
+        }
+
+        let excess = self.held.len().saturating_sub(MAX_HELD_MESSAGES);
+        self.held.drain(..excess);
     }
 
     /// Returns the persistent state to write to disk, or `None` if it has not changed since it was last handed out.
     pub(crate) fn poll_save(&mut self, record: &BootstrapRecord) -> Option<UnsavedRecord> {
-        if !std::mem::take(&mut self.has_changed) {
+        if !self.has_changed {
             return None;
         }
+
+        self.has_changed = false;
         self.submitted_version += 1;
         self.submitted = Arc::new(record.clone());
         Some(self.repeat_save())

@@ -1,11 +1,17 @@
 //! Defines an agent's persistent state (its record), which is saved before any message or decision that depends on it
 //! is released.
 
-use std::{collections::BTreeMap, ops::Deref};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Deref,
+};
 
 use serde::{Deserialize, Serialize};
 
-use super::{distrust_reasons::UntrustedRecord, start_history::StartHistory};
+use super::{
+    distrust_reasons::UntrustedRecord,
+    start_history::{StartHistory, is_further},
+};
 use crate::{
     bootstrap::{
         cluster::{
@@ -19,7 +25,7 @@ use crate::{
         replicated::{
             active_clusters::ActiveClusters,
             authoritative_reports::ReportAuthority,
-            signed_server_report::{Report, ServerDataClaim},
+            signed_server_report::{GroupReport, Report, ServerDataClaim},
             state::{DirectiveScope, ReplicatedState, Retirement},
         },
     },
@@ -81,27 +87,18 @@ impl PerClusterNameState {
             knowledge: state,
             notes: history,
         } = self;
-        let is_silent = state.reports.get(&me).is_none_or(|report| {
+
+        let has_voted = promised.is_some() || accepted.is_some();
+        let has_reported = state.reports.get(&me).is_some_and(|report| {
             let knew_cluster = MigrationOrigin::of(report)
                 .is_some_and(|origin| origin.claimed_clusters().next().is_some());
-            report.holds.is_none()
-                && report.group.is_none()
-                && report.consents.is_empty()
-                && !knew_cluster
+            report.holds.is_some()
+                || report.group.is_some()
+                || !report.consents.is_empty()
+                || knew_cluster
         });
-        let founders = state
-            .foundings
-            .values()
-            .flat_map(|certificate| certificate.ids());
-        let lists = state
-            .reports
-            .values()
-            .filter_map(|report| report.group.as_ref());
-        let voters = lists
-            .flat_map(|group| &group.voters)
-            .filter_map(|voter| voter.id);
-        let is_named = founders.chain(voters).any(|id| id == me);
-        promised.is_none() && accepted.is_none() && history.is_none() && is_silent && !is_named
+
+        !has_voted && history.is_none() && !has_reported && !state.lists(me)
     }
 }
 
@@ -148,23 +145,18 @@ impl BootstrapRecord {
     /// operator, the state includes a signed statement that the old node id is permanently retired. Callers pass `None`
     /// if another process is using the old id, which must then stay valid.
     pub(crate) fn after_reset(&self, key: NodeKey, by: Option<Author>) -> Self {
-        let mut next = Self {
-            cluster_name: self.cluster_name.clone(),
-            ..Self::blank(key)
-        };
+        let mut next = Self::blank(key);
+        next.cluster_name.clone_from(&self.cluster_name);
         next.knowledge.retired.clone_from(&self.knowledge.retired);
-        if let (Some(name), Some(by)) = (&self.cluster_name, by) {
-            let retirement = Signed::new(
-                &self.key,
-                name,
-                Retirement {
-                    id: self.node_id(),
-                    by,
-                },
-            );
-            next.knowledge.retired.insert(self.node_id(), retirement);
-        }
         next.knowledge.words.clone_from(&self.knowledge.words);
+
+        if let Some(name) = &self.cluster_name
+            && let Some(by) = by
+        {
+            let id = self.node_id();
+            let retirement = Signed::new(&self.key, name, Retirement { id, by });
+            next.knowledge.retired.insert(id, retirement);
+        }
         next
     }
 
@@ -173,32 +165,26 @@ impl BootstrapRecord {
     /// as an initial cluster member or voter.
     pub fn afresh(&self, key: NodeKey) -> Option<Self> {
         let me = self.node_id();
-        let shelf = PerClusterNameState {
+        let current = PerClusterNameState {
             promised: self.promised,
             accepted: self.accepted.clone(),
             knowledge: self.knowledge.clone(),
             notes: self.notes.clone(),
         };
-        if !self
-            .shelved
-            .values()
-            .chain([&shelf])
-            .all(|shelf| shelf.has_no_trace_of(me))
-        {
+        let is_id_unused = current.has_no_trace_of(me)
+            && self.shelved.values().all(|shelf| shelf.has_no_trace_of(me));
+        if !is_id_unused {
             return None;
         }
+
         let mut next = Self {
             key,
             doubt: None,
             ..self.clone()
         };
-        for state in next
-            .shelved
-            .values_mut()
-            .map(|shelf| &mut shelf.knowledge)
-            .chain([&mut next.knowledge])
-        {
-            state.reports.remove(&me);
+        next.knowledge.reports.remove(&me);
+        for shelf in next.shelved.values_mut() {
+            shelf.knowledge.reports.remove(&me);
         }
         Some(next)
     }
@@ -216,15 +202,13 @@ impl BootstrapRecord {
 
     /// Returns the clusters of this name that the node knows, or in which its server has run.
     #[doc(hidden)]
-    pub fn cluster_ids(&self, name: &ClusterName) -> std::collections::BTreeSet<ClusterId> {
+    pub fn cluster_ids(&self, name: &ClusterName) -> BTreeSet<ClusterId> {
         let record = self.clone().with_cluster_name(name, self.words);
-        record
-            .active_clusters()
-            .clusters
-            .keys()
-            .copied()
-            .chain(record.notes.as_ref().map(|it| it.cluster_id))
-            .collect()
+        let mut ids: BTreeSet<ClusterId> = record.active_clusters().clusters.into_keys().collect();
+        if let Some(history) = &record.notes {
+            ids.insert(history.cluster_id);
+        }
+        ids
     }
 
     /// Returns the id that this node had before it was migrated from the `record 1` format.
@@ -238,30 +222,32 @@ impl BootstrapRecord {
     #[must_use]
     pub(crate) fn with_cluster_name(mut self, name: &ClusterName, scope: DirectiveScope) -> Self {
         self.words = scope;
-        let before = self.cluster_name.replace(name.clone());
-        let Some(before) = before.filter(|before| before != name) else {
+        let previous_name = self.cluster_name.replace(name.clone());
+        let Some(previous_name) = previous_name.filter(|previous| previous != name) else {
             return self;
         };
-        let shelf = PerClusterNameState {
+
+        let previous_state = PerClusterNameState {
             promised: self.promised.take(),
             accepted: self.accepted.take(),
             knowledge: std::mem::take(&mut self.knowledge),
             notes: self.notes.take(),
         };
-        if shelf != PerClusterNameState::default() {
-            self.shelved.insert(before, shelf);
+        if previous_state != PerClusterNameState::default() {
+            self.shelved.insert(previous_name, previous_state);
         }
+
         let PerClusterNameState {
             promised,
             accepted,
-            knowledge: state,
-            notes: history,
+            knowledge,
+            notes,
         } = self.shelved.remove(name).unwrap_or_default();
         Self {
             promised,
             accepted,
-            knowledge: state,
-            notes: history,
+            knowledge,
+            notes,
             ..self
         }
     }
@@ -278,11 +264,23 @@ impl BootstrapRecord {
             .filter(|history| history.cluster_id == cluster_id)
     }
 
+    /// Returns the cluster in which the local server has been started, or told to initialise.
+    pub(crate) fn started_cluster(&self) -> Option<ClusterId> {
+        let history = self.notes.as_ref()?;
+        history.may_have_started().then_some(history.cluster_id)
+    }
+
+    /// Returns true if the local server has been started, or told to initialise, in this cluster.
+    pub(crate) fn may_have_started_in(&self, cluster_id: ClusterId) -> bool {
+        self.started_cluster() == Some(cluster_id)
+    }
+
     /// Returns the saved record of whether the local server was told to bootstrap, or has started, in this cluster for
     /// updating, creating it if needed. Any history for another cluster is discarded.
     pub(crate) fn start_history_mut(&mut self, cluster_id: ClusterId) -> &mut StartHistory {
-        self.notes
-            .take_if(|history| history.cluster_id != cluster_id);
+        if self.start_history(cluster_id).is_none() {
+            self.notes = None;
+        }
         self.notes
             .get_or_insert_with(|| StartHistory::new(cluster_id))
     }
@@ -313,42 +311,50 @@ impl BootstrapRecord {
         let Some(name) = &self.cluster_name else {
             return Vec::new();
         };
-        let claims = self
-            .knowledge
-            .reports
-            .values()
-            .filter_map(|report| report.holds.as_ref());
-        let claims = claims.map(|claim| (&claim.server_id, claim.cluster_id));
-        let own = self
-            .notes
-            .iter()
-            .filter_map(|it| Some((&it.last_start.as_ref()?.server_id, it.cluster_id)));
-        let known = claims
-            .chain(own)
-            .filter(|(_, id)| active.clusters.contains_key(id));
-        known
-            .filter_map(|(server, id)| Some((ClusterId::of_server_data(name, server)?, id)))
-            .collect()
+
+        let mut servers: Vec<(&ServerId, ClusterId)> = Vec::new();
+        for report in self.knowledge.reports.values() {
+            if let Some(claim) = &report.holds {
+                servers.push((&claim.server_id, claim.cluster_id));
+            }
+        }
+        if let Some(history) = &self.notes
+            && let Some(last_start) = &history.last_start
+        {
+            servers.push((&last_start.server_id, history.cluster_id));
+        }
+
+        let mut ids = Vec::new();
+        for (server_id, cluster_id) in servers {
+            if active.clusters.contains_key(&cluster_id)
+                && let Some(derived) = ClusterId::of_server_data(name, server_id)
+            {
+                ids.push((derived, cluster_id));
+            }
+        }
+        ids
     }
 
     /// Maps the derived id of each cluster that the agents bootstrapped to its original id. Empty without a gossip key,
     /// because any host could then publish such a link.
     pub(crate) fn aliases(&self, active: &ActiveClusters<'_>) -> BTreeMap<ClusterId, ClusterId> {
-        let is_alias = |(_, id): &(ClusterId, ClusterId)| {
-            self.words == DirectiveScope::Everywhere && self.knowledge.foundings.contains_key(id)
-        };
+        if self.words != DirectiveScope::Everywhere {
+            return BTreeMap::new();
+        }
+
         self.published_ids(active)
             .into_iter()
-            .filter(is_alias)
+            .filter(|(_, original)| self.knowledge.foundings.contains_key(original))
             .collect()
     }
 
     /// Returns true if the initial configuration `id` is not stored yet and there is room for it. The configuration
     /// that this node voted for is always stored, even beyond the limit on their number.
     pub(crate) fn wants_initial_config(&self, id: ClusterId) -> bool {
-        let is_accepted = self.accepted_id() == Some(id);
+        if self.accepted_id() == Some(id) {
+            return !self.knowledge.foundings.contains_key(&id);
+        }
         self.knowledge.wants_initial_config(id)
-            || is_accepted && !self.knowledge.foundings.contains_key(&id)
     }
 
     /// Returns a peer's certificate for the configuration that this node accepted, if this node does not have it yet.
@@ -358,11 +364,13 @@ impl BootstrapRecord {
         name: &ClusterName,
     ) -> Option<&'a Certificate> {
         let accepted = self.accepted_id()?;
-        let proven = theirs
-            .foundings
-            .get(&accepted)
-            .filter(|_| self.wants_initial_config(accepted))?;
-        (proven.id() == accepted && proven.cluster() == name).then_some(proven)
+        if !self.wants_initial_config(accepted) {
+            return None;
+        }
+
+        let certificate = theirs.foundings.get(&accepted)?;
+        let is_valid = certificate.id() == accepted && certificate.cluster() == name;
+        is_valid.then_some(certificate)
     }
 
     /// Returns true if this node itself accepted the initial configuration `id`.
@@ -391,26 +399,16 @@ impl BootstrapRecord {
     /// Returns the cluster that the local server was started in or says that it belongs to. Returns `None` if an
     /// operator has replaced that cluster with a new one that this node and all the new initial members have accepted.
     fn local_server_cluster(&self) -> Option<ClusterId> {
-        let recorded = self
-            .notes
-            .as_ref()
-            .filter(|history| history.may_have_started())
-            .map(|history| history.cluster_id);
-        let group = self.own_report().and_then(|report| report.group.as_ref());
-        let held = recorded.or(group.map(|group| group.cluster_id))?;
-        let ends = |initial_config: &InitialConfig| {
-            initial_config
-                .operator()
-                .is_some_and(|operator| operator.overrides.contains(&held))
-                && override_proposal::has_accepted(&self.knowledge, initial_config, self.node_id())
-                && override_proposal::is_complete(&self.knowledge, initial_config)
-        };
-        (!self
-            .knowledge
-            .foundings
-            .values()
-            .any(|certificate| ends(certificate)))
-        .then_some(held)
+        let reported = self.own_group().map(|group| group.cluster_id);
+        let id = self.started_cluster().or(reported)?;
+
+        let state = &self.knowledge;
+        let is_replaced = state.foundings.values().any(|other| {
+            other.replaces(id)
+                && override_proposal::has_accepted(state, other, self.node_id())
+                && override_proposal::is_complete(state, other)
+        });
+        if is_replaced { None } else { Some(id) }
     }
 
     /// Returns the highest progress counter known for a server in this cluster, from the local start history or what
@@ -423,7 +421,8 @@ impl BootstrapRecord {
         let recorded = self
             .start_history(cluster_id)
             .and_then(|history| history.progress_of(server_id));
-        recorded.max(self.authority().highest_progress(server_id, cluster_id))
+        let gossiped = self.authority().highest_progress(server_id, cluster_id);
+        [recorded, gossiped].into_iter().flatten().max()
     }
 
     /// Returns an operator override that this node has accepted but that is still waiting for other initial cluster
@@ -444,6 +443,16 @@ impl BootstrapRecord {
             .map(Deref::deref)
     }
 
+    /// Returns the voter list that this node has published.
+    pub(crate) fn own_group(&self) -> Option<&GroupReport> {
+        self.knowledge.group_of(self.node_id())
+    }
+
+    /// Returns what this node has published about its server's data.
+    pub(crate) fn own_data_claim(&self) -> Option<&ServerDataClaim> {
+        self.knowledge.data_claim_of(self.node_id())
+    }
+
     /// Returns true if a server status that this node once gossiped, and that a peer has sent back, proves that the
     /// local state was rolled back. That is the case if it differs from the stored status and its sequence number is at
     /// least as high. Equal numbers count because a rolled-back agent reuses them.
@@ -455,13 +464,16 @@ impl BootstrapRecord {
     /// Returns true if `remembered`, a claim signed with this node's key, was made by a copy of this agent that ran
     /// beside another voter's server. Its progress counter then says nothing about the local server.
     pub(crate) fn is_claim_of_copy(&self, remembered: &ServerDataClaim) -> bool {
-        let history = self.start_history(remembered.cluster_id);
-        let own = self.own_report().and_then(|own| own.holds.as_ref());
-        let is_local = history
-            .is_some_and(|history| history.progress_of(&remembered.server_id).is_some())
-            || own.is_some_and(|own| own.is_same_server(remembered));
         // A record from before the first start does not show which server is the local one.
-        own.is_some() && !is_local && self.authority().is_claimed_by_other_voter(remembered)
+        let Some(own) = self.own_data_claim() else {
+            return false;
+        };
+
+        let history = self.start_history(remembered.cluster_id);
+        let has_run_here =
+            history.is_some_and(|history| history.progress_of(&remembered.server_id).is_some());
+        let is_local_server = has_run_here || own.is_same_server(remembered);
+        !is_local_server && self.authority().is_claimed_by_other_voter(remembered)
     }
 
     /// Repairs this agent's state after a rollback, using a peer's copy (`remembered`) of what this agent once gossiped
@@ -470,26 +482,25 @@ impl BootstrapRecord {
     pub(crate) fn restore_progress(&mut self, remembered: &ServerDataClaim) -> ServerDataClaim {
         let history = self.start_history_mut(remembered.cluster_id);
         history.begun = true;
-        if let Some(starts) = remembered.starts {
+
+        if let Some(progress) = remembered.starts {
             // A driver may publish the counter under its own id for the server, but `exec` compares it under the id in
             // the data directory. An id recorded at the first start is not kept, because it may be that of an empty
             // directory.
-            let local = history
-                .last_start
-                .clone()
-                .filter(|last| last.number > 1)
-                .map(|last| last.server_id);
-            history.record_progress(
-                local.as_ref().unwrap_or(&remembered.server_id),
-                starts,
-                false,
-            );
+            let server_id = match &history.last_start {
+                Some(last) if last.number > 1 => last.server_id.clone(),
+                Some(_) | None => remembered.server_id.clone(),
+            };
+            history.record_progress(&server_id, progress, false);
         }
-        let own = self.own_report().and_then(|own| own.holds.as_ref());
-        let is_ahead = |own: &&ServerDataClaim| {
-            own.cluster_id == remembered.cluster_id && own.starts >= remembered.starts
-        };
-        own.filter(is_ahead).unwrap_or(remembered).clone()
+
+        if let Some(own) = self.own_data_claim()
+            && own.cluster_id == remembered.cluster_id
+            && !is_further(remembered.starts, own.starts)
+        {
+            return own.clone();
+        }
+        remembered.clone()
     }
 
     /// Applies `change` to the status that this node gossips about its server. If the content changes, increments the
@@ -515,21 +526,16 @@ impl BootstrapRecord {
         report: Report,
         change: impl FnOnce(&mut MigrationOrigin),
     ) {
-        let before = self.knowledge.reports.get(&self.node_id());
-        let signed = match before.and_then(MigrationOrigin::of) {
+        let previous = self.knowledge.reports.get(&self.node_id());
+        let signed = match previous.and_then(MigrationOrigin::of) {
             Some(mut origin) => {
                 change(&mut origin);
-                origin.sign(
-                    before
-                        .and_then(report_fields::embedded_initial_config)
-                        .as_ref(),
-                    &self.key,
-                    name,
-                    report,
-                )
+                let initial_config = previous.and_then(report_fields::embedded_initial_config);
+                origin.sign(initial_config.as_ref(), &self.key, name, report)
             }
             None => Signed::new(&self.key, name, report),
         };
+
         self.knowledge.reports.insert(self.node_id(), signed);
     }
 }

@@ -49,6 +49,11 @@ pub struct LastStart {
     pub number: u64,
 }
 
+/// Returns true if a progress counter is higher than `other`, or if it is the only one of the two that is known.
+pub(crate) fn is_further(progress: Option<u64>, other: Option<u64>) -> bool {
+    progress.is_some_and(|progress| other.is_none_or(|other| progress > other))
+}
+
 /// Which local server, if any, this agent has told to initialise a new cluster. Servers are identified by the id stored
 /// with their data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -80,6 +85,12 @@ impl BootstrapRecipient {
     /// server id does not count.
     fn is_unclaimed(&self) -> bool {
         *self == Self::Nobody || *self == Self::anonymous()
+    }
+
+    /// Returns true if a server other than `id` may have been told to initialise the cluster.
+    fn may_be_other_than(&self, id: &ServerId) -> bool {
+        let is_this_server = matches!(self, Self::Server(told) if told == id);
+        !self.is_unclaimed() && !is_this_server
     }
 }
 
@@ -116,14 +127,17 @@ impl StartHistory {
     pub(crate) fn record_started(&mut self, number: Option<u16>, is_newcomer: bool) {
         self.begun = true;
         self.newcomer |= is_newcomer;
-        self.number = self.number.max(number);
+        self.number = [self.number, number].into_iter().flatten().max();
     }
 
     /// Returns true if the local server was removed and then added again as a new member, in which case it is expected
     /// to have no data. Member numbers are never reused, so that is the case if its current `number` is higher than any
     /// that it was started with before. Returns false if it was never started with a number.
     pub(crate) fn is_readmitted(&self, number: Option<u16>) -> bool {
-        self.number.is_some() && self.number < number
+        match (self.number, number) {
+            (Some(started_with), Some(current)) => current > started_with,
+            _ => false,
+        }
     }
 
     /// Records that the agent has told `server` to initialise the cluster. `None` means that the caller gave no server
@@ -133,24 +147,30 @@ impl StartHistory {
     /// treated as new. But the caller may also be a real server that now starts without ever reporting. The answer is
     /// therefore recorded, which keeps an operator's `bootstrap override` from replacing a cluster that may be running.
     pub(crate) fn record_recipient(&mut self, server: Option<&ServerId>) {
-        self.told = match (&self.told, server) {
-            (BootstrapRecipient::Nobody, None) => BootstrapRecipient::anonymous(),
-            (_, None) => return,
-            (told, Some(id)) if told.is_unclaimed() => BootstrapRecipient::Server(id.clone()),
-            (BootstrapRecipient::Server(told), Some(id)) if told == id => return,
-            (_, Some(_)) => BootstrapRecipient::Anybody,
+        let Some(id) = server else {
+            if self.told == BootstrapRecipient::Nobody {
+                self.told = BootstrapRecipient::anonymous();
+            }
+            return;
+        };
+
+        self.told = if self.told.may_be_other_than(id) {
+            BootstrapRecipient::Anybody
+        } else {
+            BootstrapRecipient::Server(id.clone())
         };
     }
 
     /// Records a server's progress counter. For the same server the counter never decreases, unless `goes_back` is set.
     pub(crate) fn record_progress(&mut self, server_id: &ServerId, number: u64, goes_back: bool) {
-        let before = self
-            .progress_of(server_id)
-            .filter(|_| !goes_back)
-            .unwrap_or(0);
+        let floor = if goes_back {
+            0
+        } else {
+            self.progress_of(server_id).unwrap_or(0)
+        };
         self.last_start = Some(LastStart {
             server_id: server_id.clone(),
-            number: number.max(before),
+            number: number.max(floor),
         });
     }
 
@@ -165,14 +185,15 @@ impl StartHistory {
     /// Decides whether a server without data is new or may have lost its data.
     pub(crate) fn classify_empty_server(&self, server: &ServerReport) -> EmptyServerClass {
         let id = &server.server_id;
-        let is_told = self.told.is_unclaimed()
-            || matches!(&self.told, BootstrapRecipient::Server(told) if told == id);
+
         // A first start may have failed before anything was written, for example because a port was in use.
         let is_unwritten = server.unwritten && self.progress_of(id).is_some();
-        if is_told && (is_unwritten || !self.begun) {
-            EmptyServerClass::New
-        } else {
+        let may_have_written = self.begun && !is_unwritten;
+
+        if may_have_written || self.told.may_be_other_than(id) {
             EmptyServerClass::PossibleDataLoss
+        } else {
+            EmptyServerClass::New
         }
     }
 }

@@ -8,7 +8,10 @@ use super::{outbox::Outbox, record::BootstrapRecord};
 use crate::bootstrap::{
     decision::instruction::Decision,
     message::{Body, Outgoing},
-    replicated::{signed_server_report::Report, state::ReplicatedState},
+    replicated::{
+        signed_server_report::{Report, VoterListGeneration},
+        state::ReplicatedState,
+    },
 };
 
 /// Returns true if the server may act on `decision` although `latest` is not saved.
@@ -20,11 +23,11 @@ pub(crate) fn allows(
     let Decision::Resume(group) = decision else {
         return false;
     };
-    saved
+
+    let is_start_saved = saved
         .start_history(group.cluster_id)
-        .is_some_and(|history| history.begun)
-        && !group.recovers
-        && !has_unsaved_commitment(saved, latest)
+        .is_some_and(|history| history.begun);
+    is_start_saved && !group.recovers && !has_unsaved_commitment(saved, latest)
 }
 
 /// Returns the replicated state that peers may see.
@@ -32,17 +35,17 @@ pub(crate) fn shareable_state(
     saved: &BootstrapRecord,
     latest: &BootstrapRecord,
 ) -> ReplicatedState {
-    let (mut reports, me) = (latest.knowledge.reports.clone(), latest.node_id());
+    let me = latest.node_id();
+    let mut reports = latest.knowledge.reports.clone();
+
+    // A commitment must not be seen before it is saved, so this node's last saved report is shown instead.
     if has_unsaved_commitment(saved, latest) {
         reports.remove(&me);
-        reports.extend(
-            saved
-                .knowledge
-                .reports
-                .get(&me)
-                .map(|own| (me, own.clone())),
-        );
+        if let Some(saved_report) = saved.knowledge.reports.get(&me) {
+            reports.insert(me, saved_report.clone());
+        }
     }
+
     ReplicatedState {
         reports,
         ..saved.knowledge.clone()
@@ -63,28 +66,28 @@ pub(crate) fn poll_message(outbox: &mut Outbox, latest: &BootstrapRecord) -> Opt
 
 /// Returns true if this node has yet to save a consent, or a voter list that an operator has set here.
 fn has_unsaved_commitment(saved: &BootstrapRecord, latest: &BootstrapRecord) -> bool {
-    let (saved, Some(own)) = (saved.own_report(), latest.own_report()) else {
+    let Some(own) = latest.own_report() else {
         return false;
     };
-    let generation = |report: &Report| {
-        report
-            .group
-            .as_ref()
-            .map(|it| it.generation)
-            .unwrap_or_default()
+    let saved_own = saved.own_report();
+
+    // A generation that neither the disk nor any peer has can only have been set here.
+    let mut newest_known = saved_own.map(generation_of).unwrap_or_default();
+    for (reporter, report) in &latest.knowledge.reports {
+        if *reporter != latest.node_id() {
+            newest_known = newest_known.max(generation_of(report));
+        }
+    }
+    let has_unsaved_generation = generation_of(own) > newest_known;
+
+    let has_unsaved_consent = match saved_own {
+        Some(saved_own) => own.consents != saved_own.consents,
+        None => !own.consents.is_empty(),
     };
-    let others = latest
-        .knowledge
-        .reports
-        .iter()
-        .filter(|(id, _)| **id != latest.node_id());
-    let known = others
-        .map(|(_, report)| generation(report))
-        .chain(saved.map(generation))
-        .max();
-    generation(own) > known.unwrap_or_default()
-        || !own
-            .consents
-            .iter()
-            .eq(saved.iter().flat_map(|saved| &saved.consents))
+    has_unsaved_generation || has_unsaved_consent
+}
+
+fn generation_of(report: &Report) -> VoterListGeneration {
+    let group = report.group.as_ref();
+    group.map(|group| group.generation).unwrap_or_default()
 }

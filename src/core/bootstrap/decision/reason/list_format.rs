@@ -93,22 +93,21 @@ impl fmt::Display for ElectorateSummary {
     /// Writes up to `MAX_SERVERS_SHOWN` of the counted servers and seed addresses. More are shown than in other lists,
     /// because the operator must see them to decide which ones to declare gone.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut items: Vec<String> = self
-            .servers
-            .iter()
-            .map(|(name, addr)| format!("{name} at {addr}"))
-            .collect();
-        items.extend(
-            self.silent
-                .iter()
-                .map(|silent| format!("{silent}, which never answered")),
-        );
+        let mut items = Vec::new();
+        for (name, addr) in &self.servers {
+            items.push(format!("{name} at {addr}"));
+        }
+        for silent in &self.silent {
+            items.push(format!("{silent}, which never answered"));
+        }
+
         let more = items.len().saturating_sub(MAX_SERVERS_SHOWN);
         if more > 0 {
             // The unanswered addresses are the likely cause, so they must not be the entries that are cut off.
             items.rotate_left(self.servers.len());
         }
         items.truncate(MAX_SERVERS_SHOWN);
+
         f.write_str(&items.join("; "))?;
         if more > 0 {
             write!(f, "; and {more} more")
@@ -135,8 +134,10 @@ pub struct UnmatchedVoters(pub Vec<Voter>);
 
 impl fmt::Display for UnmatchedVoters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.is_empty() {
+            return f.write_str("none");
+        }
         let names: Vec<String> = self.0.iter().map(ToString::to_string).collect();
-        f.write_str(if names.is_empty() { "none" } else { "" })?;
         f.write_str(&names.join(", "))
     }
 }
@@ -152,7 +153,9 @@ impl<T: fmt::Display> fmt::Display for DisplayList<T> {
     /// Writes the first few items, separated by commas, and the number of remaining ones.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, item) in self.0.iter().take(MAX_ITEMS_SHOWN).enumerate() {
-            f.write_str(if index == 0 { "" } else { ", " })?;
+            if index > 0 {
+                f.write_str(", ")?;
+            }
             item.fmt(f)?;
         }
         match self.0.len().saturating_sub(MAX_ITEMS_SHOWN) {
