@@ -120,35 +120,32 @@ impl Etcd {
 
     async fn change_members(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let poll = self.local.read_from_api().await?;
-        let urls = |address| vec![self.local.peers.url(address)];
-        let request = |member, peer_urls| {
-            self.parse_id(member)
-                .map(|id| MemberRequest { id, peer_urls })
-        };
+
         match change {
             MemberChange::Admit { address, votes, .. } => {
-                self.submit(
-                    ADD,
-                    &AddRequest {
-                        peer_urls: urls(address),
-                        is_learner: !votes,
-                    },
-                )
-                .await
+                let request = AddRequest {
+                    peer_urls: vec![self.local.peers.url(address)],
+                    is_learner: !votes,
+                };
+                self.submit(ADD, &request).await
             }
             MemberChange::Promote { member } => {
-                self.submit(PROMOTE, &request(member, vec![])?).await
-            }
-            // A leader that removes itself from a cluster of two can stop before the other member learns of the commit.
-            MemberChange::Remove { member, .. } if *member == poll.identity.member => {
-                let leader = self.transfer_leadership(&poll).await?;
-                Err(self.refusal(&format!(
-                    "leadership moved to {}, whose agent will remove this member",
-                    leader.name
-                )))
+                let request = self.member_request(member, Vec::new())?;
+                self.submit(PROMOTE, &request).await
             }
             MemberChange::Remove { member, .. } => {
-                self.submit(REMOVE, &request(member, vec![])?).await
+                // A leader that removes itself from a cluster of two can stop before the other member learns of the
+                // commit.
+                if *member == poll.identity.member {
+                    let leader = self.transfer_leadership(&poll).await?;
+                    return Err(self.refusal(&format!(
+                        "leadership moved to {}, whose agent will remove this member",
+                        leader.name
+                    )));
+                }
+
+                let request = self.member_request(member, Vec::new())?;
+                self.submit(REMOVE, &request).await
             }
             MemberChange::Swap { .. } => Err(self.refusal("etcd cannot make two changes at once")),
             MemberChange::Move { member, address } => {
@@ -161,9 +158,20 @@ impl Etcd {
                         "a member's etcd version may mark a learner with a new address as a voter",
                     ));
                 }
-                self.submit(UPDATE, &request(member, urls(address))?).await
+
+                let request = self.member_request(member, vec![self.local.peers.url(address)])?;
+                self.submit(UPDATE, &request).await
             }
         }
+    }
+
+    fn member_request(
+        &self,
+        member: &str,
+        peer_urls: Vec<String>,
+    ) -> Result<MemberRequest, ServerRequestError> {
+        let id = self.parse_id(member)?;
+        Ok(MemberRequest { id, peer_urls })
     }
 
     /// Transfers leadership from the local member to a running voter, and returns that voter.
@@ -171,17 +179,19 @@ impl Etcd {
         &self,
         poll: &'a ServerPollResult,
     ) -> Result<&'a ServerMember, ServerRequestError> {
-        let target = successor(poll, &self.probe(poll).await);
-        let target = target
-            .ok_or_else(|| self.refusal("cannot transfer leadership: no other voter is running"))?;
-        self.submit(
-            MOVE_LEADER,
-            &MoveLeaderRequest {
-                target: self.parse_id(&target.member)?,
-            },
-        )
-        .await?;
+        let health = self.probe(poll).await;
+        let Some(target) = successor(poll, &health) else {
+            return Err(self.refusal("cannot transfer leadership: no other voter is running"));
+        };
+
+        self.move_leader(&target.member).await?;
         Ok(target)
+    }
+
+    async fn move_leader(&self, member: &str) -> Result<(), ServerRequestError> {
+        let target = self.parse_id(member)?;
+        self.submit(MOVE_LEADER, &MoveLeaderRequest { target })
+            .await
     }
 
     async fn submit(
@@ -225,31 +235,40 @@ impl Etcd {
 /// transfer to a member that does not catch up.
 fn successor<'a>(poll: &'a ServerPollResult, health: &MemberHealth) -> Option<&'a ServerMember> {
     let me = &poll.identity.member;
-    let voters = poll
+    let mut other_voters: Vec<&ServerMember> = poll
         .members
         .iter()
-        .filter(|voter| voter.votes && voter.member != *me);
-    voters
-        .filter(|voter| {
-            health.up.contains(&voter.member) || health.unknown.contains_key(&voter.member)
-        })
-        .min_by_key(|voter| {
-            (
-                !health.up.contains(&voter.member),
-                voter.member < *me,
-                &voter.member,
-            )
-        })
+        .filter(|member| member.votes && member.member != *me)
+        .collect();
+
+    // Begin after the local member and wrap around: `false` sorts first, so the lower ids come last.
+    other_voters.sort_by_key(|&voter| (voter.member < *me, &voter.member));
+
+    let first_up = other_voters
+        .iter()
+        .find(|voter| health.up.contains(&voter.member));
+    let first_unknown = other_voters
+        .iter()
+        .find(|voter| health.unknown.contains_key(&voter.member));
+    first_up.or(first_unknown).copied()
+}
+
+/// Returns the local member's entry in the member list of `poll`.
+fn own_entry(poll: &ServerPollResult) -> Option<&ServerMember> {
+    poll.members
+        .iter()
+        .find(|member| member.member == poll.identity.member)
 }
 
 /// Returns true if `MemberUpdate` preserves the learner flag in this etcd version.
 fn can_update_learner(version: &str) -> bool {
-    match version
+    let numbers: Vec<u32> = version
         .split('.')
         .map_while(|part| part.parse().ok())
-        .collect::<Vec<u32>>()[..]
-    {
+        .collect();
+    match numbers[..] {
         [3, 5, patch] => patch >= 31,
+        // Tuples compare field by field, as versions do.
         [major, minor, patch] => (major, minor, patch) >= (3, 6, 12),
         _ => false,
     }
@@ -291,42 +310,38 @@ impl Driver for Etcd {
     }
 
     fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String> {
-        let founders = initial_config.founders().iter();
-        let peers: Option<Vec<&str>> = founders
-            .map(|founder| Some(PEER.of(&founder.endpoints)?.1))
-            .collect();
-        let token = initial_config.id().to_string();
-        let name = |scheme| {
-            let urls = peers
-                .iter()
-                .flatten()
-                .map(|peer| format!("{scheme}://{peer}"));
-            hex(cluster_id::compute_cluster_id(urls, &token))
-        };
-        if peers.is_some() {
-            ["http", "https"].map(name).to_vec()
-        } else {
-            Vec::new()
+        let mut peer_addresses = Vec::new();
+        for founder in initial_config.founders().iter() {
+            let Some((_, address)) = PEER.of(&founder.endpoints) else {
+                return Vec::new();
+            };
+            peer_addresses.push(address);
         }
+
+        // The cluster id depends on the scheme of the peer URLs, which the initial configuration does not include.
+        let token = initial_config.id().to_string();
+        let mut cluster_ids = Vec::new();
+        for scheme in ["http", "https"] {
+            let urls = peer_addresses
+                .iter()
+                .map(|address| format!("{scheme}://{address}"));
+            cluster_ids.push(hex(cluster_id::compute_cluster_id(urls, &token)));
+        }
+        cluster_ids
     }
 
     fn running_settings<'a>(&'a self, poll: &'a ServerPollResult) -> SettingsFuture<'a> {
-        let me = poll
-            .members
-            .iter()
-            .find(|member| member.member == poll.identity.member);
-        let url = me
+        let me = own_entry(poll);
+        let name = me.map_or("", |me| &me.name);
+        let peer_url = me
             .and_then(|me| me.addresses.first())
-            .map(|address| self.local.peers.url(address));
+            .map(|address| self.local.peers.url(address))
+            .unwrap_or_default();
+        let peer_scheme = peer_url.split(':').next().unwrap_or_default();
+
         let settings = RunningSettings::default()
-            .own(SERVER_NAME, me.map_or("", |me| &me.name))
-            .shared(
-                "peer_scheme",
-                url.unwrap_or_default()
-                    .split(':')
-                    .next()
-                    .unwrap_or_default(),
-            );
+            .own(SERVER_NAME, name)
+            .shared("peer_scheme", peer_scheme);
         Box::pin(std::future::ready(Ok(settings)))
     }
 
@@ -335,20 +350,19 @@ impl Driver for Etcd {
         poll: &'a ServerPollResult,
         _: &'a Endpoints,
     ) -> BoxFuture<'a, Result<(), String>> {
-        let me = poll
-            .members
-            .iter()
-            .find(|member| member.member == poll.identity.member);
         // A joining member must list every peer URL of every member, and the agents announce only one.
-        Box::pin(std::future::ready(
-            match me.filter(|me| me.addresses.len() > 1) {
-                Some(me) => Err(format!(
-                    "etcd has several peer URLs; keep one with `etcdctl member update {} --peer-urls=URL`",
-                    me.member
-                )),
-                None => Ok(()),
-            },
-        ))
+        let result = if let Some(me) = own_entry(poll)
+            && me.addresses.len() > 1
+        {
+            Err(format!(
+                "etcd has several peer URLs; keep one with \
+                 `etcdctl member update {} --peer-urls=URL`",
+                me.member
+            ))
+        } else {
+            Ok(())
+        };
+        Box::pin(std::future::ready(result))
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {
@@ -413,12 +427,9 @@ impl Driver for Etcd {
 
     fn quota_usage(&self) -> BoxFuture<'_, Option<DatabaseUsage>> {
         Box::pin(async {
-            Some(DatabaseUsage {
-                percent: space::read(&self.local.session.client)
-                    .await
-                    .ok()?
-                    .percent()?,
-            })
+            let database = space::read(&self.local.session.client).await.ok()?;
+            let percent = database.percent()?;
+            Some(DatabaseUsage { percent })
         })
     }
 
@@ -427,15 +438,7 @@ impl Driver for Etcd {
         _: &'a ServerPollResult,
         successor: &'a str,
     ) -> Option<ServerChangeFuture<'a>> {
-        let transfer = async {
-            self.submit(
-                MOVE_LEADER,
-                &MoveLeaderRequest {
-                    target: self.parse_id(successor)?,
-                },
-            )
-            .await
-        };
+        let transfer = self.move_leader(successor);
         Some(self.with_timeout(CHANGE_TIMEOUT, Box::pin(transfer)))
     }
 
@@ -451,11 +454,9 @@ impl Driver for Etcd {
 
     fn can_move_learner(&self, poll: &ServerPollResult) -> bool {
         // Every member applies the update. A learner that has moved cannot be asked.
-        let has_fix = |member: &ServerMember| {
-            self.local
-                .peers
-                .known_version(member)
-                .map_or(!member.votes, |it| can_update_learner(&it))
+        let has_fix = |member: &ServerMember| match self.local.peers.known_version(member) {
+            Some(version) => can_update_learner(&version),
+            None => !member.votes,
         };
         poll.version.as_deref().is_some_and(can_update_learner)
             && other_members(poll).into_iter().all(has_fix)
@@ -471,9 +472,12 @@ impl Driver for Etcd {
         poll: &'a ServerPollResult,
         refusal: &ServerRequestError,
     ) -> Option<ServerChangeFuture<'a>> {
+        if !is_refusal(refusal, "unhealthy cluster") {
+            return None;
+        }
+
         let transfer = async { self.transfer_leadership(poll).await.map(|_| ()) };
-        is_refusal(refusal, "unhealthy cluster")
-            .then(|| self.with_timeout(CHANGE_TIMEOUT, Box::pin(transfer)))
+        Some(self.with_timeout(CHANGE_TIMEOUT, Box::pin(transfer)))
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {

@@ -45,45 +45,56 @@ struct User {
 pub(super) struct LoginReader(watch::Sender<Option<([u8; 32], Login)>>);
 
 impl LoginReader {
+    /// Returns the agent's credential: its password if it has one, or else the user in its client certificate.
     pub(super) async fn read(&self, client: &Client) -> io::Result<Login> {
-        let Some(secret) = client
+        let secret = client
             .secret()
-            .map_err(|fault| io::Error::other(client.fault("", fault)))?
-        else {
-            let Some(path) = client
-                .tls()
-                .cert
-                .as_ref()
-                .filter(|_| client.url().is_secure)
-            else {
-                return Ok(Login::None);
-            };
-            let pem = fs::read_to_string(path).map_err(|error| {
-                io::Error::other(format!("cannot read {} ({error})", path.display()))
-            })?;
-            return Ok(common_name(&pem).map_or(Login::None, |user| Login::Certificate { user }));
+            .map_err(|fault| io::Error::other(client.fault("", fault)))?;
+        let Some(secret) = secret else {
+            return certificate_login(client);
         };
+
         let digest: [u8; 32] = Sha256::digest(&secret).into();
-        if let Some((_, login)) = self
-            .0
-            .borrow()
-            .clone()
-            .filter(|(known, _)| *known == digest)
+        let cached = self.0.borrow().clone();
+        if let Some((cached_digest, login)) = cached
+            && cached_digest == digest
         {
             return Ok(login);
         }
-        let invalid = || io::Error::other("--server-secret-file must contain USER:PASSWORD");
-        let (user, password) = secret.split_once(':').ok_or_else(invalid)?;
+
+        let Some((user, password)) = secret.split_once(':') else {
+            return Err(io::Error::other(
+                "--server-secret-file must contain USER:PASSWORD",
+            ));
+        };
         let password = password.to_owned();
-        let hash = tokio::task::spawn_blocking(|| bcrypt::hash(password, BCRYPT_COST)).await?;
-        let hash =
-            hash.map_err(|error| io::Error::other(format!("cannot hash the password ({error})")))?;
+        let hash = tokio::task::spawn_blocking(|| bcrypt::hash(password, BCRYPT_COST))
+            .await?
+            .map_err(|error| io::Error::other(format!("cannot hash the password ({error})")))?;
+
         let login = Login::Password {
             user: user.to_owned(),
             hash,
         };
         self.0.send_replace(Some((digest, login.clone())));
         Ok(login)
+    }
+}
+
+/// Returns the user that the client's certificate names, if it presents one.
+fn certificate_login(client: &Client) -> io::Result<Login> {
+    if !client.url().is_secure {
+        return Ok(Login::None);
+    }
+    let Some(path) = &client.tls().cert else {
+        return Ok(Login::None);
+    };
+
+    let pem = fs::read_to_string(path)
+        .map_err(|error| io::Error::other(format!("cannot read {} ({error})", path.display())))?;
+    match common_name(&pem) {
+        Some(user) => Ok(Login::Certificate { user }),
+        None => Ok(Login::None),
     }
 }
 
@@ -97,24 +108,28 @@ pub(super) fn requests(path: &Path, login: &Login) -> io::Result<Vec<Vec<u8>>> {
         Login::Certificate { user } => (user, None),
         Login::None => {
             return Err(io::Error::other(
-                "the data has authentication enabled, but the agent has no credential: give every agent \
-                 --server-secret-file with USER:PASSWORD, which the restore then sets",
+                "the data has authentication enabled, but the agent has no credential: give every \
+                 agent --server-secret-file with USER:PASSWORD, which the restore then sets",
             ));
         }
     };
     let grant = |role: &str| request(GRANT_ROLE, &[name, role]);
-    let roles = match user(path, name)? {
-        Some(user)
-            if hash.is_none_or(|hash| user.options.is_empty() && user.hash.len() == hash.len()) =>
-        {
-            return Ok(if user.roles.iter().any(|role| role == ROOT) {
-                vec![]
-            } else {
-                vec![grant(ROOT)]
-            });
+
+    let existing = user(path, name)?;
+    if let Some(user) = &existing {
+        // `set_password` overwrites the hash in place, so the old one must be as long.
+        let can_be_kept = match hash {
+            Some(hash) => user.options.is_empty() && user.hash.len() == hash.len(),
+            None => true,
+        };
+        if can_be_kept {
+            if user.roles.iter().any(|role| role == ROOT) {
+                return Ok(Vec::new());
+            }
+            return Ok(vec![grant(ROOT)]);
         }
-        user => user.unwrap_or_default().roles,
-    };
+    }
+
     // A user without a password cannot be given one, and root can be deleted only while authentication is disabled.
     let placeholder = HEXLOWER.encode(&rand::random::<[u8; 24]>());
     let mut requests = vec![
@@ -122,8 +137,11 @@ pub(super) fn requests(path: &Path, login: &Login) -> io::Result<Vec<Vec<u8>>> {
         request(DELETE_USER, &[name]),
         request(ADD_USER, &[name, &placeholder]),
     ];
-    requests.extend(roles.iter().map(|role| grant(role)));
-    requests.extend([grant(ROOT), request(ENABLE_AUTH, &[])]);
+    for role in existing.unwrap_or_default().roles {
+        requests.push(grant(&role));
+    }
+    requests.push(grant(ROOT));
+    requests.push(request(ENABLE_AUTH, &[]));
     Ok(requests)
 }
 
@@ -134,6 +152,7 @@ pub(super) fn set_password(path: &Path, login: &Login) -> io::Result<()> {
             "etcd did not create the agent's user: check --server-secret-file",
         ));
     }
+
     if let Login::Password { user: name, hash } = login
         && is_enabled(path)?
         && let Some(user) = user(path, name)?
@@ -148,59 +167,67 @@ fn is_enabled(path: &Path) -> io::Result<bool> {
 }
 
 fn user(path: &Path, name: &str) -> io::Result<Option<User>> {
-    Ok(database::get(path, USERS, name.as_bytes())?
-        .map(|user| User::decode(&user[..]))
-        .transpose()?)
+    let Some(encoded) = database::get(path, USERS, name.as_bytes())? else {
+        return Ok(None);
+    };
+    Ok(Some(User::decode(&encoded[..])?))
 }
 
 /// Encodes a request by root whose fields are `texts`.
 fn request(kind: u32, texts: &[&str]) -> Vec<u8> {
+    // The header's first field is the request id, and its second the user name.
+    let header = message(&[1], &[(2, &ROOT.into())]);
+
     let texts: Vec<Vec<u8>> = texts.iter().map(|text| text.as_bytes().to_vec()).collect();
     let fields: Vec<_> = (1..).zip(&texts).collect();
-    message(
-        &[],
-        &[
-            (REQUEST_HEADER, &message(&[1], &[(2, &ROOT.into())])),
-            (kind, &message(&[], &fields)),
-        ],
-    )
+    let body = message(&[], &fields);
+
+    message(&[], &[(REQUEST_HEADER, &header), (kind, &body)])
 }
 
 /// Returns the CommonName of the first certificate's subject (RFC 5280, section 4.1). Like Go, it takes the last one.
 fn common_name(pem: &str) -> Option<String> {
     const SEQUENCE: u8 = 0x30;
+    /// The encoded object identifier 2.5.4.3.
     const COMMON_NAME: [u8; 5] = [0x06, 3, 0x55, 4, 3];
-    let text = pem
-        .split_once("-----BEGIN CERTIFICATE-----")?
-        .1
-        .split_once('-')?
-        .0;
-    let der = BASE64
-        .decode(text.split_whitespace().collect::<String>().as_bytes())
-        .ok()?;
-    let signed = der_values(der_values(&der).next()?.1).next()?.1;
+
+    let (_, after_marker) = pem.split_once("-----BEGIN CERTIFICATE-----")?;
+    let (lines, _) = after_marker.split_once('-')?;
+    let base64: String = lines.split_whitespace().collect();
+    let der = BASE64.decode(base64.as_bytes()).ok()?;
+
+    let (_, certificate) = der_values(&der).next()?;
+    let (_, signed_part) = der_values(certificate).next()?;
     // The subject follows the algorithm, the issuer and the validity.
-    let subject = der_values(signed)
+    let (_, subject) = der_values(signed_part)
         .filter(|(tag, _)| *tag == SEQUENCE)
-        .nth(3)?
-        .1;
-    let attributes = der_values(subject).flat_map(|(_, set)| der_values(set));
-    let name = attributes
+        .nth(3)?;
+
+    let encoded_name = der_values(subject)
+        .flat_map(|(_, set)| der_values(set))
         .filter_map(|(_, attribute)| attribute.strip_prefix(&COMMON_NAME))
         .last()?;
-    String::from_utf8(der_values(name).next()?.1.to_vec()).ok()
+    let (_, name) = der_values(encoded_name).next()?;
+    String::from_utf8(name.to_vec()).ok()
 }
 
 /// Iterates over the tags and contents of consecutive DER values.
 fn der_values(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
-        let (&[tag, short], rest) = bytes.split_first_chunk()?;
-        let (long, rest) = rest.split_at_checked(short.saturating_sub(0x80).into())?;
-        let long = long
-            .iter()
-            .map(|byte| usize::from(*byte))
-            .reduce(|length, byte| length << 8 | byte);
-        let (contents, rest) = rest.split_at_checked(long.unwrap_or(short.into()))?;
+        let (&[tag, first_length_byte], rest) = bytes.split_first_chunk()?;
+
+        // A byte above 0x80 says how many further bytes hold the length. Any other is the length itself.
+        let further_bytes = first_length_byte.saturating_sub(0x80);
+        let (length_bytes, rest) = rest.split_at_checked(further_bytes.into())?;
+        let length = if length_bytes.is_empty() {
+            usize::from(first_length_byte)
+        } else {
+            length_bytes
+                .iter()
+                .fold(0, |length, byte| (length << 8) | usize::from(*byte))
+        };
+
+        let (contents, rest) = rest.split_at_checked(length)?;
         bytes = rest;
         Some((tag, contents))
     })

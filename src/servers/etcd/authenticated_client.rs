@@ -79,25 +79,28 @@ impl Session {
             .await
     }
 
+    /// Calls `send`. If etcd rejects the caller and the agent has a password, logs in and calls it again.
     async fn with_login<R, F: Future<Output = Result<R, ServerRequestError>>>(
         &self,
         send: impl Fn() -> F,
     ) -> Result<R, ServerRequestError> {
         let rejection = match send().await {
-            Err(
-                error @ ServerRequestError {
-                    fault: Fault::Secret(_),
-                    ..
-                },
-            ) => error,
+            Err(error) if needs_login(&error) => error,
             result => return result,
         };
-        let secret = self
-            .client
-            .secret()
-            .map_err(|fault| self.client.fault("", fault))?;
-        self.log_in(&secret.ok_or(rejection)?).await?;
+        let Some(secret) = self.secret()? else {
+            return Err(rejection);
+        };
+
+        self.log_in(&secret).await?;
         send().await
+    }
+
+    /// Reads the agent's `USER:PASSWORD`, if it has one.
+    pub(super) fn secret(&self) -> Result<Option<String>, ServerRequestError> {
+        self.client
+            .secret()
+            .map_err(|fault| self.client.fault("", fault))
     }
 
     /// Calls `method` on another member. If that requires a user, logs in to the local member and sends only the token,
@@ -111,53 +114,56 @@ impl Session {
     ) -> Result<R, ServerRequestError> {
         let would_expose_token = self.client.url().is_secure && !url.is_secure;
         let remote = Self::new(Client::new(url, self.client.tls().clone()));
+
         let rejection = match remote.send(method, request, limit).await {
-            Err(
-                error @ ServerRequestError {
-                    fault: Fault::Secret(_),
-                    ..
-                },
-            ) if !would_expose_token => error,
+            Err(error) if needs_login(&error) => error,
             result => return result,
         };
-        let secret = self
-            .client
-            .secret()
-            .map_err(|fault| self.client.fault("", fault))?;
+        if would_expose_token {
+            return Err(rejection);
+        }
+        let Some(secret) = self.secret()? else {
+            return Err(rejection);
+        };
+
         // A separate session, so that polls do not keep this token from expiring.
         let local = Self::new(self.client.clone());
-        local.log_in(&secret.ok_or(rejection)?).await?;
-        remote.token.send_replace(local.token.send_replace(None));
+        local.log_in(&secret).await?;
+        let token = local.token.send_replace(None);
+
+        remote.token.send_replace(token);
         remote.send(method, request, limit).await
     }
 
     async fn log_in(&self, secret: &str) -> Result<(), ServerRequestError> {
-        let error = |fault| self.client.fault(LOGIN.grpc, fault);
-        let invalid = || {
-            error(Fault::Secret(
-                "the file must contain USER:PASSWORD".to_owned(),
-            ))
+        let login_error = |fault| self.client.fault(LOGIN.grpc, fault);
+        let Some((name, password)) = secret.split_once(':') else {
+            let problem = "the file must contain USER:PASSWORD".to_owned();
+            return Err(login_error(Fault::Secret(problem)));
         };
-        let (name, password) = secret.split_once(':').ok_or_else(invalid)?;
         let request = LoginRequest {
             name: name.to_owned(),
             password: password.to_owned(),
         };
-        match self.send(LOGIN, &request, LOGIN_TIMEOUT).await {
+
+        let error = match self.send(LOGIN, &request, LOGIN_TIMEOUT).await {
             Ok(Login { token }) => {
-                self.token
-                    .send_replace(Some(sensitive_header_value(&token).map_err(error)?));
-                Ok(())
+                let token = sensitive_header_value(&token).map_err(login_error)?;
+                self.token.send_replace(Some(token));
+                return Ok(());
             }
-            // Older versions reject a leftover token after `auth disable`.
-            Err(refusal) if is_refusal(&refusal, "authentication is not enabled") => Ok(()),
-            // The server has just answered, so it is not down.
-            Err(ServerRequestError {
-                fault: Fault::Silent(_),
-                ..
-            }) => Err(error(Fault::refused("the login timed out"))),
-            Err(other) => Err(other),
+            Err(error) => error,
+        };
+
+        // Older versions reject a leftover token after `auth disable`.
+        if is_refusal(&error, "authentication is not enabled") {
+            return Ok(());
         }
+        // The server has just answered, so it is not down.
+        if matches!(error.fault, Fault::Silent(_)) {
+            return Err(login_error(Fault::refused("the login timed out")));
+        }
+        Err(error)
     }
 
     /// Calls `method` once, with the current token.
@@ -167,12 +173,8 @@ impl Session {
         request: &(impl Message + Serialize),
         limit: Duration,
     ) -> Result<R, ServerRequestError> {
-        self.attempt(
-            method,
-            limit,
-            Box::pin(self.exchange(method, request, limit)),
-        )
-        .await
+        let exchange = Box::pin(self.exchange(method, request, limit));
+        self.attempt(method, limit, exchange).await
     }
 
     /// Returns true if etcd has asked for a login, and has not rejected the token since.
@@ -181,23 +183,25 @@ impl Session {
     }
 
     fn metadata(&self) -> HeaderMap {
-        self.token
-            .borrow()
-            .iter()
-            .map(|token| (HeaderName::from_static("token"), token.clone()))
-            .collect()
+        let mut metadata = HeaderMap::new();
+        if let Some(token) = &*self.token.borrow() {
+            metadata.insert(HeaderName::from_static("token"), token.clone());
+        }
+        metadata
     }
 
+    /// Runs `exchange` with a timeout, and discards the token if it may be the cause of a failure.
     async fn attempt<R>(
         &self,
         method: Method,
         limit: Duration,
         exchange: impl Future<Output = Result<R, Fault>>,
     ) -> Result<R, ServerRequestError> {
-        let result = timeout(limit, exchange).await;
-        let result = result
-            .unwrap_or(Err(Fault::Silent(limit)))
-            .map_err(classify);
+        let result = match timeout(limit, exchange).await {
+            Ok(result) => result.map_err(classify),
+            Err(_) => Err(Fault::Silent(limit)),
+        };
+
         // A token names a Raft index. A member that was restored to an earlier index blocks on it instead of rejecting
         // it.
         if matches!(result, Err(Fault::Secret(_) | Fault::Silent(_))) {
@@ -223,21 +227,19 @@ impl Session {
             // Makes a member without a leader fail the login immediately.
             metadata.insert("hasleader", HeaderValue::from_static("true"));
         }
-        match grpc::call(
-            &self.client,
-            method.grpc,
-            metadata,
-            &request.encode_to_vec(),
-        )
-        .await
-        {
+
+        let encoded = request.encode_to_vec();
+        match grpc::call(&self.client, method.grpc, metadata, &encoded).await {
+            Ok(response) => return R::decode(response).map_err(Fault::not_understood),
+            // The port may serve only the gateway.
             Err(Fault::Broken(_)) => {}
-            response => return R::decode(response?).map_err(Fault::not_understood),
+            Err(fault) => return Err(fault),
         }
-        let client = token.map_or_else(
-            || self.client.clone(),
-            |token| self.client.with_token(token),
-        );
+
+        let client = match token {
+            Some(token) => self.client.with_token(token),
+            None => self.client.clone(),
+        };
         let body = serde_json::to_vec(request).map_err(Fault::not_understood)?;
         let reply = client
             .send(method.gateway, Some(body.into()), limit)
@@ -258,13 +260,22 @@ fn classify(fault: Fault) -> Fault {
     let Fault::Refused(message) = &fault else {
         return fault;
     };
-    match message.as_str() {
-        // "not capable" lasts until the first leader has set the cluster version.
-        "etcdserver: no leader" | "etcdserver: not capable" => Fault::Leaderless,
-        "etcdserver: server stopped" => Fault::Broken(message.clone()),
-        _ if AUTH_ERRORS.iter().any(|text| message.contains(text)) => Fault::Secret(format!(
-            "{message}; the agent needs USER:PASSWORD of an etcd user with the root role"
-        )),
-        _ => fault,
+
+    // "not capable" lasts until the first leader has set the cluster version.
+    if message == "etcdserver: no leader" || message == "etcdserver: not capable" {
+        return Fault::Leaderless;
     }
+    if message == "etcdserver: server stopped" {
+        return Fault::Broken(message.clone());
+    }
+    if AUTH_ERRORS.iter().any(|text| message.contains(text)) {
+        return Fault::Secret(format!(
+            "{message}; the agent needs USER:PASSWORD of an etcd user with the root role"
+        ));
+    }
+    fault
+}
+
+fn needs_login(error: &ServerRequestError) -> bool {
+    matches!(error.fault, Fault::Secret(_))
 }

@@ -28,80 +28,111 @@ pub(super) fn flags(
     tls: &Value,
     peer_scheme: &str,
 ) -> Result<Vec<String>, ExecError> {
-    if let Some(own) = CONFLICTS
-        .into_iter()
-        .filter_map(&get)
-        .find(|it| it.value != "false")
-    {
-        return Err(config_error(
-            format!("{own}, but the agent has --tls-ca-file"),
-            "configure etcd with flags or variables and without certificates, or unset --tls-ca-file",
-        ));
-    }
-    if let Some(own) = get("listen-client-http-urls")
-        .filter(|it| tls["allow_plain"] == true && !it.value.is_empty())
-    {
-        return Err(config_error(
-            format!(
-                "{own}, with which etcd serves no plain gRPC clients beside TLS, but the agent has --tls-allow-plain"
-            ),
-            "remove that setting of etcd until the move to TLS is complete",
-        ));
-    }
-    let client: &[&str] = if tls["allow_plain"] == true {
+    let allows_plain = tls["allow_plain"] == true;
+    check_conflicts(&get, allows_plain)?;
+
+    let client_schemes: &[&str] = if allows_plain {
         &["http", "https"]
     } else {
         &["https"]
     };
-    let local_client = get("listen-client-urls")
-        .is_none()
-        .then_some("http://localhost:2379");
-    let mut flags = vec![format!("--peer-cert-allowed-cn={HOST_NAME}")];
-    for (key, default, schemes) in [
+    let default_client_url = match get("listen-client-urls") {
+        Some(_) => None,
+        None => Some("http://localhost:2379"),
+    };
+    let url_settings = [
         (
             "listen-peer-urls",
             Some("http://localhost:2380"),
             &[peer_scheme][..],
         ),
-        ("listen-client-urls", local_client, client),
-        ("listen-client-http-urls", None, client),
-        ("advertise-client-urls", local_client, &client[..1]),
-    ] {
-        let own = get(key);
-        if let Some(own) = own.as_ref().filter(|it| !it.is_literal()) {
-            let fix = "expand it before `exec`, or use a {{ }} template";
+        ("listen-client-urls", default_client_url, client_schemes),
+        ("listen-client-http-urls", None, client_schemes),
+        (
+            "advertise-client-urls",
+            default_client_url,
+            &client_schemes[..1],
+        ),
+    ];
+
+    let mut flags = vec![format!("--peer-cert-allowed-cn={HOST_NAME}")];
+    for (key, default, schemes) in url_settings {
+        let setting = get(key);
+        if let Some(setting) = &setting
+            && !setting.is_literal()
+        {
             return Err(config_error(
-                format!("{own}, which cannot be switched to TLS"),
-                fix,
+                format!("{setting}, which cannot be switched to TLS"),
+                "expand it before `exec`, or use a {{ }} template",
             ));
         }
-        let urls = own.as_ref().map(|it| &*it.value).or(default);
-        flags.extend(urls.map(|urls| format!("--{key}={}", with_schemes(urls, schemes))));
+
+        let configured = setting.as_ref().map(|setting| setting.value.as_str());
+        if let Some(urls) = configured.or(default) {
+            flags.push(format!("--{key}={}", with_schemes(urls, schemes)));
+        }
     }
+
+    // The client port and the peer port use the same files.
     for prefix in ["", "peer-"] {
         flags.push(format!("--{prefix}client-cert-auth=true"));
-        for (key, file) in [
+        for (key, field) in [
             ("trusted-ca-file", "ca_file"),
             ("cert-file", "cert_file"),
             ("key-file", "key_file"),
         ] {
-            flags.push(format!(
-                "--{prefix}{key}={}",
-                tls[file].as_str().unwrap_or_default()
-            ));
+            let path = tls[field].as_str().unwrap_or_default();
+            flags.push(format!("--{prefix}{key}={path}"));
         }
     }
     Ok(flags)
 }
 
+/// Fails if one of the user's settings, which `get` reads, cannot be combined with automatic TLS.
+fn check_conflicts(
+    get: impl Fn(&str) -> Option<Setting>,
+    allows_plain: bool,
+) -> Result<(), ExecError> {
+    for key in CONFLICTS {
+        if let Some(setting) = get(key)
+            && setting.value != "false"
+        {
+            return Err(config_error(
+                format!("{setting}, but the agent has --tls-ca-file"),
+                "configure etcd with flags or variables and without certificates, or unset \
+                 --tls-ca-file",
+            ));
+        }
+    }
+
+    if let Some(setting) = get("listen-client-http-urls")
+        && !setting.value.is_empty()
+        && allows_plain
+    {
+        return Err(config_error(
+            format!(
+                "{setting}, with which etcd serves no plain gRPC clients beside TLS, but the agent \
+                 has --tls-allow-plain"
+            ),
+            "remove that setting of etcd until the move to TLS is complete",
+        ));
+    }
+    Ok(())
+}
+
 /// Repeats each URL with each scheme. Unix sockets stay as they are.
 fn with_schemes(urls: &str, schemes: &[&str]) -> String {
-    let convert = |url: &str| match url.trim().split_once("://") {
-        Some((own, address)) if own.to_lowercase().starts_with("http") => schemes
-            .iter()
-            .map(|scheme| format!("{scheme}://{address}"))
-            .collect(),
-        _ => vec![url.to_owned()],
-    };
-    Vec::from_iter(urls.split(',').flat_map(convert)).join(",")
+    let mut converted = Vec::new();
+    for url in urls.split(',') {
+        if let Some((old_scheme, address)) = url.trim().split_once("://")
+            && old_scheme.to_lowercase().starts_with("http")
+        {
+            for scheme in schemes {
+                converted.push(format!("{scheme}://{address}"));
+            }
+        } else {
+            converted.push(url.to_owned());
+        }
+    }
+    converted.join(",")
 }

@@ -12,9 +12,12 @@ pub(super) fn compute_cluster_id(urls: impl Iterator<Item = String>, token: &str
         .map(|url| hash_to_id(Sha1::new().chain_update(url).chain_update(token)))
         .collect();
     members.sort_unstable();
-    hash_to_id(members.iter().fold(Sha1::new(), |hash, member| {
-        hash.chain_update(member.to_be_bytes())
-    }))
+
+    let mut hash = Sha1::new();
+    for member in members {
+        hash.update(member.to_be_bytes());
+    }
+    hash_to_id(hash)
 }
 
 fn hash_to_id(hash: Sha1) -> u64 {

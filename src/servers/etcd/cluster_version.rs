@@ -26,14 +26,10 @@ impl ClusterVersionReader {
 }
 
 pub(super) fn stored(data_dir: &Path) -> Option<MinorVersion> {
-    parse(
-        str::from_utf8(
-            &database::get(&data_dir.join(DATABASE), b"cluster", b"clusterVersion").ok()??,
-        )
-        .ok()?,
-    )
+    let version = database::get(&data_dir.join(DATABASE), b"cluster", b"clusterVersion").ok()??;
+    parse(str::from_utf8(&version).ok()?)
 }
 
 fn parse(text: &str) -> Option<MinorVersion> {
-    MinorVersion::parse(text).filter(|it| *it != UNDECIDED)
+    MinorVersion::parse(text).filter(|version| *version != UNDECIDED)
 }

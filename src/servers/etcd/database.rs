@@ -26,6 +26,14 @@ struct Extent {
     bytes: Vec<u8>,
 }
 
+/// One of the file's two headers. Headers are ordered by their first field, so the greater one is the newer.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FileHeader {
+    transaction: u64,
+    root_page: u64,
+    page_count: u64,
+}
+
 type Pairs = Vec<(Vec<u8>, Extent)>;
 
 /// Returns the index of the last log entry whose effects are in the database. etcd replays all later ones.
@@ -69,27 +77,32 @@ pub(super) fn overwrite(
     new: &[u8],
 ) -> io::Result<()> {
     let offset = read(path, |reader| {
-        let value = find(reader.bucket(bucket)?, key).filter(|_| !new.is_empty())?;
-        Some(
-            value.offset
-                + value
-                    .bytes
-                    .windows(new.len())
-                    .position(|part| part == old)? as u64,
-        )
+        let value = find(reader.bucket(bucket)?, key)?;
+        // `windows` panics on a length of zero.
+        if new.is_empty() {
+            return None;
+        }
+        let position = value
+            .bytes
+            .windows(new.len())
+            .position(|part| part == old)?;
+        Some(value.offset + position as u64)
     })?;
-    File::options()
-        .write(true)
-        .open(path)?
-        .write_all_at(new, offset)
+
+    let file = File::options().write(true).open(path)?;
+    file.write_all_at(new, offset)
 }
 
 /// Returns the size without the preallocated space at the end. Fails if the file is shorter.
 pub(super) fn used_bytes(path: &Path) -> io::Result<u64> {
     read(path, |reader| {
-        let [_, _, pages] = reader.latest_header()?;
-        let bytes = pages.checked_mul(reader.page_bytes)?;
-        (bytes <= reader.file.metadata().ok()?.len()).then_some(bytes)
+        let header = reader.latest_header()?;
+        let used_bytes = header.page_count.checked_mul(reader.page_bytes)?;
+        let file_bytes = reader.file.metadata().ok()?.len();
+        if used_bytes > file_bytes {
+            return None;
+        }
+        Some(used_bytes)
     })
 }
 
@@ -106,6 +119,7 @@ fn find(pairs: Pairs, wanted: &[u8]) -> Option<Extent> {
         .map(|(_, value)| value)
 }
 
+/// Opens the database and runs `query`, whose `None` means that the file is invalid.
 fn read<T>(path: &Path, query: impl FnOnce(&mut Reader) -> Option<T>) -> io::Result<T> {
     let failed = |why: String| io::Error::other(format!("cannot read {} ({why})", path.display()));
     let file = File::open(path).map_err(|error| failed(error.to_string()))?;
@@ -124,72 +138,77 @@ struct Reader {
 }
 
 impl Reader {
+    /// Returns the keys and values of a bucket. A missing bucket is empty.
     fn bucket(&mut self, name: &[u8]) -> Option<Pairs> {
-        let [_, root, _] = self.latest_header()?;
-        let root = self.page(root)?;
+        let header = self.latest_header()?;
+        let root = self.page(header.root_page)?;
         let Some(bucket) = find(self.pairs(root)?, name) else {
             return Some(Vec::new());
         };
-        let page = match u64_at(&bucket.bytes, 0)? {
+
+        let root_page = u64_at(&bucket.bytes, 0)?;
+        let page = if root_page == 0 {
             // A small bucket's only page follows its header.
-            0 => Extent {
+            Extent {
                 offset: bucket.offset + HEADER_BYTES as u64,
                 bytes: bucket.bytes.get(HEADER_BYTES..)?.to_vec(),
-            },
-            id => self.page(id)?,
+            }
+        } else {
+            self.page(root_page)?
         };
         self.pairs(page)
     }
 
-    fn latest_header(&mut self) -> Option<[u64; 3]> {
-        self.page_bytes = u32_at(&self.read(24, 4)?, 0)?.into();
-        self.header(0).max(self.header(self.page_bytes))
+    /// Reads the page size, and returns the newer of the valid file headers.
+    fn latest_header(&mut self) -> Option<FileHeader> {
+        // The page size follows the first page's header, the magic number and the version.
+        let page_size = self.read(24, 4)?;
+        self.page_bytes = u32_at(&page_size, 0)?.into();
+
+        let first = self.header(0);
+        let second = self.header(self.page_bytes);
+        [first, second].into_iter().flatten().max()
     }
 
-    /// Returns the transaction number, root page and page count of a file header, if its FNV-1a checksum is right.
-    fn header(&mut self, offset: u64) -> Option<[u64; 3]> {
+    /// Returns the file header in the page at `offset`, if it is valid.
+    fn header(&mut self, offset: u64) -> Option<FileHeader> {
         let header = self.read(offset + HEADER_BYTES as u64, 64)?;
-        let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-        let checksum = header.iter().take(56).fold(0xcbf2_9ce4_8422_2325, mix);
-        let found = (
-            u32_at(&header, 0)?,
-            u32_at(&header, 4)?,
-            u64_at(&header, 56)?,
-        );
-        (found == (MAGIC, VERSION, checksum)).then_some([
-            u64_at(&header, 48)?,
-            u64_at(&header, 16)?,
-            u64_at(&header, 40)?,
-        ])
+
+        let magic = u32_at(&header, 0)?;
+        let version = u32_at(&header, 4)?;
+        let checksum = u64_at(&header, 56)?;
+        if magic != MAGIC || version != VERSION || checksum != fnv1a(header.get(..56)?) {
+            return None;
+        }
+
+        Some(FileHeader {
+            transaction: u64_at(&header, 48)?,
+            root_page: u64_at(&header, 16)?,
+            page_count: u64_at(&header, 40)?,
+        })
     }
 
     /// Returns all keys and values of the tree at `root`, in no particular order.
     fn pairs(&mut self, root: Extent) -> Option<Pairs> {
-        let (mut pairs, mut pending) = (Vec::new(), vec![root]);
-        while let Some(Extent {
-            offset: start,
-            bytes: page,
-        }) = pending.pop()
-        {
-            let [flags, count] = [8, 10].map(|at| bytes_at(&page, at).map(u16::from_ne_bytes));
-            let is_branch = flags.filter(|flags| [BRANCH, LEAF].contains(flags))? == BRANCH;
-            for number in 1..=usize::from(count?) {
-                let element = page.get(number * HEADER_BYTES..)?;
-                if is_branch {
-                    pending.push(self.page(u64_at(element, 8)?)?);
-                    continue;
+        let mut pairs = Vec::new();
+        let mut pending = vec![root];
+
+        while let Some(page) = pending.pop() {
+            let flags = u16_at(&page.bytes, 8)?;
+            let element_count = u16_at(&page.bytes, 10)?;
+            if flags != BRANCH && flags != LEAF {
+                return None;
+            }
+
+            // The elements follow the page's header, and each is as long as it.
+            for number in 1..=usize::from(element_count) {
+                let element = page.bytes.get(number * HEADER_BYTES..)?;
+                if flags == BRANCH {
+                    let child = self.page(u64_at(element, 8)?)?;
+                    pending.push(child);
+                } else {
+                    pairs.push(leaf_pair(&page, element)?);
                 }
-                let [offset, key, value] =
-                    [4, 8, 12].map(|at| usize::try_from(u32_at(element, at)?).ok());
-                let (key, rest) = element.get(offset?..)?.split_at_checked(key?)?;
-                let offset = start + (page.len() - rest.len()) as u64;
-                pairs.push((
-                    key.to_vec(),
-                    Extent {
-                        offset,
-                        bytes: rest.get(..value?)?.to_vec(),
-                    },
-                ));
             }
         }
         Some(pairs)
@@ -197,23 +216,51 @@ impl Reader {
 
     fn page(&mut self, id: u64) -> Option<Extent> {
         let offset = id.checked_mul(self.page_bytes)?;
-        let overflow = u32_at(&self.read(offset, HEADER_BYTES as u64)?, 12)?;
-        self.read(offset, self.page_bytes * (u64::from(overflow) + 1))
-            .map(|bytes| Extent { offset, bytes })
+        let header = self.read(offset, HEADER_BYTES as u64)?;
+        let overflow_pages = u64::from(u32_at(&header, 12)?);
+
+        let bytes = self.read(offset, self.page_bytes * (overflow_pages + 1))?;
+        Some(Extent { offset, bytes })
     }
 
     fn read(&mut self, offset: u64, length: u64) -> Option<Vec<u8>> {
         self.budget = self.budget.checked_sub(length)?;
         let mut bytes = vec![0; usize::try_from(length).ok()?];
-        self.file
-            .read_exact_at(&mut bytes, offset)
-            .ok()
-            .map(|()| bytes)
+        self.file.read_exact_at(&mut bytes, offset).ok()?;
+        Some(bytes)
     }
+}
+
+/// Returns the key and the value of a leaf's element. `element` is the rest of `page`, from that element on.
+fn leaf_pair(page: &Extent, element: &[u8]) -> Option<(Vec<u8>, Extent)> {
+    let key_start = usize::try_from(u32_at(element, 4)?).ok()?;
+    let key_length = usize::try_from(u32_at(element, 8)?).ok()?;
+    let value_length = usize::try_from(u32_at(element, 12)?).ok()?;
+
+    let (key, after_key) = element.get(key_start..)?.split_at_checked(key_length)?;
+    let value_start = page.bytes.len() - after_key.len();
+    let value = Extent {
+        offset: page.offset + value_start as u64,
+        bytes: after_key.get(..value_length)?.to_vec(),
+    };
+    Some((key.to_vec(), value))
+}
+
+/// Computes the 64-bit FNV-1a hash.
+fn fnv1a(bytes: &[u8]) -> u64 {
+    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+    for byte in bytes {
+        hash = (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+    }
+    hash
 }
 
 fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
+}
+
+fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
+    bytes_at(bytes, at).map(u16::from_ne_bytes)
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {

@@ -50,11 +50,8 @@ impl Defrag for EtcdDefrag {
     }
 
     fn prepare_offline(&self, server: &[OsString], dir: &Path) -> io::Result<OfflineDefrag> {
-        Ok(Box::pin(offline_defrag::run(offline_defrag::command(
-            &self.installation,
-            server,
-            dir,
-        )?)))
+        let command = offline_defrag::command(&self.installation, server, dir)?;
+        Ok(Box::pin(offline_defrag::run(command)))
     }
 
     fn clear_alarm(&self) -> BoxFuture<'_, Result<bool, ServerRequestError>> {
@@ -64,6 +61,7 @@ impl Defrag for EtcdDefrag {
                 ..AlarmRequest::default()
             };
             let Alarms { alarms } = self.session.call(ALARM, &query, COMMIT_TIMEOUT).await?;
+
             for &Alarm { member } in &alarms {
                 let request = AlarmRequest {
                     action: DEACTIVATE,

@@ -27,9 +27,10 @@ pub(in crate::servers) static DESCRIPTOR: Descriptor<Url> = Descriptor {
         serves_if_login_refused: true,
         // A learner keeps naming its leader, and with `--force-new-cluster` it panics with "removed all voters".
         learner_restore: Some(
-            "move the contents of its data directory DIR, and of any --wal-dir, to OLD, run `etcdutl snapshot restore \
-             OLD/member/snap/db --skip-hash-check --data-dir DIR --name NAME --initial-cluster NAME=PEER_URL \
-             --initial-advertise-peer-urls PEER_URL` as etcd's user and with the same --wal-dir",
+            "move the contents of its data directory DIR, and of any --wal-dir, to OLD, run \
+             `etcdutl snapshot restore OLD/member/snap/db --skip-hash-check --data-dir DIR \
+             --name NAME --initial-cluster NAME=PEER_URL --initial-advertise-peer-urls PEER_URL` \
+             as etcd's user and with the same --wal-dir",
         ),
         detach: Some(Detach {
             prepare: restore::prepare_detached,
@@ -118,17 +119,16 @@ fn demo_agent_flags(DemoAddresses { client, peer }: DemoAddresses) -> Vec<String
 }
 
 fn demo_arguments(DemoAddresses { client, peer }: DemoAddresses, data_dir: &Path) -> Vec<OsString> {
-    let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
-    let urls = [
-        "--listen-client-urls",
-        &client,
-        "--advertise-client-urls",
-        &client,
-        "--listen-peer-urls",
-        &peer,
-    ];
-    ["--data-dir".into(), data_dir.into()]
-        .into_iter()
-        .chain(urls.map(OsString::from))
-        .collect()
+    let client_url = OsString::from(format!("http://{client}"));
+    let peer_url = OsString::from(format!("http://{peer}"));
+    vec![
+        "--data-dir".into(),
+        data_dir.into(),
+        "--listen-client-urls".into(),
+        client_url.clone(),
+        "--advertise-client-urls".into(),
+        client_url,
+        "--listen-peer-urls".into(),
+        peer_url,
+    ]
 }

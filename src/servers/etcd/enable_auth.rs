@@ -22,7 +22,9 @@ const ROOT: &str = "root";
 
 /// Returns once the etcd at `url` requires authentication. Every step can be repeated, also by several agents at once.
 pub(crate) async fn enable_auth(url: Url, files: TlsFiles) {
-    let (session, mut reported) = (Session::new(Client::new(url, files)), None);
+    let session = Session::new(Client::new(url, files));
+    let mut reported = None;
+
     while let Err(error) = attempt(&session).await {
         // The login also fails while the server is starting or joining, which the polls report.
         if error.path != LOGIN.grpc && reported.as_ref() != Some(&error.fault) {
@@ -35,10 +37,7 @@ pub(crate) async fn enable_auth(url: Url, files: TlsFiles) {
 }
 
 async fn attempt(session: &Session) -> Result<(), ServerRequestError> {
-    let secret = session
-        .client
-        .secret()
-        .map_err(|fault| session.client.fault("", fault))?;
+    let secret = session.secret()?;
     let Some((ROOT, password)) = secret.as_deref().and_then(|secret| secret.split_once(':')) else {
         let problem = "with --etcd-enable-auth, the file must contain root:PASSWORD";
         return Err(session.client.fault("", Fault::Secret(problem.to_owned())));
@@ -47,23 +46,22 @@ async fn attempt(session: &Session) -> Result<(), ServerRequestError> {
         name: ROOT.to_owned(),
         password: password.to_owned(),
     };
-    match session.send::<Empty>(LOGIN, &user, CHANGE_TIMEOUT).await {
-        Err(error) if is_refusal(&error, "authentication is not enabled") => {}
-        Ok(_)
-        | Err(ServerRequestError {
-            fault: Fault::Secret(_),
-            ..
-        }) => return Ok(()),
-        Err(error) => return Err(error),
+
+    if is_enabled(session, &user).await? {
+        return Ok(());
     }
     check_versions(session).await?;
-    let Empty {} = match session.call(ADD_USER, &user, CHANGE_TIMEOUT).await {
-        // An older password would lock the agents out.
-        Err(error) if is_refusal(&error, "already exists") => {
-            session.call(SET_PASSWORD, &user, CHANGE_TIMEOUT).await?
+
+    if let Err(error) = session.call::<Empty>(ADD_USER, &user, CHANGE_TIMEOUT).await {
+        if !is_refusal(&error, "already exists") {
+            return Err(error);
         }
-        result => result?,
-    };
+        // An older password would lock the agents out.
+        session
+            .call::<Empty>(SET_PASSWORD, &user, CHANGE_TIMEOUT)
+            .await?;
+    }
+
     let grant = GrantRequest {
         user: ROOT.to_owned(),
         role: ROOT.to_owned(),
@@ -73,23 +71,43 @@ async fn attempt(session: &Session) -> Result<(), ServerRequestError> {
         .await?;
     session
         .call::<Empty>(ENABLE_AUTH, &Empty {}, CHANGE_TIMEOUT)
-        .await
-        .map(drop)
+        .await?;
+    Ok(())
+}
+
+/// Finds out whether authentication is enabled, by trying to log in as `user`.
+async fn is_enabled(session: &Session, user: &LoginRequest) -> Result<bool, ServerRequestError> {
+    let Err(error) = session.send::<Empty>(LOGIN, user, CHANGE_TIMEOUT).await else {
+        return Ok(true);
+    };
+
+    if is_refusal(&error, "authentication is not enabled") {
+        return Ok(false);
+    }
+    // A rejected password also shows that etcd checks passwords.
+    if matches!(error.fault, Fault::Secret(_)) {
+        return Ok(true);
+    }
+    Err(error)
 }
 
 /// Since 3.5, etcd replicates only a password's hash. A 3.4 member ignores that, and would give root an empty password.
 async fn check_versions(session: &Session) -> Result<(), ServerRequestError> {
-    let is_old = |version: &String| version.starts_with("3.4.");
     let local: Status = session.call(STATUS, &Empty {}, CHANGE_TIMEOUT).await?;
     let list: EtcdMemberListResponse = session.call(LIST, &Empty {}, CHANGE_TIMEOUT).await?;
+
     let peers = EtcdPeerClient::new(session.client.clone());
     let members = peers.record(list.members);
-    let mut versions = peers
-        .versions(&members.iter().collect::<Vec<_>>(), Duration::ZERO)
-        .await;
-    versions.extend(read_versions(&session.client).await.map(|it| it.cluster));
-    if !is_old(&local.version) && versions.iter().any(is_old) {
-        let problem = "another member runs etcd 3.4: upgrade it, or pass --etcd-enable-auth to a 3.4 voter's agent";
+    let members: Vec<_> = members.iter().collect();
+    let mut versions = peers.versions(&members, Duration::ZERO).await;
+    if let Some(reported) = read_versions(&session.client).await {
+        versions.push(reported.cluster);
+    }
+
+    let is_3_4 = |version: &String| version.starts_with("3.4.");
+    if !is_3_4(&local.version) && versions.iter().any(is_3_4) {
+        let problem = "another member runs etcd 3.4: upgrade it, or pass --etcd-enable-auth to a \
+                       3.4 voter's agent";
         return Err(session.client.fault("", Fault::refused(problem)));
     }
     Ok(())

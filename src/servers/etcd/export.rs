@@ -4,7 +4,7 @@ use std::{
     ffi::OsString,
     fs::{self, File},
     io::{self, BufRead as _, BufReader, Read as _, Seek as _, Write as _},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use sha2::{Digest as _, Sha256};
@@ -12,6 +12,7 @@ use sha2::{Digest as _, Sha256};
 use super::{
     WAL_BYTES, database,
     installation::Installation,
+    log_tail::ALARM_TYPE,
     restore::{check_space, command_line, stored_data},
     restore_tools::{DATABASE, RestoreTools},
     wal::number,
@@ -24,58 +25,76 @@ pub(super) const CORRUPT_ALARM: &str =
     "etcd has a CORRUPT alarm: replace the damaged member, then disarm the alarm";
 const BUFFER_BYTES: usize = 1 << 20;
 
+/// Returns an open snapshot of the stopped member's data, including the requests that are only in its log.
 pub(super) fn export(
     dirs: &ServerDataDirs,
     command: &[OsString],
     installed: &Installation,
 ) -> io::Result<File> {
-    let own = dirs.dir.join(DATABASE);
-    if database::is_in_use(&own) {
+    let own_database = dirs.dir.join(DATABASE);
+    if database::is_in_use(&own_database) {
         return Err(io::Error::other(format!(
             "etcd still uses {}: stop it first",
-            own.display()
+            own_database.display()
         )));
     }
+
     let (source, tail) = stored_data(dirs)?;
-    let (requests, owner) = (tail.requests(), fs::metadata(&own)?);
+    let requests = tail.requests();
+    let owner = fs::metadata(&own_database)?;
+
     Staging::for_export(&dirs.dir)?.with_work_dir(|work| {
         if requests.is_empty() {
-            let (bytes, copy) = (database::used_bytes(&source)?, work.join("copy"));
-            check_space(work, bytes)?;
-            io::copy(
-                &mut File::open(&source)?.take(bytes),
-                &mut File::create(&copy)?,
-            )?;
+            let copy = copy_database(&source, work)?;
             return seal(&copy);
         }
+
         // The requests go into both the log and the database.
-        let added: u64 = requests
+        let added_bytes: u64 = requests
             .iter()
             .map(|request| 2 * request.len() as u64)
             .sum();
-        check_space(work, fs::metadata(&source)?.len() + added + WAL_BYTES)?;
-        seal(
-            &RestoreTools::new(&command_line(command), installed, work, &owner)?
-                .replay(&source, requests)?,
-        )
+        check_space(work, fs::metadata(&source)?.len() + added_bytes + WAL_BYTES)?;
+
+        let launch = command_line(command);
+        let tools = RestoreTools::new(&launch, installed, work, &owner)?;
+        let replayed = tools.replay(&source, requests)?;
+        seal(&replayed)
     })
+}
+
+/// Copies the used part of the database `source` into the directory `work`, and returns the copy's path.
+fn copy_database(source: &Path, work: &Path) -> io::Result<PathBuf> {
+    let bytes = database::used_bytes(source)?;
+    check_space(work, bytes)?;
+
+    let copy = work.join("copy");
+    let mut used_part = File::open(source)?.take(bytes);
+    io::copy(&mut used_part, &mut File::create(&copy)?)?;
+    Ok(copy)
 }
 
 /// Makes a snapshot of the database `copy`, in place.
 fn seal(copy: &Path) -> io::Result<File> {
-    if database::alarms(copy)?
+    let is_corrupt = database::alarms(copy)?
         .iter()
-        .any(|alarm| number(alarm, 2) == Some(CORRUPT))
-    {
+        .any(|alarm| number(alarm, ALARM_TYPE) == Some(CORRUPT));
+    if is_corrupt {
         return Err(io::Error::other(CORRUPT_ALARM));
     }
+
     let mut file = File::options().read(true).write(true).open(copy)?;
     file.set_len(database::used_bytes(copy)?)?;
-    let (mut reader, mut hash) = (BufReader::with_capacity(BUFFER_BYTES, &file), Sha256::new());
+
+    let mut reader = BufReader::with_capacity(BUFFER_BYTES, &file);
+    let mut hash = Sha256::new();
     while !reader.fill_buf()?.is_empty() {
         hash.update(reader.buffer());
         reader.consume(reader.buffer().len());
     }
+
+    // Reading has moved the position to the end, so this appends the checksum.
     file.write_all(&hash.finalize())?;
-    file.rewind().map(|()| file)
+    file.rewind()?;
+    Ok(file)
 }

@@ -41,28 +41,33 @@ impl Response {
     /// Returns the next message of a stream, or `None` once it has ended successfully.
     pub(super) async fn message(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
-            if let Some(([0, length @ ..], rest)) =
-                self.received.split_first_chunk::<PREFIX_BYTES>()
-                && let Some(length) = rest
-                    .get(..u32::from_be_bytes(*length) as usize)
-                    .map(<[u8]>::len)
-            {
-                return Ok(Some(
-                    self.received
-                        .split_to(PREFIX_BYTES + length)
-                        .freeze()
-                        .slice(PREFIX_BYTES..),
-                ));
+            if let Some(message) = self.take_buffered_message() {
+                return Ok(Some(message));
             }
-            if !self.receive().await? {
-                check_status(&self.trailers().await?)?;
-                return self
-                    .received
-                    .is_empty()
-                    .then_some(None)
-                    .ok_or_else(invalid_framing);
+            let has_more = self.receive().await?;
+            if !has_more {
+                break;
             }
         }
+
+        check_status(&self.trailers().await?)?;
+        if !self.received.is_empty() {
+            return Err(invalid_framing());
+        }
+        Ok(None)
+    }
+
+    /// Removes the first message from the buffer, if it is complete and uncompressed.
+    fn take_buffered_message(&mut self) -> Option<Bytes> {
+        let (&[compression, length @ ..], rest) =
+            self.received.split_first_chunk::<PREFIX_BYTES>()?;
+        let length = u32::from_be_bytes(length) as usize;
+        if compression != 0 || rest.len() < length {
+            return None;
+        }
+
+        let framed = self.received.split_to(PREFIX_BYTES + length).freeze();
+        Some(framed.slice(PREFIX_BYTES..))
     }
 
     /// Returns the only message.
@@ -80,6 +85,7 @@ impl Response {
             .flow_control()
             .release_capacity(chunk.len())
             .map_err(broken)?;
+
         self.received.extend_from_slice(&chunk);
         if self.received.len() > MAX_BODY_BYTES {
             Err(Fault::TooLong(MAX_BODY_BYTES))
@@ -90,12 +96,8 @@ impl Response {
 
     async fn trailers(&mut self) -> Result<HeaderMap, Fault> {
         // A response without a body may carry its status in the headers.
-        Ok(self
-            .body
-            .trailers()
-            .await
-            .map_err(broken)?
-            .unwrap_or_else(|| self.headers.clone()))
+        let trailers = self.body.trailers().await.map_err(broken)?;
+        Ok(trailers.unwrap_or_else(|| self.headers.clone()))
     }
 }
 
@@ -113,22 +115,24 @@ pub(super) async fn call(
     if !is_read(path, message) {
         return open(client, path, metadata, message).await?.single().await;
     }
-    let (owned, path, message) = (client.clone(), path.to_owned(), message.to_vec());
-    client
-        .reads
-        .run(Box::pin(async move {
-            read(&owned, &path, metadata, &message).await
-        }))
-        .await
+
+    let owned_client = client.clone();
+    let path = path.to_owned();
+    let message = message.to_vec();
+    let request = Box::pin(async move { read(&owned_client, &path, metadata, &message).await });
+    client.reads.run(request).await
 }
 
+/// Makes a call that is safe to repeat: on an idle connection, or on a new one if that fails.
 async fn read(
     client: &Client,
     path: &str,
     metadata: HeaderMap,
     message: &[u8],
 ) -> Result<Bytes, Fault> {
-    let (url, idle) = (client.url(), &client.idle_grpc);
+    let url = client.url();
+    let idle = &client.idle_grpc;
+
     if let Some(connection) = idle.take(url, now())
         && let Ok(mut response) =
             exchange(connection, request(url, path, metadata.clone())?, message).await
@@ -137,6 +141,7 @@ async fn read(
         idle.put(response.connection);
         return Ok(reply);
     }
+
     let mut response = open(client, path, metadata, message).await?;
     let reply = response.single().await?;
     idle.put(response.connection);
@@ -157,24 +162,23 @@ pub(super) async fn open(
     stream
         .set_nodelay(true)
         .map_err(|error| unreachable(&error))?;
+
     let stream: Box<dyn Stream> = if url.is_secure {
         // Offering HTTP/1.1 too lets the handshake succeed on a port that only serves the gateway.
         Box::new(tls::secured_with_alpn(stream, url, client.tls(), &["h2", "http/1.1"]).await?)
     } else {
         Box::new(stream)
     };
+
     let mut builder = h2::client::Builder::new();
     builder.enable_push(false).max_header_list_size(16 << 10);
     builder
         .initial_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES);
     let (sender, io) = builder.handshake(stream).await.map_err(broken)?;
-    exchange(
-        Connection::new(url, sender, io),
-        request(url, path, metadata)?,
-        message,
-    )
-    .await
+    let connection = Connection::new(url, sender, io);
+
+    exchange(connection, request(url, path, metadata)?, message).await
 }
 
 fn request(url: &Url, path: &str, metadata: HeaderMap) -> Result<Request<()>, Fault> {
@@ -190,6 +194,7 @@ fn request(url: &Url, path: &str, metadata: HeaderMap) -> Result<Request<()>, Fa
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
+/// Sends a request, and waits for the first chunk of the response's body.
 async fn exchange(
     connection: Connection<Sender>,
     request: Request<()>,
@@ -198,6 +203,7 @@ async fn exchange(
     let mut sender = connection.sender.clone().ready().await.map_err(broken)?;
     let (response, mut upload) = sender.send_request(request, false).map_err(broken)?;
     upload.send_data(frame(message), true).map_err(broken)?;
+
     let (head, body) = response.await.map_err(broken)?.into_parts();
     let is_grpc = head
         .headers
@@ -209,13 +215,15 @@ async fn exchange(
             head.status
         )));
     }
+
     let mut response = Response {
         headers: head.headers,
         body,
         received: BytesMut::new(),
         connection,
     };
-    if !response.receive().await? {
+    let has_body = response.receive().await?;
+    if !has_body {
         check_status(&response.trailers().await?)?;
         return Err(invalid_framing());
     }
@@ -258,12 +266,12 @@ fn check_status(trailers: &HeaderMap) -> Result<(), Fault> {
     };
     let status = text("grpc-status")
         .ok_or_else(|| Fault::not_understood("the gRPC response has no status"))?;
-    if status != "0" {
-        return Err(Fault::refused(
-            &text("grpc-message").unwrap_or(format!("gRPC status {status}").into()),
-        ));
+    if status == "0" {
+        return Ok(());
     }
-    Ok(())
+
+    let message = text("grpc-message").unwrap_or(format!("gRPC status {status}").into());
+    Err(Fault::refused(&message))
 }
 
 #[cfg(test)]

@@ -57,37 +57,43 @@ impl EtcdHashes {
         revision: Option<u64>,
     ) -> Result<Hashes, ServerRequestError> {
         let list: EtcdMemberListResponse = self.session.call(LIST, &Empty {}, READ_TIMEOUT).await?;
-        let id_of = |member: &Member| self.identity(member).server_id(Kind::Etcd);
         let me = list
             .members
             .iter()
-            .find(|it| self.identity(it) == self.local);
-        let (me, id) = me
-            .and_then(|it| Some((it, id_of(it)?)))
+            .find(|member| self.identity(member) == self.local)
             .ok_or_else(|| self.other_server())?;
+        let own_id = self.server_id(me).ok_or_else(|| self.other_server())?;
+
         let own = self.hash_or_latest(me, revision).await?;
-        let mut members = BTreeMap::from([(id, own)]);
+        let mut members = BTreeMap::from([(own_id, own)]);
+
         // For the revision of its last compaction, 3.4 returns an error, and 3.5 may return a hash from before it.
-        let asked = Some(own.revision).filter(|it| *it != own.compacted);
+        let compared_revision = if own.revision == own.compacted {
+            None
+        } else {
+            Some(own.revision)
+        };
         for member in &list.members {
-            let Some(id) = id_of(member).filter(|id| others.contains(id)) else {
+            let Some(id) = self.server_id(member).filter(|id| others.contains(id)) else {
                 continue;
             };
-            match self.hash_or_latest(member, asked).await {
-                Ok(hash) => members.extend([(id, hash)]),
+            match self.hash_or_latest(member, compared_revision).await {
+                Ok(hash) => {
+                    members.insert(id, hash);
+                }
                 Err(error) => {
                     tracing::info!(member = member.name, %error, "cannot compare a member's data")
                 }
             }
         }
+
         let keys: Count = self
             .session
             .call(RANGE, &CountRequest::all(own.revision), self.timeout)
             .await?;
-        let is_quiet = keys.header.revision == own.revision;
         Ok(Hashes {
             revision: own.revision,
-            is_quiet,
+            is_quiet: keys.header.revision == own.revision,
             has_keys: keys.count > 0,
             members,
         })
@@ -112,14 +118,13 @@ impl EtcdHashes {
         let request = HashRequest {
             revision: revision.unwrap_or(0),
         };
-        let Hash {
-            header,
-            hash,
-            compact_revision,
-        } = self.ask(member, &request).await?;
-        let (compacted, latest) = (compact_revision.try_into().unwrap_or(0), header.revision);
+        let response = self.request_hash(member, &request).await?;
+
+        // etcd reports -1 before the first compaction.
+        let compacted = response.compact_revision.try_into().unwrap_or(0);
+        let latest = response.header.revision;
         Ok(MemberHash {
-            value: hash,
+            value: response.hash,
             compacted,
             revision: revision.unwrap_or(latest),
             latest,
@@ -127,42 +132,41 @@ impl EtcdHashes {
     }
 
     /// Asks the peer port, which needs no login and also serves a learner, and then the API.
-    async fn ask(
+    async fn request_hash(
         &self,
         member: &Member,
         request: &HashRequest,
     ) -> Result<Hash, ServerRequestError> {
-        let is_final = |result: &Result<Hash, ServerRequestError>| {
-            result
-                .as_ref()
-                .err()
-                .is_none_or(|it| lacks_revision(it) || matches!(it.fault, Fault::Silent(_)))
-        };
         let identity = self.identity(member);
-        let verify = |hash: Hash| {
-            (hash.header.identity().as_ref() == Some(&identity))
-                .then_some(hash)
-                .ok_or_else(|| self.other_server())
-        };
         if identity == self.local {
-            return self
-                .session
-                .call(HASH, request, self.timeout)
-                .await
-                .and_then(verify);
+            let hash = self.session.call(HASH, request, self.timeout).await?;
+            return self.check_sender(hash, &identity);
         }
-        let mut result = self.ask_peer_port(member, request).await;
+
+        let from_peer_port = self.ask_peer_port(member, request).await;
+        if is_final(&from_peer_port) {
+            return from_peer_port;
+        }
+
         for url in api_urls(member) {
-            if !is_final(&result) {
-                let next = self
-                    .session
-                    .call_at(url, HASH, request, self.timeout)
-                    .await
-                    .and_then(verify);
-                result = if is_final(&next) { next } else { result };
+            let from_api = self
+                .session
+                .call_at(url, HASH, request, self.timeout)
+                .await
+                .and_then(|hash| self.check_sender(hash, &identity));
+            if is_final(&from_api) {
+                return from_api;
             }
         }
-        result
+        from_peer_port
+    }
+
+    /// Returns `hash` if it comes from the `expected` member.
+    fn check_sender(&self, hash: Hash, expected: &Identity) -> Result<Hash, ServerRequestError> {
+        if hash.header.identity().as_ref() != Some(expected) {
+            return Err(self.other_server());
+        }
+        Ok(hash)
     }
 
     async fn ask_peer_port(
@@ -178,6 +182,7 @@ impl EtcdHashes {
         let client = Client::new(url, self.session.client.tls().clone());
         let invalid =
             |error: serde_json::Error| client.fault(PEER_HASH, Fault::not_understood(error));
+
         let body = serde_json::to_vec(request).map_err(invalid)?;
         let reply = Box::pin(client.get_with_body(PEER_HASH, body.into(), self.timeout)).await?;
         if cluster_of(&reply).as_ref() != Some(&self.local.group) {
@@ -193,11 +198,23 @@ impl EtcdHashes {
         }
     }
 
+    fn server_id(&self, member: &Member) -> Option<ServerId> {
+        self.identity(member).server_id(Kind::Etcd)
+    }
+
     fn other_server(&self) -> ServerRequestError {
         self.session.client.fault(
             HASH.grpc,
             Fault::not_understood("the member is not at its listed address"),
         )
+    }
+}
+
+/// Returns true if the member's other URLs are not tried after this result.
+fn is_final(result: &Result<Hash, ServerRequestError>) -> bool {
+    match result {
+        Ok(_) => true,
+        Err(error) => lacks_revision(error) || matches!(error.fault, Fault::Silent(_)),
     }
 }
 

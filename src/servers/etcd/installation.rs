@@ -26,13 +26,13 @@ type Version = (u32, u32);
 
 /// The versions of etcd's programs. Each is run only once, until its file changes.
 #[derive(Debug, Default)]
-pub(super) struct Installation(watch::Sender<BTreeMap<PathBuf, Reading>>);
+pub(super) struct Installation(watch::Sender<BTreeMap<PathBuf, CachedVersion>>);
 
 #[derive(Debug)]
-struct Reading {
+struct CachedVersion {
     /// The device, the inode and its time of change.
-    file: (u64, u64, i64, i64),
-    time: Instant,
+    file_stamp: (u64, u64, i64, i64),
+    read_at: Instant,
     version: Result<Version, String>,
 }
 
@@ -43,40 +43,47 @@ impl Installation {
 
     /// Returns the version only if the command starts with etcd's binary. A script might ignore `--version` and start it.
     pub(super) fn unwrapped_version(&self, launch: &ServerCommandLine) -> Option<Version> {
-        let (program, mut magic) = (launch.locate(launch.argv.first()?.to_str()?)?, [0; 4]);
+        let program = launch.locate(launch.argv.first()?.to_str()?)?;
+        let mut magic = [0; 4];
         fs::File::open(&program).ok()?.read_exact(&mut magic).ok()?;
-        (launch.executable()? == program && magic == *b"\x7fELF")
-            .then(|| self.server_version(launch))?
+
+        let is_server = launch.executable()? == program;
+        let is_binary = magic == *b"\x7fELF";
+        if !is_server || !is_binary {
+            return None;
+        }
+        self.server_version(launch)
     }
 
     /// Returns the first tool that can restore for the server. One of another version writes another format.
     pub(super) fn restore_tool(&self, launch: &ServerCommandLine) -> io::Result<PathBuf> {
-        let (etcd, wanted, mut problem) = (server(launch), self.server_version(launch), None);
+        let etcd = server(launch);
+        let server_version = self.server_version(launch);
+
+        let mut first_problem = None;
         for name in ["etcdutl", "etcdctl"] {
-            let beside = etcd
+            let beside_etcd = etcd
                 .as_ref()
                 .map(|etcd| etcd.with_file_name(name))
                 .filter(|tool| tool.is_file());
-            for tool in beside.into_iter().chain(launch.locate(name)) {
-                let why = match self.version(launch, &tool, "version") {
-                    Ok(found) if name == "etcdctl" && found >= (3, 6) => {
-                        "cannot restore since 3.6".to_owned()
-                    }
-                    Ok(found) if wanted.is_none_or(|wanted| wanted == found) => {
-                        return path::absolute(tool);
-                    }
-                    Ok((major, minor)) => format!("has the version {major}.{minor}"),
-                    Err(why) => format!("failed ({why})"),
+            let in_path = launch.locate(name);
+
+            for tool in [beside_etcd, in_path].into_iter().flatten() {
+                let Err(why) = self.check_tool(launch, &tool, name, server_version) else {
+                    return path::absolute(tool);
                 };
-                problem.get_or_insert(format!("{} {why}", tool.display()));
+                if first_problem.is_none() {
+                    first_problem = Some(format!("{} {why}", tool.display()));
+                }
             }
         }
-        let needed = match wanted {
+
+        let needed = match server_version {
             Some((3, 4)) => "etcdctl 3.4".to_owned(),
             Some((major, minor)) => format!("etcdutl {major}.{minor}"),
             None => "etcdutl".to_owned(),
         };
-        let problem = problem
+        let problem = first_problem
             .as_deref()
             .unwrap_or("neither etcdutl nor etcdctl is in PATH");
         Err(io::Error::other(format!(
@@ -84,6 +91,30 @@ impl Installation {
         )))
     }
 
+    /// Fails with the reason why `tool`, the program `name`, cannot restore for a server of this version.
+    fn check_tool(
+        &self,
+        launch: &ServerCommandLine,
+        tool: &Path,
+        name: &str,
+        server_version: Option<Version>,
+    ) -> Result<(), String> {
+        let version = self
+            .version(launch, tool, "version")
+            .map_err(|why| format!("failed ({why})"))?;
+
+        // Tuples compare field by field, as versions do.
+        if name == "etcdctl" && version >= (3, 6) {
+            return Err("cannot restore since 3.6".to_owned());
+        }
+        if server_version.is_some_and(|server_version| server_version != version) {
+            let (major, minor) = version;
+            return Err(format!("has the version {major}.{minor}"));
+        }
+        Ok(())
+    }
+
+    /// Returns the version that `program` prints when it is run with `argument`, from the cache if possible.
     fn version(
         &self,
         launch: &ServerCommandLine,
@@ -91,42 +122,44 @@ impl Installation {
         argument: &str,
     ) -> Result<Version, String> {
         let file = fs::metadata(program).map_err(|error| error.to_string())?;
-        let file = (file.dev(), file.ino(), file.ctime(), file.ctime_nsec());
-        if let Some(known) = self.0.borrow().get(program)
-            && known.file == file
-            && (known.version.is_ok() || now() < known.time + RETRY_INTERVAL)
+        let file_stamp = (file.dev(), file.ino(), file.ctime(), file.ctime_nsec());
+        if let Some(cached) = self.0.borrow().get(program)
+            && cached.file_stamp == file_stamp
         {
-            return known.version.clone();
+            let is_retry_due = cached.version.is_err() && now() >= cached.read_at + RETRY_INTERVAL;
+            if !is_retry_due {
+                return cached.version.clone();
+            }
         }
+
         let mut command = command(launch, program);
         command.arg(argument);
-        let version =
-            subprocess::block_on(subprocess::run(command, &[], TIMEOUT, MAX_OUTPUT_BYTES))
-                .map_err(|error| error.to_string())?
-                .map_err(|error| error.to_string())
-                .and_then(|output| {
-                    parse(&output).ok_or_else(|| "it printed no version".to_owned())
-                });
-        let reading = Reading {
-            file,
-            time: now(),
+        let result = subprocess::block_on(subprocess::run(command, &[], TIMEOUT, MAX_OUTPUT_BYTES))
+            .map_err(|error| error.to_string())?;
+        let version = match result {
+            Ok(output) => parse(&output).ok_or_else(|| "it printed no version".to_owned()),
+            Err(failure) => Err(failure.to_string()),
+        };
+
+        let cached = CachedVersion {
+            file_stamp,
+            read_at: now(),
             version: version.clone(),
         };
-        self.0
-            .send_modify(|known| known.extend([(program.to_owned(), reading)]));
+        self.0.send_modify(|cache| {
+            cache.insert(program.to_owned(), cached);
+        });
         version
     }
 }
 
 /// Returns the path of etcd; `None` if a wrapper hides it.
 pub(super) fn server(launch: &ServerCommandLine) -> Option<PathBuf> {
-    path::absolute(
-        launch
-            .executable()
-            .filter(|etcd| etcd.is_file())
-            .or_else(|| launch.locate("etcd"))?,
-    )
-    .ok()
+    let etcd = launch
+        .executable()
+        .filter(|etcd| etcd.is_file())
+        .or_else(|| launch.locate("etcd"))?;
+    path::absolute(etcd).ok()
 }
 
 /// Returns a command without the real server's variables. `ETCD_WAL_DIR` would even point a replay at the real log.

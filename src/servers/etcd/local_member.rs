@@ -66,9 +66,11 @@ impl LocalEtcdMember {
         &self,
         known: &[ServerId],
     ) -> Result<ServerPollResult, ServerRequestError> {
-        let silence = self.served_at.borrow().map(|at| now() - at);
-        let may_have_restarted = silence.is_some_and(|it| it >= SERVING_TIME);
-        let (result, from_peer_port) = tokio::join!(Box::pin(self.read_from_api()), async {
+        let since_served = self.served_at.borrow().map(|served_at| now() - served_at);
+        let may_have_restarted = since_served.is_some_and(|elapsed| elapsed >= SERVING_TIME);
+
+        // A member that has served clients gets a long timeout, which leaves no time to read its peer port afterwards.
+        let (from_api, after_timeout) = tokio::join!(Box::pin(self.read_from_api()), async {
             let unserved = self.error(STATUS.grpc, Fault::Silent(SERVING_TIMEOUT));
             if may_have_restarted {
                 Box::pin(self.read_from_peer_port(unserved)).await
@@ -76,36 +78,35 @@ impl LocalEtcdMember {
                 Err(unserved)
             }
         });
-        match &result {
-            Err(ServerRequestError {
-                fault: Fault::Silent(_),
-                ..
-            }) if silence.is_some() => {
-                return from_peer_port;
+        let error = match from_api {
+            Ok(poll) => {
+                // The peer port may have answered last.
+                self.is_leaderless.send_replace(poll.leader.is_none());
+                self.served_at.send_replace(Some(now()));
+                return Ok(poll);
             }
-            // The peer port may have answered last.
-            Ok(poll) => self
-                .is_leaderless
-                .send_modify(|it| *it = poll.leader.is_none()),
-            Err(_) => {}
+            Err(error) => error,
+        };
+
+        let has_timed_out = matches!(error.fault, Fault::Silent(_));
+        if has_timed_out && since_served.is_some() {
+            return after_timeout;
         }
-        self.served_at.send_replace(result.is_ok().then(now));
-        match result {
-            Err(error)
-                if error.path == LOGIN.grpc
-                    && matches!(error.fault, Fault::Refused(_) | Fault::Leaderless) =>
-            {
-                self.read_from_metrics(error, known).await
-            }
-            // Until its first leader, etcd accepts client connections but does not serve them.
-            Err(error)
-                if error.path == STATUS.grpc
-                    && matches!(error.fault, Fault::Silent(_) | Fault::Leaderless) =>
-            {
-                self.read_from_peer_port(error).await
-            }
-            result => result,
+        self.served_at.send_replace(None);
+
+        let cannot_process_login = error.path == LOGIN.grpc
+            && matches!(error.fault, Fault::Refused(_) | Fault::Leaderless);
+        if cannot_process_login {
+            return self.read_from_metrics(error, known).await;
         }
+
+        // Until its first leader, etcd accepts client connections but does not serve them.
+        let may_await_leader = error.path == STATUS.grpc
+            && matches!(error.fault, Fault::Silent(_) | Fault::Leaderless);
+        if may_await_leader {
+            return self.read_from_peer_port(error).await;
+        }
+        Err(error)
     }
 
     fn read_timeout(&self) -> Duration {
@@ -128,70 +129,87 @@ impl LocalEtcdMember {
             .send_replace(status.header.revision.wrapping_add(status.header.raft_term));
         self.database_bytes
             .send_replace(Some(status.database_bytes));
+
         let members = if status.is_learner {
-            self.learner_members(&identity, self.peer_list().await)
-                .await?
+            let from_peer_port = self.peer_list().await;
+            self.learner_members(&identity, from_peer_port).await?
         } else {
             self.voter_members(&identity).await?
         };
-        self.is_leaderless.send_replace(status.leader == 0);
-        let explain = |error: String| {
-            if error == "etcdserver: no leader" {
-                NO_LEADER.to_owned()
-            } else {
-                error
-            }
+
+        let leader = match status.leader {
+            0 => None,
+            id => Some(hex(id)),
         };
+        self.is_leaderless.send_replace(leader.is_none());
+
+        let mut troubles = status.errors;
+        for trouble in &mut troubles {
+            if trouble == "etcdserver: no leader" {
+                *trouble = NO_LEADER.to_owned();
+            }
+        }
+
         Ok(ServerPollResult {
             identity,
             version: Some(status.version),
-            leader: (status.leader != 0).then(|| hex(status.leader)),
+            leader,
             index: Some(status.applied),
             list_version: None,
             members,
-            troubles: status.errors.into_iter().map(explain).collect(),
+            troubles,
         })
     }
 
-    /// Reads the member's state from `/metrics` after a login failed with the error `login`.
+    /// Reads the member's state from `/metrics` after a login failed with `login_error`.
     async fn read_from_metrics(
         &self,
-        login: ServerRequestError,
+        login_error: ServerRequestError,
         known: &[ServerId],
     ) -> Result<ServerPollResult, ServerRequestError> {
-        let invalid = |problem: &str| self.error(METRICS, Fault::not_understood(problem));
-        let is_learner = is_refusal(&login, "not supported for learner");
-        let text = match self.session.client.get_prefix(METRICS, READ_TIMEOUT).await {
-            Ok(text) => text,
-            Err(_) if is_learner => {
-                let problem = "this etcd member is a learner, which cannot process password logins, and /metrics is \
-                               unavailable on this port; authenticate with a client certificate, or point --server \
-                               at --listen-client-http-urls";
-                return Err(self.error("", Fault::refused(problem)));
+        let is_learner = is_refusal(&login_error, "not supported for learner");
+        let Ok(text) = self.session.client.get_prefix(METRICS, READ_TIMEOUT).await else {
+            if !is_learner {
+                return Err(login_error);
             }
-            Err(_) => return Err(login),
+            let problem = "this etcd member is a learner, which cannot process password logins, \
+                           and /metrics is unavailable on this port; authenticate with a client \
+                           certificate, or point --server at --listen-client-http-urls";
+            return Err(self.error("", Fault::refused(problem)));
         };
-        let metrics = Metrics::parse(&String::from_utf8_lossy(&text))
-            .ok_or_else(|| invalid("etcd's server metrics are missing"))?;
+        let Some(metrics) = Metrics::parse(&String::from_utf8_lossy(&text)) else {
+            let fault = Fault::not_understood("etcd's server metrics are missing");
+            return Err(self.error(METRICS, fault));
+        };
+
+        // A voter with a leader can process logins, so this one has failed for another reason.
         if metrics.has_leader && !is_learner {
-            return Err(login);
+            return Err(login_error);
         }
-        let listed = self.peer_list().await;
-        let group = listed
-            .as_ref()
-            .ok()
-            .map(|(cluster, _)| cluster.clone())
-            .or_else(|| metrics.cluster(known));
+
+        let from_peer_port = self.peer_list().await;
+        let group = match &from_peer_port {
+            Ok((cluster, _)) => cluster.clone(),
+            Err(_) => metrics.cluster(known).ok_or(login_error)?,
+        };
         let identity = Identity {
-            group: group.ok_or(login)?,
+            group,
             member: metrics.member,
         };
         let members = if is_learner {
-            self.learner_members(&identity, listed).await?
+            self.learner_members(&identity, from_peer_port).await?
         } else {
-            listed.map(|(_, members)| members).unwrap_or_default()
+            from_peer_port
+                .map(|(_, members)| members)
+                .unwrap_or_default()
         };
+
         self.is_leaderless.send_replace(!metrics.has_leader);
+        let troubles = if metrics.has_leader {
+            Vec::new()
+        } else {
+            vec![NO_LEADER.to_owned()]
+        };
         Ok(ServerPollResult {
             identity,
             version: Some(metrics.version),
@@ -199,11 +217,7 @@ impl LocalEtcdMember {
             index: Some(metrics.applied),
             list_version: None,
             members,
-            troubles: if metrics.has_leader {
-                Vec::new()
-            } else {
-                vec![NO_LEADER.to_owned()]
-            },
+            troubles,
         })
     }
 
@@ -221,16 +235,18 @@ impl LocalEtcdMember {
             Err(_) => return Err(unserved),
         };
         self.is_leaderless.send_replace(true);
+
         // A joining member is missing from its own list until it has replayed the entry that added it.
-        let me = members.iter().find(|member| {
-            self.address
-                .iter()
-                .any(|own| member.addresses.contains(own))
-        });
+        let own_address = self.address.as_ref().ok_or_else(leaderless)?;
+        let me = members
+            .iter()
+            .find(|member| member.addresses.contains(own_address))
+            .ok_or_else(leaderless)?;
+
         Ok(ServerPollResult {
             identity: Identity {
                 group,
-                member: me.ok_or_else(leaderless)?.member.clone(),
+                member: me.member.clone(),
             },
             version: None,
             leader: None,
@@ -241,6 +257,7 @@ impl LocalEtcdMember {
         })
     }
 
+    /// Reads the member list through the API, and checks that it comes from the member `identity` and includes it.
     async fn voter_members(
         &self,
         identity: &Identity,
@@ -249,18 +266,18 @@ impl LocalEtcdMember {
             .session
             .call(LIST, &Empty {}, self.read_timeout())
             .await?;
-        let other = self.identity(LIST, &list.header)?;
-        if *identity != other {
-            return Err(self.error(
-                LIST.grpc,
-                Fault::TwoServers(describe(identity), describe(&other)),
-            ));
+
+        let responder = self.identity(LIST, &list.header)?;
+        if responder != *identity {
+            let fault = Fault::TwoServers(describe(identity), describe(&responder));
+            return Err(self.error(LIST.grpc, fault));
         }
+
         let members = self.peers.record(list.members);
-        if members
+        let is_listed = members
             .iter()
-            .all(|member| member.member != identity.member)
-        {
+            .any(|member| member.member == identity.member);
+        if !is_listed {
             let problem = format!(
                 "member {} is missing from its own member list",
                 identity.member
@@ -279,12 +296,17 @@ impl LocalEtcdMember {
         listed: Result<(String, Vec<ServerMember>), ServerRequestError>,
     ) -> Result<Vec<ServerMember>, ServerRequestError> {
         match listed {
-            Ok((cluster, members)) if cluster == identity.group => Ok(members),
-            Ok((cluster, _)) => Err(self.error(
-                "",
-                Fault::TwoServers(describe(identity), format!("a member of cluster {cluster}")),
-            )),
-            Err(error) if error.fault.is_inconclusive() && self.is_on_advertised_host().await => {
+            Ok((cluster, members)) => {
+                if cluster != identity.group {
+                    let other = format!("a member of cluster {cluster}");
+                    return Err(self.error("", Fault::TwoServers(describe(identity), other)));
+                }
+                Ok(members)
+            }
+            Err(error) => {
+                if !error.fault.is_inconclusive() || !self.is_on_advertised_host().await {
+                    return Err(error);
+                }
                 Ok(vec![ServerMember {
                     member: identity.member.clone(),
                     name: String::new(),
@@ -295,7 +317,6 @@ impl LocalEtcdMember {
                     is_up: Some(true),
                 }])
             }
-            Err(error) => Err(error),
         }
     }
 
@@ -303,14 +324,13 @@ impl LocalEtcdMember {
     /// agent advertises. Only then can that peer address be assumed to belong to the polled server.
     async fn is_on_advertised_host(&self) -> bool {
         let url = self.session.client.url();
-        if self
-            .address
-            .iter()
-            .flat_map(|address| Url::of_port(address))
-            .any(|peer| peer.host == url.host)
+        if let Some(address) = &self.address
+            && let Ok(peer) = Url::of_port(address)
+            && peer.host == url.host
         {
             return true;
         }
+
         for addr in lookup_host(url.authority()).await.into_iter().flatten() {
             // Only a local address can be bound.
             if UdpSocket::bind((addr.ip(), 0)).await.is_ok() {
@@ -320,16 +340,13 @@ impl LocalEtcdMember {
         false
     }
 
+    /// Reads the cluster id and the members from the local peer port.
     async fn peer_list(&self) -> Result<(String, Vec<ServerMember>), ServerRequestError> {
-        let missing = || {
-            self.error(
-                "",
-                Fault::not_understood("the agent advertises no peer endpoint"),
-            )
+        let Some(address) = &self.address else {
+            let fault = Fault::not_understood("the agent advertises no peer endpoint");
+            return Err(self.error("", fault));
         };
-        self.peers
-            .local(self.address.as_deref().ok_or_else(missing)?, READ_TIMEOUT)
-            .await
+        self.peers.local(address, READ_TIMEOUT).await
     }
 
     fn identity(&self, method: Method, header: &Header) -> Result<Identity, ServerRequestError> {

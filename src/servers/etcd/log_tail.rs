@@ -13,16 +13,31 @@ use prost::encoding::{bytes, uint64};
 
 use super::{
     messages::{DEACTIVATE, NO_SPACE},
-    wal::{ENTRY, SNAPSHOT, field, files, first_index, lengths, number, read_next_record},
+    wal::{
+        ENTRY, ENTRY_DATA, ENTRY_INDEX, ENTRY_TERM, ENTRY_TYPE, RECORD_CHECKSUM, RECORD_DATA,
+        SNAPSHOT, SNAPSHOT_INDEX, SNAPSHOT_TERM, field, files, first_index, lengths, number,
+        read_next_record,
+    },
 };
 use crate::os::atomic_file;
 
 /// The record type of Raft's term, vote and commit index.
 const STATE: u64 = 3;
+/// The protobuf field numbers of that record, `raftpb.HardState`.
+const STATE_TERM: u64 = 1;
+const STATE_VOTE: u64 = 2;
+const STATE_COMMIT: u64 = 3;
+/// The field numbers of an active alarm, `AlarmMember`.
+const ALARM_MEMBER: u64 = 1;
+pub(super) const ALARM_TYPE: u64 = 2;
+/// The Raft entry type of a request, `raftpb.EntryNormal`.
+pub(super) const NORMAL_ENTRY: u64 = 0;
 /// The record type that begins a file with the checksum of the previous one.
 const CHECKSUM: u64 = 4;
 /// The field of `InternalRaftRequest` that every v3 request has.
 pub(super) const REQUEST_HEADER: u32 = 100;
+/// The field of `InternalRaftRequest` for alarms.
+pub(super) const ALARM_REQUEST: u32 = 10;
 /// The fields of `InternalRaftRequest` that are not replayed: `AuthStatus`, which changes nothing and crashes 3.4, and
 /// those about the old cluster's version, its members' names and its downgrade.
 pub(super) const SKIPPED_REQUESTS: [u64; 4] = [1013, 1300, 1301, 1302];
@@ -39,16 +54,19 @@ pub(super) struct LogTail {
 
 impl LogTail {
     pub(super) fn read(dir: &Path, applied: u64) -> io::Result<Self> {
+        let mut paths = files(dir).map_err(io::Error::other)?;
+        paths.sort();
+        // Begin with the file that holds the applied index, or with the oldest one.
+        let first_needed = paths
+            .iter()
+            .rposition(|path| first_index(path).is_some_and(|first| first <= applied))
+            .unwrap_or(0);
+
         let mut tail = Self {
             applied,
             ..Self::default()
         };
-        let mut paths = files(dir).map_err(io::Error::other)?;
-        paths.sort();
-        let needed = paths
-            .iter()
-            .rposition(|path| first_index(path).is_some_and(|first| first <= applied));
-        for path in paths.iter().skip(needed.unwrap_or_default()) {
+        for path in paths.iter().skip(first_needed) {
             tail.extend(BufReader::new(File::open(path)?));
         }
         Ok(tail)
@@ -56,22 +74,20 @@ impl LogTail {
 
     /// Returns the highest index that is both present and known to be committed.
     pub(super) fn committed_index(&self) -> u64 {
-        self.commit.clamp(
-            self.applied,
-            self.applied.saturating_add(self.entries.len() as u64),
-        )
+        self.commit.clamp(self.applied, self.last_index())
+    }
+
+    fn last_index(&self) -> u64 {
+        self.applied.saturating_add(self.entries.len() as u64)
     }
 
     /// Returns the last entry; `None` if the log does not reach the applied index.
     pub(super) fn end(&self) -> Option<LogEnd> {
-        let term = self
-            .entries
-            .last()
-            .map_or(self.applied_term, |entry| number(entry, 2))?;
-        Some(LogEnd::new(
-            term,
-            self.applied.saturating_add(self.entries.len() as u64),
-        ))
+        let term = match self.entries.last() {
+            Some(entry) => number(entry, ENTRY_TERM)?,
+            None => self.applied_term?,
+        };
+        Some(LogEnd::new(term, self.last_index()))
     }
 
     /// Returns the clients' requests.
@@ -79,20 +95,24 @@ impl LogTail {
     /// This includes those after the commit index, as Raft would if the member were elected. etcd does not flush a
     /// change of that index alone, so they may have been applied and acknowledged.
     pub(super) fn requests(&self) -> Vec<Vec<u8>> {
-        let normal = self
-            .entries
-            .iter()
-            .filter(|entry| number(entry, 1).unwrap_or_default() == 0);
-        normal
-            .filter_map(|entry| field(entry, 4))
-            .filter(|request| field(request, REQUEST_HEADER.into()).is_some())
-            .filter(|request| {
-                SKIPPED_REQUESTS
-                    .iter()
-                    .all(|tag| field(request, *tag).is_none())
-            })
-            .map(<[u8]>::to_vec)
-            .collect()
+        let mut requests = Vec::new();
+        for entry in &self.entries {
+            if number(entry, ENTRY_TYPE).unwrap_or_default() != NORMAL_ENTRY {
+                continue;
+            }
+            let Some(request) = field(entry, ENTRY_DATA) else {
+                continue;
+            };
+
+            let is_v3_request = field(request, REQUEST_HEADER.into()).is_some();
+            let is_skipped = SKIPPED_REQUESTS
+                .iter()
+                .any(|tag| field(request, *tag).is_some());
+            if is_v3_request && !is_skipped {
+                requests.push(request.to_vec());
+            }
+        }
+        requests
     }
 
     fn extend(&mut self, log: impl Read) {
@@ -102,73 +122,115 @@ impl LogTail {
         });
     }
 
+    /// Applies one record. `is_intact` computes its checksum, so it is called only for a record that matters.
     fn add(&mut self, kind: u64, data: &[u8], is_intact: &dyn Fn() -> bool) {
         match kind {
-            ENTRY => {
-                let Some(index) = number(data, 3) else { return };
-                if index == self.applied && is_intact() {
-                    self.applied_term = number(data, 2);
+            ENTRY => self.add_entry(data, is_intact),
+            SNAPSHOT => self.add_snapshot(data, is_intact),
+            STATE => {
+                if let Some(commit) = number(data, STATE_COMMIT)
+                    && commit > self.applied
+                    && is_intact()
+                {
+                    self.commit = commit;
                 }
-                let position = index.saturating_sub(self.applied);
-                let is_relevant = position > 0 || !self.entries.is_empty();
-                if is_relevant && position <= self.entries.len() as u64 + 1 && is_intact() {
-                    // An entry replaces those that an earlier leader wrote from its index on.
-                    self.entries.truncate(position.saturating_sub(1) as usize);
-                    self.entries.extend((position > 0).then(|| data.to_vec()));
-                }
-            }
-            // So does a snapshot.
-            SNAPSHOT if is_intact() => {
-                // The log's entry at the applied index may be a deposed leader's, which the snapshot has overruled.
-                self.applied_term = None;
-                let is_stale = |it: &Vec<u8>| {
-                    number(it, 3) > number(data, 1) && number(it, 2) < number(data, 2)
-                };
-                if self.entries.first().is_some_and(is_stale) {
-                    self.entries.clear();
-                }
-            }
-            STATE if number(data, 3) > Some(self.applied) && is_intact() => {
-                self.commit = number(data, 3).unwrap_or_default()
             }
             _ => {}
         }
     }
+
+    /// Adds an entry, which replaces those that an earlier leader wrote from its index on.
+    fn add_entry(&mut self, entry: &[u8], is_intact: &dyn Fn() -> bool) {
+        let Some(index) = number(entry, ENTRY_INDEX) else {
+            return;
+        };
+
+        if index <= self.applied {
+            if index == self.applied && is_intact() {
+                self.applied_term = number(entry, ENTRY_TERM);
+            }
+            // The whole tail comes after this index.
+            if !self.entries.is_empty() && is_intact() {
+                self.entries.clear();
+            }
+            return;
+        }
+
+        let preceding_entries = index - self.applied - 1;
+        let leaves_gap = preceding_entries > self.entries.len() as u64;
+        if !leaves_gap && is_intact() {
+            self.entries.truncate(preceding_entries as usize);
+            self.entries.push(entry.to_vec());
+        }
+    }
+
+    /// Applies a snapshot, which replaces the entries that an earlier leader wrote after its index.
+    fn add_snapshot(&mut self, snapshot: &[u8], is_intact: &dyn Fn() -> bool) {
+        if !is_intact() {
+            return;
+        }
+
+        // The log's entry at the applied index may be a deposed leader's, which the snapshot has overruled.
+        self.applied_term = None;
+
+        let Some(first) = self.entries.first() else {
+            return;
+        };
+        let is_after_snapshot =
+            is_greater(number(first, ENTRY_INDEX), number(snapshot, SNAPSHOT_INDEX));
+        let is_from_earlier_term =
+            is_greater(number(snapshot, SNAPSHOT_TERM), number(first, ENTRY_TERM));
+        if is_after_snapshot && is_from_earlier_term {
+            self.entries.clear();
+        }
+    }
+}
+
+/// Compares two protobuf fields. A missing field is less than any value.
+fn is_greater(field: Option<u64>, other: Option<u64>) -> bool {
+    field.is_some_and(|value| other.is_none_or(|other| value > other))
 }
 
 /// Adds committed `requests` to the log that the restore tool has just created in `dir`. Returns the last index.
 pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
-    let unknown = || {
+    let unknown_format = || {
         io::Error::other(format!(
             "the restored log in {} has an unknown format",
             dir.display()
         ))
     };
-    let path = files(dir)
-        .map_err(io::Error::other)?
-        .pop()
-        .ok_or_else(unknown)?;
+    let mut paths = files(dir).map_err(io::Error::other)?;
+    let path = paths.pop().ok_or_else(unknown_format)?;
     let file = File::options().read(true).write(true).open(path)?;
-    let mut state = [None; 3];
+
+    let mut last_state = Vec::new();
     let (end, checksum) = scan(BufReader::new(&file), |kind, data, is_intact| {
         if kind == STATE && is_intact() {
-            state = [1, 2, 3].map(|tag| number(data, tag));
+            last_state = data.to_vec();
         }
         true
     });
-    let [Some(term), Some(vote), Some(mut index)] = state else {
-        return Err(unknown());
-    };
+    let term = number(&last_state, STATE_TERM).ok_or_else(unknown_format)?;
+    let vote = number(&last_state, STATE_VOTE).ok_or_else(unknown_format)?;
+    let mut index = number(&last_state, STATE_COMMIT).ok_or_else(unknown_format)?;
+
     let mut writer = RecordWriter {
         log: Vec::new(),
         checksum,
     };
     for request in requests {
         index += 1;
-        writer.push(ENTRY, message(&[0, term, index], &[(4, request)]));
+        let entry = message(
+            &[NORMAL_ENTRY, term, index],
+            &[(ENTRY_DATA as u32, request)],
+        );
+        writer.push(ENTRY, entry);
     }
+    // The new state marks the entries as committed.
     writer.push(STATE, message(&[term, vote, index], &[]));
-    file.write_all_at(&writer.log, end).map(|()| index)
+
+    file.write_all_at(&writer.log, end)?;
+    Ok(index)
 }
 
 /// Records that all of `tail`, which was read from the log in `dir`, is committed. A torn end is cut off as etcd would do
@@ -178,58 +240,71 @@ pub(super) fn commit_all(dir: &Path, tail: &LogTail) -> io::Result<()> {
         return Ok(());
     };
     let log = fs::read(&path)?;
-    let (mut state, mut last) = (
-        None,
-        (0, first_index(&path).unwrap_or_default().saturating_sub(1)),
-    );
+
+    // Find the last state and the last entry before the first damaged record.
+    let mut last_state = None;
+    let mut last_term = 0;
+    let mut last_index = first_index(&path).unwrap_or_default().saturating_sub(1);
     let (end, checksum) = scan(&log[..], |kind, data, is_intact| {
-        let get = |tag| number(data, tag).unwrap_or_default();
-        match kind {
-            CHECKSUM => {}
-            _ if !is_intact() => return false,
-            STATE => state = Some([1, 2, 3].map(get)),
-            ENTRY => last = (get(2), get(3)),
-            _ => {}
+        if kind != CHECKSUM && !is_intact() {
+            return false;
+        }
+        if kind == STATE {
+            last_state = Some(data.to_vec());
+        } else if kind == ENTRY {
+            last_term = number(data, ENTRY_TERM).unwrap_or_default();
+            last_index = number(data, ENTRY_INDEX).unwrap_or_default();
         }
         true
     });
-    // Otherwise a snapshot has replaced the log, or it is damaged before its end, which etcd reports.
-    let is_whole = last.1 == tail.applied + tail.entries.len() as u64;
-    let Some([term, vote, _]) = state.filter(|[.., commit]| is_whole && *commit < last.1) else {
+
+    // If these differ, a snapshot has replaced the log, or it is damaged before its end, which etcd reports.
+    let ends_with_tail = last_index == tail.applied + tail.entries.len() as u64;
+    let Some(state) = last_state else {
         return Ok(());
     };
+    let is_all_committed = number(&state, STATE_COMMIT).unwrap_or_default() >= last_index;
+    if !ends_with_tail || is_all_committed {
+        return Ok(());
+    }
+
     let file = File::options().write(true).open(&path)?;
-    if log[end as usize..].iter().any(|byte| *byte != 0) {
+    let has_torn_end = log[end as usize..].iter().any(|byte| *byte != 0);
+    if has_torn_end {
         atomic_file::replace(&path.with_extension("wal.broken"), &log, 0o600)?;
         file.set_len(end)?;
     }
+
+    let mut term = number(&state, STATE_TERM).unwrap_or_default();
+    let mut vote = number(&state, STATE_VOTE).unwrap_or_default();
+    if last_term > term {
+        // A vote holds only for the term in which it was cast.
+        term = last_term;
+        vote = 0;
+    }
+
     let mut writer = RecordWriter {
         log: Vec::new(),
         checksum,
     };
-    writer.push(
-        STATE,
-        message(
-            &[
-                term.max(last.0),
-                if last.0 > term { 0 } else { vote },
-                last.1,
-            ],
-            &[],
-        ),
-    );
-    file.write_all_at(&writer.log, end)
-        .and_then(|()| file.sync_all())
+    writer.push(STATE, message(&[term, vote, last_index], &[]));
+    file.write_all_at(&writer.log, end)?;
+    file.sync_all()
 }
 
 /// Returns the request that clears `alarm`, if that is about space. etcd raises it again if the database is still full.
 pub(super) fn disarm_request(alarm: &[u8]) -> Option<Vec<u8>> {
-    let disarm = message(
-        &[DEACTIVATE, number(alarm, 1).unwrap_or_default(), NO_SPACE],
+    if number(alarm, ALARM_TYPE) != Some(NO_SPACE) {
+        return None;
+    }
+
+    let member = number(alarm, ALARM_MEMBER).unwrap_or_default();
+    let disarm = message(&[DEACTIVATE, member, NO_SPACE], &[]);
+    let header = message(&[1], &[]);
+    Some(message(
         &[],
-    );
-    let request = message(&[], &[(10, &disarm), (REQUEST_HEADER, &message(&[1], &[]))]);
-    (number(alarm, 2) == Some(NO_SPACE)).then_some(request)
+        &[(ALARM_REQUEST, &disarm), (REQUEST_HEADER, &header)],
+    ))
 }
 
 /// Calls `visit` with each record's type, its data and a test of its checksum, until it returns false. Returns the offset
@@ -238,21 +313,35 @@ fn scan(
     mut log: impl Read,
     mut visit: impl FnMut(u64, &[u8], &dyn Fn() -> bool) -> bool,
 ) -> (u64, u32) {
-    let (mut end, mut previous, mut buffer) = (0, 0, Vec::new());
-    while let Some((kind, _)) = read_next_record(&mut log, &mut buffer)
-        && let Some((head, rest)) = buffer.split_first_chunk()
-        && let Some(record) = lengths(*head).and_then(|(length, _)| rest.get(..length))
-    {
-        let (checksum, data) = (
-            number(record, 2).unwrap_or_default() as u32,
-            field(record, 3).unwrap_or_default(),
-        );
-        if !visit(kind, data, &|| crc32c(previous, data) == checksum) {
+    let mut end = 0;
+    let mut previous_checksum = 0;
+    let mut buffer = Vec::new();
+
+    while let Some((kind, _)) = read_next_record(&mut log, &mut buffer) {
+        let Some(record) = unframe(&buffer) else {
+            break;
+        };
+        let checksum = number(record, RECORD_CHECKSUM).unwrap_or_default() as u32;
+        let data = field(record, RECORD_DATA).unwrap_or_default();
+
+        // Each checksum continues that of the previous record.
+        let is_intact = || crc32c(previous_checksum, data) == checksum;
+        let is_accepted = visit(kind, data, &is_intact);
+        if !is_accepted {
             break;
         }
-        (end, previous) = (end + buffer.len() as u64, checksum);
+
+        end += buffer.len() as u64;
+        previous_checksum = checksum;
     }
-    (end, previous)
+    (end, previous_checksum)
+}
+
+/// Returns a record's protobuf message, without the length before it and the padding after it.
+fn unframe(framed: &[u8]) -> Option<&[u8]> {
+    let (head, rest) = framed.split_first_chunk()?;
+    let (length, _) = lengths(*head)?;
+    rest.get(..length)
 }
 
 #[derive(Default)]
@@ -265,15 +354,21 @@ struct RecordWriter {
 impl RecordWriter {
     fn push(&mut self, kind: u64, data: Vec<u8>) {
         self.checksum = crc32c(self.checksum, &data);
-        let record = message(&[kind, self.checksum.into()], &[(3, &data)]);
+        let record = message(
+            &[kind, self.checksum.into()],
+            &[(RECORD_DATA as u32, &data)],
+        );
+
+        // Records are padded to a multiple of eight bytes, and the top byte of the length says by how much.
         let padding = record.len().next_multiple_of(8) - record.len();
         let top_byte = if padding == 0 {
             0
         } else {
             0x80 | padding as u64
         };
-        self.log
-            .extend((top_byte << 56 | record.len() as u64).to_le_bytes());
+        let head = (top_byte << 56) | record.len() as u64;
+
+        self.log.extend(head.to_le_bytes());
         self.log.extend(record);
         self.log.resize(self.log.len() + padding, 0);
     }
@@ -282,12 +377,12 @@ impl RecordWriter {
 /// Encodes a protobuf message that has `numbers` in its first fields, followed by length-delimited fields.
 pub(super) fn message(numbers: &[u64], nested: &[(u32, &Vec<u8>)]) -> Vec<u8> {
     let mut encoded = Vec::new();
-    (1..)
-        .zip(numbers)
-        .for_each(|(tag, number)| uint64::encode(tag, number, &mut encoded));
-    nested
-        .iter()
-        .for_each(|(tag, value)| bytes::encode(*tag, *value, &mut encoded));
+    for (tag, number) in (1..).zip(numbers) {
+        uint64::encode(tag, number, &mut encoded);
+    }
+    for (tag, value) in nested {
+        bytes::encode(*tag, *value, &mut encoded);
+    }
     encoded
 }
 
@@ -298,9 +393,12 @@ fn crc32c(previous: u32, data: &[u8]) -> u32 {
         std::array::from_fn(|byte| (0..8).fold(byte as u32, shift))
     });
     let table = &*TABLE;
-    !data.iter().fold(!previous, |crc, byte| {
-        (crc >> 8) ^ table[usize::from(crc as u8 ^ *byte)]
-    })
+
+    let mut crc = !previous;
+    for byte in data {
+        crc = (crc >> 8) ^ table[usize::from(crc as u8 ^ *byte)];
+    }
+    !crc
 }
 
 #[cfg(test)]

@@ -41,36 +41,36 @@ struct EtcdSettings {
 
 impl EtcdSettings {
     fn load(launch: &ServerCommandLine, pending: &[RenderedConfigFile]) -> Result<Self, ExecError> {
-        let flag = launch
+        let file_setting = launch
             .flag(&["config-file"])
-            .filter(|flag| !flag.value.is_empty());
-        let named = flag.or_else(|| launch.variable("ETCD_CONFIG_FILE"));
-        let load = |named: Setting| {
-            let document = EtcdYamlDocument::parse(&read(Path::new(&named.value), pending)?)
-                .map_err(|error| {
-                    config_error(
-                        format!("{named}, which is not valid YAML for etcd ({error})"),
-                        "correct the file",
-                    )
-                })?;
-            Ok::<_, ExecError>((named, document))
-        };
-        let readable =
-            named.filter(|named| named.is_literal() && !has_inaccessible_config_file(launch));
+            .filter(|flag| !flag.value.is_empty())
+            .or_else(|| launch.variable("ETCD_CONFIG_FILE"));
+
+        let mut file = None;
+        if let Some(named) = file_setting
+            && named.is_literal()
+            && !has_inaccessible_config_file(launch)
+        {
+            let text = read(Path::new(&named.value), pending)?;
+            let document = EtcdYamlDocument::parse(&text).map_err(|error| {
+                let cause = format!("{named}, which is not valid YAML for etcd ({error})");
+                config_error(cause, "correct the file")
+            })?;
+            file = Some((named, document));
+        }
+
         Ok(Self {
             launch: launch.clone(),
-            file: readable.map(load).transpose()?,
+            file,
         })
     }
 
     fn get(&self, key: &str) -> Option<Setting> {
         if let Some((file, document)) = &self.file {
-            return Some(Setting::in_file(
-                Path::new(&file.value),
-                key,
-                document.get(key)?,
-            ));
+            let value = document.get(key)?;
+            return Some(Setting::in_file(Path::new(&file.value), key, value));
         }
+
         let setting = self
             .launch
             .flag(&[key])
@@ -95,18 +95,18 @@ impl EtcdSettings {
 
     fn listener_scheme(&self, port: &str) -> Option<String> {
         let listen = self.get("listen-peer-urls")?;
-        Some(
-            urls(&listen.value)
-                .min_by_key(|url| url.port != port)?
-                .scheme
-                .to_owned(),
-        )
+        let listeners: Vec<_> = urls(&listen.value).collect();
+        scheme_preferring_port(&listeners, port).map(str::to_owned)
     }
 
+    /// Returns a setting unless its value means false.
     fn enabled(&self, key: &str) -> Option<Setting> {
-        self.get(key).filter(|it| {
-            !["false", "f", "0", "no", "n", "off"].contains(&&*it.value.to_lowercase())
-        })
+        let setting = self.get(key)?;
+        let value = setting.value.to_lowercase();
+        if ["false", "f", "0", "no", "n", "off"].contains(&value.as_str()) {
+            return None;
+        }
+        Some(setting)
     }
 }
 
@@ -136,11 +136,15 @@ pub(super) fn peer_tls_files(launch: &ServerCommandLine) -> Option<TlsFiles> {
             .map(PathBuf::from),
         None => settings.path(&format!("peer-{key}")),
     };
-    let own = |key: &str| path(&format!("client-{key}")).or_else(|| path(key));
+
+    // etcd can have a separate certificate for its outgoing connections.
+    let ca = path("trusted-ca-file");
+    let cert = path("client-cert-file").or_else(|| path("cert-file"))?;
+    let key = path("client-key-file").or_else(|| path("key-file"));
     Some(TlsFiles {
-        ca: path("trusted-ca-file"),
-        cert: Some(own("cert-file")?),
-        key: own("key-file"),
+        ca,
+        cert: Some(cert),
+        key,
         secret: None,
     })
 }
@@ -172,34 +176,41 @@ pub(super) fn set_default_scheme(
 /// They are added as command-line flags or, if etcd uses a configuration file, merged into a copy of that file.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     apply_auto_tls(context)?;
+
     let settings = EtcdSettings::load(context.launch, context.files)?;
     check_wrapper(context, &settings)?;
     check_membership(context, &settings)?;
     check_peer_scheme(context, &settings)?;
     *context.warning = loopback_peer_listener(context, &settings);
+
     let mut flags: Vec<String> = context.text.lines().map(str::to_owned).collect();
-    flags.extend(
-        missing_data_dir(context, &settings)?.map(|dir| format!("--data-dir={}", dir.display())),
-    );
-    flags.extend(
-        missing_client_url(context, &settings).map(|url| format!("--advertise-client-urls={url}")),
-    );
-    for (key, value) in flags.iter().map(|flag| split_flag(flag)) {
-        if let Some(own) = settings
-            .get(key)
-            .filter(|own| Some(own.value.as_str()) != value)
+    if let Some(dir) = missing_data_dir(context, &settings)? {
+        flags.push(format!("--data-dir={}", dir.display()));
+    }
+    if let Some(url) = missing_client_url(context, &settings) {
+        flags.push(format!("--advertise-client-urls={url}"));
+    }
+
+    for flag in &flags {
+        let (key, value) = split_flag(flag);
+        if let Some(user_setting) = settings.get(key)
+            && Some(user_setting.value.as_str()) != value
         {
-            context.note_replaced(&own);
+            context.note_replaced(&user_setting);
         }
     }
+
     if let Some((named, document)) = settings.file {
         return merge(context, &named, document, &flags);
     }
+
     for key in DISCOVERY_KEYS {
         context.launch.unset(&env_variable_name(key));
         context.launch.remove_flag(key);
         // A flag inside a script can only be cleared, which etcd does not accept for `discovery-endpoints`.
-        flags.extend(context.launch.flag(&[key]).map(|_| format!("--{key}=")));
+        if context.launch.flag(&[key]).is_some() {
+            flags.push(format!("--{key}="));
+        }
     }
     append_flags(context.launch, flags);
     Ok(())
@@ -207,7 +218,9 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
 
 fn append_flags(launch: &mut ServerCommandLine, flags: Vec<String>) {
     for flag in flags {
-        launch.unset(&env_variable_name(split_flag(&flag).0));
+        // etcd exits if a variable names the same setting as a flag.
+        let (key, _) = split_flag(&flag);
+        launch.unset(&env_variable_name(key));
         launch.append(flag);
     }
 }
@@ -220,62 +233,65 @@ fn apply_auto_tls(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError>
         launch: context.launch.clone(),
         file: None,
     };
-    let is_hidden = !context.launch.is_direct() && settings.get("listen-client-urls").is_none();
-    if is_hidden || has_inaccessible_config_file(context.launch) {
+
+    let are_urls_hidden =
+        !context.launch.is_direct() && settings.get("listen-client-urls").is_none();
+    if are_urls_hidden || has_inaccessible_config_file(context.launch) {
         return Err(config_error(
             "the agent has --tls-ca-file, but a script or container hides etcd's listen URLs",
             "give them to the command that `exec` runs, as flags or variables",
         ));
     }
     context.launch.require_forwarding("peer-cert-allowed-cn")?;
-    let flags = auto_tls::flags(|key| settings.get(key), tls, &context.evaluate("scheme")?)?;
+
+    let peer_scheme = context.evaluate("scheme")?;
+    let flags = auto_tls::flags(|key| settings.get(key), tls, &peer_scheme)?;
+
     // The process list must not show plain URLs that are no longer in effect.
-    for (key, _) in flags
-        .iter()
-        .map(|flag| split_flag(flag))
-        .filter(|(key, _)| key.ends_with("-urls"))
-    {
-        context.launch.remove_flag(key);
+    for flag in &flags {
+        let (key, _) = split_flag(flag);
+        if key.ends_with("-urls") {
+            context.launch.remove_flag(key);
+        }
     }
     append_flags(context.launch, flags);
     Ok(())
 }
 
+/// Makes etcd use a copy of the configuration file `named`, whose content is `document`, with `flags` merged into it.
 fn merge(
     context: &mut ConfigMergeContext<'_>,
     named: &Setting,
     mut document: EtcdYamlDocument,
     flags: &[String],
 ) -> Result<(), ExecError> {
-    let no_data_dir = || {
-        config_error(
-            format!(
-                "{named}; the cluster settings go into a copy of that file in the data directory, but no data \
-                 directory is known"
-            ),
-            "add --attest DIR",
-        )
+    let Some(reported_dir) = context.reported_dir else {
+        let cause = format!(
+            "{named}; the cluster settings go into a copy of that file in the data directory, but \
+             no data directory is known"
+        );
+        return Err(config_error(cause, "add --attest DIR"));
     };
-    let path = resolve(&context.reported_dir.ok_or_else(no_data_dir)?.dir).join(MERGED_FILE_NAME);
-    DISCOVERY_KEYS.iter().for_each(|key| document.remove(key));
-    flags
-        .iter()
-        .map(|flag| split_flag(flag))
-        .for_each(|(key, value)| document.set(key, value));
-    for word in context
-        .launch
-        .arguments()
-        .iter()
-        .filter(|word| word.starts_with('-'))
-    {
-        let (key, _) = split_flag(word);
-        if key != "config-file" {
+    let path = resolve(&reported_dir.dir).join(MERGED_FILE_NAME);
+
+    for key in DISCOVERY_KEYS {
+        document.remove(key);
+    }
+    for flag in flags {
+        let (key, value) = split_flag(flag);
+        document.set(key, value);
+    }
+
+    for word in context.launch.arguments() {
+        let (key, _) = split_flag(&word);
+        if word.starts_with('-') && key != "config-file" {
             context.notes.push(format!(
                 "etcd ignores --{key} because {named}; move the setting into that file"
             ));
         }
     }
-    if named.origin.starts_with('-') {
+
+    if is_from_flag(named) {
         context.launch.replace_path(&named.value, &path)?;
     } else {
         context
@@ -288,18 +304,26 @@ fn merge(
     Ok(())
 }
 
+fn is_from_flag(setting: &Setting) -> bool {
+    setting.origin.starts_with('-')
+}
+
 /// Returns true if etcd is given a configuration file that `exec` cannot read or replace.
 fn has_inaccessible_config_file(launch: &ServerCommandLine) -> bool {
     let names_file =
         |text: &str| text.contains("-config-file") || text.contains("ETCD_CONFIG_FILE=");
-    launch.script().is_some_and(|script| names_file(&script))
-        || launch.is_in_container()
-            && launch
-                .argv
-                .iter()
-                .any(|word| names_file(&word.to_string_lossy()))
+    if launch.script().is_some_and(|script| names_file(&script)) {
+        return true;
+    }
+
+    launch.is_in_container()
+        && launch
+            .argv
+            .iter()
+            .any(|word| names_file(&word.to_string_lossy()))
 }
 
+/// Fails if a script or container would keep the cluster settings from reaching etcd.
 fn check_wrapper(
     context: &ConfigMergeContext<'_>,
     settings: &EtcdSettings,
@@ -308,44 +332,41 @@ fn check_wrapper(
     if context.has_data && !context.renderer.is_recovering() {
         return Ok(());
     }
-    let named = settings
-        .get("config-file")
-        .filter(|_| settings.file.is_none());
-    if has_inaccessible_config_file(context.launch) || named.is_some() {
+
+    let has_unread_file = settings.get("config-file").is_some() && settings.file.is_none();
+    if has_inaccessible_config_file(context.launch) || has_unread_file {
         return Err(config_error(
-            "--config-file or ETCD_CONFIG_FILE is set or expanded in a script or container, so etcd would ignore the cluster settings",
+            "--config-file or ETCD_CONFIG_FILE is set or expanded in a script or container, so \
+             etcd would ignore the cluster settings",
             "give --config-file directly to the command that `exec` runs, on the same file system",
         ));
     }
+
     // A script may fill in the flags itself, from `{{ }}` in its text or its variables.
     let cluster_id = context.evaluate("cluster_id")?;
-    let has_id = context
+    let is_id_in_variable = context
         .launch
         .env
         .values()
         .any(|value| *value == *cluster_id);
-    let substitute = if has_id {
+    let substitute = if context.renderer.is_recovering() {
+        "force-new-cluster"
+    } else if is_id_in_variable {
         "initial-cluster-token"
     } else {
         &cluster_id
     };
-    context
-        .launch
-        .require_forwarding(if context.renderer.is_recovering() {
-            "force-new-cluster"
-        } else {
-            substitute
-        })
+    context.launch.require_forwarding(substitute)
 }
 
+/// Fails if the user's settings would override the membership that the agents decided.
 fn check_membership(
     context: &ConfigMergeContext<'_>,
     settings: &EtcdSettings,
 ) -> Result<(), ExecError> {
-    let members = rendered_flag_value(context, "initial-cluster");
-    if let Some(force) = settings
-        .enabled("force-new-cluster")
-        .filter(|_| members.contains(',') && !context.renderer.is_recovering())
+    if let Some(force) = settings.enabled("force-new-cluster")
+        && has_other_members(context)
+        && !context.renderer.is_recovering()
     {
         let cause = format!(
             "{force}, so etcd would drop the other members and run as a separate one-member cluster"
@@ -358,39 +379,49 @@ fn check_membership(
     if let Some(proxy) = settings.enabled("proxy") {
         return Err(proxy.overrides_membership());
     }
+
+    // The remaining settings apply only to a member without data.
     if context.has_data {
         return Ok(());
     }
     if let Some(discovery) = DISCOVERY_KEYS.iter().find_map(|key| settings.get(key)) {
         return Err(discovery.overrides_membership());
     }
+
+    let members = rendered_flag_value(context, "initial-cluster");
+    let is_bootstrap = rendered_flag_value(context, "initial-cluster-state") == "new";
+    if is_bootstrap && let Some(setting) = reference_to_other_cluster(settings, members) {
+        let cause = format!(
+            "{setting}, which refers to another cluster, but the agents decided to bootstrap a new \
+             cluster of {members}"
+        );
+        return Err(config_error(
+            cause,
+            "remove the setting, or take over an existing cluster with \
+             `chronik-agent bootstrap adopt`",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns a user's setting that describes another cluster than a new one of `members`.
+fn reference_to_other_cluster(settings: &EtcdSettings, members: &str) -> Option<Setting> {
     // Flags are overridden by the appended ones. A file or variable that describes another cluster suggests that one
     // exists.
-    let own = |key| settings.get(key).filter(|own| !own.origin.starts_with('-'));
-    let remote = |list| {
-        urls(list)
-            .filter(|url| !is_loopback(url.host))
-            .collect::<BTreeSet<_>>()
-    };
-    let listed = own("initial-cluster");
-    let others = listed
-        .as_ref()
-        .filter(|own| !remote(&own.value).is_subset(&remote(members)));
-    match own("initial-cluster-state")
-        .as_ref()
-        .filter(|own| own.value == "existing")
-        .or(others)
+    let from_file_or_variable = |key| settings.get(key).filter(|setting| !is_from_flag(setting));
+
+    if let Some(state) = from_file_or_variable("initial-cluster-state")
+        && state.value == "existing"
     {
-        Some(own) if rendered_flag_value(context, "initial-cluster-state") == "new" => {
-            Err(config_error(
-                format!(
-                    "{own}, which refers to another cluster, but the agents decided to bootstrap a new cluster of {members}"
-                ),
-                "remove the setting, or take over an existing cluster with `chronik-agent bootstrap adopt`",
-            ))
-        }
-        _ => Ok(()),
+        return Some(state);
     }
+
+    let listed = from_file_or_variable("initial-cluster")?;
+    let decided: BTreeSet<_> = remote_urls(members).collect();
+    if remote_urls(&listed.value).all(|url| decided.contains(&url)) {
+        return None;
+    }
+    Some(listed)
 }
 
 /// Refuses to start etcd if its peer listener uses a different URL scheme (`http` or `https`) from the one that the
@@ -403,47 +434,51 @@ fn check_peer_scheme(
     settings: &EtcdSettings,
 ) -> Result<(), ExecError> {
     let advertised = rendered_flag_value(context, "initial-advertise-peer-urls");
-    if let Some(scheme) = context
-        .renderer
-        .running("peer_scheme")
-        .filter(|_| !context.has_data)
+    if !context.has_data
+        && let Some(scheme) = context.renderer.running("peer_scheme")
         && urls(advertised).any(|url| url.scheme != scheme)
     {
         let cause = format!(
             "the adopted cluster has {scheme} peer URLs, but this member would have {advertised}"
         );
-        return Err(config_error(
-            cause,
-            &format!("use {scheme} in listen-peer-urls"),
-        ));
+        let fix = format!("use {scheme} in listen-peer-urls");
+        return Err(config_error(cause, &fix));
     }
-    let (Some(listen), Some(own)) = (settings.get("listen-peer-urls"), urls(advertised).next())
-    else {
+
+    let Some(listen) = settings.get("listen-peer-urls") else {
         return Ok(());
     };
-    // A listener on another address may be behind a proxy that terminates TLS.
-    let conflict = |url: Url<'_>| {
-        let is_same_host = |host: &str| host == url.host || !is_loopback(host);
-        let same: Vec<_> = urls(&listen.value)
-            .filter(|it| it.port == url.port && is_same_host(it.host))
-            .collect();
-        same.first()
-            .map(|it| it.scheme)
-            .filter(|_| same.iter().all(|it| it.scheme != url.scheme))
+    let Some(own_url) = urls(advertised).next() else {
+        return Ok(());
     };
-    if !context.has_data && conflict(own).is_some() {
+    if !context.has_data && conflicting_scheme(&listen, own_url).is_some() {
         return Err(config_error(
-            format!("{listen}, but --set scheme is {}", own.scheme),
+            format!("{listen}, but --set scheme is {}", own_url.scheme),
             "remove --set scheme",
         ));
     }
-    let is_exempt = !rendered_flag_value(context, "initial-cluster").contains(',')
-        || context.evaluate("peer_url_updated | default")? == "true";
-    let dir = settings
-        .path("data-dir")
-        .filter(|_| !context.launch.is_in_container());
-    let dir = dir.or_else(|| context.reported_dir.map(|attested| attested.dir.clone()));
-    let Some(dir) = dir.filter(|_| context.has_data && !is_exempt) else {
+
+    let is_exempt =
+        !has_other_members(context) || context.evaluate("peer_url_updated | default")? == "true";
+    if !context.has_data || is_exempt {
+        return Ok(());
+    }
+    check_stored_peer_scheme(context, settings, &listen)
+}
+
+/// Fails if the peer listeners in `listen` conflict with every peer URL that the member's data records for it.
+fn check_stored_peer_scheme(
+    context: &ConfigMergeContext<'_>,
+    settings: &EtcdSettings,
+    listen: &Setting,
+) -> Result<(), ExecError> {
+    let dir = if let Some(dir) = settings.path("data-dir")
+        && !context.launch.is_in_container()
+    {
+        dir
+    } else if let Some(reported_dir) = context.reported_dir {
+        reported_dir.dir.clone()
+    } else {
         return Ok(());
     };
     let dirs = ServerDataDirs {
@@ -454,25 +489,46 @@ fn check_peer_scheme(
         return Ok(());
     };
     let registered = registered.join(",");
-    let changed = urls(&registered)
-        .map(|url| Some(format!("{}://{}:{}", conflict(url)?, url.host, url.port)));
-    let Some(changed) = changed
-        .collect::<Option<Vec<_>>>()
-        .filter(|urls| !urls.is_empty())
-    else {
+
+    let mut corrected_urls = Vec::new();
+    for url in urls(&registered) {
+        let Some(scheme) = conflicting_scheme(listen, url) else {
+            return Ok(());
+        };
+        corrected_urls.push(format!("{scheme}://{}:{}", url.host, url.port));
+    }
+    if corrected_urls.is_empty() {
         return Ok(());
-    };
-    let fix = format!(
-        "start it with its previous settings, run `etcdctl member update {id:x} --peer-urls={}`, then change the scheme \
-         (if the peer URL was already updated while this member was stopped, add --set peer_url_updated=true)",
-        changed.join(",")
+    }
+
+    let cause = format!(
+        "{listen}, but the other members connect to {registered}, which has a different scheme"
     );
-    Err(config_error(
-        format!(
-            "{listen}, but the other members connect to {registered}, which has a different scheme"
-        ),
-        &fix,
-    ))
+    let fix = format!(
+        "start it with its previous settings, run `etcdctl member update {id:x} --peer-urls={}`, \
+         then change the scheme (if the peer URL was already updated while this member was \
+         stopped, add --set peer_url_updated=true)",
+        corrected_urls.join(",")
+    );
+    Err(config_error(cause, &fix))
+}
+
+/// Returns the scheme of the listeners that would receive connections to `url`, if none of them has its scheme.
+fn conflicting_scheme(listen: &Setting, url: Url<'_>) -> Option<&'static str> {
+    let mut conflict = None;
+    for listener in urls(&listen.value) {
+        // A listener on another address may be behind a proxy that terminates TLS.
+        let is_same_host = listener.host == url.host || !is_loopback(listener.host);
+        if listener.port != url.port || !is_same_host {
+            continue;
+        }
+
+        if listener.scheme == url.scheme {
+            return None;
+        }
+        conflict = Some(listener.scheme);
+    }
+    conflict
 }
 
 /// Describes a peer listener that the other members cannot reach. It is not refused, because a proxy may forward to it.
@@ -480,20 +536,22 @@ fn loopback_peer_listener(
     context: &ConfigMergeContext<'_>,
     settings: &EtcdSettings,
 ) -> Option<String> {
-    let Url { scheme, host, port } =
-        urls(rendered_flag_value(context, "initial-advertise-peer-urls")).next()?;
-    let is_local = match settings.get("listen-peer-urls") {
+    let advertised = rendered_flag_value(context, "initial-advertise-peer-urls");
+    let Url { scheme, host, port } = urls(advertised).next()?;
+
+    let is_only_on_loopback = match settings.get("listen-peer-urls") {
         Some(listen) => listen.is_literal() && urls(&listen.value).all(|url| is_loopback(url.host)),
         // etcd's default is http://localhost:2380.
         None => settings.file.is_some() || context.launch.is_direct(),
     };
-    let has_peers = rendered_flag_value(context, "initial-cluster").contains(',');
-    (is_local && has_peers && !is_loopback(host)).then(|| {
-        format!(
-            "etcd listens for peers only on loopback, but the other members connect to {host}:{port}: set \
-             listen-peer-urls to {scheme}://0.0.0.0:{port}"
-        )
-    })
+    if !is_only_on_loopback || !has_other_members(context) || is_loopback(host) {
+        return None;
+    }
+
+    Some(format!(
+        "etcd listens for peers only on loopback, but the other members connect to {host}:{port}: \
+         set listen-peer-urls to {scheme}://0.0.0.0:{port}"
+    ))
 }
 
 /// Returns the directory to pass to etcd as `--data-dir`, or `None` if no flag should be added, as when etcd's own
@@ -503,58 +561,73 @@ fn missing_data_dir(
     settings: &EtcdSettings,
 ) -> Result<Option<PathBuf>, ExecError> {
     if let Some(dir) = settings.get("data-dir") {
-        return context.check_data_dir(&dir).map(|()| None);
-    }
-    if settings.file.is_none() && !context.launch.is_direct() {
+        context.check_data_dir(&dir)?;
         return Ok(None);
     }
+
+    let may_have_hidden_settings = settings.file.is_none() && !context.launch.is_direct();
+    if may_have_hidden_settings {
+        return Ok(None);
+    }
+
     // etcd defaults to NAME.etcd in the working directory. Data there must not be left behind.
-    let own = settings
-        .get("name")
-        .map_or_else(|| "default".to_owned(), |name| name.value);
-    let defaults = [rendered_flag_value(context, "name"), &own].map(|name| format!("{name}.etcd"));
-    let Some(value) = defaults.into_iter().find(|dir| Path::new(dir).is_dir()) else {
-        return Ok(context.reported_dir.map(|attested| attested.dir.clone()));
+    let user_name = match settings.get("name") {
+        Some(name) => name.value,
+        None => "default".to_owned(),
     };
-    let default = Setting {
-        origin: "etcd's default data-dir".to_owned(),
-        value,
-    };
-    context
-        .check_data_dir(&default)
-        .map(|()| Some(default.value.into()))
+    for name in [rendered_flag_value(context, "name"), &user_name] {
+        let default = Setting {
+            origin: "etcd's default data-dir".to_owned(),
+            value: format!("{name}.etcd"),
+        };
+        if Path::new(&default.value).is_dir() {
+            context.check_data_dir(&default)?;
+            return Ok(Some(default.value.into()));
+        }
+    }
+
+    Ok(context.reported_dir.map(|reported| reported.dir.clone()))
 }
 
 /// Returns the client URL to advertise, if etcd accepts remote clients but has no advertised URL configured.
 fn missing_client_url(context: &ConfigMergeContext<'_>, settings: &EtcdSettings) -> Option<String> {
-    let is_in_script = |script: String| {
-        script
-            .to_lowercase()
-            .replace('_', "-")
-            .contains("advertise-client-urls")
-    };
-    if settings.get("advertise-client-urls").is_some()
-        || context.launch.script().is_some_and(is_in_script)
-    {
+    if settings.get("advertise-client-urls").is_some() {
         return None;
     }
+    if let Some(script) = context.launch.script() {
+        // The script may name it as a flag or as a variable.
+        let normalized = script.to_lowercase().replace('_', "-");
+        if normalized.contains("advertise-client-urls") {
+            return None;
+        }
+    }
+
     let endpoint = context
         .evaluate("endpoint(node, 'etcd-client', 'client')")
         .ok()?;
+    let (_, port) = split_address(&endpoint);
+
     let listen = settings.get("listen-client-urls")?;
-    let remote = urls(&listen.value).filter(|url| !is_loopback(url.host));
-    let url = remote.min_by_key(|url| url.port != split_address(&endpoint).1)?;
-    Some(format!("{}://{endpoint}", url.scheme))
+    let remote_listeners: Vec<_> = remote_urls(&listen.value).collect();
+    let scheme = scheme_preferring_port(&remote_listeners, port)?;
+    Some(format!("{scheme}://{endpoint}"))
 }
 
 /// Returns the value that the rendered template assigns to the flag `key`.
 fn rendered_flag_value<'a>(context: &'a ConfigMergeContext<'_>, key: &str) -> &'a str {
-    context
-        .text
-        .lines()
-        .map(split_flag)
-        .find_map(|(name, value)| value.filter(|_| name == key))
-        .unwrap_or_default()
+    for flag in context.text.lines() {
+        if let (name, Some(value)) = split_flag(flag)
+            && name == key
+        {
+            return value;
+        }
+    }
+    ""
+}
+
+/// Returns true if the rendered template lists more than one member.
+fn has_other_members(context: &ConfigMergeContext<'_>) -> bool {
+    rendered_flag_value(context, "initial-cluster").contains(',')
 }
 
 pub(super) fn split_flag(flag: &str) -> (&str, Option<&str>) {
@@ -572,6 +645,17 @@ struct Url<'a> {
     scheme: &'static str,
     host: &'a str,
     port: &'a str,
+}
+
+/// Returns the scheme of the first listener on `port`, or else that of the first listener.
+fn scheme_preferring_port(listeners: &[Url<'_>], port: &str) -> Option<&'static str> {
+    let on_port = listeners.iter().find(|listener| listener.port == port);
+    Some(on_port.or(listeners.first())?.scheme)
+}
+
+/// Like [`urls`], without those of a loopback address.
+fn remote_urls(list: &str) -> impl Iterator<Item = Url<'_>> {
+    urls(list).filter(|url| !is_loopback(url.host))
 }
 
 /// Parses the HTTP and HTTPS URLs in a list of the form `[NAME=]URL,...`.

@@ -77,7 +77,8 @@ const fn method(grpc: &'static str, gateway: &'static str) -> Method {
 
 /// Returns true for the gRPC calls of a poll, which change nothing and so are safe to repeat.
 pub(super) fn is_read(path: &str, request: &[u8]) -> bool {
-    [STATUS.grpc, LIST.grpc].contains(&path) || path == ALARM.grpc && request.is_empty()
+    let lists_alarms = path == ALARM.grpc && request.is_empty();
+    path == STATUS.grpc || path == LIST.grpc || lists_alarms
 }
 
 /// Formats an id as etcd prints it.
@@ -265,7 +266,10 @@ pub(super) struct Header {
 impl Header {
     /// Returns the identity of the responding member; `None` if an id is missing, which protobuf decodes as zero.
     pub(super) fn identity(&self) -> Option<Identity> {
-        (self.cluster_id != 0 && self.member_id != 0).then(|| Identity {
+        if self.cluster_id == 0 || self.member_id == 0 {
+            return None;
+        }
+        Some(Identity {
             group: hex(self.cluster_id),
             member: hex(self.member_id),
         })
@@ -325,17 +329,18 @@ pub(super) struct Member {
 
 impl From<Member> for ServerMember {
     fn from(member: Member) -> Self {
-        let address = |url: String| {
-            url.split_once("://")
-                .map_or(url.clone(), |(_, rest)| rest.to_owned())
+        let without_scheme = |url: String| match url.split_once("://") {
+            Some((_, address)) => address.to_owned(),
+            None => url,
         };
+
         Self {
             member: hex(member.id),
             // A member publishes its name when it first starts.
             has_run: Some(!member.name.is_empty()),
             is_up: None,
             name: member.name,
-            addresses: member.peer_urls.into_iter().map(address).collect(),
+            addresses: member.peer_urls.into_iter().map(without_scheme).collect(),
             votes: !member.is_learner,
             number: None,
         }

@@ -31,8 +31,14 @@ pub(super) struct EtcdPeerClient {
     client: Client,
     /// The peer URLs of the latest member list. [`ServerMember`] drops their schemes.
     urls: watch::Sender<Vec<String>>,
-    /// When each member was last asked for its version, and its latest answer.
-    versions: watch::Sender<BTreeMap<String, (Instant, Option<String>)>>,
+    versions: watch::Sender<BTreeMap<String, CachedVersion>>,
+}
+
+/// When a member was last asked for its version, and its latest answer.
+#[derive(Debug)]
+struct CachedVersion {
+    requested_at: Instant,
+    version: Option<String>,
 }
 
 impl EtcdPeerClient {
@@ -61,17 +67,19 @@ impl EtcdPeerClient {
     /// failing that the scheme of the client port.
     pub(super) fn url(&self, address: &str) -> String {
         let urls = self.urls.borrow();
-        let listed = urls.iter().filter_map(|url| url.split_once("://"));
-        let found = listed
-            .clone()
-            .find(|(_, listed)| *listed == address)
-            .or(listed.max_by_key(|(scheme, _)| *scheme == "https"));
-        let guess = if self.client.url().is_secure {
+        let listed = || urls.iter().filter_map(|url| url.split_once("://"));
+        let best_match = listed()
+            .find(|(_, listed_address)| *listed_address == address)
+            .or_else(|| listed().find(|(scheme, _)| *scheme == "https"))
+            .or_else(|| listed().next_back());
+
+        let client_scheme = if self.client.url().is_secure {
             "https"
         } else {
             "http"
         };
-        format!("{}://{address}", found.map_or(guess, |(scheme, _)| scheme))
+        let scheme = best_match.map_or(client_scheme, |(scheme, _)| scheme);
+        format!("{scheme}://{address}")
     }
 
     /// Fetches the cluster id and member list from the local peer port. Its scheme may not be known yet, so both are
@@ -82,15 +90,23 @@ impl EtcdPeerClient {
         limit: Duration,
     ) -> Result<(String, Vec<ServerMember>), ServerRequestError> {
         let url = self.parse(address)?;
-        let other = Url {
+        let with_other_scheme = Url {
             is_secure: !url.is_secure,
             ..url.clone()
         };
+
         let (cluster, members) = match self.members(url, limit).await {
-            Err(error) if error.fault.is_inconclusive() && self.urls.borrow().is_empty() => {
-                self.members(other, limit).await.map_err(|_| error)?
+            Ok(response) => response,
+            Err(error) => {
+                let was_scheme_guessed = self.urls.borrow().is_empty();
+                if !was_scheme_guessed || !error.fault.is_inconclusive() {
+                    return Err(error);
+                }
+                // If both fail, the first error is reported.
+                self.members(with_other_scheme, limit)
+                    .await
+                    .map_err(|_| error)?
             }
-            result => result?,
         };
         Ok((cluster, self.record(members)))
     }
@@ -98,21 +114,24 @@ impl EtcdPeerClient {
     /// Checks concurrently which of `members` are up, by querying their peer ports. A member counts as up only if the
     /// etcd at its address reports the cluster id `cluster`.
     pub(super) async fn probe(&self, cluster: &str, members: &[&ServerMember]) -> MemberHealth {
-        let checks = members.iter().map(|member| {
-            join_all(
-                member
-                    .addresses
-                    .iter()
-                    .map(|address| self.cluster_at(address)),
-            )
+        let probes = members.iter().map(|member| {
+            let addresses = member.addresses.iter();
+            join_all(addresses.map(|address| self.cluster_at(address)))
         });
-        let (results, _) = tokio::join!(join_all(checks), self.versions(members, VERSION_MAX_AGE));
+        let refresh_versions = self.versions(members, VERSION_MAX_AGE);
+        let (results_by_member, _) = tokio::join!(join_all(probes), refresh_versions);
+
         let mut health = MemberHealth::default();
-        for (member, results) in members.iter().zip(results) {
-            let mut errors = results.iter().filter_map(|result| result.as_ref().err());
-            if results.iter().flatten().any(|found| found == cluster) {
+        for (member, results) in members.iter().zip(results_by_member) {
+            let is_up = results.iter().flatten().any(|reported| reported == cluster);
+            let inconclusive_error = results
+                .iter()
+                .filter_map(|result| result.as_ref().err())
+                .find(|error| error.fault.is_inconclusive());
+
+            if is_up {
                 health.up.insert(member.member.clone());
-            } else if let Some(error) = errors.find(|error| error.fault.is_inconclusive()) {
+            } else if let Some(error) = inconclusive_error {
                 health
                     .unknown
                     .insert(member.member.clone(), error.to_string());
@@ -128,14 +147,15 @@ impl EtcdPeerClient {
         members: &[&ServerMember],
         max_age: Duration,
     ) -> Vec<String> {
-        join_all(
-            members
-                .iter()
-                .map(|member| self.refresh_version(member, max_age)),
-        )
-        .await;
-        self.versions
-            .send_modify(|known| known.retain(|id, _| members.iter().any(|it| it.member == *id)));
+        let refreshes = members
+            .iter()
+            .map(|member| self.refresh_version(member, max_age));
+        join_all(refreshes).await;
+
+        self.versions.send_modify(|cache| {
+            cache.retain(|id, _| members.iter().any(|member| member.member == *id));
+        });
+
         members
             .iter()
             .filter_map(|member| self.known_version(member))
@@ -143,25 +163,35 @@ impl EtcdPeerClient {
     }
 
     pub(super) fn known_version(&self, member: &ServerMember) -> Option<String> {
-        self.versions.borrow().get(&member.member)?.1.clone()
+        self.versions.borrow().get(&member.member)?.version.clone()
     }
 
     async fn refresh_version(&self, member: &ServerMember, max_age: Duration) {
-        if self
+        let is_fresh = self
             .versions
             .borrow()
             .get(&member.member)
-            .is_some_and(|(asked, _)| now() - *asked < max_age)
-        {
+            .is_some_and(|cached| now() - cached.requested_at < max_age);
+        if is_fresh {
             return;
         }
-        let answer = async {
-            let url = self.parse(member.addresses.first()?).ok()?;
-            Some(read_versions(&self.client.for_url(url)).await?.server)
-        };
-        let version = answer.await.or_else(|| self.known_version(member));
-        self.versions
-            .send_modify(|known| known.extend([(member.member.clone(), (now(), version))]));
+
+        // A member that does not answer keeps its last known version.
+        let reported = self.read_version(member).await;
+        let version = reported.or_else(|| self.known_version(member));
+        self.versions.send_modify(|cache| {
+            let cached = CachedVersion {
+                requested_at: now(),
+                version,
+            };
+            cache.insert(member.member.clone(), cached);
+        });
+    }
+
+    async fn read_version(&self, member: &ServerMember) -> Option<String> {
+        let url = self.parse(member.addresses.first()?).ok()?;
+        let versions = read_versions(&self.client.for_url(url)).await?;
+        Some(versions.server)
     }
 
     async fn cluster_at(&self, address: &str) -> Result<String, ServerRequestError> {
@@ -185,6 +215,7 @@ impl EtcdPeerClient {
     ) -> Result<(String, Vec<Member>), ServerRequestError> {
         let client = self.client.for_url(url);
         let reply = Box::pin(client.send(MEMBERS, None, limit)).await?;
+
         let invalid = |problem: &str| client.fault(MEMBERS, Fault::not_understood(problem));
         let cluster =
             cluster_of(&reply).ok_or_else(|| invalid("the response has no cluster id"))?;
@@ -196,9 +227,8 @@ impl EtcdPeerClient {
 
 /// Returns the cluster id in a peer port's response.
 pub(super) fn cluster_of(reply: &Reply) -> Option<String> {
-    u64::from_str_radix(reply.headers.get("x-etcd-cluster-id")?.to_str().ok()?, 16)
-        .ok()
-        .map(hex)
+    let header = reply.headers.get("x-etcd-cluster-id")?.to_str().ok()?;
+    u64::from_str_radix(header, 16).ok().map(hex)
 }
 
 pub(super) fn other_members(poll: &ServerPollResult) -> Vec<&ServerMember> {
@@ -210,11 +240,7 @@ pub(super) fn other_members(poll: &ServerPollResult) -> Vec<&ServerMember> {
 
 /// Reads the versions from a peer port or a client port.
 pub(super) async fn read_versions(client: &Client) -> Option<Versions> {
-    serde_json::from_slice(
-        &Box::pin(client.send("/version", None, PROBE_TIMEOUT))
-            .await
-            .ok()?
-            .body,
-    )
-    .ok()
+    let request = Box::pin(client.send("/version", None, PROBE_TIMEOUT));
+    let reply = request.await.ok()?;
+    serde_json::from_slice(&reply.body).ok()
 }

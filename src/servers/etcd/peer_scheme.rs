@@ -28,45 +28,54 @@ use crate::servers::{
 
 impl StartingMember<'_> {
     pub(super) async fn settle(&self) -> PeerSchemes {
-        match self.dirs.etcd_peer_urls().ok().flatten() {
-            Some((_, urls)) if has_tls(&urls) => PeerSchemes::default(),
-            Some((id, _)) => PeerSchemes {
-                plain: self.switch(id).await.err(),
-                listed: BTreeMap::new(),
-            },
-            None => self.join().await,
+        let Ok(Some((id, stored_urls))) = self.dirs.etcd_peer_urls() else {
+            return self.join().await;
+        };
+        if has_tls(&stored_urls) {
+            return PeerSchemes::default();
+        }
+
+        PeerSchemes {
+            plain: self.switch(id).await.err(),
+            listed: BTreeMap::new(),
         }
     }
 
+    /// Returns the schemes for a member without stored peer URLs, as the voters list them.
     async fn join(&self) -> PeerSchemes {
-        let members = self
-            .list()
-            .await
-            .map(|(_, members)| members)
-            .unwrap_or_default();
-        let urls = members
-            .iter()
-            .flat_map(|it| &it.peer_urls)
-            .filter_map(|it| it.split_once("://"));
-        let listed = BTreeMap::from_iter(
-            urls.map(|(scheme, address)| (address.to_owned(), scheme.to_owned())),
-        );
-        let own = PEER
+        let members = match self.list().await {
+            Some((_, members)) => members,
+            None => Vec::new(),
+        };
+
+        let mut listed = BTreeMap::new();
+        for url in members.iter().flat_map(|member| &member.peer_urls) {
+            if let Some((scheme, address)) = url.split_once("://") {
+                listed.insert(address.to_owned(), scheme.to_owned());
+            }
+        }
+
+        let own_scheme = PEER
             .of(self.endpoints)
             .and_then(|(_, address)| listed.get(address));
-        let is_plain = own.map_or(self.allows_plain, |it| it == "http");
+        let is_plain = match own_scheme {
+            Some(scheme) => scheme == "http",
+            None => self.allows_plain,
+        };
         PeerSchemes {
             plain: is_plain.then_some(PlainPeerCause::NoQuorum),
             listed,
         }
     }
 
+    /// Changes the peer URLs of the stopped member `id` to HTTPS in the member list, or returns why they stay plain.
     async fn switch(&self, id: u64) -> Result<(), PlainPeerCause> {
         let (voter, members) = self.list().await.ok_or(PlainPeerCause::NoQuorum)?;
         let me = members
             .iter()
-            .find(|it| it.id == id)
+            .find(|member| member.id == id)
             .ok_or(PlainPeerCause::NoQuorum)?;
+
         // The member's data lacks a change that was made while it was stopped.
         if has_tls(&me.peer_urls) {
             return Ok(());
@@ -74,82 +83,70 @@ impl StartingMember<'_> {
         if self.allows_plain {
             return Err(PlainPeerCause::Allowed);
         }
-        let others = members.iter().filter(|it| it.id != id);
-        let others =
-            join_all(others.map(async |it| (it.name.clone(), self.serves_tls(it).await))).await;
+
+        let probes = members
+            .iter()
+            .filter(|member| member.id != id)
+            .map(async |member| (member.name.clone(), self.serves_tls(member).await));
+        let others = join_all(probes).await;
         check_peer_switch(me.is_learner, &others)?;
+
         let peer_urls = me
             .peer_urls
             .iter()
-            .map(|it| it.replacen("http://", "https://", 1))
+            .map(|url| url.replacen("http://", "https://", 1))
             .collect();
-        // A request that fails may have been committed.
-        let is_switched = voter
-            .call::<Empty>(UPDATE, &MemberRequest { id, peer_urls }, CHANGE_TIMEOUT)
-            .await
-            .is_ok()
-            || self
-                .list()
-                .await
-                .is_some_and(|(_, all)| all.iter().any(|it| it.id == id && has_tls(&it.peer_urls)));
-        if is_switched {
-            Ok(())
-        } else {
-            Err(PlainPeerCause::NoQuorum)
+        let request = MemberRequest { id, peer_urls };
+        let update = voter.call::<Empty>(UPDATE, &request, CHANGE_TIMEOUT).await;
+        if update.is_ok() {
+            return Ok(());
         }
+
+        // A request that fails may have been committed.
+        let (_, members) = self.list().await.ok_or(PlainPeerCause::NoQuorum)?;
+        let is_switched = members
+            .iter()
+            .any(|member| member.id == id && has_tls(&member.peer_urls));
+        if !is_switched {
+            return Err(PlainPeerCause::NoQuorum);
+        }
+        Ok(())
     }
 
     /// Returns the first voter that answers, and its member list. A plain answer could be forged to turn TLS off.
     async fn list(&self) -> Option<(Session, Vec<Member>)> {
-        let urls = self
-            .voters
-            .iter()
-            .filter_map(|it| Url::of_port(CLIENT.of(it)?.1).ok());
-        let ask = async |url| {
-            let voter = Session::new(self.client(url));
-            let list: EtcdMemberListResponse = voter.call(LIST, &Empty {}, READ_TIMEOUT).await?;
-            Ok::<_, ServerRequestError>((voter, list.members))
-        };
-        let requests =
-            Some(Vec::from_iter(urls.map(|url| Box::pin(ask(url))))).filter(|it| !it.is_empty())?;
-        Some(select_ok(requests).await.ok()?.0)
+        let mut requests = Vec::new();
+        for voter in self.voters.iter() {
+            if let Some((_, address)) = CLIENT.of(voter)
+                && let Ok(url) = Url::of_port(address)
+            {
+                requests.push(Box::pin(self.list_at(url)));
+            }
+        }
+
+        // `select_ok` panics without a future.
+        if requests.is_empty() {
+            return None;
+        }
+        let (first_answer, _) = select_ok(requests).await.ok()?;
+        Some(first_answer)
+    }
+
+    async fn list_at(&self, url: Url) -> Result<(Session, Vec<Member>), ServerRequestError> {
+        let voter = Session::new(self.client(url));
+        let list: EtcdMemberListResponse = voter.call(LIST, &Empty {}, READ_TIMEOUT).await?;
+        Ok((voter, list.members))
     }
 
     /// A member that serves TLS to clients was started with a peer certificate too.
     async fn serves_tls(&self, member: &Member) -> bool {
-        let urls = if has_tls(&member.peer_urls) {
-            member
-                .peer_urls
-                .iter()
-                .filter_map(|it| it.parse().ok())
-                .collect()
-        } else {
-            let peer = member
-                .peer_urls
-                .first()
-                .and_then(|it| it.parse::<Url>().ok());
-            // Only clients may be able to resolve the advertised names.
-            let at_peer = |url: &Url| {
-                Some(Url {
-                    port: url.port,
-                    ..peer.clone()?
-                })
-            };
-            Vec::from_iter(
-                api_urls(member)
-                    .iter()
-                    .flat_map(|url| [at_peer(url), Some(url.clone())])
-                    .flatten(),
-            )
-        };
-        join_all(
-            urls.into_iter()
-                .map(async |url| read_versions(&self.client(url)).await.is_some()),
-        )
-        .await
-        .contains(&true)
+        let probes = tls_probe_urls(member)
+            .into_iter()
+            .map(async |url| read_versions(&self.client(url)).await.is_some());
+        join_all(probes).await.contains(&true)
     }
 
+    /// Returns a client that uses TLS, whatever the scheme of `url`.
     fn client(&self, url: Url) -> Client {
         Client::new(
             Url {
@@ -184,16 +181,36 @@ pub(super) async fn rejects_certificate(voter: &Endpoints, files: &TlsFiles) -> 
         return false;
     };
 
-    let peers = EtcdPeerClient::new(Client::new(
-        Url {
-            is_secure: true,
-            ..url
-        },
-        files.clone(),
-    ));
+    let url = Url {
+        is_secure: true,
+        ..url
+    };
+    let peers = EtcdPeerClient::new(Client::new(url, files.clone()));
     let result = Box::pin(peers.local(address, READ_TIMEOUT)).await;
     // With TLS 1.3, the rejection follows the handshake, and may show only as a broken connection.
     result.is_err_and(|error| matches!(error.fault, Fault::Tls(_) | Fault::Broken(_)))
+}
+
+/// Returns the URLs at which `member` may answer over TLS.
+fn tls_probe_urls(member: &Member) -> Vec<Url> {
+    if has_tls(&member.peer_urls) {
+        let peer_urls = member.peer_urls.iter();
+        return peer_urls.filter_map(|url| url.parse().ok()).collect();
+    }
+
+    let peer_url: Option<Url> = member.peer_urls.first().and_then(|url| url.parse().ok());
+    let mut urls = Vec::new();
+    for api_url in api_urls(member) {
+        // Only clients may be able to resolve the advertised names.
+        if let Some(peer_url) = &peer_url {
+            urls.push(Url {
+                port: api_url.port,
+                ..peer_url.clone()
+            });
+        }
+        urls.push(api_url);
+    }
+    urls
 }
 
 fn has_tls(urls: &[String]) -> bool {

@@ -25,16 +25,31 @@ pub(crate) struct PlainSettings {
     file: Option<EtcdYamlDocument>,
 }
 
+/// Reads member `id` from the database.
+fn stored_member(dirs: &ServerDataDirs, id: u64) -> Option<Member> {
+    let path = dirs.dir.join("member/snap/db");
+    let json = database::get(&path, b"members", hex(id).as_bytes()).ok()??;
+    serde_json::from_slice(&json).ok()
+}
+
+/// Returns true if `word` is a flag. A negative number is a value.
+fn is_flag(word: &str) -> bool {
+    let name = word.trim_start_matches('-');
+    word.starts_with('-') && name.starts_with(char::is_alphabetic)
+}
+
 impl PlainSettings {
     /// Completes etcd's arguments and `NAME=VALUE` pairs from its data, for which it needs no running server.
     pub(crate) fn load(arguments: &[String], environment: &[String]) -> Result<Self, String> {
         let mut settings = Self::parse(arguments, environment)?;
         if let Some(path) = settings.path("config-file")? {
-            let text = fs::read_to_string(&path).map_err(|error| error.to_string());
-            let file = text.and_then(|it| EtcdYamlDocument::parse(&it));
-            settings.file =
-                Some(file.map_err(|error| format!("cannot read {}: {error}", path.display()))?);
+            let document = fs::read_to_string(&path)
+                .map_err(|error| error.to_string())
+                .and_then(|text| EtcdYamlDocument::parse(&text))
+                .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+            settings.file = Some(document);
         }
+
         let dirs = ServerDataDirs {
             dir: settings.data_dir()?,
             log_dir: settings.path("wal-dir")?,
@@ -42,82 +57,68 @@ impl PlainSettings {
         let no_member = || {
             let dir = dirs.dir.display();
             format!(
-                "{dir} holds no member of a cluster: mount its volume, or wait until this host has joined"
+                "{dir} holds no member of a cluster: mount its volume, or wait until this host has \
+                 joined"
             )
         };
         let (id, peer_urls) = dirs
             .etcd_peer_urls()
-            .map_err(|it| it.to_string())?
+            .map_err(|error| error.to_string())?
             .ok_or_else(no_member)?;
+
         // This can fail under writes, but a running server has these settings.
-        let stored = database::get(
-            &dirs.dir.join("member/snap/db"),
-            b"members",
-            hex(id).as_bytes(),
-        );
-        let stored: Option<Member> = stored
-            .ok()
-            .flatten()
-            .and_then(|it| serde_json::from_slice(&it).ok());
-        settings
-            .set_member(&Member {
-                peer_urls,
-                ..stored.unwrap_or_default()
-            })
-            .ok_or_else(no_member)?;
+        let mut member = stored_member(&dirs, id).unwrap_or_default();
+        member.peer_urls = peer_urls;
+        settings.set_member(&member).ok_or_else(no_member)?;
         Ok(settings)
     }
 
     fn parse(arguments: &[String], environment: &[String]) -> Result<Self, String> {
-        let pairs = environment
+        let variables = environment
             .iter()
-            .filter(|it| it.starts_with("ETCD_"))
-            .filter_map(|it| it.split_once('='));
-        let variables = pairs
+            .filter(|assignment| assignment.starts_with("ETCD_"))
+            .filter_map(|assignment| assignment.split_once('='))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
-        let (mut settings, mut words) = (
-            Self {
-                variables,
-                file: None,
-            },
-            arguments.iter().peekable(),
-        );
-        // A negative number is a value.
-        let is_flag = |word: &str| {
-            word.starts_with('-')
-                && word
-                    .trim_start_matches('-')
-                    .starts_with(char::is_alphabetic)
+        let mut settings = Self {
+            variables,
+            file: None,
         };
+
+        let mut words = arguments.iter().peekable();
         while let Some(word) = words.next() {
             if !is_flag(word) {
                 return Err(format!(
                     "etcd's argument {word:?} is not a flag: correct ExecStart"
                 ));
             }
-            let (key, value) = split_flag(word);
-            let value = value.or_else(|| words.next_if(|it| !is_flag(it)).map(String::as_str));
+
+            let (key, mut value) = split_flag(word);
+            if value.is_none() {
+                value = words.next_if(|next| !is_flag(next)).map(String::as_str);
+            }
             settings.set(key, value.unwrap_or("true"));
         }
-        match settings
-            .variables
-            .iter()
-            .find(|(_, value)| value.contains("{{") || value.contains("{%"))
-        {
-            Some((name, _)) => Err(format!(
-                "the setting {name} is a template: put its value in the unit"
-            )),
-            None => Ok(settings),
+
+        for (name, value) in &settings.variables {
+            if value.contains("{{") || value.contains("{%") {
+                return Err(format!(
+                    "the setting {name} is a template: put its value in the unit"
+                ));
+            }
         }
+        Ok(settings)
     }
 
     /// With data, etcd ignores the initial cluster. Without, `existing` keeps it from founding one, and a list without
     /// peers keeps it from joining under its old id, which would forget its votes.
     fn set_member(&mut self, member: &Member) -> Option<()> {
-        let name = Some(member.name.clone())
-            .filter(|it| !it.is_empty())
-            .or_else(|| self.get("name"))?;
+        let name = if member.name.is_empty() {
+            self.get("name")?
+        } else {
+            member.name.clone()
+        };
+
         let alone = Vec::from_iter(member.peer_urls.iter().map(|url| format!("{name}={url}")));
         self.set("name", &name);
         self.set("initial-advertise-peer-urls", &member.peer_urls.join(","));
@@ -126,9 +127,12 @@ impl PlainSettings {
         if self.get("advertise-client-urls").is_none() && !member.client_urls.is_empty() {
             self.set("advertise-client-urls", &member.client_urls.join(","));
         }
+
         for key in Self::forbidden_keys() {
             self.variables.remove(&env_variable_name(key));
-            self.file.iter_mut().for_each(|file| file.remove(key));
+            if let Some(file) = &mut self.file {
+                file.remove(key);
+            }
         }
         Some(())
     }
@@ -148,45 +152,59 @@ impl PlainSettings {
         [ca, cert, key]: [String; 3],
         is_running: bool,
     ) -> Result<bool, String> {
-        let [_, issued, _] = host::files(&self.data_dir()?);
-        let has_plain = |key| self.get(key).is_some_and(|urls| urls.contains("http://"));
-        let has_plain_peer = has_plain("initial-advertise-peer-urls");
-        let is_automatic = if is_running {
-            self.get("cert-file")
-                .is_some_and(|it| PathBuf::from(it).file_name() == issued.file_name())
-        } else {
-            let has_own = auto_tls::CONFLICTS
-                .iter()
-                .filter_map(|key| self.get(key))
-                .any(|it| it != "false");
-            self.file.is_none() && !has_own && (issued.exists() || !has_plain_peer)
-        };
-        if !is_automatic {
+        if !self.uses_auto_tls(is_running)? {
             return Ok(false);
         }
+
         // Without `exec`, nothing would restart an etcd that has dropped its plain clients.
-        if has_plain_peer || is_running && has_plain("listen-client-urls") {
-            return Err(
-                "etcd still has plain URLs: finish \"Move a running cluster to TLS\" in how-to/tls.md".into(),
-            );
+        let serves_plain_clients = is_running && self.has_plain_url("listen-client-urls");
+        if self.has_plain_url("initial-advertise-peer-urls") || serves_plain_clients {
+            let problem = "etcd still has plain URLs: finish \"Move a running cluster to TLS\" in \
+                           how-to/tls.md";
+            return Err(problem.into());
         }
-        let urls = |key: &str| {
-            let value = self.get(key).filter(|_| key.ends_with("-urls"))?;
-            Some(Setting {
-                origin: format!("--{key}"),
-                value,
-            })
-        };
-        let flags = auto_tls::flags(
-            urls,
-            &json!({"ca_file": ca, "cert_file": cert, "key_file": key}),
-            "https",
-        );
-        for flag in flags.map_err(|error| error.to_string())? {
+
+        let files = json!({"ca_file": ca, "cert_file": cert, "key_file": key});
+        let flags = auto_tls::flags(|key| self.url_setting(key), &files, "https")
+            .map_err(|error| error.to_string())?;
+        for flag in flags {
             let (key, value) = split_flag(&flag);
             self.set(key, value.unwrap_or("true"));
         }
         Ok(true)
+    }
+
+    /// Returns true if the member's certificates come from `exec`.
+    fn uses_auto_tls(&self, is_running: bool) -> Result<bool, String> {
+        let [_, issued_cert, _] = host::files(&self.data_dir()?);
+        if is_running {
+            let cert = self.get("cert-file").map(PathBuf::from);
+            return Ok(cert.is_some_and(|cert| cert.file_name() == issued_cert.file_name()));
+        }
+
+        let has_conflicting_setting = auto_tls::CONFLICTS
+            .iter()
+            .filter_map(|key| self.get(key))
+            .any(|value| value != "false");
+        if self.file.is_some() || has_conflicting_setting {
+            return Ok(false);
+        }
+        Ok(issued_cert.exists() || !self.has_plain_url("initial-advertise-peer-urls"))
+    }
+
+    fn has_plain_url(&self, key: &str) -> bool {
+        self.get(key).is_some_and(|urls| urls.contains("http://"))
+    }
+
+    /// Returns a setting only if it holds URLs, so that the certificate files being replaced do not count as a conflict.
+    fn url_setting(&self, key: &str) -> Option<Setting> {
+        if !key.ends_with("-urls") {
+            return None;
+        }
+        Some(Setting {
+            origin: format!("--{key}"),
+            value: self.get(key)?,
+        })
     }
 
     pub(crate) fn data_dir(&self) -> Result<PathBuf, String> {
@@ -201,7 +219,7 @@ impl PlainSettings {
             .get(&env_variable_name(key))
             .map_or("", String::as_str);
         urls.split(',')
-            .filter_map(|it| it.strip_prefix("https://"))
+            .filter_map(|url| url.strip_prefix("https://"))
             .map(split_address)
             .collect()
     }
@@ -223,7 +241,7 @@ impl PlainSettings {
             None => self
                 .variables
                 .get(&env_variable_name(key))
-                .filter(|it| !it.is_empty())
+                .filter(|value| !value.is_empty())
                 .cloned(),
         }
     }
@@ -231,9 +249,10 @@ impl PlainSettings {
     fn set(&mut self, key: &str, value: &str) {
         match &mut self.file {
             Some(file) => file.set(key, Some(value)),
-            None => self
-                .variables
-                .extend([(env_variable_name(key), value.to_owned())]),
+            None => {
+                self.variables
+                    .insert(env_variable_name(key), value.to_owned());
+            }
         }
     }
 

@@ -41,16 +41,19 @@ pub(super) async fn check_writes(local: &LocalEtcdMember, poll: &ServerPollResul
     if *local.is_leaderless.borrow() {
         return WriteCheck::TimedOut;
     }
+
     let result = commit(local, poll, COMMIT_TIMEOUT).await;
-    let fix = if poll.members.iter().all(|it| it.votes) {
+    // An alarm cannot be disarmed without a quorum.
+    if result == WriteCheck::TimedOut {
+        return result;
+    }
+
+    let fix = if poll.members.iter().all(|member| member.votes) {
         SpaceFix::Operator
     } else {
         SpaceFix::OperatorWithSpare
     };
-    // An alarm cannot be disarmed without a quorum.
-    alarm(&poll.troubles, fix)
-        .filter(|_| result != WriteCheck::TimedOut)
-        .unwrap_or(result)
+    alarm(&poll.troubles, fix).unwrap_or(result)
 }
 
 /// Commits a Raft entry that changes neither a key nor the revision, by listing the alarms. Every member must store it,
@@ -61,67 +64,67 @@ pub(super) async fn commit(
     limit: Duration,
 ) -> WriteCheck {
     // The probes keep these up to date.
-    let others = local
+    let other_versions = local
         .peers
         .versions(&other_members(poll), Duration::MAX)
         .await;
     let is_unsafe = |version: &String| UNSAFE_ALARM_QUERY.contains(&version.as_str());
+    let is_alarm_query_unsafe =
+        poll.version.as_ref().is_none_or(is_unsafe) || other_versions.iter().any(is_unsafe);
+
     // The session's own timeout must not expire: it would discard the token, and a login needs a commit too.
     let request = async {
-        if poll.version.as_ref().is_none_or(is_unsafe) || others.iter().any(is_unsafe) {
-            local
-                .session
-                .send(LIST, &ListRequest { linearizable: true }, CHANGE_TIMEOUT)
-                .await
+        if is_alarm_query_unsafe {
+            let request = ListRequest { linearizable: true };
+            local.session.send(LIST, &request, CHANGE_TIMEOUT).await
         } else {
             local.session.send(ALARM, &Empty {}, CHANGE_TIMEOUT).await
         }
     };
-    match timeout(limit, request).await {
-        Ok(Ok(Empty {})) => WriteCheck::Committed,
-        // etcd has "too many requests" if it is far behind in applying its log.
-        Ok(Err(error))
-            if error.fault == Fault::Leaderless || is_refusal(&error, "too many requests") =>
-        {
-            WriteCheck::TimedOut
-        }
-        Ok(Err(_)) => WriteCheck::Unknown,
-        Err(_) => WriteCheck::TimedOut,
+    let error = match timeout(limit, request).await {
+        Ok(Ok(Empty {})) => return WriteCheck::Committed,
+        Ok(Err(error)) => error,
+        Err(_) => return WriteCheck::TimedOut,
+    };
+
+    // etcd has "too many requests" if it is far behind in applying its log.
+    if error.fault == Fault::Leaderless || is_refusal(&error, "too many requests") {
+        WriteCheck::TimedOut
+    } else {
+        WriteCheck::Unknown
     }
 }
 
 /// Describes the most serious alarm that makes etcd reject writes.
 pub(super) fn alarm(troubles: &[String], fix: SpaceFix) -> Option<WriteCheck> {
+    let has_alarm = |name: &str| troubles.iter().any(|trouble| trouble.contains(name));
+    if has_alarm("CORRUPT") {
+        return Some(WriteCheck::Refused {
+            problem: "etcd has a CORRUPT alarm: its members' data differs".to_owned(),
+            fix: CORRUPT_FIX.to_owned(),
+        });
+    }
+    if !has_alarm("NOSPACE") {
+        return None;
+    }
+
     let steps = match fix {
         SpaceFix::Agents => {
             "unless you just have; the agents then defragment each member and clear the alarm"
         }
         SpaceFix::Operator => "then `etcdctl defrag --cluster` and `etcdctl alarm disarm`",
         SpaceFix::OperatorWithSpare => {
-            "then `etcdctl defrag` on each voter; stop the spare, run `etcdutl defrag --data-dir DIR` as its user \
-             (etcdctl in 3.4) and start it; then run `etcdctl alarm disarm`"
+            "then `etcdctl defrag` on each voter; stop the spare, run \
+             `etcdutl defrag --data-dir DIR` as its user (etcdctl in 3.4) and start it; then run \
+             `etcdctl alarm disarm`"
         }
     };
-    let space_fix =
-        format!("{COMPACT}, {steps}; if the database stays full, delete keys or raise the quota");
-    let alarms = [
-        (
-            "CORRUPT",
-            "its members' data differs",
-            CORRUPT_FIX.to_owned(),
-        ),
-        (
-            "NOSPACE",
-            "its database has reached --quota-backend-bytes",
-            space_fix,
-        ),
-    ];
-    let (name, meaning, fix) = alarms
-        .into_iter()
-        .find(|(name, ..)| troubles.iter().any(|trouble| trouble.contains(name)))?;
+    let problem = "etcd has a NOSPACE alarm: its database has reached --quota-backend-bytes";
     Some(WriteCheck::Refused {
-        problem: format!("etcd has a {name} alarm: {meaning}"),
-        fix,
+        problem: problem.to_owned(),
+        fix: format!(
+            "{COMPACT}, {steps}; if the database stays full, delete keys or raise the quota"
+        ),
     })
 }
 
@@ -134,62 +137,82 @@ pub(super) async fn acknowledgements(
     local: &LocalEtcdMember,
     poll: &ServerPollResult,
 ) -> Option<BTreeMap<String, bool>> {
-    let me = poll
-        .leader
-        .as_ref()
-        .filter(|leader| **leader == poll.identity.member)?;
-    let sample = async || {
-        let text = local
-            .session
-            .client
-            .get_prefix(METRICS, PROBE_TIMEOUT)
-            .await
-            .ok()?;
-        received_bytes(&String::from_utf8_lossy(&text), me)
-    };
-    let round = async || {
-        let (write, ()) = tokio::join!(commit(local, poll, ANSWER_TIME), sleep(ANSWER_TIME));
-        Some((write == WriteCheck::Committed, sample().await?))
-    };
-    let (start, (_, middle), (has_committed, end)) =
-        (sample().await?, round().await?, round().await?);
-    let answers = |id: &String| match (middle.get(id) > start.get(id), end.get(id) > middle.get(id))
-    {
-        (true, true) => Some(true),
+    let me = &poll.identity.member;
+    if poll.leader.as_ref() != Some(me) {
+        return None;
+    }
+
+    let at_start = read_received_bytes(local, me).await?;
+    replicate_entry(local, poll).await;
+    let after_first = read_received_bytes(local, me).await?;
+    let has_committed = replicate_entry(local, poll).await;
+    let after_second = read_received_bytes(local, me).await?;
+
+    let mut answers = BTreeMap::new();
+    for member in &poll.members {
+        let id = &member.member;
+        let heard_in_first = has_grown(id, &at_start, &after_first);
+        let heard_in_second = has_grown(id, &after_first, &after_second);
+
+        if heard_in_first && heard_in_second {
+            answers.insert(id.clone(), true);
+        }
         // Without a commit, the silence may be the leader's own fault.
-        (false, false) if has_committed => Some(id == me),
-        _ => None,
+        if !heard_in_first && !heard_in_second && has_committed {
+            // The leader sends itself no messages.
+            answers.insert(id.clone(), id == me);
+        }
+    }
+    Some(answers)
+}
+
+/// Proposes an entry, and waits for the whole time that members have to answer. Returns true if it was committed.
+async fn replicate_entry(local: &LocalEtcdMember, poll: &ServerPollResult) -> bool {
+    let (write, ()) = tokio::join!(commit(local, poll, ANSWER_TIME), sleep(ANSWER_TIME));
+    write == WriteCheck::Committed
+}
+
+async fn read_received_bytes(
+    local: &LocalEtcdMember,
+    leader: &str,
+) -> Option<BTreeMap<String, f64>> {
+    let client = &local.session.client;
+    let metrics = client.get_prefix(METRICS, PROBE_TIMEOUT).await.ok()?;
+    received_bytes(&String::from_utf8_lossy(&metrics), leader)
+}
+
+/// Returns true if the counter of `member` has appeared or increased between two samples.
+fn has_grown(member: &str, before: &BTreeMap<String, f64>, after: &BTreeMap<String, f64>) -> bool {
+    let Some(bytes) = after.get(member) else {
+        return false;
     };
-    Some(
-        poll.members
-            .iter()
-            .filter_map(|it| Some((it.member.clone(), answers(&it.member)?)))
-            .collect(),
-    )
+    before.get(member).is_none_or(|earlier| bytes > earlier)
 }
 
 /// Returns the bytes of Raft messages received from each member; `None` unless the metrics are those of `leader` and
 /// it still leads. The transport's keep-alives, which continue on a hung disk, are counted under the id 0.
 fn received_bytes(metrics: &str, leader: &str) -> Option<BTreeMap<String, f64>> {
-    if Metrics::parse(metrics)?.member != leader
-        || !metrics
-            .lines()
-            .any(|line| line == "etcd_server_is_leader 1")
-    {
+    const PREFIX: &str = "etcd_network_peer_received_bytes_total{From=\"";
+
+    let is_same_member = Metrics::parse(metrics)?.member == leader;
+    let still_leads = metrics
+        .lines()
+        .any(|line| line == "etcd_server_is_leader 1");
+    if !is_same_member || !still_leads {
         return None;
     }
-    let prefix = "etcd_network_peer_received_bytes_total{From=\"";
-    let parse = |sample: &str| {
+
+    let mut bytes_by_member = BTreeMap::new();
+    for sample in metrics.lines().filter_map(|line| line.strip_prefix(PREFIX)) {
         let (member, bytes) = sample.split_once("\"} ")?;
-        Some((member.to_owned(), bytes.parse().ok()?))
-    };
-    let samples: Option<BTreeMap<_, _>> = metrics
-        .lines()
-        .filter_map(|line| line.strip_prefix(prefix))
-        .map(parse)
-        .collect();
+        bytes_by_member.insert(member.to_owned(), bytes.parse().ok()?);
+    }
+
     // A renamed metric must not make every member look silent.
-    samples.filter(|samples| !samples.is_empty())
+    if bytes_by_member.is_empty() {
+        return None;
+    }
+    Some(bytes_by_member)
 }
 
 #[cfg(test)]

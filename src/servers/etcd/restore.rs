@@ -43,9 +43,11 @@ pub(super) fn stored_position(dirs: &ServerDataDirs) -> io::Result<StoredPositio
     if identity(&wal_dir(dirs))?.is_none() {
         return Ok(StoredPosition::default());
     }
+
     let (database, tail) = stored_data(dirs)?;
     // A database from the leader need not continue the log.
-    let log_end = tail.end().filter(|_| database.ends_with(DATABASE));
+    let is_own_database = database.ends_with(DATABASE);
+    let log_end = if is_own_database { tail.end() } else { None };
     Ok(StoredPosition {
         index: Some(tail.committed_index()),
         log_end,
@@ -58,7 +60,9 @@ pub(super) fn commit_log(dirs: &ServerDataDirs) -> io::Result<()> {
     if database::is_in_use(&dirs.dir.join(DATABASE)) {
         return Err(io::Error::other("another etcd is using the data: stop it"));
     }
-    log_tail::commit_all(&wal_dir(dirs), &stored_data(dirs)?.1)
+
+    let (_, tail) = stored_data(dirs)?;
+    log_tail::commit_all(&wal_dir(dirs), &tail)
 }
 
 /// Prepares the data for `clone detach`. The copy's clients are new, so its revisions stay as they are.
@@ -89,57 +93,70 @@ pub(super) fn command_line(command: &[OsString]) -> ServerCommandLine {
     }
 }
 
+/// Builds the new cluster's data in the staging directory, and returns its ids.
 pub(super) fn prepare(job: &RestoreJob, installed: &Installation) -> io::Result<Option<Identity>> {
     let launch = command_line(&job.command);
-    let (name, url) = (sanitize_name(&job.name), peer_url(job, &launch)?);
-    let mut flags = vec![
+    let name = sanitize_name(&job.name);
+    let url = peer_url(job, &launch)?;
+    let flags = vec![
         format!("--name={name}"),
         format!("--initial-cluster={name}={url}"),
         format!("--initial-advertise-peer-urls={url}"),
         format!("--initial-cluster-token={}", job.token),
     ];
-    let login = match &job.login {
-        Some(Login::Certificate { .. })
-            if merge_user_config::ignores_certificate_names(&launch) =>
-        {
-            Some(&Login::None)
-        }
-        login => login.as_ref(),
+
+    let has_certificate_login = matches!(job.login, Some(Login::Certificate { .. }));
+    let login = if has_certificate_login && merge_user_config::ignores_certificate_names(&launch) {
+        Some(&Login::None)
+    } else {
+        job.login.as_ref()
     };
+
     remove_legacy_staging(&job.dirs)?;
     let staging = Staging::of(&job.dirs.dir)?;
     staging.build(|work| {
         let owner =
             fs::metadata(job.dirs.dir.join(DATABASE)).or_else(|_| fs::metadata(&job.dirs.dir))?;
         let tools = RestoreTools::new(&launch, installed, work, &owner)?;
-        let source = match &job.snapshot {
-            Some(snapshot) => snapshot_source(&tools, &job.dirs, &tools.share(snapshot)?, login)?,
-            None => survivor_source(&tools, &job.dirs, login)?,
-        };
-        if job.revision_bump > 0 && tools.can_bump_revision()? {
-            flags.extend([
-                format!("--bump-revision={}", job.revision_bump),
-                "--mark-compacted".to_owned(),
-            ]);
-        }
-        let restored = tools.restore(&source, "restored", &flags)?;
-        if let Some(login) = login
-            && let Err(error) = agent_user::set_password(&restored.join(DATABASE), login)
-            && job.snapshot.is_some()
-        {
-            return Err(error);
-        }
-        let alarms = database::alarms(&restored.join(DATABASE))?;
-        let disarm: Vec<_> = alarms
-            .iter()
-            .filter_map(|alarm| log_tail::disarm_request(alarm))
-            .collect();
-        if !disarm.is_empty() {
-            log_tail::append(&restored.join(LOG), &disarm)?;
-        }
-        Ok(restored)
+        restore_data(&tools, job, login, flags)
     })?;
     identity(&staging.ready().join(LOG))
+}
+
+/// Runs the restore tool with `flags`, makes the result usable by the agent, and returns its directory.
+fn restore_data(
+    tools: &RestoreTools<'_>,
+    job: &RestoreJob,
+    login: Option<&Login>,
+    mut flags: Vec<String>,
+) -> io::Result<PathBuf> {
+    let source = match &job.snapshot {
+        Some(snapshot) => snapshot_source(tools, &job.dirs, &tools.share(snapshot)?, login)?,
+        None => survivor_source(tools, &job.dirs, login)?,
+    };
+
+    if job.revision_bump > 0 && tools.can_bump_revision()? {
+        flags.push(format!("--bump-revision={}", job.revision_bump));
+        flags.push("--mark-compacted".to_owned());
+    }
+    let restored = tools.restore(&source, "restored", &flags)?;
+
+    if let Some(login) = login {
+        let result = agent_user::set_password(&restored.join(DATABASE), login);
+        // A survivor's data may be the only copy, so it is restored even without the agent's user.
+        if job.snapshot.is_some() {
+            result?;
+        }
+    }
+
+    let disarm_requests: Vec<_> = database::alarms(&restored.join(DATABASE))?
+        .iter()
+        .filter_map(|alarm| log_tail::disarm_request(alarm))
+        .collect();
+    if !disarm_requests.is_empty() {
+        log_tail::append(&restored.join(LOG), &disarm_requests)?;
+    }
+    Ok(restored)
 }
 
 /// Returns the file to restore for `snapshot`, once etcd has started on a copy.
@@ -149,28 +166,34 @@ fn snapshot_source(
     snapshot: &Path,
     login: Option<&Login>,
 ) -> io::Result<PathBuf> {
-    let (Ok(bytes), true) = (database::used_bytes(snapshot), has_checksum(snapshot)?) else {
-        return Err(io::Error::other(
-            "the file is not a complete etcd snapshot: use another backup, or a file from `etcdctl snapshot save`",
-        ));
+    let incomplete = || {
+        io::Error::other(
+            "the file is not a complete etcd snapshot: use another backup, or a file from \
+             `etcdctl snapshot save`",
+        )
     };
-    let requests = login
-        .map(|login| agent_user::requests(snapshot, login))
-        .transpose()?
-        .unwrap_or_default();
-    let copies = if requests.is_empty() { 1 } else { 2 };
-    // A running etcd exits if it cannot allocate more of its log.
-    let logs = if database::is_in_use(&dirs.dir.join(DATABASE)) {
-        2
-    } else {
-        1
-    };
-    check_space(&dirs.dir, copies * bytes + logs * WAL_BYTES)?;
-    if requests.is_empty() {
-        tools.try_start(snapshot).map(|()| snapshot.to_owned())
-    } else {
-        tools.replay(snapshot, requests)
+    let used_bytes = database::used_bytes(snapshot);
+    if !has_checksum(snapshot)? {
+        return Err(incomplete());
     }
+    let bytes = used_bytes.map_err(|_| incomplete())?;
+
+    let user_requests = match login {
+        Some(login) => agent_user::requests(snapshot, login)?,
+        None => Vec::new(),
+    };
+
+    let copies = if user_requests.is_empty() { 1 } else { 2 };
+    // A running etcd exits if it cannot allocate more of its log.
+    let is_etcd_running = database::is_in_use(&dirs.dir.join(DATABASE));
+    let logs = if is_etcd_running { 2 } else { 1 };
+    check_space(&dirs.dir, copies * bytes + logs * WAL_BYTES)?;
+
+    if user_requests.is_empty() {
+        tools.try_start(snapshot)?;
+        return Ok(snapshot.to_owned());
+    }
+    tools.replay(snapshot, user_requests)
 }
 
 /// Returns a database with all the stopped member's data.
@@ -179,20 +202,31 @@ fn survivor_source(
     dirs: &ServerDataDirs,
     login: Option<&Login>,
 ) -> io::Result<PathBuf> {
-    let (database, tail) = stored_data(dirs)?;
-    let replay = |source: &Path, requests: Vec<_>| {
-        if requests.is_empty() {
-            Ok(source.to_owned())
-        } else {
-            tools.replay(source, requests)
-        }
-    };
     // Transactions compare revisions, so they must be applied before the revision is advanced.
-    let complete = replay(&database, tail.requests())?;
+    let (database, tail) = stored_data(dirs)?;
+    let complete = replay_if_needed(tools, &database, tail.requests())?;
+    let Some(login) = login else {
+        return Ok(complete);
+    };
+
     // This may be the only copy, so it is restored even without the agent's user. The agent then reports its failed login.
-    let with_user = login
-        .and_then(|login| replay(&complete, agent_user::requests(&complete, login).ok()?).ok());
+    let Ok(user_requests) = agent_user::requests(&complete, login) else {
+        return Ok(complete);
+    };
+    let with_user = replay_if_needed(tools, &complete, user_requests);
     Ok(with_user.unwrap_or(complete))
+}
+
+/// Returns a database with `requests` applied to `source`, which is `source` itself if there are none.
+fn replay_if_needed(
+    tools: &RestoreTools<'_>,
+    source: &Path,
+    requests: Vec<Vec<u8>>,
+) -> io::Result<PathBuf> {
+    if requests.is_empty() {
+        return Ok(source.to_owned());
+    }
+    tools.replay(source, requests)
 }
 
 pub(super) fn check_space(dir: &Path, needed: u64) -> io::Result<()> {
@@ -200,46 +234,69 @@ pub(super) fn check_space(dir: &Path, needed: u64) -> io::Result<()> {
     if free >= needed {
         return Ok(());
     }
-    let (dir, needed, free) = (dir.display(), needed.div_ceil(1_000_000), free / 1_000_000);
+
+    let dir = dir.display();
+    let needed = needed.div_ceil(1_000_000);
+    let free = free / 1_000_000;
     let problem = format!(
         "a copy of the data needs {needed} MB in {dir}, which has {free} MB: free some space"
     );
     Err(io::Error::new(io::ErrorKind::StorageFull, problem))
 }
 
+/// Moves the prepared data into place, and removes the staging directories. It can be repeated after a crash.
 pub(super) fn install(dirs: &ServerDataDirs) -> io::Result<()> {
     let staging = Staging::of(&dirs.dir)?;
-    let legacy = Some(legacy_staging(dirs)).filter(|legacy| legacy.dir.exists());
-    let staged = legacy.unwrap_or_else(|| ServerDataDirs {
-        dir: staging.ready(),
-        log_dir: None,
-    });
-    let (database, log) = (staged.dir.join(SNAP_DIR), wal_dir(dirs));
-    if identity(&log)?.is_none() {
-        let missing = || {
-            io::Error::other(format!(
-                "the restored data is missing from {}",
-                staged.dir.display()
-            ))
-        };
-        let segment = wal::files(&wal_dir(&staged))
-            .map_err(io::Error::other)?
-            .pop()
-            .ok_or_else(missing)?;
-        if database.exists() {
-            staging.place(&database, &dirs.dir.join(SNAP_DIR))?;
+    let legacy = legacy_staging(dirs);
+    let staged = if legacy.dir.exists() {
+        legacy
+    } else {
+        ServerDataDirs {
+            dir: staging.ready(),
+            log_dir: None,
         }
-        let owner = fs::metadata(dirs.dir.join(DATABASE)).map_err(|_| missing())?;
-        set_owner(&dirs.dir.join("member"), &owner);
-        // The log comes last, because the member has data as soon as it has a log.
-        install_log(&segment, &log, &owner)?;
-    } else if database.exists() {
+    };
+
+    // The log is installed last, so a log without a staged database means that only the cleanup is left.
+    let log_dir = wal_dir(dirs);
+    let has_log = identity(&log_dir)?.is_some();
+    if !has_log {
+        move_into_place(&staging, &staged, dirs)?;
+    } else if staged.dir.join(SNAP_DIR).exists() {
         return Err(io::Error::other(format!(
             "{} still holds the old log",
-            log.display()
+            log_dir.display()
         )));
     }
-    remove_legacy_staging(dirs).and_then(|()| staging.remove())
+
+    remove_legacy_staging(dirs)?;
+    staging.remove()
+}
+
+/// Moves the database, unless an earlier attempt has done so, and then the log from `staged` to `dirs`.
+fn move_into_place(
+    staging: &Staging,
+    staged: &ServerDataDirs,
+    dirs: &ServerDataDirs,
+) -> io::Result<()> {
+    let missing = || {
+        io::Error::other(format!(
+            "the restored data is missing from {}",
+            staged.dir.display()
+        ))
+    };
+    let mut segments = wal::files(&wal_dir(staged)).map_err(io::Error::other)?;
+    let segment = segments.pop().ok_or_else(missing)?;
+
+    let staged_database = staged.dir.join(SNAP_DIR);
+    if staged_database.exists() {
+        staging.place(&staged_database, &dirs.dir.join(SNAP_DIR))?;
+    }
+    let owner = fs::metadata(dirs.dir.join(DATABASE)).map_err(|_| missing())?;
+    set_owner(&dirs.dir.join("member"), &owner);
+
+    // The log comes last, because the member has data as soon as it has a log.
+    install_log(&segment, &wal_dir(dirs), &owner)
 }
 
 /// Atomically puts the restored log's only file into `dir`, which may be on another file system.
@@ -247,15 +304,15 @@ fn install_log(segment: &Path, dir: &Path, owner: &fs::Metadata) -> io::Result<(
     create_dir_inheriting_owner(dir)?;
     set_owner(dir, owner);
     sync_dir(parent_dir(dir))?;
+
     let target = dir.join(segment.file_name().unwrap_or_default());
     match rename(segment, &target) {
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
             let copy = target.with_extension("tmp");
             fs::copy(segment, &copy)?;
             set_owner(&copy, owner);
-            File::open(&copy)?
-                .sync_all()
-                .and_then(|()| rename(&copy, &target))
+            File::open(&copy)?.sync_all()?;
+            rename(&copy, &target)
         }
         renamed => renamed,
     }
@@ -269,15 +326,26 @@ fn set_owner(path: &Path, like: &fs::Metadata) {
 /// Returns a stopped member's most advanced database, and the log entries after it. That may be a database from the
 /// leader, which etcd had received but not yet installed.
 pub(super) fn stored_data(dirs: &ServerDataDirs) -> io::Result<(PathBuf, LogTail)> {
-    let own = dirs.dir.join(DATABASE);
-    let mut best = (database::applied_index(&own)?, own);
+    let mut best_path = dirs.dir.join(DATABASE);
+    let mut best_index = database::applied_index(&best_path)?;
+
     for entry in fs::read_dir(dirs.dir.join(SNAP_DIR))? {
         let path = entry?.path();
-        if path.to_string_lossy().ends_with(".snap.db") {
-            best = best.max((database::applied_index(&path)?, path));
+        if !path.to_string_lossy().ends_with(".snap.db") {
+            continue;
+        }
+
+        let index = database::applied_index(&path)?;
+        // The path breaks a tie, so that the result does not depend on the order of the directory.
+        let wins_tie = index == best_index && path > best_path;
+        if index > best_index || wins_tie {
+            best_index = index;
+            best_path = path;
         }
     }
-    Ok((best.1, LogTail::read(&wal_dir(dirs), best.0)?))
+
+    let tail = LogTail::read(&wal_dir(dirs), best_index)?;
+    Ok((best_path, tail))
 }
 
 fn identity(log: &Path) -> io::Result<Option<Identity>> {
@@ -290,34 +358,28 @@ fn identity(log: &Path) -> io::Result<Option<Identity>> {
 
 /// Returns the new member's peer URL, with the scheme from `--set`, the old data or etcd's listener.
 fn peer_url(job: &RestoreJob, launch: &ServerCommandLine) -> io::Result<String> {
-    let (_, peer) = PEER
+    let (_, address) = PEER
         .of(&job.endpoints)
         .ok_or_else(|| io::Error::other("the agent announces no peer endpoint"))?;
-    let set = job
+    let (_, port) = split_address(address);
+
+    let from_set = job
         .set
         .iter()
         .find(|(key, _)| key == "scheme")
         .map(|(_, scheme)| scheme.clone());
-    let stored = || {
-        Some(
-            job.dirs
-                .etcd_peer_urls()
-                .ok()??
-                .1
-                .first()?
-                .split_once("://")?
-                .0
-                .to_owned(),
-        )
-    };
-    let listening = || merge_user_config::listener_scheme(launch, split_address(peer).1);
-    Ok(format!(
-        "{}://{peer}",
-        set.or_else(stored)
-            .or_else(listening)
-            .as_deref()
-            .unwrap_or("http")
-    ))
+    let scheme = from_set
+        .or_else(|| stored_peer_scheme(&job.dirs))
+        .or_else(|| merge_user_config::listener_scheme(launch, port))
+        .unwrap_or_else(|| "http".to_owned());
+    Ok(format!("{scheme}://{address}"))
+}
+
+/// Returns the scheme of the member's first peer URL in its data.
+fn stored_peer_scheme(dirs: &ServerDataDirs) -> Option<String> {
+    let (_, urls) = dirs.etcd_peer_urls().ok()??;
+    let (scheme, _) = urls.first()?.split_once("://")?;
+    Some(scheme.to_owned())
 }
 
 /// Returns the directories in which an earlier `exec` may have staged the data of an unfinished `clone detach`.
@@ -337,9 +399,8 @@ fn legacy_staging(dirs: &ServerDataDirs) -> ServerDataDirs {
 
 fn remove_legacy_staging(dirs: &ServerDataDirs) -> io::Result<()> {
     let staged = legacy_staging(dirs);
-    staged
-        .log_dir
-        .iter()
-        .chain([&staged.dir])
-        .try_for_each(|dir| remove_tree(dir))
+    if let Some(log_dir) = &staged.log_dir {
+        remove_tree(log_dir)?;
+    }
+    remove_tree(&staged.dir)
 }

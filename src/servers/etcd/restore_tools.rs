@@ -61,12 +61,14 @@ impl<'a> RestoreTools<'a> {
         work: &'a Path,
         owner: &fs::Metadata,
     ) -> io::Result<Self> {
-        let (etcd, tool) = (
-            installation::server(launch),
-            installed.restore_tool(launch)?,
-        );
-        let user = (rustix::process::geteuid().is_root() && owner.uid() != 0)
-            .then(|| (owner.uid(), owner.gid()));
+        let etcd = installation::server(launch);
+        let tool = installed.restore_tool(launch)?;
+        let must_switch_user = rustix::process::geteuid().is_root() && owner.uid() != 0;
+        let user = if must_switch_user {
+            Some((owner.uid(), owner.gid()))
+        } else {
+            None
+        };
         let tools = Self {
             launch,
             work,
@@ -74,9 +76,11 @@ impl<'a> RestoreTools<'a> {
             tool,
             user,
         };
-        work.ancestors()
-            .take(3)
-            .try_for_each(|dir| tools.hand_over(dir))?;
+
+        // That user must be able to reach `work` through the staging directory and the archive.
+        for dir in work.ancestors().take(3) {
+            tools.give_to_user(dir)?;
+        }
         Ok(tools)
     }
 
@@ -86,16 +90,17 @@ impl<'a> RestoreTools<'a> {
             return Ok(snapshot.to_owned());
         }
         let shared = self.work.join("snapshot");
-        fs::hard_link(snapshot, &shared).or_else(|_| fs::copy(snapshot, &shared).map(drop))?;
-        self.hand_over(&shared).map(|()| shared)
+        if fs::hard_link(snapshot, &shared).is_err() {
+            fs::copy(snapshot, &shared)?;
+        }
+        self.give_to_user(&shared)?;
+        Ok(shared)
     }
 
     /// Returns true if the tool can advance the revision, which depends on its patch release.
     pub(super) fn can_bump_revision(&self) -> io::Result<bool> {
-        Ok(
-            String::from_utf8_lossy(&self.run_tool(&["--help".to_owned()], None)?)
-                .contains("--bump-revision"),
-        )
+        let help = self.run_tool(&["--help".to_owned()], None)?;
+        Ok(String::from_utf8_lossy(&help).contains("--bump-revision"))
     }
 
     /// Creates the data directory `name` from the database or snapshot `source`, and returns its path.
@@ -105,72 +110,92 @@ impl<'a> RestoreTools<'a> {
         name: &str,
         flags: &[String],
     ) -> io::Result<PathBuf> {
-        let mut flags = [flags, &[format!("--data-dir={name}")]].concat();
-        flags.extend((!has_checksum(source)?).then(|| "--skip-hash-check".to_owned()));
+        let mut flags = flags.to_vec();
+        flags.push(format!("--data-dir={name}"));
+        if !has_checksum(source)? {
+            flags.push("--skip-hash-check".to_owned());
+        }
+
         self.run_tool(&flags, Some(path::absolute(source)?))?;
         Ok(self.work.join(name))
     }
 
     /// Checks that etcd starts on a copy of `snapshot`, unless a wrapper hides etcd.
     pub(super) fn try_start(&self, snapshot: &Path) -> io::Result<()> {
-        if self.etcd.is_some() {
-            fs::remove_file(self.replay(snapshot, Vec::new())?)
-        } else {
-            Ok(())
+        if self.etcd.is_none() {
+            return Ok(());
         }
+        let copy = self.replay(snapshot, Vec::new())?;
+        fs::remove_file(copy)
     }
 
     /// Returns a copy of the database `source` to which etcd has applied `requests`. That etcd is alone in a
     /// temporary cluster, so it contacts nobody. The copy replaces that of an earlier call.
     pub(super) fn replay(&self, source: &Path, requests: Vec<Vec<u8>>) -> io::Result<PathBuf> {
-        let copy = self.work.join("replayed");
-        let result = self
-            .restore(source, "replay", &REPLAY_CLUSTER.map(str::to_owned))
-            .and_then(|dir| {
-                self.apply(&dir, requests)?;
-                fs::rename(dir.join(DATABASE), &copy)
-            });
-        result
-            .and(remove_tree(&self.work.join("replay")))
-            .map(|()| copy)
+        let result = self.replay_in_temporary_dir(source, requests);
+
+        // The temporary data directory is removed even after a failure.
+        let cleanup = remove_tree(&self.work.join("replay"));
+        let copy = result?;
+        cleanup?;
+        Ok(copy)
     }
 
+    fn replay_in_temporary_dir(
+        &self,
+        source: &Path,
+        requests: Vec<Vec<u8>>,
+    ) -> io::Result<PathBuf> {
+        let dir = self.restore(source, "replay", &REPLAY_CLUSTER.map(str::to_owned))?;
+        self.apply(&dir, requests)?;
+
+        let copy = self.work.join("replayed");
+        fs::rename(dir.join(DATABASE), &copy)?;
+        Ok(copy)
+    }
+
+    /// Appends `requests` to the log in the data directory `dir`, and runs etcd until they are in its database.
     fn apply(&self, dir: &Path, mut requests: Vec<Vec<u8>>) -> io::Result<()> {
         // Some versions save an entry's index before its effects, so empty entries mark the end. There are two, because
         // etcd may save only every other index.
         requests.extend([Vec::new(), Vec::new()]);
-        let (end, copy) = (
-            log_tail::append(&dir.join(LOG), &requests)? - 1,
-            dir.join(DATABASE),
-        );
-        let index = || database::applied_index(&copy).ok();
-        let is_applied = || index() >= Some(end);
+        let first_end_marker = log_tail::append(&dir.join(LOG), &requests)? - 1;
+
+        let copy = dir.join(DATABASE);
+        let applied_index = || database::applied_index(&copy).ok();
+        let is_applied = || applied_index().is_some_and(|index| index >= first_end_marker);
+
         let etcd = self.etcd.as_deref().unwrap_or(Path::new("etcd"));
         let mut command = self.command(etcd);
         command.args(REPLAY_FLAGS);
-        let applied = async {
+        let stall_limit = (STALL_TIMEOUT, applied_index);
+        let run_etcd = subprocess::run_while(command, &[], stall_limit, MAX_OUTPUT_BYTES);
+        let wait_until_applied = async {
             while !is_applied() {
                 tokio::time::sleep(REPLAY_POLL_INTERVAL).await;
             }
         };
         let failure = subprocess::block_on(async {
             tokio::select! {
-                ended = subprocess::run_while(command, &[], (STALL_TIMEOUT, index), MAX_OUTPUT_BYTES) => ended.err(),
-                () = applied => None,
+                ended = run_etcd => ended.err(),
+                () = wait_until_applied => None,
             }
         })?;
+
         // etcd has been killed, and holds this lock until it is gone.
         File::open(&copy)?.lock_shared()?;
         if is_applied() {
             return Ok(());
         }
-        let why = failure.map_or_else(
-            || "it stopped early".to_owned(),
-            |failure| failure.to_string(),
-        );
+
+        let why = match failure {
+            Some(failure) => failure.to_string(),
+            None => "it stopped early".to_owned(),
+        };
         let version = database::get(&copy, b"cluster", b"clusterVersion")?;
         Err(io::Error::other(format!(
-            "{} does not start on a copy of the data ({why}): use at least the data's etcd version ({}), or another backup",
+            "{} does not start on a copy of the data ({why}): use at least the data's etcd version \
+             ({}), or another backup",
             etcd.display(),
             String::from_utf8_lossy(version.as_deref().unwrap_or(b"unknown")),
         )))
@@ -196,10 +221,12 @@ impl<'a> RestoreTools<'a> {
         command
     }
 
-    fn hand_over(&self, path: &Path) -> io::Result<()> {
-        self.user.map_or(Ok(()), |(user, group)| {
-            lchown(path, Some(user), Some(group))
-        })
+    /// Makes the user that the programs run as the owner of `path`.
+    fn give_to_user(&self, path: &Path) -> io::Result<()> {
+        match self.user {
+            Some((user, group)) => lchown(path, Some(user), Some(group)),
+            None => Ok(()),
+        }
     }
 }
 

@@ -12,25 +12,32 @@ use crate::servers::{
 
 /// Returns whether the port serves gRPC only over TLS, or `None` if that is not known yet.
 pub(super) async fn has_lost_plain_grpc(url: &Url, files: &TlsFiles) -> Option<bool> {
-    let serves = async |is_secure| {
-        let client = Client::new(
-            Url {
-                is_secure,
-                ..url.clone()
-            },
-            files.clone(),
-        );
-        match timeout(
-            READ_TIMEOUT,
-            Box::pin(grpc::call(&client, STATUS.grpc, HeaderMap::new(), &[])),
-        )
-        .await
-        .ok()?
-        {
-            Ok(_) | Err(Fault::Refused(_)) => Some(true),
-            Err(Fault::Broken(_)) => Some(false),
-            Err(_) => None,
-        }
+    let secure = Url {
+        is_secure: true,
+        ..url.clone()
     };
-    Some(serves(true).await? && !serves(false).await? && serves(true).await?)
+    let plain = Url {
+        is_secure: false,
+        ..url.clone()
+    };
+
+    if !serves_grpc(&secure, files).await? {
+        return Some(false);
+    }
+    if serves_grpc(&plain, files).await? {
+        return Some(false);
+    }
+    // The plain request may have failed only because the server has stopped serving altogether.
+    serves_grpc(&secure, files).await
+}
+
+/// Returns whether `url` answers in gRPC, or `None` if it does not answer at all.
+async fn serves_grpc(url: &Url, files: &TlsFiles) -> Option<bool> {
+    let client = Client::new(url.clone(), files.clone());
+    let request = Box::pin(grpc::call(&client, STATUS.grpc, HeaderMap::new(), &[]));
+    match timeout(READ_TIMEOUT, request).await.ok()? {
+        Ok(_) | Err(Fault::Refused(_)) => Some(true),
+        Err(Fault::Broken(_)) => Some(false),
+        Err(_) => None,
+    }
 }

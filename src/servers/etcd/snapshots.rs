@@ -59,25 +59,34 @@ impl EtcdSnapshots {
 
     /// Returns a text that changes with the users and roles, which the revision does not cover.
     async fn auth_version(&self) -> Option<String> {
-        let metrics = self
-            .session
-            .client
-            .get_prefix(METRICS, REQUEST_TIMEOUT)
-            .await
-            .ok()?;
-        let revision = number(
-            &String::from_utf8_lossy(&metrics),
-            "etcd_debugging_auth_revision",
-        )?;
+        let client = &self.session.client;
+        let metrics = client.get_prefix(METRICS, REQUEST_TIMEOUT).await.ok()?;
+        let metrics = String::from_utf8_lossy(&metrics);
+        let revision = number(&metrics, "etcd_debugging_auth_revision")?;
+
         // `auth enable` does not advance that revision.
-        Some(format!(
-            "{revision}-{}",
-            if self.session.is_logged_in() {
-                "on"
-            } else {
-                "off"
-            }
-        ))
+        let state = if self.session.is_logged_in() {
+            "on"
+        } else {
+            "off"
+        };
+        Some(format!("{revision}-{state}"))
+    }
+
+    /// Requests a snapshot, and waits for its beginning.
+    async fn open_snapshot(&self) -> Result<grpc::Response, String> {
+        let error = match self.session.open(SNAPSHOT, STALL_TIMEOUT).await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+
+        if let Fault::Broken(why) = &error.fault {
+            return Err(format!(
+                "{} does not serve gRPC ({why}): set --server to one of etcd's listen-client-urls",
+                self.session.client.url()
+            ));
+        }
+        Err(error.to_string())
     }
 }
 
@@ -96,32 +105,19 @@ impl Snapshots for EtcdSnapshots {
 
     fn stream(&self) -> BoxFuture<'_, Result<SnapshotStream, String>> {
         Box::pin(async {
-            if self
-                .status()
-                .await?
-                .errors
-                .iter()
-                .any(|error| error.contains("CORRUPT"))
-            {
+            let status = self.status().await?;
+            if status.errors.iter().any(|error| error.contains("CORRUPT")) {
                 return Err(CORRUPT_ALARM.to_owned());
             }
-            let client = self.session.client.clone();
-            let response = self.session.open(SNAPSHOT, STALL_TIMEOUT).await.map_err(|error| {
-                if let Fault::Broken(why) = &error.fault {
-                    format!(
-                        "{} does not serve gRPC ({why}): set --server to one of etcd's listen-client-urls",
-                        client.url()
-                    )
-                } else {
-                    error.to_string()
-                }
-            })?;
+
             let download = Download {
-                response,
+                response: self.open_snapshot().await?,
                 hash: Sha256::new(),
                 is_verified: false,
             };
             let parts = stream::try_unfold(download, Download::next);
+
+            let client = self.session.client.clone();
             let explain = move |fault| io::Error::other(client.fault(SNAPSHOT.grpc, fault));
             Ok(parts.map_err(explain).boxed())
         })
@@ -200,12 +196,18 @@ struct Download {
 
 impl Download {
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, Fault> {
-        let message = timeout(STALL_TIMEOUT, self.response.message()).await;
-        let Some(message) = message.unwrap_or(Err(Fault::Silent(STALL_TIMEOUT)))? else {
-            let unverified =
-                || Fault::Broken("the snapshot does not end with its checksum".to_owned());
-            return self.is_verified.then_some(None).ok_or_else(unverified);
+        let Ok(result) = timeout(STALL_TIMEOUT, self.response.message()).await else {
+            return Err(Fault::Silent(STALL_TIMEOUT));
         };
+        let Some(message) = result? else {
+            if !self.is_verified {
+                let problem = "the snapshot does not end with its checksum".to_owned();
+                return Err(Fault::Broken(problem));
+            }
+            return Ok(None);
+        };
+
+        // Any part may be the last, so each is compared with the checksum of those before it.
         let SnapshotPart { blob } = SnapshotPart::decode(message).map_err(Fault::not_understood)?;
         self.is_verified =
             blob.len() == Sha256::output_size() && blob == self.hash.clone().finalize()[..];

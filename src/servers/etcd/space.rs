@@ -19,32 +19,25 @@ const RAFT_SNAPSHOTS: [&str; 3] = [
 
 /// Reads the metrics. Unlike `Status`, they need no login, which a learner lacks, and do not wait for a defragmentation.
 pub(super) async fn read(client: &Client) -> Result<Database, ServerRequestError> {
-    parse(&String::from_utf8_lossy(
-        &client.get_prefix(METRICS, READ_TIMEOUT).await?,
-    ))
-    .ok_or_else(|| {
-        client.fault(
-            METRICS,
-            Fault::not_understood("etcd's database metrics are missing"),
-        )
+    let metrics = client.get_prefix(METRICS, READ_TIMEOUT).await?;
+    parse(&String::from_utf8_lossy(&metrics)).ok_or_else(|| {
+        let fault = Fault::not_understood("etcd's database metrics are missing");
+        client.fault(METRICS, fault)
     })
 }
 
 fn parse(text: &str) -> Option<Database> {
-    let sum = |prefix: &str, label: &str| -> f64 {
-        let samples = text
-            .lines()
-            .filter(|line| line.starts_with(prefix) && line.contains(label));
-        samples
-            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
-            .sum()
-    };
-    let downloads = |name| sum(name, r#"grpc_method="Snapshot""#);
     let version: Vec<u32> = Metrics::parse(text)?
         .version
         .split(['.', '-'])
         .map_while(|part| part.parse().ok())
         .collect();
+
+    let has_raft_snapshot = RAFT_SNAPSHOTS.iter().any(|name| sum(text, name, "") > 0.0);
+    let downloads = |name| sum(text, name, r#"grpc_method="Snapshot""#);
+    let has_download =
+        downloads("grpc_server_started_total") > downloads("grpc_server_handled_total");
+
     Some(Database {
         file_bytes: number(text, "etcd_mvcc_db_total_size_in_bytes")?,
         used_bytes: number(text, "etcd_mvcc_db_total_size_in_use_in_bytes")?,
@@ -53,12 +46,19 @@ fn parse(text: &str) -> Option<Database> {
         compacted: number(text, "etcd_debugging_mvcc_compact_revision").unwrap_or(0),
         is_leader: number(text, "etcd_server_is_leader")? == 1,
         is_defragmenting: number(text, "etcd_disk_defrag_inflight") == Some(1),
-        has_snapshot: RAFT_SNAPSHOTS.iter().any(|name| sum(name, "") > 0.0)
-            || downloads("grpc_server_started_total") > downloads("grpc_server_handled_total"),
+        has_snapshot: has_raft_snapshot || has_download,
         // These lack etcd's pull requests 11613 and 14733. They include the versions in which an alarm query is unsafe.
         is_version_unsafe: matches!(version[..], [3, 4, ..4] | [3, 5, ..6]),
         has_snapshot_race: matches!(version[..], [3, 4, ..38] | [3, 5, ..23] | [3, 6, ..5]),
     })
+}
+
+/// Adds up the samples of the metric `name` that have `label`.
+fn sum(text: &str, name: &str, label: &str) -> f64 {
+    text.lines()
+        .filter(|line| line.starts_with(name) && line.contains(label))
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+        .sum()
 }
 
 #[cfg(test)]

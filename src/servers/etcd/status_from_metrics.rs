@@ -19,23 +19,12 @@ pub(super) struct Metrics {
 impl Metrics {
     /// Parses the Prometheus text format; `None` if a metric is missing.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let labels = |name: &str, label: &str| -> Vec<String> {
-            let samples = text
-                .lines()
-                .filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));
-            let start = format!("{label}=\"");
-            samples
-                .filter_map(|sample| {
-                    Some(sample.split_once(&start)?.1.split_once('"')?.0.to_owned())
-                })
-                .collect()
-        };
         Some(Self {
-            member: labels("etcd_server_id", "server_id").pop()?,
-            version: labels("etcd_server_version", "server_version").pop()?,
+            member: label_values(text, "etcd_server_id", "server_id").pop()?,
+            version: label_values(text, "etcd_server_version", "server_version").pop()?,
             has_leader: number(text, "etcd_server_has_leader")? == 1,
             applied: number(text, "etcd_server_proposals_applied_total")?,
-            peers: labels("etcd_network_active_peers", "Remote"),
+            peers: label_values(text, "etcd_network_active_peers", "Remote"),
         })
     }
 
@@ -44,18 +33,35 @@ impl Metrics {
     /// member and its peers, or `None` unless there is exactly one. Peers count because etcd members connect only
     /// within one cluster.
     pub(super) fn cluster(&self, known: &[ServerId]) -> Option<String> {
-        let cluster = |id: &ServerId| {
+        let mut clusters = BTreeSet::new();
+        for id in known {
             let id = id.to_string();
-            let (cluster, member) = id.strip_prefix("etcd:")?.split_once('/')?;
-            self.peers
-                .iter()
-                .chain([&self.member])
-                .any(|peer| peer == member)
-                .then(|| cluster.to_owned())
-        };
-        let mut clusters: BTreeSet<String> = known.iter().filter_map(cluster).collect();
-        clusters.pop_first().filter(|_| clusters.is_empty())
+            let ids = id.strip_prefix("etcd:").and_then(|ids| ids.split_once('/'));
+            let Some((cluster, member)) = ids else {
+                continue;
+            };
+            if self.member == member || self.peers.iter().any(|peer| peer == member) {
+                clusters.insert(cluster.to_owned());
+            }
+        }
+
+        if clusters.len() != 1 {
+            return None;
+        }
+        clusters.pop_first()
     }
+}
+
+/// Returns the value of `label` in each sample of the metric `name`.
+fn label_values(text: &str, name: &str, label: &str) -> Vec<String> {
+    let opening = format!("{label}=\"");
+    let value_in = |line: &str| {
+        let labels = line.strip_prefix(name)?.strip_prefix('{')?;
+        let (_, rest) = labels.split_once(&opening)?;
+        let (value, _) = rest.split_once('"')?;
+        Some(value.to_owned())
+    };
+    text.lines().filter_map(value_in).collect()
 }
 
 /// Returns the value of a metric without labels, if it is a natural number.

@@ -23,46 +23,41 @@ pub(super) async fn request(
     local: &LocalEtcdMember,
     poll: &ServerPollResult,
 ) -> Result<(), ServerRequestError> {
-    let refusal = |problem| local.error("", Fault::refused(problem));
     let list: EtcdMemberListResponse = local.session.call(LIST, &Empty {}, READ_TIMEOUT).await?;
     let find = |id: &String| list.members.iter().find(|member| hex(member.id) == *id);
-    let (Some(leader), Some(me)) = (
-        poll.leader.as_ref().and_then(find),
-        find(&poll.identity.member),
-    ) else {
-        return Err(local.error("", Fault::Leaderless));
-    };
+    let leaderless = || local.error("", Fault::Leaderless);
+    let leader = poll.leader.as_ref().and_then(find).ok_or_else(leaderless)?;
+    let me = find(&poll.identity.member).ok_or_else(leaderless)?;
+
     // The leader drops all writes while it waits for its successor to catch up.
     if commit(local, poll, COMMIT_TIMEOUT).await != WriteCheck::Committed {
-        return Err(refusal(
-            "this member cannot lead, because it does not keep up with the log",
-        ));
+        let problem = "this member cannot lead, because it does not keep up with the log";
+        return Err(local.error("", Fault::refused(problem)));
     }
+
     let request = MoveLeaderRequest { target: me.id };
     let mut first_error = None;
     for url in api_urls(leader) {
-        match local
+        let result = local
             .session
             .call_at(url, MOVE_LEADER, &request, ATTEMPT_TIMEOUT)
-            .await
-        {
+            .await;
+        match result {
             Ok(Empty {}) => return Ok(()),
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
-    Err(match first_error {
-        // The usual fix for this fault, another --server, applies only to the local member.
-        Some(ServerRequestError {
-            place,
-            fault: Fault::Unreachable(cause),
-            ..
-        }) => local.error(
-            "",
-            Fault::Refused(format!("cannot reach the leader at {place}: {cause}")),
-        ),
-        Some(error) => error,
-        None => refusal("the leader advertises no HTTP or HTTPS URL"),
-    })
+
+    let Some(error) = first_error else {
+        let problem = "the leader advertises no HTTP or HTTPS URL";
+        return Err(local.error("", Fault::refused(problem)));
+    };
+    // The usual fix for this fault, another --server, applies only to the local member.
+    if let Fault::Unreachable(cause) = &error.fault {
+        let problem = format!("cannot reach the leader at {}: {cause}", error.place);
+        return Err(local.error("", Fault::Refused(problem)));
+    }
+    Err(error)
 }
 
 /// Returns the URLs at which another member may serve the API: its client URLs, and then its peer URLs, which do so
@@ -73,16 +68,19 @@ pub(super) fn api_urls(member: &Member) -> Vec<Url> {
             .filter_map(|url| url.parse().ok())
             .collect::<Vec<Url>>()
     };
-    let (mut urls, peers) = (parse(&member.client_urls), parse(&member.peer_urls));
+    let mut urls = parse(&member.client_urls);
+    let peers = parse(&member.peer_urls);
+
     for url in &mut urls {
         let is_local = match &url.host {
             Host::Ip(ip) => ip.is_loopback() || ip.is_unspecified(),
             Host::Name(name) => name.as_str() == "localhost",
         };
-        if let Some(peer) = peers.first().filter(|_| is_local) {
+        if is_local && let Some(peer) = peers.first() {
             url.host = peer.host.clone();
         }
     }
+
     urls.extend(peers);
     urls.dedup();
     urls

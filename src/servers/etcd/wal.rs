@@ -27,6 +27,19 @@ const HEADER_READ_BYTES: u64 = 4_096;
 /// The Raft entry type of a configuration change, `raftpb.EntryConfChange`.
 const CONF_CHANGE: u64 = 1;
 
+/// The protobuf field numbers of a record.
+const RECORD_TYPE: u64 = 1;
+pub(super) const RECORD_CHECKSUM: u64 = 2;
+pub(super) const RECORD_DATA: u64 = 3;
+/// The field numbers of a log entry, `raftpb.Entry`.
+pub(super) const ENTRY_TYPE: u64 = 1;
+pub(super) const ENTRY_TERM: u64 = 2;
+pub(super) const ENTRY_INDEX: u64 = 3;
+pub(super) const ENTRY_DATA: u64 = 4;
+/// The field numbers of a snapshot record, `walpb.Snapshot`.
+pub(super) const SNAPSHOT_INDEX: u64 = 1;
+pub(super) const SNAPSHOT_TERM: u64 = 2;
+
 #[derive(Deserialize)]
 struct Member {
     #[serde(rename = "peerURLs")]
@@ -45,16 +58,20 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Ids>, DataError> {
     let Some(first) = files(dir)?.into_iter().min() else {
         return Ok(None);
     };
+
     let mut bytes = Vec::new();
     let file = File::open(&first).map_err(DataError::at(&first))?;
     file.take(HEADER_READ_BYTES)
         .read_to_end(&mut bytes)
         .map_err(DataError::at(&first))?;
-    let problem = || "it does not start with a valid etcd WAL header".to_owned();
-    ids(&bytes).map(Some).ok_or_else(|| DataError {
-        path: first.clone(),
-        problem: problem(),
-    })
+
+    match ids(&bytes) {
+        Some(ids) => Ok(Some(ids)),
+        None => Err(DataError {
+            path: first,
+            problem: "it does not start with a valid etcd WAL header".to_owned(),
+        }),
+    }
 }
 
 /// Returns the index of the last entry in the WAL in `dir`; `None` if there is no WAL.
@@ -63,11 +80,10 @@ pub(super) fn last_entry(dir: &Path) -> Result<Option<u64>, DataError> {
         return Ok(None);
     };
     let file = File::open(&last).map_err(DataError::at(&last))?;
+
     // For a newly created file, the name is the only source of an index.
-    Ok(Some(last_index(
-        BufReader::new(file),
-        first_index(&last).unwrap_or_default().saturating_sub(1),
-    )))
+    let index_before = first_index(&last).unwrap_or_default().saturating_sub(1);
+    Ok(Some(last_index(BufReader::new(file), index_before)))
 }
 
 /// Returns the index at which a WAL file begins, according to its name.
@@ -102,16 +118,23 @@ impl ServerDataDirs {
             .unwrap_or_else(|| self.dir.join("member/wal"));
         let (snapshot_index, mut member) =
             member_from_snapshot(&self.dir.join("member/snap"), id).unzip();
-        let (mut paths, mut buffer) = (files(&dir)?, Vec::new());
+
+        let mut paths = files(&dir)?;
         paths.sort();
+        let mut buffer = Vec::new();
         for path in paths {
             let mut log = BufReader::new(File::open(&path).map_err(DataError::at(&path))?);
             while let Some((kind, entry)) = read_next_record(&mut log, &mut buffer) {
-                if kind == ENTRY
-                    && number(entry, 1) == Some(CONF_CHANGE)
-                    && number(entry, 3) > snapshot_index
-                {
-                    member = member_from_entry(entry, id).or(member);
+                if kind != ENTRY || number(entry, ENTRY_TYPE) != Some(CONF_CHANGE) {
+                    continue;
+                }
+                let Some(index) = number(entry, ENTRY_INDEX) else {
+                    continue;
+                };
+
+                let is_after_snapshot = snapshot_index.is_none_or(|snapshot| index > snapshot);
+                if is_after_snapshot && let Some(changed) = member_from_entry(entry, id) {
+                    member = Some(changed);
                 }
             }
         }
@@ -121,26 +144,41 @@ impl ServerDataDirs {
 
 /// Extracts member `id` from the context of a `raftpb.ConfChange` entry. Promotions and removals carry no URLs.
 fn member_from_entry(entry: &[u8], id: u64) -> Option<Member> {
-    let change = field(entry, 4).filter(|change| number(change, 3) == Some(id))?;
-    serde_json::from_slice(field(change, 4)?).ok()
+    let change = field(entry, ENTRY_DATA)?;
+    let changed_id = number(change, 3)?;
+    if changed_id != id {
+        return None;
+    }
+
+    let context = field(change, 4)?;
+    serde_json::from_slice(context).ok()
 }
 
 /// Returns the index of the newest snapshot, and member `id` as recorded in it. The snapshot's payload is the v2 store
 /// as JSON.
 fn member_from_snapshot(dir: &Path, id: u64) -> Option<(u64, Member)> {
-    let paths = fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path());
-    let file = fs::read(
-        paths
-            .filter(|path| path.extension().is_some_and(|it| it == "snap"))
-            .max()?,
-    )
-    .ok()?;
+    let newest = fs::read_dir(dir)
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "snap")
+        })
+        .max()?;
+    let file = fs::read(newest).ok()?;
+
+    // The file wraps a `raftpb.Snapshot`.
     let snapshot = field(&file, 2)?;
-    let store: Value = serde_json::from_slice(field(snapshot, 1)?).ok()?;
+    let payload = field(snapshot, 1)?;
+    let metadata = field(snapshot, 2)?;
+    let index = number(metadata, 2)?;
+
+    let store: Value = serde_json::from_slice(payload).ok()?;
     let key =
         format!("/Root/Children/0/Children/members/Children/{id:x}/Children/raftAttributes/Value");
     let member = serde_json::from_str(store.pointer(&key)?.as_str()?).ok()?;
-    Some((number(field(snapshot, 2)?, 2)?, member))
+    Some((index, member))
 }
 
 /// Returns the contents of a length-delimited field of a protobuf message.
@@ -154,20 +192,22 @@ pub(super) fn field(message: &[u8], wanted: u64) -> Option<&[u8]> {
 /// Returns the last Raft index in a WAL file, ignoring a truncated final record. `before` is the last index before this
 /// file.
 fn last_index(mut log: impl Read, before: u64) -> u64 {
-    let (mut last, mut bytes) = (before, Vec::new());
+    let mut last = before;
+    let mut bytes = Vec::new();
+
     // The rest of the file is preallocated with zeros, which do not parse as a record.
     while let Some((kind, data)) = read_next_record(&mut log, &mut bytes) {
         match kind {
             // The index can go backwards, because an uncommitted entry may have been overwritten.
-            ENTRY => last = number(data, 3).unwrap_or(last),
-            SNAPSHOT => last = last.max(number(data, 1).unwrap_or_default()),
+            ENTRY => last = number(data, ENTRY_INDEX).unwrap_or(last),
+            SNAPSHOT => last = last.max(number(data, SNAPSHOT_INDEX).unwrap_or_default()),
             _ => {}
         }
     }
     last
 }
 
-/// Reads the next record into `bytes`.
+/// Reads the next record into `bytes`, and returns its type and its data.
 pub(super) fn read_next_record<'a>(
     log: &mut impl Read,
     bytes: &'a mut Vec<u8>,
@@ -176,10 +216,10 @@ pub(super) fn read_next_record<'a>(
     log.read_exact(&mut head).ok()?;
     bytes.clear();
     bytes.extend(head);
+
     let (length, padding) = lengths(head)?;
-    log.take(u64::try_from(length.checked_add(padding)?).ok()?)
-        .read_to_end(bytes)
-        .ok()?;
+    let padded_length = u64::try_from(length.checked_add(padding)?).ok()?;
+    log.take(padded_length).read_to_end(bytes).ok()?;
     record(&mut bytes.as_slice())
 }
 
@@ -190,6 +230,7 @@ pub(super) fn files(dir: &Path) -> Result<Vec<PathBuf>, DataError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(DataError::at(dir)(error)),
     };
+
     let mut files = Vec::new();
     for entry in entries {
         let path = entry.map_err(DataError::at(dir))?.path();
@@ -202,13 +243,18 @@ pub(super) fn files(dir: &Path) -> Result<Vec<PathBuf>, DataError> {
 
 /// Parses the member and cluster ids from the start of a WAL file.
 fn ids(mut bytes: &[u8]) -> Option<Ids> {
-    let (kind, _) = record(&mut bytes)?;
-    let (next, metadata) = record(&mut bytes)?;
-    if (kind, next) != (CHECKSUM, METADATA) {
+    let (first_kind, _) = record(&mut bytes)?;
+    let (second_kind, metadata) = record(&mut bytes)?;
+    if first_kind != CHECKSUM || second_kind != METADATA {
         return None;
     }
-    let (member, cluster) = (number(metadata, 1)?, number(metadata, 2)?);
-    (member != 0 && cluster != 0).then_some(Ids { member, cluster })
+
+    let member = number(metadata, 1)?;
+    let cluster = number(metadata, 2)?;
+    if member == 0 || cluster == 0 {
+        return None;
+    }
+    Some(Ids { member, cluster })
 }
 
 /// Consumes the next record from `bytes`, and returns its type and its data, which may be empty.
@@ -217,21 +263,21 @@ fn record<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     let (length, padding) = lengths(*head)?;
     let message = rest.get(..length)?;
     *bytes = rest.get(length.checked_add(padding)?..)?;
-    Some((number(message, 1)?, field(message, 3).unwrap_or_default()))
+
+    let kind = number(message, RECORD_TYPE)?;
+    let data = field(message, RECORD_DATA).unwrap_or_default();
+    Some((kind, data))
 }
 
 /// Decodes a record header into the lengths of the message and of the padding after it.
 pub(super) fn lengths(head: [u8; 8]) -> Option<(usize, usize)> {
-    let [.., last] = head;
-    let length = usize::try_from(u64::from_le_bytes(head) & ((1 << 56) - 1)).ok()?;
-    Some((
-        length,
-        if last & 0x80 == 0 {
-            0
-        } else {
-            usize::from(last & 7)
-        },
-    ))
+    let low_56_bits = u64::from_le_bytes(head) & ((1 << 56) - 1);
+    let length = usize::try_from(low_56_bits).ok()?;
+
+    let [.., top_byte] = head;
+    let is_padded = top_byte & 0x80 != 0;
+    let padding = if is_padded { top_byte & 7 } else { 0 };
+    Some((length, usize::from(padding)))
 }
 
 /// Returns the value of a varint field of a protobuf message.
@@ -250,12 +296,16 @@ enum Field<'a> {
 
 /// Iterates over the fields of a protobuf message, stopping at the first that cannot be decoded.
 fn fields(mut message: &[u8]) -> impl Iterator<Item = Field<'_>> {
+    const VARINT: u64 = 0;
+    const LENGTH_DELIMITED: u64 = 2;
+
     std::iter::from_fn(move || {
         let tag = varint(&mut message)?;
         let number = tag >> 3;
-        match tag & 7 {
-            0 => Some(Field::Number(number, varint(&mut message)?)),
-            2 => {
+        let wire_type = tag & 7;
+        match wire_type {
+            VARINT => Some(Field::Number(number, varint(&mut message)?)),
+            LENGTH_DELIMITED => {
                 let length = usize::try_from(varint(&mut message)?).ok()?;
                 let (bytes, rest) = message.split_at_checked(length)?;
                 message = rest;

@@ -20,15 +20,17 @@ pub(super) struct EtcdYamlDocument(Map<String, Value>);
 impl EtcdYamlDocument {
     /// Parses the first document of `text`.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        match parse_node(&mut Parser::new_from_str(text), &mut BTreeMap::new(), 0)? {
-            None | Some(Value::Null) => Ok(Self(Map::new())),
-            Some(Value::Object(map)) => Ok(Self(
-                map.into_iter()
-                    .map(|(key, value)| (key.to_lowercase(), value))
-                    .collect(),
-            )),
-            Some(_) => Err("expected `key: value` lines".to_owned()),
-        }
+        let root = parse_node(&mut Parser::new_from_str(text), &mut BTreeMap::new(), 0)?;
+        let settings = match root {
+            None | Some(Value::Null) => Map::new(),
+            Some(Value::Object(settings)) => settings,
+            Some(_) => return Err("expected `key: value` lines".to_owned()),
+        };
+
+        let lowercased = settings
+            .into_iter()
+            .map(|(key, value)| (key.to_lowercase(), value));
+        Ok(Self(lowercased.collect()))
     }
 
     /// Returns the value of a key, unless it is null or empty. A list is joined with commas.
@@ -71,17 +73,11 @@ fn parse_node<'a>(
     if depth > MAX_DEPTH {
         return Err("values are nested too deeply".to_owned());
     }
-    let Some((event, _)) = parser
-        .next()
-        .transpose()
-        .map_err(|error| error.to_string())?
-    else {
+    let Some(next) = parser.next() else {
         return Ok(None);
     };
-    let mut children = || {
-        std::iter::from_fn(|| parse_node(parser, anchors, depth + 1).transpose())
-            .collect::<Result<Vec<_>, _>>()
-    };
+    let (event, _) = next.map_err(|error| error.to_string())?;
+
     let (anchor, value) = match event {
         Event::Nothing | Event::StreamStart | Event::DocumentStart(..) => {
             return parse_node(parser, anchors, depth);
@@ -89,34 +85,53 @@ fn parse_node<'a>(
         Event::StreamEnd | Event::DocumentEnd | Event::SequenceEnd | Event::MappingEnd => {
             return Ok(None);
         }
-        Event::Alias(anchor) => (
-            anchor,
-            anchors
-                .get(&anchor)
-                .cloned()
-                .ok_or("an alias refers to itself")?,
-        ),
-        Event::Scalar(text, style, anchor, tag) => {
-            let is_plain = tag.map_or(style == ScalarStyle::Plain, |tag| tag.suffix != "str");
-            let source = if is_plain && !text.contains('\n') {
-                text.into_owned()
-            } else {
-                quote(&text)
-            };
-            (
-                anchor,
-                if NULLS.contains(&source.as_str()) {
-                    Value::Null
-                } else {
-                    source.into()
-                },
-            )
+        Event::Alias(anchor) => {
+            let value = anchors.get(&anchor).ok_or("an alias refers to itself")?;
+            (anchor, value.clone())
         }
-        Event::SequenceStart(anchor, ..) => (anchor, Value::Array(children()?)),
-        Event::MappingStart(anchor, ..) => (anchor, build_mapping(&children()?)),
+        Event::Scalar(text, style, anchor, tag) => {
+            let is_plain = match tag {
+                Some(tag) => tag.suffix != "str",
+                None => style == ScalarStyle::Plain,
+            };
+            (anchor, scalar_source(&text, is_plain))
+        }
+        Event::SequenceStart(anchor, ..) => {
+            let children = parse_children(parser, anchors, depth + 1)?;
+            (anchor, Value::Array(children))
+        }
+        Event::MappingStart(anchor, ..) => {
+            let children = parse_children(parser, anchors, depth + 1)?;
+            (anchor, build_mapping(&children))
+        }
     };
+
     anchors.insert(anchor, value.clone());
     Ok(Some(value))
+}
+
+/// Reads the nodes up to the end of the current collection.
+fn parse_children<'a>(
+    parser: &mut Parser<'a, StrInput<'a>>,
+    anchors: &mut BTreeMap<usize, Value>,
+    depth: usize,
+) -> Result<Vec<Value>, String> {
+    let mut children = Vec::new();
+    while let Some(child) = parse_node(parser, anchors, depth)? {
+        children.push(child);
+    }
+    Ok(children)
+}
+
+/// Returns a scalar as it is held: null, its verbatim text if it is plain, or else a JSON string.
+fn scalar_source(text: &str, is_plain: bool) -> Value {
+    if !is_plain || text.contains('\n') {
+        return quote(text).into();
+    }
+    if NULLS.contains(&text) {
+        return Value::Null;
+    }
+    text.into()
 }
 
 /// Builds a mapping from alternating keys and values, and expands merge keys.
@@ -124,13 +139,10 @@ fn build_mapping(children: &[Value]) -> Value {
     let mut map = Map::new();
     for [key, value] in children.as_chunks().0 {
         if key == "<<" {
-            map.extend(
-                items(value)
-                    .iter()
-                    .rev()
-                    .filter_map(Value::as_object)
-                    .flat_map(Map::clone),
-            );
+            // The first of several merged mappings takes precedence, so it is applied last.
+            for merged in items(value).iter().rev().filter_map(Value::as_object) {
+                map.extend(merged.clone());
+            }
         } else {
             map.insert(scalar(key).unwrap_or_default(), value.clone());
         }
@@ -140,35 +152,34 @@ fn build_mapping(children: &[Value]) -> Value {
 
 /// Renders `value` as the YAML text that follows `key:` or `-`. `newline` includes the indentation.
 fn render_block(value: &Value, newline: &str) -> String {
-    let entry = |head: &str, value| {
-        format!(
-            "{newline}{head}{}",
-            render_block(value, &format!("{newline}  "))
-        )
+    let render_entry = |head: &str, child| {
+        let child = render_block(child, &format!("{newline}  "));
+        format!("{newline}{head}{child}")
     };
-    let head = |key: &str| {
-        let is_plain = !key.is_empty()
-            && key
-                .chars()
-                .all(|char| char.is_ascii_alphanumeric() || char == '-');
-        if is_plain {
-            format!("{key}:")
-        } else {
-            quote(key) + ":"
-        }
-    };
+
     match value {
         Value::String(source) => format!(" {source}"),
         Value::Array(items) if !items.is_empty() => {
-            items.iter().map(|item| entry("-", item)).collect()
+            items.iter().map(|item| render_entry("-", item)).collect()
         }
         Value::Object(map) if !map.is_empty() => map
             .iter()
-            .map(|(key, value)| entry(&head(key), value))
+            .map(|(key, value)| render_entry(&render_key(key), value))
             .collect(),
+        // The JSON of null and of an empty collection is also valid YAML.
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
             format!(" {value}")
         }
+    }
+}
+
+/// Renders a key with its colon, in quotes if necessary.
+fn render_key(key: &str) -> String {
+    let is_plain_char = |char: char| char.is_ascii_alphanumeric() || char == '-';
+    if !key.is_empty() && key.chars().all(is_plain_char) {
+        format!("{key}:")
+    } else {
+        quote(key) + ":"
     }
 }
 
