@@ -38,35 +38,50 @@ impl ChangeEvents {
         started: Clock,
         now: Instant,
     ) -> Vec<Event> {
-        let id = |change: &ChangeRecord| (change.key(), change.unix_ms);
-        let before = self.known.replace(
-            history
-                .changes
-                .iter()
-                .map(|it| (id(it), it.is_done))
-                .collect(),
-        );
-        let events = history.done().filter_map(|change| {
+        let current = history
+            .changes
+            .iter()
+            .map(|change| (record_id(change), change.is_done))
+            .collect();
+        let previous = self.known.replace(current);
+
+        let mut events = Vec::new();
+        if let Some(recovery) = self.recovery.take() {
+            events.push(recovery);
+        }
+
+        for change in history.done() {
+            // This is zero for a change that was made after this agent started.
             let age_at_start =
                 Duration::from_millis(started.unix_ms().saturating_sub(change.unix_ms));
-            let is_past = match before.as_ref().map(|known| known.get(&id(change))) {
+            let is_past = match &previous {
+                // The first update sees only the stored history.
                 None => true,
-                Some(None) => !age_at_start.is_zero(),
-                Some(Some(false)) => false,
-                Some(Some(true)) => return None,
+                Some(known) => match known.get(&record_id(change)) {
+                    // It has been reported.
+                    Some(true) => continue,
+                    // This agent has seen it in progress.
+                    Some(false) => false,
+                    None => !age_at_start.is_zero(),
+                },
             };
-            let at = started
-                .instant
-                .checked_sub(age_at_start)
-                .filter(|_| is_past)
-                .unwrap_or(now);
-            Some(Event {
+
+            let at = if is_past {
+                started.instant.checked_sub(age_at_start).unwrap_or(now)
+            } else {
+                now
+            };
+            events.push(Event {
                 is_past,
                 ..event(change, agents, at)
-            })
-        });
-        self.recovery.take().into_iter().chain(events).collect()
+            });
+        }
+        events
     }
+}
+
+fn record_id(change: &ChangeRecord) -> RecordId {
+    (change.key(), change.unix_ms)
 }
 
 /// Describes a change. Its texts come from another agent, so they are escaped.
@@ -79,6 +94,7 @@ fn event(change: &ChangeRecord, agents: &Membership, at: Instant) -> Event {
         status: agent.map(|agent| agent.status),
         remark: "",
     };
+
     let action = match change.action {
         ChangeAction::AddLearner => "was added as a learner",
         ChangeAction::AddVoter => "was added as a voter",
@@ -100,6 +116,7 @@ fn event(change: &ChangeRecord, agents: &Membership, at: Instant) -> Event {
         Some(name) => why += &format!("; {name} takes its place"),
         None => {}
     }
+
     let values = [("change", action), ("why", &why), ("cause", &change.cause)];
     let values = values.map(|(name, text)| (name, shown(text).into_owned()));
     let event = Event::new(

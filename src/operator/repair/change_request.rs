@@ -36,15 +36,22 @@ pub(crate) async fn forward(
     (operation, target): (ChangeOperation, ChangeTarget<'_>),
     ticket: Option<u64>,
 ) -> Result<ChangeResponse, ForwardError> {
-    if !target.is_departure(operation, handle.snapshot().about.id) {
+    let removes_local_server = target.is_departure(operation, handle.snapshot().about.id);
+    if !removes_local_server {
         return send_to_leader(handle, (operation, target), ticket).await;
     }
+
     if let Some(link) = &handle.operator.backup.link {
         // The request is repeated, so a full queue loses nothing.
         link.notify_leaving();
     }
     let response = send_to_leader(handle, (operation, target), ticket).await;
-    let obstacle = match response.as_ref().map(|it| (it.verdict, &it.text)) {
+
+    // The status shows why this host cannot leave yet.
+    let obstacle = match response
+        .as_ref()
+        .map(|response| (response.verdict, &response.text))
+    {
         // The server may still refuse the plan, as it did the last one.
         Ok((ChangeResultKind::Plan, _)) => return response,
         Ok((ChangeResultKind::Made | ChangeResultKind::Done, _)) => None,
@@ -55,85 +62,81 @@ pub(crate) async fn forward(
     response
 }
 
+/// Finds the agent that acts for the leader, and sends it the request.
 async fn send_to_leader(
     handle: &Handle,
-    (operation, target): (ChangeOperation, ChangeTarget<'_>),
+    request: (ChangeOperation, ChangeTarget<'_>),
     ticket: Option<u64>,
 ) -> Result<ChangeResponse, ForwardError> {
     let snapshot = handle.snapshot();
-    let send = async |agent: NodeId, ticket| {
-        let response = timeout(
-            LEADER_RESPONSE_TIMEOUT,
-            handle.wish(agent, (operation, target.to_wire()), ticket),
-        );
-        let timed_out = |_| {
-            let member = snapshot.membership.members.get(&agent);
-            ForwardError::TimedOut(
-                member.map_or_else(|| agent.to_string(), |member| member.name.to_string()),
-            )
-        };
-        response
-            .await
-            .map_err(timed_out)?
-            .map_err(ForwardError::Stopped)
-    };
-    // A server that is waiting to join cannot name the leader, but the leader's agent sends its admission status.
-    let by_server = snapshot
+    let reported_leader = snapshot
         .server
         .as_ref()
-        .and_then(|server| server.leader.as_ref()?.id);
-    let leader = by_server.or(snapshot.founding.admits);
-    let is_working = |id: &NodeId| {
-        snapshot
-            .membership
-            .members
-            .get(id)
-            .is_some_and(|it| it.status.is_active())
-    };
-    if let Some(leader) = leader.filter(is_working) {
-        return send(leader, ticket).await;
+        .and_then(|server| server.leader.as_ref());
+
+    // A server that is waiting to join cannot name the leader, but the leader's agent sends its admission status.
+    let leader_agent = reported_leader
+        .and_then(|leader| leader.id)
+        .or(snapshot.founding.admits);
+    if let Some(agent) = leader_agent
+        && let Some(member) = snapshot.membership.members.get(&agent)
+        && member.status.is_active()
+    {
+        return send_to_agent(handle, &snapshot, agent, request, ticket).await;
     }
+
     // If the leader has no agent, another voter's takes over. A stopped server cannot name the leader at all, and some
     // removals begin by stopping it.
-    let has_leader = leader.is_some()
-        || snapshot
-            .server
-            .as_ref()
-            .is_some_and(|server| server.leader.is_some());
-    if has_leader || handle.operator.repair.get().server_health.state == LocalServerState::Down {
-        for voter in running_voters(&snapshot)
-            .into_iter()
-            .filter(|id| has_leader || *id != snapshot.about.id)
-        {
-            // Only a dry run shows who leads: any other agent would refuse the ticket as unknown.
-            let plan = send(voter, None).await?;
-            if plan.is_from_leader() {
-                return if ticket.is_some() {
-                    send(voter, ticket).await
-                } else {
-                    Ok(plan)
-                };
-            }
+    let has_leader = leader_agent.is_some() || reported_leader.is_some();
+    if !has_leader && handle.operator.repair.get().server_health.state != LocalServerState::Down {
+        return Err(ForwardError::NoLeader);
+    }
+
+    for voter in running_voters(&snapshot) {
+        if !has_leader && voter == snapshot.about.id {
+            continue;
         }
+
+        // Only a dry run shows who leads: any other agent would refuse the ticket as unknown.
+        let plan = send_to_agent(handle, &snapshot, voter, request, None).await?;
+        if !plan.is_from_leader() {
+            continue;
+        }
+        if ticket.is_none() {
+            return Ok(plan);
+        }
+        return send_to_agent(handle, &snapshot, voter, request, ticket).await;
     }
     Err(ForwardError::NoLeader)
 }
 
+async fn send_to_agent(
+    handle: &Handle,
+    snapshot: &Snapshot,
+    agent: NodeId,
+    (operation, target): (ChangeOperation, ChangeTarget<'_>),
+    ticket: Option<u64>,
+) -> Result<ChangeResponse, ForwardError> {
+    let request = handle.wish(agent, (operation, target.to_wire()), ticket);
+    let Ok(response) = timeout(LEADER_RESPONSE_TIMEOUT, request).await else {
+        let name = match snapshot.membership.members.get(&agent) {
+            Some(member) => member.name.to_string(),
+            None => agent.to_string(),
+        };
+        return Err(ForwardError::TimedOut(name));
+    };
+    response.map_err(ForwardError::Stopped)
+}
+
 /// Returns the live agents of the voters whose servers are up.
 fn running_voters(snapshot: &Snapshot) -> Vec<NodeId> {
-    let is_voter = |id| {
-        snapshot
-            .founding
-            .cluster
-            .as_ref()
-            .is_some_and(|cluster| cluster.has_voter(id))
+    let Some(cluster) = &snapshot.founding.cluster else {
+        return Vec::new();
     };
-    let running = snapshot
+    snapshot
         .membership
         .active()
-        .filter(|agent| agent.founding.server_up == Some(true));
-    running
+        .filter(|agent| agent.founding.server_up == Some(true) && cluster.has_voter(agent.id))
         .map(|agent| agent.id)
-        .filter(|id| is_voter(*id))
         .collect()
 }

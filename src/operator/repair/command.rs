@@ -123,20 +123,23 @@ async fn execute_change(
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let (until, elected_by) = (now() + args.timeout, now() + ELECTION_TIMEOUT);
+    let until = now() + args.timeout;
+    let elected_by = now() + ELECTION_TIMEOUT;
+
     let node = match args.node.parse() {
         Ok(id) => api::former_id::resolve(&client.get_json("/v1/members").await?, id).to_string(),
         Err(_) => args.node,
     };
-    let i_will_lose_data = args.i_will_lose_data;
     let mut request = VoterChangeSession {
-        i_will_lose_data,
+        i_will_lose_data: args.i_will_lose_data,
         ..VoterChangeSession::new(&client, verb, node)
     };
+
     let mut message = String::new();
     // Set once the user has confirmed the plan.
     let mut has_begun = false;
     loop {
+        // A request without a ticket only asks for the plan of the next step.
         let result = request.send(None).await;
         let response = match result {
             Ok(response) => response,
@@ -160,6 +163,7 @@ async fn execute_change(
             }
             Err(error) => return report_refusal(error, output),
         };
+
         match (response.verdict, response.ticket) {
             (VoterChangeStatus::Done, _) => break,
             (VoterChangeStatus::Plan, Some(ticket)) => {
@@ -170,6 +174,7 @@ async fn execute_change(
                     }
                     has_begun = true;
                 }
+
                 request.accept_plan(response.newcomer).await;
                 match request.send(Some(ticket)).await {
                     Ok(made) => {
@@ -183,9 +188,11 @@ async fn execute_change(
                 print_progress(format!("waiting: {}", response.text), &mut message, output)?;
             }
         }
+
         if now() >= until {
             let timeout = humantime::format_duration(args.timeout);
-            let advice = "any change already started continues: see `chronik-agent voters` or `chronik-agent status`";
+            let advice = "any change already started continues: see `chronik-agent voters` or \
+                          `chronik-agent status`";
             writeln!(output.err, "timed out after {timeout}; {advice}")?;
             return Ok(Outcome::TimedOut);
         }
@@ -238,48 +245,55 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
     if !args.i_will_lose_data {
         writeln!(
             output.err,
-            "any writes that the server of {} has not received will be lost: keep the most up-to-date server, which \
-             `chronik-agent status` names, and confirm with --i-will-lose-data",
+            "any writes that the server of {} has not received will be lost: keep the most \
+             up-to-date server, which `chronik-agent status` names, and confirm with \
+             --i-will-lose-data",
             args.keep
         )?;
         return Ok(Outcome::Failed);
     }
+
     writeln!(
         output.err,
-        "The cluster is rebuilt from the data of {}, unless its backup store knows a more advanced copy; any writes \
-         that this data lacks are lost. Every other server joins as a new member once its data is moved aside, which \
-         `exec` does if there is a gossip key.\n\
-         First verify on the other hosts that their servers are stopped. This host may be the one that is cut off, and \
-         two clusters would then accept writes.",
+        "The cluster is rebuilt from the data of {}, unless its backup store knows a more \
+         advanced copy; any writes that this data lacks are lost. Every other server joins as a \
+         new member once its data is moved aside, which `exec` does if there is a gossip key.\n\
+         First verify on the other hosts that their servers are stopped. This host may be the \
+         one that is cut off, and two clusters would then accept writes.",
         args.keep
     )?;
+
     let before = status(&client).await;
-    if before
+    let is_given_up = before
         .iter()
-        .flat_map(|it| &it.problems)
-        .any(|it| it.code == "cluster_given_up")
-    {
+        .flat_map(|status| &status.problems)
+        .any(|problem| problem.code == "cluster_given_up");
+    if is_given_up {
         writeln!(
             output.err,
-            "Warning: this data is from before the last recovery. The later cluster stops, and its writes are not carried over."
+            "Warning: this data is from before the last recovery. The later cluster stops, \
+             and its writes are not carried over."
         )?;
     }
-    let old = before.and_then(|it| it.cluster_id);
+    let old = before.and_then(|status| status.cluster_id);
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
+
     let request = RecoverRequest {
         keep: args.keep.clone(),
         i_will_lose_data: true,
     };
-    match client
+    let response = client
         .post_slow::<Voters>("/v1/voters/recover", &request)
-        .await
-    {
+        .await;
+    match response {
+        // This kind of server recovers without a restart.
         Ok(voters) if recovery_method(&voters) == Some(Recovery::Running) => {}
         Ok(_) => writeln!(
             output.err,
-            "unless `exec` restarts the server of {} by itself, stop it and start it through `chronik-agent exec` now",
+            "unless `exec` restarts the server of {} by itself, stop it and start it \
+             through `chronik-agent exec` now",
             args.keep
         )?,
         Err(ClientError::Refused {
@@ -296,6 +310,7 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
         }
         Err(error) => return report_refusal(error, output),
     }
+
     wait_for_recovery(&client, old, args.timeout, output).await
 }
 
@@ -311,39 +326,48 @@ async fn wait_for_recovery(
     timeout: Duration,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
-    let (until, mut was_closed) = (now() + timeout, false);
+    let until = now() + timeout;
+    // Set once the backup store has shown a recovery in progress.
+    let mut has_seen_recovery = false;
+
     while now() < until {
-        let (voters, status): (Voters, _) =
-            (client.get_json("/v1/voters").await?, status(client).await);
-        let is_new = status
+        let voters: Voters = client.get_json("/v1/voters").await?;
+        let status = status(client).await;
+        let has_successor = status
             .as_ref()
-            .is_some_and(|it| it.cluster_id != old && it.writable == Some(true));
-        let store = status.and_then(|it| it.backup);
-        if is_new || voters.leader.is_some() && voters.members.len() == 1 {
-            if let Some(recovery) = store.and_then(|it| it.last_recovery).filter(|_| was_closed) {
+            .is_some_and(|status| status.cluster_id != old && status.writable == Some(true));
+        let leads_alone = voters.leader.is_some() && voters.members.len() == 1;
+        let store = status.and_then(|status| status.backup);
+
+        if has_successor || leads_alone {
+            if has_seen_recovery && let Some(recovery) = store.and_then(|store| store.last_recovery)
+            {
                 writeln!(output.err, "{}", shown(&recovery.message))?;
             }
             writeln!(output.out, "done")?;
             return Ok(Outcome::Done);
         }
-        if was_closed
-            && store
-                .as_ref()
-                .is_some_and(|it| !it.recovering && it.recorded_cluster_id == old)
-        {
-            writeln!(
-                output.err,
-                "the recovery was cancelled: `chronik-agent status` shows whether the cluster has a leader"
-            )?;
-            return Ok(Outcome::Failed);
+
+        if let Some(store) = store {
+            if store.recovering {
+                has_seen_recovery = true;
+            } else if has_seen_recovery && store.recorded_cluster_id == old {
+                writeln!(
+                    output.err,
+                    "the recovery was cancelled: `chronik-agent status` shows whether the \
+                     cluster has a leader"
+                )?;
+                return Ok(Outcome::Failed);
+            }
         }
-        was_closed |= store.is_some_and(|it| it.recovering);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     let timeout = humantime::format_duration(timeout);
     writeln!(
         output.err,
-        "timed out after {timeout}: the recovery continues; `chronik-agent status` says what it waits for"
+        "timed out after {timeout}: the recovery continues; `chronik-agent status` says what it \
+         waits for"
     )?;
     Ok(Outcome::TimedOut)
 }
@@ -386,11 +410,13 @@ impl<'a> VoterChangeSession<'a> {
     /// Returns the member list, if the local server has a leader.
     async fn members(&self) -> Option<Vec<Member>> {
         let voters: Voters = self.client.get_json("/v1/voters").await.ok()?;
-        voters.leader.map(|_| voters.members)
+        voters.leader.is_some().then_some(voters.members)
     }
 
+    /// Returns true if the request's `node` is the name, the member id or the agent's id of `member`.
     fn names(&self, member: &Member) -> bool {
-        [&member.name, &member.member].contains(&&self.node)
+        member.name == self.node
+            || member.member == self.node
             || member.id.is_some_and(|id| id.to_string() == self.node)
     }
 
@@ -398,13 +424,9 @@ impl<'a> VoterChangeSession<'a> {
     async fn accept_plan(&mut self, replacement: Option<String>) {
         self.replacement = replacement;
         if self.operation == "remove" && self.member.is_none() {
-            let named = self
-                .members()
-                .await
-                .into_iter()
-                .flatten()
-                .find(|it| self.names(it));
-            self.member = named.map(|it| it.member);
+            let members = self.members().await.unwrap_or_default();
+            let named = members.into_iter().find(|listed| self.names(listed));
+            self.member = named.map(|listed| listed.member);
         }
     }
 
@@ -415,17 +437,17 @@ impl<'a> VoterChangeSession<'a> {
         };
         self.members()
             .await
-            .is_some_and(|members| members.iter().all(|it| it.member != *member))
+            .is_some_and(|members| members.iter().all(|listed| listed.member != *member))
     }
 
     /// Continues a `voters replace` command after its request to remove the old voter timed out. If the member list
     /// shows that the voter was removed anyway, the next request adds the replacement server.
     async fn switch_to_add_if_removed(&mut self) {
-        if self
-            .members()
-            .await
-            .is_some_and(|members| !members.iter().any(|it| self.names(it)))
-        {
+        let Some(members) = self.members().await else {
+            return;
+        };
+        let is_listed = members.iter().any(|listed| self.names(listed));
+        if !is_listed {
             self.switch_to_add(self.replacement.clone());
         }
     }
@@ -433,8 +455,12 @@ impl<'a> VoterChangeSession<'a> {
     /// Switches a `replace` request to adding `joiner`, once the old voter has been removed. The consent covered only that
     /// voter's data.
     fn switch_to_add(&mut self, joiner: Option<String>) {
-        if let Some(joiner) = joiner.filter(|_| self.operation == "replace") {
-            (self.operation, self.node, self.i_will_lose_data) = ("add", joiner, false);
+        if self.operation == "replace"
+            && let Some(joiner) = joiner
+        {
+            self.operation = "add";
+            self.node = joiner;
+            self.i_will_lose_data = false;
         }
     }
 }
@@ -496,7 +522,10 @@ pub(crate) async fn remove_local_server(
 ) -> Result<bool, CliError> {
     let until = now() + timeout;
     let request = VoterChangeSession::new(client, "remove", myself.to_string());
-    let (mut plan, mut message) = (String::new(), String::new());
+    // The last lines printed, which are not repeated.
+    let mut plan = String::new();
+    let mut message = String::new();
+
     loop {
         match request.send(None).await {
             Ok(VoterChangeResponse {
@@ -520,6 +549,7 @@ pub(crate) async fn remove_local_server(
             }
             Err(error) => print_wait(error, &mut message, output)?,
         }
+
         if now() >= until {
             return Ok(false);
         }

@@ -23,10 +23,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Publishes the stored ejections. It must precede the event loop.
 pub(crate) fn restore(handle: &Handle, state_dir: &Path) {
     let stored = ejected_members::load(state_dir);
-    handle.operator.repair.state.update(|it| {
-        it.absent.unmanaged.ejected = stored.members.clone();
+    handle.operator.repair.state.update(|state| {
+        state.absent.unmanaged.ejected = stored.members.clone();
         // The result of an earlier `eject` on this host must be overwritten, or the next one might print it.
-        it.absent.stored = stored.unaware_hosts.is_none().then_some(stored.members);
+        state.absent.stored = if stored.unaware_hosts.is_some() {
+            None
+        } else {
+            Some(stored.members)
+        };
     });
 }
 
@@ -35,13 +39,17 @@ pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) -> Infallible {
     let repair = &handle.operator.repair;
     let mut changes = repair.state.subscribe();
     loop {
-        let is_unsaved =
-            changes.wait_for(|it| it.absent.stored.as_ref() != Some(&it.absent.unmanaged.ejected));
+        let is_unsaved = changes.wait_for(|state| {
+            state.absent.stored.as_ref() != Some(&state.absent.unmanaged.ejected)
+        });
         drop(is_unsaved.await);
 
         let ejected = repair.get().absent.unmanaged.ejected.clone();
-        if save(&handle, &state_dir, ejected.clone(), None).await {
-            repair.state.update(|it| it.absent.stored = Some(ejected));
+        let is_saved = save(&handle, &state_dir, ejected.clone(), None).await;
+        if is_saved {
+            repair
+                .state
+                .update(|state| state.absent.stored = Some(ejected));
         } else {
             sleep(RETRY_INTERVAL).await;
         }
@@ -54,7 +62,7 @@ pub(crate) async fn announce(handle: Handle, state_dir: PathBuf) {
         return;
     }
     let repair = &handle.operator.repair;
-    repair.state.update(|it| it.absent.is_ejecting = true);
+    repair.state.update(|state| state.absent.is_ejecting = true);
     systemd::ask_for_time(
         "telling the other agents of the ejection",
         2 * ANNOUNCEMENT_TIMEOUT,
@@ -77,6 +85,7 @@ pub(crate) async fn announce(handle: Handle, state_dir: PathBuf) {
     save(&handle, &state_dir, ejected, Some(unaware)).await;
 }
 
+/// Returns the names of the hosts whose agents have yet to store this host's ejection.
 fn unaware_hosts(handle: &Handle) -> Vec<String> {
     let snapshot = handle.snapshot();
     let voters = snapshot

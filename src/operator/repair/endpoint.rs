@@ -1,7 +1,10 @@
 //! Handles `GET /v1/voters` and `POST /v1/voters/{add,remove,replace}`, which list and change the server
 //! cluster's membership.
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+};
 
 use axum::{
     body::Body,
@@ -10,7 +13,6 @@ use axum::{
     response::Response,
 };
 use chronik_core::{
-    bootstrap::Cluster,
     membership::former_id,
     membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind, ChangeTarget},
     node::Role,
@@ -36,7 +38,7 @@ use crate::{
         },
         state::Api,
     },
-    servers::{LocalServerState, PolledServerStatus, ServerHealth},
+    servers::{LocalServerState, PolledServerStatus},
     snapshot::Snapshot,
     storage::removal_record,
 };
@@ -56,6 +58,8 @@ pub(crate) async fn get(
     let snapshot = api.snapshot(&query, index).await?;
     let voters = build_voters_response(&api.handle, &snapshot)?;
     let response = IndexedResponse::new(&snapshot, index(&snapshot), json(&voters));
+
+    // These can change while the index stays the same, so the ETag must cover them.
     let unindexed = (
         voters.data_lost.len(),
         &voters.versions,
@@ -72,12 +76,8 @@ pub(crate) async fn add(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    forward_change_request(
-        &api,
-        ChangeOperation::Add,
-        read_json(&headers, body, CHANGE_BODY_HINT).await?,
-    )
-    .await
+    let request = read_json(&headers, body, CHANGE_BODY_HINT).await?;
+    forward_change_request(&api, ChangeOperation::Add, request).await
 }
 
 pub(crate) async fn remove(
@@ -85,12 +85,8 @@ pub(crate) async fn remove(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    forward_change_request(
-        &api,
-        ChangeOperation::Remove,
-        read_json(&headers, body, CHANGE_BODY_HINT).await?,
-    )
-    .await
+    let request = read_json(&headers, body, CHANGE_BODY_HINT).await?;
+    forward_change_request(&api, ChangeOperation::Remove, request).await
 }
 
 pub(crate) async fn replace(
@@ -98,25 +94,20 @@ pub(crate) async fn replace(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    forward_change_request(
-        &api,
-        ChangeOperation::Replace,
-        read_json(&headers, body, CHANGE_BODY_HINT).await?,
-    )
-    .await
+    let request = read_json(&headers, body, CHANGE_BODY_HINT).await?;
+    forward_change_request(&api, ChangeOperation::Replace, request).await
 }
 
 /// Returns an explanation if the agent cannot tell whether the local server is up: either the last poll's error, or
 /// that there has been no poll yet. Otherwise returns `None`.
 pub(crate) fn describe_unknown_state(api: &Api, seen: &PolledServerStatus) -> Option<String> {
-    let is_unknown =
-        api.handle.operator.repair.get().server_health.state == LocalServerState::Unknown;
-    is_unknown.then(|| {
-        seen.troubles
-            .first()
-            .map_or("the server has not been polled yet; retry", String::as_str)
-            .to_owned()
-    })
+    if api.handle.operator.repair.get().server_health.state != LocalServerState::Unknown {
+        return None;
+    }
+    match seen.troubles.first() {
+        Some(problem) => Some(problem.clone()),
+        None => Some("the server has not been polled yet; retry".to_owned()),
+    }
 }
 
 /// Forwards a membership change request to the leader's agent and returns its response.
@@ -139,6 +130,7 @@ async fn forward_change_request(
         accepts_data_loss: request.i_will_lose_data,
     };
     let removes_local_server = target.is_departure(operation, snapshot.about.id);
+
     let response = change_request::forward(&api.handle, (operation, target), request.ticket).await;
     let ChangeResponse {
         verdict,
@@ -147,6 +139,7 @@ async fn forward_change_request(
         newcomer: joiner,
         ..
     } = response.map_err(|error| describe_forward_error(api, seen, error))?;
+
     // After `leave --for-good`, the agent may stop before it sees the new voter list.
     if removes_local_server && verdict == ChangeResultKind::Made {
         let written = removal_record::write(&api.shared.configuration.now().config);
@@ -155,6 +148,7 @@ async fn forward_change_request(
             .repair
             .record_write(removal_record::SUBJECT, &written);
     }
+
     let verdict = match verdict {
         ChangeResultKind::Done => VoterChangeStatus::Done,
         ChangeResultKind::Plan => VoterChangeStatus::Plan,
@@ -176,12 +170,15 @@ fn require_server_status(snapshot: &Snapshot) -> Result<&PolledServerStatus, Pro
         .is_some_and(|me| me.role == Role::Observer)
     {
         return Err(Problem::conflict(
-            &"this agent is an observer, and only the servers' agents manage voters: see `chronik-agent servers`",
+            &"this agent is an observer, and only the servers' agents manage voters: \
+              see `chronik-agent servers`",
         ));
     }
+
     snapshot.server.as_deref().ok_or_else(|| {
         Problem::conflict(
-            &"this agent does not manage a server: start it with --server, or use an agent that has that flag",
+            &"this agent does not manage a server: start it with --server, or use an agent \
+              that has that flag",
         )
     })
 }
@@ -192,8 +189,8 @@ fn describe_forward_error(api: &Api, seen: &PolledServerStatus, error: ForwardEr
             let server = &seen.server;
             let detail = describe_unknown_state(api, seen).unwrap_or_else(|| {
                 format!(
-                    "{server} knows no leader, or the leader has no agent: start a majority of the voters, each with \
-                     its agent"
+                    "{server} knows no leader, or the leader has no agent: start a majority of \
+                     the voters, each with its agent"
                 )
             });
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
@@ -214,13 +211,48 @@ pub(crate) fn build_voters_response(
     snapshot: &Snapshot,
 ) -> Result<VotersResponse, Problem> {
     let seen = require_server_status(snapshot)?;
+    let voters = list_voters(snapshot, seen);
+    let health = handle.operator.repair.get().server_health.clone();
+    let data_lost = handle
+        .status(snapshot)
+        .problems
+        .into_iter()
+        .filter(|problem| problem.code == "data_lost")
+        .filter_map(|problem| problem.node.zip(problem.fix))
+        .collect();
+
+    let mut versions = BTreeMap::new();
+    let mut cluster_version = None;
+    if let Some((verdict, _)) = &handle.operator.repair.get().verdict.current {
+        for member in &verdict.members {
+            if let Some(version) = &member.version {
+                versions.insert(member.name.clone(), version.clone());
+            }
+        }
+        cluster_version = verdict.cluster_version.map(|version| version.to_string());
+    }
+
+    Ok(VotersResponse {
+        versions,
+        cluster_version,
+        data_lost,
+        voters,
+        state: Some(health.state),
+        troubles: seen.troubles.clone(),
+        unknown: health.unknown,
+        replication_pending: health.replication_pending,
+    })
+}
+
+/// Lists the members and the waiting servers of the last poll.
+fn list_voters(snapshot: &Snapshot, seen: &PolledServerStatus) -> Voters {
     // Other agents may have reported a newer voter list than the local server has applied. If so, count its voters too.
-    let is_newer = |cluster: &&Cluster| {
+    let newer_list = snapshot.founding.cluster.as_ref().filter(|cluster| {
         seen.applied
             .is_some_and(|applied| cluster.config_index > applied)
-    };
-    let newer = snapshot.founding.cluster.as_ref().filter(is_newer);
-    let has_vote = |id| newer.is_some_and(|cluster| cluster.has_voter(id));
+    });
+    let has_vote = |id| newer_list.is_some_and(|cluster| cluster.has_voter(id));
+
     let members = seen.members.iter().map(|member| Member {
         member: member.member.clone(),
         name: member.name.clone(),
@@ -235,46 +267,13 @@ pub(crate) fn build_voters_response(
         code: wait.code.to_owned(),
         message: wait.message.clone(),
     });
-    let voters = Voters {
+
+    Voters {
         index: index(snapshot),
         server: seen.server.clone(),
         answers: seen.answers,
         leader: bootstrap::to_api_driver(seen).leader,
         members: members.collect(),
         waits: waits.collect(),
-    };
-    let ServerHealth {
-        state,
-        unknown,
-        replication_pending,
-        ..
-    } = handle.operator.repair.get().server_health.clone();
-    let data_lost = handle
-        .status(snapshot)
-        .problems
-        .into_iter()
-        .filter(|problem| problem.code == "data_lost");
-    let verdict = handle
-        .operator
-        .repair
-        .get()
-        .verdict
-        .current
-        .clone()
-        .map(|(verdict, _)| verdict);
-    let judged = verdict.iter().flat_map(|it| &it.members);
-    Ok(VotersResponse {
-        versions: judged
-            .filter_map(|it| Some((it.name.clone(), it.version.clone()?)))
-            .collect(),
-        cluster_version: verdict.and_then(|it| Some(it.cluster_version?.to_string())),
-        data_lost: data_lost
-            .filter_map(|problem| problem.node.zip(problem.fix))
-            .collect(),
-        voters,
-        state: Some(state),
-        troubles: seen.troubles.clone(),
-        unknown,
-        replication_pending,
-    })
+    }
 }

@@ -18,39 +18,45 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Gives the stored history to the state machine, if it is about the node's cluster.
 pub(crate) fn restore(machine: &mut Machine, state_dir: &Path, now: Instant) {
     let history = membership_history::load(state_dir);
-    if history.cluster_id
-        == machine
-            .founding()
-            .cluster
-            .as_ref()
-            .map(|cluster| cluster.id)
-    {
-        machine.council().replica().update(
-            Update {
-                history,
-                ..Update::default()
-            },
-            now,
-        );
+    let cluster_id = machine
+        .founding()
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.id);
+    if history.cluster_id != cluster_id {
+        return;
     }
+
+    let update = Update {
+        history,
+        ..Update::default()
+    };
+    machine.council().replica().update(update, now);
 }
 
 /// Saves the history whenever it changes.
 pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) {
+    let repair = &handle.operator.repair;
     let mut saved = History::default();
-    while handle
-        .wait_for(|_| handle.operator.repair.get().shared.history != saved)
-        .await
-        .is_ok()
-    {
-        saved = handle.operator.repair.get().shared.history.clone();
-        let (history, dir) = (saved.clone(), state_dir.clone());
-        if history.size.is_some()
-            && let Ok(Err(error)) =
-                tokio::task::spawn_blocking(move || membership_history::save(&dir, history)).await
-        {
+    loop {
+        let changed = handle.wait_for(|_| repair.get().shared.history != saved);
+        if changed.await.is_err() {
+            return;
+        }
+
+        saved = repair.get().shared.history.clone();
+        if saved.size.is_none() {
+            continue;
+        }
+
+        let history = saved.clone();
+        let dir = state_dir.clone();
+        let written =
+            tokio::task::spawn_blocking(move || membership_history::save(&dir, history)).await;
+        if let Ok(Err(error)) = written {
             tracing::debug!(%error, "cannot save the history of membership changes");
             tokio::time::sleep(RETRY_INTERVAL).await;
+            // The history now looks changed, so the write is repeated.
             saved = History::default();
         }
     }

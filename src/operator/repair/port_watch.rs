@@ -19,8 +19,8 @@ pub(crate) async fn watch(handle: Handle) -> Infallible {
 
         // An agent that knows its cluster has nothing to do until the event loop names some addresses.
         if handle.snapshot().founding.cluster.is_some() {
-            let has_work = changes.wait_for(|it| {
-                !it.absent.addresses.is_empty() || !it.absent.unmanaged.listening.is_empty()
+            let has_work = changes.wait_for(|state| {
+                !state.absent.addresses.is_empty() || !state.absent.unmanaged.listening.is_empty()
             });
             drop(has_work.await);
         }
@@ -42,9 +42,10 @@ pub(crate) async fn refresh(handle: &Handle) {
         .operator
         .repair
         .state
-        .update(|it| it.absent.unmanaged.listening = listening);
+        .update(|state| state.absent.unmanaged.listening = listening);
 }
 
+/// Returns the addresses to check, which are none unless some kind of recovery is possible.
 fn addresses(handle: &Handle) -> BTreeSet<String> {
     let repair = handle.operator.repair.get();
     let store = handle
@@ -60,11 +61,12 @@ fn addresses(handle: &Handle) -> BTreeSet<String> {
         return repair.absent.addresses.clone();
     }
 
+    // This agent knows no cluster, but the store's record may.
     let is_recorded = store.is_some_and(|link| {
         link.state()
             .record
             .as_ref()
-            .is_some_and(|it| !it.members.is_empty())
+            .is_some_and(|record| !record.members.is_empty())
     });
     if is_recorded {
         seed_addresses(handle)
@@ -82,8 +84,13 @@ fn seed_addresses(handle: &Handle) -> BTreeSet<String> {
     let peer = endpoints
         .iter()
         .find(|(name, _)| name.as_str().contains("peer"));
-    let address = peer.or(endpoints.iter().next()).map(|(_, address)| address);
-    let Some(port) = address.and_then(|it| it.rsplit_once(':')?.1.parse::<u16>().ok()) else {
+    let Some((_, address)) = peer.or(endpoints.first_key_value()) else {
+        return BTreeSet::new();
+    };
+    let Some(port) = address
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse::<u16>().ok())
+    else {
         return BTreeSet::new();
     };
 

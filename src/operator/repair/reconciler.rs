@@ -84,11 +84,10 @@ pub(crate) struct LocalServer {
 impl LocalServer {
     /// Returns the connection to the local server, if `--server` is set.
     pub(crate) fn new(config: &Config, settings: &Settings) -> Option<Self> {
-        let (server, own, link) = (
-            config.server.as_ref()?,
-            &settings.metadata.endpoints,
-            StatusLink::default(),
-        );
+        let server = config.server.as_ref()?;
+        let own = &settings.metadata.endpoints;
+        let link = StatusLink::default();
+
         let driver = if let ServerFlag::Hooks(dir) = server {
             hooks_driver(dir, own, link.clone(), config.flags.server_timeout())
         } else {
@@ -159,17 +158,19 @@ impl Reconciler {
             format!("{}={}", driver.kind().word(), driver.place())
         };
         // A poll runs up to two hooks.
-        let hooks = if driver.kind() == Kind::Hooks {
+        let hooks_timeout = if driver.kind() == Kind::Hooks {
             2 * config.flags.server_timeout()
         } else {
             Duration::ZERO
         };
+
         let settings = SettingsWatch::load(config.state_dir.clone());
         handle
             .operator
             .repair
             .state
-            .update(|it| it.server_health.settings = settings.tag(&handle.snapshot()));
+            .update(|state| state.server_health.settings = settings.tag(&handle.snapshot()));
+
         Self {
             applier: ChangeApplier::new(
                 driver.clone(),
@@ -181,7 +182,7 @@ impl Reconciler {
             error_log: ServerErrorLog::new(server.clone()),
             status: PolledServerStatus::unasked(server, driver.user()),
             port: PortWatch::new(&driver.place(), reports),
-            poll_timeout: POLL_TIMEOUT + hooks,
+            poll_timeout: POLL_TIMEOUT + hooks_timeout,
             driver,
             own_endpoints: own,
             cluster_name: config.cluster.clone(),
@@ -198,12 +199,8 @@ impl Reconciler {
 
     /// Polls the server and handles membership change requests until the agent stops.
     pub(crate) async fn run(mut self) {
-        if self
-            .handle
-            .see(self.status.clone(), false, None)
-            .await
-            .is_err()
-        {
+        let published = self.handle.see(self.status.clone(), false, None).await;
+        if published.is_err() {
             return;
         }
         while self.run_round().await.is_ok() {}
@@ -215,6 +212,7 @@ impl Reconciler {
         self.poll_server().await?;
         self.applier.notify_second_voter().await?;
         data_loss::check(&self.handle).await?;
+
         let pause = self
             .applier
             .interval
@@ -246,6 +244,7 @@ impl Reconciler {
             accepts_data_loss,
             requester: requester.agent(self.handle.snapshot().about.id),
         };
+
         let until = now() + PROOF_TIMEOUT;
         loop {
             let (result, awaits_proof) = match self.poll_for_request().await {
@@ -257,6 +256,7 @@ impl Reconciler {
                 }
                 Err(result) => (Some(result), false),
             };
+
             let result = result.unwrap_or_else(ChangeResult::not_leader);
             if !awaits_proof || now() >= until {
                 return requester.respond(result, &self.handle).await;
@@ -265,15 +265,20 @@ impl Reconciler {
         }
     }
 
+    /// Polls the server through its driver, and adds what the agents know about its members.
     async fn query_server(&self) -> Result<ServerPollResult, ServerRequestError> {
-        let late = |_| Err(self.error(Fault::Silent(self.poll_timeout)));
         let before = self.handle.snapshot();
         self.driver
             .observe_agents(before.founding.cluster.as_ref(), &before.membership);
-        let known: Vec<_> = before.founding.holders.keys().cloned().collect();
-        let mut response = tokio::time::timeout(self.poll_timeout, self.driver.ask_among(&known))
-            .await
-            .unwrap_or_else(late)?;
+        let known_ids: Vec<_> = before.founding.holders.keys().cloned().collect();
+
+        let polled =
+            tokio::time::timeout(self.poll_timeout, self.driver.ask_among(&known_ids)).await;
+        let Ok(result) = polled else {
+            return Err(self.error(Fault::Silent(self.poll_timeout)));
+        };
+        let mut response = result?;
+
         let snapshot = self.handle.snapshot();
         self.driver
             .recognise(&mut response, &mut snapshot.founding.holders.keys());
@@ -288,91 +293,88 @@ impl Reconciler {
     async fn poll_server(&mut self) -> Result<(), Stopped> {
         let polled = self.query_server().await;
         let snapshot = self.handle.snapshot();
-        let has_lost_data = self
-            .handle
-            .operator
-            .repair
-            .get()
-            .data_loss
-            .voters(&snapshot)
-            .contains(&snapshot.about.id);
-        let health = |state| ServerHealth {
-            state,
+        let response = match polled {
+            Ok(response) => response,
+            Err(error) => return self.handle_poll_error(&error, &snapshot).await,
+        };
+
+        if let Some((state, problem)) = self.verifier(&response, &snapshot).rejection() {
+            let health = ServerHealth {
+                state,
+                ..ServerHealth::default()
+            };
+            return self.handle_failed_poll(health, problem, true).await;
+        }
+        self.handle_response(response, &snapshot).await
+    }
+
+    /// Decides whether `error` shows that the server is down or leaves its state unknown, and records the failed poll.
+    async fn handle_poll_error(
+        &mut self,
+        error: &ServerRequestError,
+        snapshot: &Snapshot,
+    ) -> Result<(), Stopped> {
+        let lost_voters = self.handle.operator.repair.get().data_loss.voters(snapshot);
+        let has_lost_data = lost_voters.contains(&snapshot.about.id);
+        let kind = self.driver.kind();
+
+        if self.may_be_slow(&error.fault) {
+            let health = ServerHealth {
+                state: LocalServerState::Unknown,
+                has_timed_out: true,
+                ..ServerHealth::default()
+            };
+            let problem = self.driver.explain(error);
+            return self.handle_failed_poll(health, problem, true).await;
+        }
+
+        if error.fault.is_inconclusive() {
+            self.report_locked_out_server(snapshot).await?;
+            let problem = format!(
+                "{}; the server's state is unknown until this is fixed",
+                self.driver.explain(error)
+            );
+            let health = ServerHealth {
+                state: LocalServerState::Unknown,
+                is_login_refused: matches!(error.fault, Fault::Secret(_))
+                    && kind.properties().serves_if_login_refused,
+                ..ServerHealth::default()
+            };
+            return self.handle_failed_poll(health, problem, true).await;
+        }
+
+        let health = ServerHealth {
+            state: LocalServerState::Down,
+            has_timed_out: matches!(error.fault, Fault::Silent(_)),
             ..ServerHealth::default()
         };
-        match polled {
-            Ok(response) => match self.verifier(&response, &snapshot).rejection() {
-                Some((state, problem)) => {
-                    self.handle_failed_poll(health(state), problem, true).await
-                }
-                None => self.handle_response(response, &snapshot).await,
-            },
-            Err(error) if self.may_be_slow(&error.fault) => {
-                let slow = ServerHealth {
-                    has_timed_out: true,
-                    ..health(LocalServerState::Unknown)
-                };
-                self.handle_failed_poll(slow, self.driver.explain(&error), true)
-                    .await
-            }
-            Err(error) if error.fault.is_inconclusive() => {
-                self.report_locked_out_server(&snapshot).await?;
-                let problem = format!(
-                    "{}; the server's state is unknown until this is fixed",
-                    self.driver.explain(&error)
-                );
-                let is_login_refused = matches!(error.fault, Fault::Secret(_))
-                    && self.driver.kind().properties().serves_if_login_refused;
-                self.handle_failed_poll(
-                    ServerHealth {
-                        is_login_refused,
-                        ..health(LocalServerState::Unknown)
-                    },
-                    problem,
-                    true,
-                )
-                .await
-            }
-            Err(error) if matches!(error.fault, Fault::Unreachable(_)) && has_lost_data => {
-                // The usual advice, to start the server, would be wrong. A notice has logged the fix.
-                let kind = self.driver.kind();
-                let name = if kind == Kind::Hooks {
-                    "the local server"
-                } else {
-                    kind.word()
-                };
-                let problem = format!("{name} is not running, because its data is lost");
-                self.handle_failed_poll(health(LocalServerState::Down), problem, false)
-                    .await
-            }
-            Err(error) => {
-                // An unreachable server is normal before its first start and during a restart, so do not warn.
-                let is_established = snapshot
-                    .founding
-                    .cluster
-                    .as_ref()
-                    .is_some_and(|cluster| cluster.established);
-                let is_expected = is_established && self.failures + 1 >= UNRESPONSIVE_THRESHOLD;
-                let should_warn = is_expected || !matches!(error.fault, Fault::Unreachable(_));
-                let has_timed_out = matches!(error.fault, Fault::Silent(_));
-                self.handle_failed_poll(
-                    ServerHealth {
-                        has_timed_out,
-                        ..health(LocalServerState::Down)
-                    },
-                    self.driver.explain(&error),
-                    should_warn,
-                )
-                .await
-            }
+        let is_unreachable = matches!(error.fault, Fault::Unreachable(_));
+        if is_unreachable && has_lost_data {
+            // The usual advice, to start the server, would be wrong. A notice has logged the fix.
+            let name = if kind == Kind::Hooks {
+                "the local server"
+            } else {
+                kind.word()
+            };
+            let problem = format!("{name} is not running, because its data is lost");
+            return self.handle_failed_poll(health, problem, false).await;
         }
+
+        // An unreachable server is normal before its first start and during a restart, so do not warn.
+        let cluster = snapshot.founding.cluster.as_ref();
+        let is_established = cluster.is_some_and(|cluster| cluster.established);
+        let is_overdue = is_established && self.failures + 1 >= UNRESPONSIVE_THRESHOLD;
+        let should_warn = is_overdue || !is_unreachable;
+        let problem = self.driver.explain(error);
+        self.handle_failed_poll(health, problem, should_warn).await
     }
 
     /// Returns true if the server has answered recently, and nothing shows that it has stopped since.
     fn may_be_slow(&self, fault: &Fault) -> bool {
         // A server with `--server api` counts as unreachable after its first timeout.
-        let is_late = matches!(fault, Fault::Silent(_))
-            || self.failures > 0 && matches!(fault, Fault::Unreachable(_));
+        let is_unreachable_again = self.failures > 0 && matches!(fault, Fault::Unreachable(_));
+        let is_late = matches!(fault, Fault::Silent(_)) || is_unreachable_again;
+
         is_late
             && !self.port.is_closed()
             && self
@@ -392,6 +394,7 @@ impl Reconciler {
         let Some(server_id) = identity.server_id(self.driver.kind()) else {
             return Ok(());
         };
+
         self.status.update(PolledServerStatus {
             group: Some(identity.group),
             ..self.status.clone()
@@ -418,56 +421,62 @@ impl Reconciler {
     /// server has rejected, as for a wrong login, does not count towards declaring the server down.
     async fn handle_failed_poll(
         &mut self,
-        health @ ServerHealth { state, .. }: ServerHealth,
+        health: ServerHealth,
         problem: String,
         should_warn: bool,
     ) -> Result<(), Stopped> {
-        let is_rejected = state == LocalServerState::Unknown && !health.has_timed_out;
-        self.answered_at.take_if(|_| !health.has_timed_out);
+        let is_rejected = health.state == LocalServerState::Unknown && !health.has_timed_out;
+        if !health.has_timed_out {
+            self.answered_at = None;
+        }
         self.failures = if is_rejected {
             0
         } else {
             self.failures.saturating_add(1)
         };
         self.mismatches = 0;
+
         self.applier.skip_round(health.is_slow()).await?;
         self.error_log.record(&problem, should_warn, now());
         let obstacle = is_rejected.then_some(&*problem);
         self.settings
             .handle_failure(obstacle, &self.handle.snapshot());
-        let seen = PolledServerStatus {
+
+        let status = PolledServerStatus {
             answers: false,
             leader: None,
             troubles: vec![problem],
             ..self.status.clone()
         };
-        self.publish_status(seen, health, None).await
+        self.publish_status(status, health, None).await
     }
 
+    /// Publishes the result of a poll. `mismatch` is the server's voter list, if it keeps differing from the agent's.
     async fn publish_status(
         &mut self,
-        seen: PolledServerStatus,
-        health: ServerHealth,
-        list: Option<EstablishedReport>,
+        status: PolledServerStatus,
+        mut health: ServerHealth,
+        mismatch: Option<EstablishedReport>,
     ) -> Result<(), Stopped> {
-        let health = ServerHealth {
-            settings: self.settings.tag(&self.handle.snapshot()),
-            ..health
-        };
-        let health_changed = self
-            .handle
-            .operator
-            .repair
+        health.settings = self.settings.tag(&self.handle.snapshot());
+        let repair = &self.handle.operator.repair;
+        let has_health_changed = repair
             .state
             .update(|state| state.server_health = health.clone());
-        if !self.status.update(seen) && health_changed {
+
+        // The index wakes long polls. A changed status has already raised it.
+        let has_status_changed = self.status.update(status);
+        if has_health_changed && !has_status_changed {
             self.status.index += 1;
         }
+
         let has_stopped = self.failures > 0 && self.port.is_closed();
-        let is_silent = has_stopped
-            || self.failures >= UNRESPONSIVE_THRESHOLD && !health.is_slow()
-            || health.state == LocalServerState::WrongCluster;
-        self.handle.see(self.status.clone(), is_silent, list).await
+        let keeps_failing = self.failures >= UNRESPONSIVE_THRESHOLD && !health.is_slow();
+        let is_unresponsive =
+            has_stopped || keeps_failing || health.state == LocalServerState::WrongCluster;
+        self.handle
+            .see(self.status.clone(), is_unresponsive, mismatch)
+            .await
     }
 
     fn verifier<'a>(
@@ -483,14 +492,16 @@ impl Reconciler {
         }
     }
 
+    /// Handles a successful poll: reports the server and its voters, runs the planner, and publishes the status.
     async fn handle_response(
         &mut self,
         response: ServerPollResult,
         snapshot: &Arc<Snapshot>,
     ) -> Result<(), Stopped> {
-        (self.failures, self.answered_at) = (0, Some(now()));
+        self.failures = 0;
+        self.answered_at = Some(now());
         self.port.record_answer().await;
-        let kind = self.driver.kind();
+
         let cluster = snapshot.founding.cluster.as_ref();
         let cluster_match = ClusterMatch::of(
             &*self.driver,
@@ -498,7 +509,8 @@ impl Reconciler {
             &response.identity,
             cluster,
         );
-        if cluster.is_none() || matches!(cluster_match, ClusterMatch::Same(_)) {
+        let is_own_cluster = matches!(cluster_match, ClusterMatch::Same(_));
+        if cluster.is_none() || is_own_cluster {
             let poll = Poll {
                 driver: &*self.driver,
                 response: &response,
@@ -509,46 +521,36 @@ impl Reconciler {
         }
         self.report_server(&response, cluster_match, snapshot)
             .await?;
+
+        let list = VoterMap::from_response(self.driver.kind(), &response, snapshot);
         let mut problems = response.troubles.clone();
-        let list = VoterMap::from_response(kind, &response, snapshot);
-        let mut differing = None;
-        let mut members = ReconcileStatus::default();
-        match (cluster_match, cluster) {
-            (ClusterMatch::Same(_), Some(cluster)) => {
-                if snapshot
-                    .founding
-                    .decision
-                    .group()
-                    .is_some_and(|group| group.recovers)
-                    && let Err(error) = self.driver.go_alone().await
-                {
-                    problems.push(format!(
-                        "cannot recover as a single-server cluster: {} at {error}",
-                        kind.word()
-                    ));
-                }
-                let report = self.trusted_report(&list, cluster, &response, snapshot);
-                if let Some(report) = report.filter(|_| self.should_report_voters(&list, cluster)) {
-                    problems.extend(self.report_voters(report, list.clone(), cluster).await?);
-                }
-                differing = self.persistent_mismatch(&list, cluster.id, &response);
-                members = Box::pin(self.applier.reconcile(&response, cluster, None)).await?;
-                problems.extend(self.applier.problem());
+        let mut mismatch = None;
+        let mut reconciled = ReconcileStatus::default();
+        if is_own_cluster && let Some(cluster) = cluster {
+            problems.extend(self.recover_if_requested(snapshot).await);
+            if let Some(report) = self.trusted_report(&list, cluster, &response, snapshot)
+                && self.should_report_voters(&list, cluster)
+            {
+                problems.extend(self.report_voters(report, list.clone(), cluster).await?);
             }
-            _ => {
-                self.applier.skip_round(false).await?;
-                problems.extend(self.verifier(&response, snapshot).cluster_mismatch());
-            }
+            mismatch = self.persistent_mismatch(&list, cluster.id, &response);
+            reconciled = Box::pin(self.applier.reconcile(&response, cluster, None)).await?;
+            problems.extend(self.applier.problem());
+        } else {
+            self.applier.skip_round(false).await?;
+            problems.extend(self.verifier(&response, snapshot).cluster_mismatch());
         }
+
         match problems.first() {
             Some(problem) => self.error_log.record(problem, true, now()),
             None => self.error_log.record_recovery(now()),
         }
+
         let leader = response
             .leader
             .as_ref()
             .map(|member| list.leader(member, &response, snapshot));
-        let seen = PolledServerStatus {
+        let status = PolledServerStatus {
             answers: true,
             applied: self.driver.applied(&response).or(response.index),
             version: response.version.or_else(|| self.status.version.clone()),
@@ -559,37 +561,48 @@ impl Reconciler {
                 .iter()
                 .filter(|member| member.votes)
                 .count(),
-            members: members.listed,
-            waits: members.waits,
+            members: reconciled.listed,
+            waits: reconciled.waits,
             troubles: problems,
             ..self.status.clone()
         };
+
         let is_foreign = matches!(cluster_match, ClusterMatch::Other(_));
         let state = if is_foreign {
             LocalServerState::WrongCluster
         } else {
             LocalServerState::Up
         };
-        let ReconcileStatus {
-            unknown,
-            replication_pending,
-            shrink_target,
-            is_empty,
-            ..
-        } = members;
+        let restart_cost = if reconciled.is_empty {
+            None
+        } else {
+            self.driver.restart_cost()
+        };
         let health = ServerHealth {
             state,
-            unknown,
-            replication_pending,
-            restart_cost: if is_empty {
-                None
-            } else {
-                self.driver.restart_cost()
-            },
-            shrink_target,
+            unknown: reconciled.unknown,
+            replication_pending: reconciled.replication_pending,
+            restart_cost,
+            shrink_target: reconciled.shrink_target,
             ..ServerHealth::default()
         };
-        self.publish_status(seen, health, differing).await
+        self.publish_status(status, health, mismatch).await
+    }
+
+    /// Makes the running server its cluster's only member, if the decision says to recover. Returns any failure.
+    async fn recover_if_requested(&self, snapshot: &Snapshot) -> Option<String> {
+        let group = snapshot.founding.decision.group()?;
+        if !group.recovers {
+            return None;
+        }
+
+        match self.driver.go_alone().await {
+            Ok(()) => None,
+            Err(error) => Some(format!(
+                "cannot recover as a single-server cluster: {} at {error}",
+                self.driver.kind().word()
+            )),
+        }
     }
 
     /// Passes the local server's identity and progress, as read by the latest poll, to the agent's bootstrap state
@@ -601,48 +614,55 @@ impl Reconciler {
         snapshot: &Snapshot,
     ) -> Result<(), Stopped> {
         let kind = self.driver.kind();
+        let has_identity_in_data = kind.facts().data.is_some();
         let last = snapshot.founding.server.as_ref();
+        let last_report = last.map(|last| &last.report);
         let me = response
             .members
             .iter()
             .find(|member| member.member == response.identity.member);
         let is_numbered = me.is_some_and(|me| me.number.is_some());
+
         // A member number does not identify the data, so keep the id that `exec` stores with the data.
-        let kept = last
-            .map(|last| &last.report)
-            .filter(|_| kind.facts().data.is_none() && is_numbered);
-        let server_id = kept
-            .map(|kept| kept.server_id.clone())
-            .or_else(|| response.identity.server_id(kind));
-        if let Some(server_id) = server_id {
-            let cluster_id = cluster_match.proven();
-            // A server in the wrong cluster is reported once. A repeated report is a heartbeat, and would count for the
-            // quorum.
-            let is_reported = last.is_some_and(|it| {
-                it.report.server_id == server_id && it.report.cluster_id == cluster_id
-            });
-            if is_reported && matches!(cluster_match, ClusterMatch::Other(_)) {
-                return Ok(());
-            }
-            if last.is_some_and(|last| last.excludes(&server_id)) {
-                // The previous local server is gone, and a different one now responds at its address.
-                self.handle.see(self.status.clone(), true, None).await?;
-            }
-            // `exec` compares this index with the end of the server's log, to detect data restored from a backup.
-            let own = last
-                .map(|last| &last.report)
-                .filter(|last| last.server_id == server_id);
-            self.progress
-                .observe(own, snapshot.founding.decision.reasons());
-            let applied = kind.facts().data.as_ref().and(response.index);
-            let applied = applied.map(|index| {
-                self.progress
-                    .next(index, self.driver.data_version(), &response.members)
-            });
-            let starts = kept.and_then(|kept| kept.starts).or(applied);
-            let report = ServerReport::running(server_id, cluster_id, starts);
-            self.handle.attest(report).await?;
+        let kept_report = if is_numbered && !has_identity_in_data {
+            last_report
+        } else {
+            None
+        };
+        let server_id = match kept_report {
+            Some(kept) => Some(kept.server_id.clone()),
+            None => response.identity.server_id(kind),
+        };
+        let Some(server_id) = server_id else {
+            return Ok(());
+        };
+        let own_report = last_report.filter(|report| report.server_id == server_id);
+
+        // A server in the wrong cluster is reported once. A repeated report is a heartbeat, and would count for the
+        // quorum.
+        let cluster_id = cluster_match.proven();
+        let is_reported = own_report.is_some_and(|report| report.cluster_id == cluster_id);
+        if is_reported && matches!(cluster_match, ClusterMatch::Other(_)) {
+            return Ok(());
         }
+
+        if last.is_some_and(|last| last.excludes(&server_id)) {
+            // The previous local server is gone, and a different one now responds at its address.
+            self.handle.see(self.status.clone(), true, None).await?;
+        }
+
+        // `exec` compares this index with the end of the server's log, to detect data restored from a backup.
+        self.progress
+            .observe(own_report, snapshot.founding.decision.reasons());
+        let mut applied = None;
+        if has_identity_in_data && let Some(index) = response.index {
+            let version = self.driver.data_version();
+            applied = Some(self.progress.next(index, version, &response.members));
+        }
+
+        let starts = kept_report.and_then(|kept| kept.starts).or(applied);
+        let report = ServerReport::running(server_id, cluster_id, starts);
+        self.handle.attest(report).await?;
         Ok(())
     }
 
@@ -654,20 +674,21 @@ impl Reconciler {
         response: &ServerPollResult,
         snapshot: &Snapshot,
     ) -> Option<EstablishedReport> {
-        list.committed_report(cluster, response, snapshot)
-            .or_else(|| {
-                // After `voters recover`, the server lists the voters that were given up until it has restarted.
-                let report = list
-                    .to_report(cluster, response)
-                    .filter(|_| self.driver.kind().facts().recovery.is_none())?;
-                second_voter::is_admitted(
-                    &report,
-                    cluster,
-                    &self.handle.operator.repair.get().shared.history,
-                    snapshot.about.id,
-                )
-                .then_some(report)
-            })
+        if let Some(report) = list.committed_report(cluster, response, snapshot) {
+            return Some(report);
+        }
+
+        // After `voters recover`, the server lists the voters that were given up until it has restarted.
+        if self.driver.kind().facts().recovery.is_some() {
+            return None;
+        }
+
+        // The admission of a second voter suspends the quorum until that voter starts, so no leader confirms the list.
+        let report = list.to_report(cluster, response)?;
+        let repair = self.handle.operator.repair.get();
+        let is_admitted =
+            second_voter::is_admitted(&report, cluster, &repair.shared.history, snapshot.about.id);
+        is_admitted.then_some(report)
     }
 
     /// Returns true if `list`, the voter list just read from the server, should be reported to the bootstrap state
@@ -677,27 +698,29 @@ impl Reconciler {
     /// The list is also reported again if a different one has since replaced it in the agent's cluster state. This is
     /// how a wrong list gets corrected.
     fn should_report_voters(&self, list: &VoterMap, cluster: &Cluster) -> bool {
-        let is_reported = self.last_reported.as_ref().is_some_and(|last| {
-            last.cluster_id == cluster.id
-                && last.list == *list
-                && (list.matches_cluster(cluster) || last.config_index == cluster.config_index)
-        });
-        !cluster.established || !is_reported
+        let Some(last) = &self.last_reported else {
+            return true;
+        };
+        let is_reported = last.cluster_id == cluster.id && last.list == *list;
+        let is_replaced =
+            last.config_index != cluster.config_index && !list.matches_cluster(cluster);
+        !cluster.established || !is_reported || is_replaced
     }
 
     /// Polls the local server for an operator's request, and checks that it is in this agent's cluster. The error is
     /// the reply that tells the operator to wait or refuses the request.
     async fn poll_for_request(&self) -> Result<(ServerPollResult, Cluster), ChangeResult> {
-        let (waits, refused) = (
-            ChangeResult::of(ChangeResultKind::Waits),
-            ChangeResult::of(ChangeResultKind::Refused),
-        );
+        let waits = ChangeResult::of(ChangeResultKind::Waits);
+        let refused = ChangeResult::of(ChangeResultKind::Refused);
+
         let kind = self.driver.kind().word();
         if self.driver.ability().is_none() {
             return Err(refused(format!(
-                "cannot change the members of {kind}: add `admit` and `remove` hooks next to the `members` hook"
+                "cannot change the members of {kind}: add `admit` and `remove` hooks next to the \
+                 `members` hook"
             )));
         }
+
         let response = self
             .query_server()
             .await
@@ -706,6 +729,7 @@ impl Reconciler {
         if let Some((_, problem)) = self.verifier(&response, &snapshot).rejection() {
             return Err(refused(problem));
         }
+
         let cluster = snapshot.founding.cluster.clone();
         let cluster_match = ClusterMatch::of(
             &*self.driver,
@@ -759,16 +783,19 @@ impl Reconciler {
             .cluster
             .as_ref()
             .filter(|cluster| cluster.id == id)?;
+        let report = list.to_report(accepted, response);
+
         // A server without a leader may have a stale list.
-        let report = list
-            .to_report(accepted, response)
-            .filter(|_| response.leader.is_some());
-        let differs = report.is_some() && !list.matches_cluster(accepted);
-        self.mismatches = if differs {
-            self.mismatches.saturating_add(1)
-        } else {
-            0
-        };
-        report.filter(|_| self.mismatches >= MISMATCH_THRESHOLD)
+        let is_comparable = report.is_some() && response.leader.is_some();
+        if !is_comparable || list.matches_cluster(accepted) {
+            self.mismatches = 0;
+            return None;
+        }
+
+        self.mismatches = self.mismatches.saturating_add(1);
+        if self.mismatches < MISMATCH_THRESHOLD {
+            return None;
+        }
+        report
     }
 }

@@ -35,8 +35,9 @@ struct Plan {
 /// Returns the cluster, if its voters are the agents' own affair.
 pub(super) fn cluster(snapshot: &Snapshot) -> Option<&Cluster> {
     let cluster = snapshot.founding.cluster.as_ref()?;
-    (snapshot.server.is_none() && succession::is_serverless(cluster, &snapshot.membership))
-        .then_some(cluster)
+    let is_serverless =
+        snapshot.server.is_none() && succession::is_serverless(cluster, &snapshot.membership);
+    is_serverless.then_some(cluster)
 }
 
 /// Returns the plan for a request, or carries it out if the request has the plan's ticket.
@@ -52,7 +53,8 @@ pub(super) async fn change(
         ChangeOperation::Add => plan_addition(snapshot, cluster, &node)?,
         ChangeOperation::Remove => {
             return Err(Problem::conflict(
-                &"a cluster without a server keeps its number of voters: use `chronik-agent voters replace`",
+                &"a cluster without a server keeps its number of voters: use \
+                  `chronik-agent voters replace`",
             ));
         }
     };
@@ -65,7 +67,8 @@ pub(super) async fn change(
 
     if !snapshot.quorum.has_quorum() {
         return Err(Problem::conflict(
-            &"a majority of the voters must agree, and too few are alive: see `chronik-agent status`",
+            &"a majority of the voters must agree, and too few are alive: see \
+              `chronik-agent status`",
         ));
     }
 
@@ -78,7 +81,10 @@ pub(super) async fn change(
     let ticket = hash >> 11;
     match request.ticket {
         None => {
-            let newcomer = plan.predecessor.map(|_| plan.successor.to_string());
+            let newcomer = plan
+                .predecessor
+                .is_some()
+                .then(|| plan.successor.to_string());
             Ok(VoterChangeResponse {
                 ticket: Some(ticket),
                 newcomer,
@@ -92,6 +98,7 @@ pub(super) async fn change(
     }
 }
 
+/// Asks the voters to agree to `plan`, and waits briefly for the result.
 async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Problem> {
     let Plan {
         successor,
@@ -113,7 +120,7 @@ async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Pro
             .founding
             .cluster
             .as_ref()
-            .is_some_and(|it| it.has_voter(id))
+            .is_some_and(|cluster| cluster.has_voter(id))
     };
     let is_complete = |snapshot: &Snapshot| {
         is_voter(snapshot, successor) && predecessor.is_none_or(|id| !is_voter(snapshot, id))
@@ -123,15 +130,17 @@ async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Pro
     }
 
     let snapshot = handle.snapshot();
-    let has_begun = predecessor.map_or(is_voter(&snapshot, successor), |id| {
-        !is_voter(&snapshot, id)
-    });
+    let has_begun = match predecessor {
+        Some(predecessor) => !is_voter(&snapshot, predecessor),
+        None => is_voter(&snapshot, successor),
+    };
     if !has_begun {
-        let text = "the voters have not agreed yet; each must see the same members, and run release 0.6.0 or later";
+        let text = "the voters have not agreed yet; each must see the same members, and run \
+                    release 0.6.0 or later";
         return Ok(response(VoterChangeStatus::Waits, text.to_owned()));
     }
 
-    let newcomer = predecessor.map(|_| successor.to_string());
+    let newcomer = predecessor.is_some().then(|| successor.to_string());
     Ok(VoterChangeResponse {
         newcomer,
         ..response(
@@ -149,30 +158,39 @@ fn plan_replacement(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Resul
             .is_some_and(|member| member.status.is_active())
     };
 
-    // A successor often has the name of the host that it replaces, so a voter that is gone comes first.
-    let named = cluster.voters.iter().filter_map(|voter| {
-        let id = voter.id?;
-        let name = members
-            .get(&id)
-            .map_or_else(|| voter.to_string(), |member| member.name.to_string());
-        (name == node || id.is_printed_as(node)).then_some(id)
-    });
-    let Some(predecessor) = named.min_by_key(is_alive) else {
+    let mut named_voters = Vec::new();
+    for voter in &cluster.voters {
+        let Some(id) = voter.id else {
+            continue;
+        };
+        let name = match members.get(&id) {
+            Some(member) => member.name.to_string(),
+            None => voter.to_string(),
+        };
+        if name == node || id.is_printed_as(node) {
+            named_voters.push(id);
+        }
+    }
+    if named_voters.is_empty() {
         return Err(Problem::conflict(&format!(
             "{node} is not a voter: `chronik-agent status` lists the voters"
         )));
-    };
-    if is_alive(&predecessor) {
+    }
+
+    // A successor often has the name of the host that it replaces, so look for the voter that is gone.
+    let Some(predecessor) = named_voters.into_iter().find(|id| !is_alive(id)) else {
         return Err(Problem::conflict(&format!(
             "{node} is alive: run `chronik-agent leave` on it first"
         )));
-    }
+    };
 
+    // This host comes first, because `false` sorts before `true`, and then the lowest id.
     let waiting = succession::waiting_hosts(cluster, &snapshot.membership);
     let Some(successor) = waiting.min_by_key(|member| (member.id != snapshot.about.id, member.id))
     else {
         return Err(Problem::conflict(&format!(
-            "no host is waiting to take the place of {node}: start an agent with the role `server` on a new one"
+            "no host is waiting to take the place of {node}: start an agent with the role \
+             `server` on a new one"
         )));
     };
     if cluster.voters.len() < succession::target_size(cluster) {
@@ -208,7 +226,8 @@ fn plan_addition(
     }
     if cluster.voters.len() >= succession::target_size(cluster) {
         return Err(Problem::conflict(&format!(
-            "a cluster without a server keeps its {} voters: use `chronik-agent voters replace` for one that is gone",
+            "a cluster without a server keeps its {} voters: use \
+             `chronik-agent voters replace` for one that is gone",
             cluster.voters.len()
         )));
     }

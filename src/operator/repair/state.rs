@@ -38,7 +38,10 @@ impl Repair {
 
     /// Stores the planners' latest state. Returns true if it has changed.
     pub(crate) fn record_shared(&self, latest: &SharedState) -> bool {
-        self.get().shared != *latest && self.state.update(|state| state.shared.clone_from(latest))
+        if self.get().shared == *latest {
+            return false;
+        }
+        self.state.update(|state| state.shared.clone_from(latest))
     }
 
     /// Chooses the verdict to show with `snapshot`.
@@ -65,15 +68,18 @@ impl Repair {
         let was_failing = self.get().unsaved.contains_key(subject);
         match result {
             Ok(()) if was_failing => {
-                self.state.update(|state| _ = state.unsaved.remove(subject));
+                self.state.update(|state| {
+                    state.unsaved.remove(subject);
+                });
             }
             Ok(()) => {}
             Err(error) => {
                 if !was_failing {
                     tracing::warn!(%error, "the agent cannot store {subject}");
                 }
-                self.state
-                    .update(|state| _ = state.unsaved.insert(subject, error.to_string()));
+                self.state.update(|state| {
+                    state.unsaved.insert(subject, error.to_string());
+                });
             }
         }
     }
@@ -157,9 +163,13 @@ impl LocalCopy {
     pub(crate) fn handle_poll(&mut self, seen: &PolledServerStatus) {
         if seen.leader.is_some() {
             self.committed = None;
-        } else if seen.answers && self.support == Support::Ranked {
+        } else if seen.answers
+            && self.support == Support::Ranked
+            && let Some(applied) = seen.applied
+        {
             // A restarted server first has to apply its log again.
-            self.committed = self.committed.max(seen.applied);
+            let known = self.committed.unwrap_or(applied);
+            self.committed = Some(known.max(applied));
         }
     }
 }

@@ -15,11 +15,21 @@ use crate::{
 
 /// Returns what `voters recover` can do with this agent's kind of server.
 pub(crate) fn support(handle: &Handle) -> Support {
-    let is_closed = |link: &BackupLink| {
+    let has_recovery_order = |link: &BackupLink| {
         let state = link.state();
-        state.conflict.is_none() && state.record.as_ref().is_some_and(|it| it.order.is_some())
+        state.conflict.is_none()
+            && state
+                .record
+                .as_ref()
+                .is_some_and(|record| record.order.is_some())
     };
-    if handle.operator.backup.link.as_ref().is_some_and(is_closed) {
+    if handle
+        .operator
+        .backup
+        .link
+        .as_ref()
+        .is_some_and(has_recovery_order)
+    {
         Support::Preempted
     } else {
         handle.operator.repair.get().copy.support
@@ -39,16 +49,18 @@ pub(crate) fn position(
     now: Instant,
 ) -> Option<Position> {
     // The index is written before the obstacle is cleared, so it is read afterwards.
-    let (host, repair) = (state.launch.host(), state.repair.get());
+    let host = state.launch.host();
+    let repair = state.repair.get();
     if repair.copy.support == Support::None {
         return None;
     }
+
     let server = LocalServer {
         is_checked: repair.server_health.state != LocalServerState::Unknown,
         has_leader: seen.leader.is_some(),
         leader: seen.leader.as_ref().and_then(|leader| leader.id),
         committed: repair.copy.committed,
-        obstacle: host.obstacle(now).map(|it| it.kind),
+        obstacle: host.obstacle(now).map(|obstacle| obstacle.kind),
         outlived: &repair.copy.outlived,
     };
     Position::own(machine, server)

@@ -23,11 +23,11 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
     if matches!(format, Format::Json) {
-        output
-            .out
-            .write_all(&client.get("/v1/voters", Duration::ZERO).await?.body)?;
+        let response = client.get("/v1/voters", Duration::ZERO).await?;
+        output.out.write_all(&response.body)?;
         return Ok(Outcome::Done);
     }
+
     let mut response: VotersResponse = client.get_json("/v1/voters").await?;
     for _ in 0..MAX_RETRIES {
         if !response.voters.members.is_empty() || !response.data_lost.is_empty() {
@@ -36,6 +36,7 @@ pub(super) async fn run(
         tokio::time::sleep(RETRY_INTERVAL).await;
         response = client.get_json("/v1/voters").await?;
     }
+
     for problem in &response.troubles {
         writeln!(output.err, "{problem}")?;
     }
@@ -47,6 +48,7 @@ pub(super) async fn run(
             shown(fix)
         )?;
     }
+
     let members = &response.voters.members;
     if members.is_empty() {
         writeln!(
@@ -55,6 +57,7 @@ pub(super) async fn run(
         )?;
         return Ok(Outcome::NothingMatched);
     }
+
     let mut rows = vec![
         ["NAME", "VOTES", "SERVER", "ADDRESS", "MEMBER", "ID"]
             .map(str::to_owned)
@@ -66,6 +69,7 @@ pub(super) async fn run(
             .map(|member| row(member, &response, output.terminal)),
     );
     table::show(output, &rows)?;
+
     for wait in &response.voters.waits {
         writeln!(output.out, "{} is waiting: {}", wait.name, wait.message)?;
     }
@@ -78,7 +82,8 @@ pub(super) async fn run(
             )?;
         }
     }
-    if response.versions.values().min() != response.versions.values().max() {
+    let has_mixed_versions = response.versions.values().min() != response.versions.values().max();
+    if has_mixed_versions {
         for (name, version) in &response.versions {
             writeln!(
                 output.err,
@@ -97,23 +102,21 @@ pub(super) async fn run(
 /// Returns a member's row in the `voters` table. On a terminal, the state column may say `leader` or `data lost`. Piped
 /// output says `leads` and `down` instead, because scripts may match those words.
 fn row(member: &Member, response: &VotersResponse, terminal: bool) -> Vec<String> {
+    let leader = response.voters.leader.as_ref();
+    let is_leader = leader.is_some_and(|leader| leader.member == member.member);
     let state = if response.data_lost.contains_key(&member.name) {
         if terminal { "data lost" } else { "down" }
     } else if !response.voters.answers || response.unknown.contains_key(&member.member) {
         // The list is out of date while the local server cannot be queried.
         "unknown"
-    } else if response
-        .voters
-        .leader
-        .as_ref()
-        .is_some_and(|leader| leader.member == member.member)
-    {
+    } else if is_leader {
         if terminal { "leader" } else { "leads" }
     } else if member.up {
         "up"
     } else {
         "down"
     };
+
     vec![
         member.name.clone(),
         if member.votes { "yes" } else { "no" }.to_owned(),

@@ -54,9 +54,10 @@ impl SettingsWatch {
 
     /// Returns the value of the reserved tag. A bootstrapped cluster has none.
     pub(super) fn tag(&self, snapshot: &Snapshot) -> Option<String> {
-        self.announced
-            .to_tag()
-            .filter(|_| !is_bootstrapped(snapshot))
+        if is_bootstrapped(snapshot) {
+            return None;
+        }
+        self.announced.to_tag()
     }
 
     /// Records a failed poll, and its `problem` if the server runs but the agent cannot manage it.
@@ -64,7 +65,7 @@ impl SettingsWatch {
         self.read_at = None;
         // A server that was reported all the same has only lost its agent's login, and `exec` restores that.
         let is_unknown = snapshot.founding.cluster.is_none() && snapshot.founding.server.is_none();
-        self.set_problem(problem.filter(|_| is_unknown));
+        self.set_problem(if is_unknown { problem } else { None });
     }
 
     /// Reads the settings if they are due. Without a leader, the server may have been started with wrong ones.
@@ -77,16 +78,18 @@ impl SettingsWatch {
         let Poll { driver, response } = poll;
         if snapshot.founding.cluster.is_some() {
             self.set_problem(None);
-            if is_bootstrapped(snapshot)
-                || self.read_at.is_some_and(|at| now() - at < READ_INTERVAL)
-            {
+            let is_recent = self.read_at.is_some_and(|at| now() - at < READ_INTERVAL);
+            if is_bootstrapped(snapshot) || is_recent {
                 return;
             }
-        } else if let Ok(checked) =
-            timeout(READ_TIMEOUT, driver.check_adoption(response, own)).await
-        {
-            self.set_problem(checked.err().as_deref());
+        } else {
+            // A check that times out leaves the last result in place.
+            let checked = timeout(READ_TIMEOUT, driver.check_adoption(response, own)).await;
+            if let Ok(result) = checked {
+                self.set_problem(result.err().as_deref());
+            }
         }
+
         if response.leader.is_none() {
             return;
         }
@@ -97,11 +100,14 @@ impl SettingsWatch {
         }
     }
 
+    /// Announces `settings`, and saves them unless they are stored. Only their first failed write is logged.
     async fn store(&mut self, settings: RunningSettings) {
-        let is_new = std::mem::replace(&mut self.announced.settings, settings.clone()) != settings;
+        let is_new = self.announced.settings != settings;
+        self.announced.settings = settings.clone();
         if self.stored == settings {
             return;
         }
+
         let dir = self.state_dir.clone();
         match tokio::task::spawn_blocking(move || server_settings::save(&dir, settings)).await {
             Ok(Ok(())) => self.stored = self.announced.settings.clone(),
@@ -113,8 +119,8 @@ impl SettingsWatch {
     }
 
     fn set_problem(&mut self, problem: Option<&str>) {
-        self.announced.problem = problem.map(|it| {
-            shown(it)
+        self.announced.problem = problem.map(|problem| {
+            shown(problem)
                 .to_string()
                 .chars()
                 .take(MAX_PROBLEM_CHARS)
@@ -141,36 +147,43 @@ pub(super) fn locate(
     own: &Endpoints,
     snapshot: &Snapshot,
 ) {
-    let (facts, place) = (driver.kind().facts(), driver.place());
-    let Some((_, announced)) = facts
-        .endpoints
-        .first()
-        .and_then(|endpoint| endpoint.of(own))
-    else {
+    let facts = driver.kind().facts();
+    let peer_endpoint = facts.endpoints.first();
+    let Some((_, announced)) = peer_endpoint.and_then(|endpoint| endpoint.of(own)) else {
         return;
     };
-    let (host, port) = split_address(announced);
-    let (queried, _) = split_address(place.rsplit('/').next().unwrap_or_default());
+    let (announced_host, announced_port) = split_address(announced);
+
+    // The driver's address is a URL or `HOST:PORT`.
+    let place = driver.place();
+    let (queried_host, _) = split_address(place.rsplit('/').next().unwrap_or_default());
+    let is_queried_here = is_loopback(queried_host) || queried_host == announced_host;
+
     let mut voters = snapshot
         .founding
         .cluster
         .iter()
         .flat_map(|cluster| &cluster.voters);
-    let has_numbers = is_bootstrapped(snapshot) || voters.any(|voter| voter.ordinal.is_some());
+    let agents_assign_numbers =
+        is_bootstrapped(snapshot) || voters.any(|voter| voter.ordinal.is_some());
     let is_wildcard = |address: &String| {
         facts.is_named_by_exec
             && address
                 .parse()
                 .is_ok_and(|addr: SocketAddr| addr.ip().is_unspecified())
     };
+
     for member in &mut response.members {
-        let is_anonymous = match member.addresses.first() {
-            Some(address) => is_wildcard(address) && split_address(address).1 == port,
-            None => member.number.is_some() && !has_numbers,
-        };
         if member.member != response.identity.member {
             member.addresses.retain(|address| !is_wildcard(address));
-        } else if is_anonymous && (is_loopback(queried) || queried == host) {
+            continue;
+        }
+
+        let is_anonymous = match member.addresses.first() {
+            Some(address) => is_wildcard(address) && split_address(address).1 == announced_port,
+            None => member.number.is_some() && !agents_assign_numbers,
+        };
+        if is_anonymous && is_queried_here {
             member.addresses = vec![announced.to_owned()];
         }
     }

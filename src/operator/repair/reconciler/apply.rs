@@ -14,7 +14,7 @@ use chronik_core::{
     node::Endpoints,
     planner::{
         self, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request, ServerView,
-        Update, WaitingServer,
+        Update,
         second_voter::{NewVoter, voter_list_with},
     },
     string_enum::StringEnum as _,
@@ -84,18 +84,17 @@ impl ChangeApplier {
         handle: Handle,
         link: PlannerLink,
     ) -> Self {
-        let (planner, refusals, replication, pending_joins) = Default::default();
         Self {
             driver,
             own_endpoints,
             configuration,
             handle,
             link,
-            planner,
+            planner: Box::default(),
             cluster_id: None,
-            refusals,
-            replication,
-            pending_joins,
+            refusals: RefusalTracker::default(),
+            replication: ReplicationMonitor::default(),
+            pending_joins: PendingJoins::default(),
             hashing: Hashing::default(),
             new_voter: NewVoter::default(),
             interval: POLL_INTERVAL,
@@ -136,17 +135,12 @@ impl ChangeApplier {
 
     /// Starts afresh in a restored cluster. The old members would otherwise seem to have been removed by hand.
     fn follow_cluster(&mut self, id: ClusterId) {
-        if self
-            .cluster_id
-            .replace(id)
-            .is_some_and(|before| before != id)
-        {
-            (
-                self.planner,
-                self.refusals,
-                self.replication,
-                self.pending_joins,
-            ) = Default::default();
+        let previous = self.cluster_id.replace(id);
+        if previous.is_some_and(|previous| previous != id) {
+            *self.planner = Planner::default();
+            self.refusals = RefusalTracker::default();
+            self.replication = ReplicationMonitor::default();
+            self.pending_joins = PendingJoins::default();
         }
     }
 
@@ -158,59 +152,28 @@ impl ChangeApplier {
         request: Option<&Request>,
     ) -> Result<ReconcileStatus, Stopped> {
         self.follow_cluster(cluster.id);
+
+        // The planner counts admitted servers as members before they have joined.
         let driver = self.driver.clone();
+        let with_pending_joins = self.pending_joins.merge_into(reported);
         let poll = Poll {
             driver: &*driver,
-            response: &self.pending_joins.merge_into(reported),
+            response: &with_pending_joins,
         };
         let Some(view) = poll.view(&self.own_endpoints, &self.handle.snapshot()) else {
-            return self
-                .skip_round(false)
-                .await
-                .map(|()| ReconcileStatus::default());
+            self.skip_round(false).await?;
+            return Ok(ReconcileStatus::default());
         };
-        let hashes = self.hashing.take_result();
-        let (checks, update) = self.with_inputs(&view, cluster, request, Planner::checks);
-        let survey = self.link.survey(
-            update,
-            checks.survey.clone().unwrap_or_default(),
-            checks.about.clone(),
-        );
-        let placement = self
-            .replication
-            .check(&*driver, reported, checks.placement, now());
-        let (evidence, reports, placement) = tokio::join!(poll.check(&checks), survey, placement);
-        let reports = checks.survey.and(Some(reports?)).unwrap_or_default();
-        let writes =
-            space_alarm::explain(evidence.writes, reported, &self.configuration.now().config);
-        let evidence = Evidence {
-            writes,
-            reports,
-            hashes,
-            placement: placement.map(|it| poll.server_id(it)),
-            ..evidence
-        };
+
+        let evidence = self
+            .collect_evidence(poll, reported, &view, cluster, request)
+            .await?;
         let plan = self.with_inputs(&view, cluster, request, |planner, inputs| {
             planner.plan(inputs, &evidence)
         });
         let mut status = status(&plan, poll, evidence.placement.pending);
-        self.interval = plan.interval;
-        if let Some(request) = plan.hashes.clone() {
-            self.hashing
-                .start(request, poll, &self.configuration.now().config);
-        }
-        repair_log::record(&plan.confirmed, None, &self.handle);
-        let announce_to = plan
-            .step
-            .as_ref()
-            .map(|it| it.announce_to.clone())
-            .unwrap_or_default();
-        self.link
-            .survey(plan.update.clone(), announce_to, BTreeSet::new())
-            .await?;
-        if plan.clears_space_alarm {
-            space_alarm::clear(&self.configuration.now().config).await;
-        }
+        self.begin_plan(&plan, poll).await?;
+
         if let Some(planned) = &plan.step {
             let change = &planned.step.change;
             if now() >= planned.expires_at {
@@ -219,40 +182,43 @@ impl ChangeApplier {
                 status.response = Some(ChangeResult::of(ChangeResultKind::Waits)(why));
                 return Ok(status);
             }
-            let Err(error) = self
+
+            match self
                 .apply_and_record(planned, &plan.observation, poll)
                 .await
-            else {
-                repair_log::record(&planned.records, Some(planned.waited), &self.handle);
-                self.link.share(self.planner.applied(&plan, now())).await?;
-                self.interval = Duration::ZERO;
-                return self
-                    .report_new_voter(&plan, &view, reported.index, cluster)
-                    .await
-                    .map(|()| status);
-            };
-            status.response = Some(ChangeResult::of(ChangeResultKind::Refused)(format!(
-                "{change}: {error}; retry in a moment"
-            )));
-            // An admission status must follow the survey that it is based on, with no other in between.
-            let Some(problem) = self
-                .refusals
-                .problem(now())
-                .filter(|_| planned.announce_to.is_empty())
-            else {
+            {
+                Ok(()) => {
+                    repair_log::record(&planned.records, Some(planned.waited), &self.handle);
+                    self.link.share(self.planner.applied(&plan, now())).await?;
+                    self.interval = Duration::ZERO;
+                    self.report_new_voter(&plan, &view, reported.index, cluster)
+                        .await?;
+                    return Ok(status);
+                }
+                Err(error) => {
+                    let why = format!("{change}: {error}; retry in a moment");
+                    status.response = Some(ChangeResult::of(ChangeResultKind::Refused)(why));
+                }
+            }
+
+            // The round goes on only if the refusal persists.
+            let Some(problem) = self.refusals.problem(now()) else {
                 return Ok(status);
             };
+            // An admission status must follow the survey that it is based on, with no other in between.
+            if !planned.announce_to.is_empty() {
+                return Ok(status);
+            }
             self.interval = POLL_INTERVAL;
             self.notify_refusal(change, problem, cluster).await?;
         }
-        move_leadership(
-            &plan,
-            Poll {
-                response: reported,
-                ..poll
-            },
-        )
-        .await;
+
+        let reported_poll = Poll {
+            driver: &*driver,
+            response: reported,
+        };
+        move_leadership(&plan, reported_poll).await;
+
         if !plan.is_acting {
             self.refusals.clear();
         } else if request.is_none() {
@@ -264,6 +230,65 @@ impl ChangeApplier {
         Ok(status)
     }
 
+    /// Makes the checks that the planner asks for, all at once. Unlike `poll`, `reported` lacks the pending joins.
+    async fn collect_evidence(
+        &mut self,
+        poll: Poll<'_>,
+        reported: &ServerPollResult,
+        view: &ServerView,
+        cluster: &Cluster,
+        request: Option<&Request>,
+    ) -> Result<Evidence, Stopped> {
+        let hashes = self.hashing.take_result();
+        let (checks, update) = self.with_inputs(view, cluster, request, Planner::checks);
+
+        let surveyed_agents = checks.survey.clone().unwrap_or_default();
+        let survey = self
+            .link
+            .survey(update, surveyed_agents, checks.about.clone());
+        let placement = self
+            .replication
+            .check(poll.driver, reported, checks.placement, now());
+        let (evidence, reports, placement) = tokio::join!(poll.check(&checks), survey, placement);
+
+        let mut reports = reports?;
+        if checks.survey.is_none() {
+            reports.clear();
+        }
+        let writes =
+            space_alarm::explain(evidence.writes, reported, &self.configuration.now().config);
+        Ok(Evidence {
+            writes,
+            reports,
+            hashes,
+            placement: placement.map(|member| poll.server_id(member)),
+            ..evidence
+        })
+    }
+
+    /// Carries out the parts of `plan` that come before its membership change, such as announcing that change.
+    async fn begin_plan(&mut self, plan: &Plan, poll: Poll<'_>) -> Result<(), Stopped> {
+        self.interval = plan.interval;
+        if let Some(request) = plan.hashes.clone() {
+            self.hashing
+                .start(request, poll, &self.configuration.now().config);
+        }
+        repair_log::record(&plan.confirmed, None, &self.handle);
+
+        let announce_to = match &plan.step {
+            Some(planned) => planned.announce_to.clone(),
+            None => BTreeSet::new(),
+        };
+        self.link
+            .survey(plan.update.clone(), announce_to, BTreeSet::new())
+            .await?;
+
+        if plan.clears_space_alarm {
+            space_alarm::clear(&self.configuration.now().config).await;
+        }
+        Ok(())
+    }
+
     /// Calls the planner with the agent's state as it is now.
     fn with_inputs<T>(
         &mut self,
@@ -272,20 +297,18 @@ impl ChangeApplier {
         request: Option<&Request>,
         call: impl FnOnce(&mut Planner, &Inputs<'_>) -> T,
     ) -> T {
-        let (snapshot, shared) = (
-            self.handle.snapshot(),
-            self.handle.operator.repair.get().shared.clone(),
-        );
-        let terminated = self
-            .handle
-            .operator
+        let snapshot = self.handle.snapshot();
+        let operator = &self.handle.operator;
+        let shared = operator.repair.get().shared.clone();
+        let terminated = operator
             .cloud
             .get()
             .terminations
             .current(&snapshot.membership)
-            .map(|it| it.id)
+            .map(|termination| termination.id)
             .collect();
-        let unhealthy = self.handle.operator.cloud.get().unhealthy.clone();
+        let unhealthy = operator.cloud.get().unhealthy.clone();
+
         let inputs = Inputs {
             me: snapshot.about.id,
             desired: observe::desired(&self.configuration.now().config, &self.handle),
@@ -311,22 +334,26 @@ impl ChangeApplier {
         observation: &ClusterObservation,
         poll: Poll<'_>,
     ) -> Result<(), ServerRequestError> {
-        let (server, change) = (self.driver.kind().word(), &planned.step.change);
+        let server = self.driver.kind().word();
+        let change = &planned.step.change;
         let started = now();
         self.refusals.check_backoff(change, started)?;
+
         let Err(error) = self.apply(planned, observation, poll).await else {
             tracing::info!(server, "{change}: done");
             self.refusals.clear();
             return Ok(());
         };
+
         tracing::debug!(server, %error, "{change}: refused");
         let all_voters_up = observation
             .list
             .members
             .values()
-            .all(|it| !it.is_voter || it.seen != ObservedHealth::Down);
+            .all(|member| !member.is_voter || member.seen != ObservedHealth::Down);
         self.refusals
             .record(change, &error, all_voters_up, started..now());
+
         if let Some(transfer) = self.driver.clear_stuck_leader(poll.response, &error)
             && self.refusals.take_transfer(now())
         {
@@ -342,6 +369,7 @@ impl ChangeApplier {
         Err(error)
     }
 
+    /// Makes a planned change, normally through the driver.
     async fn apply(
         &mut self,
         planned: &PlannedChange,
@@ -351,31 +379,36 @@ impl ChangeApplier {
         if planned.is_takeover {
             return self.take_over(planned, observation).await;
         }
-        let Some(change) = member_change(
+
+        let change = member_change(
             planned,
             observation,
             poll,
             &self.handle.snapshot().membership,
-        ) else {
+        );
+        let Some(change) = change else {
             return Err(self.refusal(
                 &"the member's agent announces no peer address: start it with --endpoint",
             ));
         };
-        let is_here = self.driver.joins_itself()
-            && self
+
+        if self.driver.joins_itself() {
+            let is_complete = self
                 .pending_joins
                 .record_change(&planned.step.change, &change);
-        match &planned.data_given_up {
-            _ if is_here => Ok(()),
-            None => self.driver.change(&change, planned.step.on_version).await,
-            Some(data) => {
-                self.driver
-                    .change_with_data_loss(&change, planned.step.on_version)
-                    .await?;
-                tracing::warn!(change = %planned.step.change, data, "the change may have lost data with no other current copy");
-                Ok(())
+            if is_complete {
+                return Ok(());
             }
         }
+
+        let Some(data) = &planned.data_given_up else {
+            return self.driver.change(&change, planned.step.on_version).await;
+        };
+        self.driver
+            .change_with_data_loss(&change, planned.step.on_version)
+            .await?;
+        tracing::warn!(change = %planned.step.change, data, "the change may have lost data with no other current copy");
+        Ok(())
     }
 
     /// Records that a member's number belongs to another agent now. The server's own member list ends up the same.
@@ -384,20 +417,25 @@ impl ChangeApplier {
         planned: &PlannedChange,
         observation: &ClusterObservation,
     ) -> Result<(), ServerRequestError> {
-        let (Change::AdmitVoter(joiner), Some(id)) = (&planned.step.change, self.cluster_id) else {
-            return Err(self.refusal(&"the change names no successor"));
+        let no_successor = || self.refusal(&"the change names no successor");
+        let Change::AdmitVoter(joiner) = &planned.step.change else {
+            return Err(no_successor());
         };
+        let id = self.cluster_id.ok_or_else(no_successor)?;
+
         let report = voter_list_with(joiner, id, None, observation);
         if report.voters.len() != observation.list.members.len() {
             return Err(self.refusal(&"another member has no agent: start one on its host"));
         }
 
         let snapshot = self.handle.snapshot();
-        let (Some(number), Some(successor)) =
-            (joiner.number, snapshot.membership.members.get(&joiner.node))
-        else {
-            return Err(self.refusal(&"the successor's agent is gone"));
-        };
+        let agent_gone = || self.refusal(&"the successor's agent is gone");
+        let number = joiner.number.ok_or_else(agent_gone)?;
+        let successor = snapshot
+            .membership
+            .members
+            .get(&joiner.node)
+            .ok_or_else(agent_gone)?;
         self.driver
             .prepare_takeover(number, &successor.endpoints)
             .await?;
@@ -454,6 +492,7 @@ impl ChangeApplier {
         let (Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner)) = change else {
             return Ok(());
         };
+
         let remedy = "fix that on the leader's host".to_owned();
         let wait = Some(planner::delay_from_error(&problem, remedy));
         let status = AdmissionStatus {
@@ -482,6 +521,7 @@ async fn move_leadership(plan: &Plan, poll: Poll<'_>) {
             }
         }
     }
+
     if let Some(successor) = plan.hands_over_to.as_ref().and_then(|id| poll.member(id))
         && let Some(transfer) = poll.driver.hand_over(poll.response, &successor)
     {
@@ -511,6 +551,7 @@ fn member_change(
             votes,
         })
     };
+
     Some(match &planned.step.change {
         Change::AdmitLearner(joiner) => admit(joiner, false)?,
         Change::AdmitVoter(joiner) => admit(joiner, true)?,
@@ -539,60 +580,51 @@ fn member_change(
     })
 }
 
-fn status(plan: &Plan, poll: Poll<'_>, replication_pending: Option<String>) -> ReconcileStatus {
+/// Describes the members and the waiting servers as `plan` sees them. It is empty if the driver can only observe.
+fn status(plan: &Plan, poll: Poll<'_>, mut replication_pending: Option<String>) -> ReconcileStatus {
     if poll.driver.ability().is_none() {
         return ReconcileStatus::default();
     }
-    let listed = plan
-        .observation
-        .list
-        .members
-        .iter()
-        .filter_map(|(id, listed)| {
-            Some(PolledMemberStatus {
-                member: poll.member(id)?,
-                name: listed.name.clone(),
-                id: listed.node,
-                address: listed.address.clone(),
-                votes: listed.is_voter,
-                up: listed.seen != ObservedHealth::Down && !plan.unknown.contains_key(id),
-            })
+
+    let mut listed = Vec::new();
+    for (id, observed) in &plan.observation.list.members {
+        let Some(member) = poll.member(id) else {
+            continue;
+        };
+        listed.push(PolledMemberStatus {
+            member,
+            name: observed.name.clone(),
+            id: observed.node,
+            address: observed.address.clone(),
+            votes: observed.is_voter,
+            up: observed.seen != ObservedHealth::Down && !plan.unknown.contains_key(id),
         });
-    let waits = plan.waiting.iter().cloned();
-    let lags = plan
-        .update
-        .host
-        .server
-        .is_some_and(|server| server.is_lagging_learner);
+    }
+
+    let waits = plan.waiting.iter().map(|waiting| WaitingServerStatus {
+        id: waiting.id,
+        name: waiting.name.clone(),
+        code: waiting.code,
+        message: waiting.message.clone(),
+    });
+    let unknown = plan
+        .unknown
+        .iter()
+        .filter_map(|(id, error)| Some((poll.member(id)?, error.clone())));
+
+    let local_server = plan.update.host.server;
+    let is_lagging = local_server.is_some_and(|server| server.is_lagging_learner);
+    if is_lagging && replication_pending.is_none() {
+        replication_pending =
+            Some("the local learner has not caught up with the voters".to_owned());
+    }
+
     ReconcileStatus {
-        listed: listed.collect(),
-        waits: waits
-            .map(
-                |WaitingServer {
-                     id,
-                     name,
-                     code,
-                     message,
-                 }| WaitingServerStatus {
-                    id,
-                    name,
-                    code,
-                    message,
-                },
-            )
-            .collect(),
-        unknown: plan
-            .unknown
-            .iter()
-            .filter_map(|(id, error)| Some((poll.member(id)?, error.clone())))
-            .collect(),
-        replication_pending: replication_pending
-            .or(lags.then(|| "the local learner has not caught up with the voters".to_owned())),
-        is_empty: plan
-            .update
-            .host
-            .server
-            .is_some_and(|server| server.all_groups() == Some(0)),
+        listed,
+        waits: waits.collect(),
+        unknown: unknown.collect(),
+        replication_pending,
+        is_empty: local_server.is_some_and(|server| server.all_groups() == Some(0)),
         shrink_target: plan.shrink_target,
         response: plan.response.clone(),
         awaits_proof: plan.awaits_proof,

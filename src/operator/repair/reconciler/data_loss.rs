@@ -29,8 +29,9 @@ pub(super) async fn check(handle: &Handle) -> Result<(), Stopped> {
             Some(ReportedServerState::Unknown) | None => previous.confirmed.contains(id),
         });
     }
-    handle.operator.repair.state.update(|it| {
-        it.data_loss = LostVoters {
+
+    handle.operator.repair.state.update(|state| {
+        state.data_loss = LostVoters {
             confirmed: candidates,
         }
     });

@@ -40,7 +40,9 @@ impl ServerErrorLog {
         if is_repeat || is_soon {
             return false;
         }
-        (self.last_problem, self.last_logged) = (Some(problem.to_owned()), Some(now));
+
+        self.last_problem = Some(problem.to_owned());
+        self.last_logged = Some(now);
         true
     }
 

@@ -16,15 +16,15 @@ impl Hashing {
         let Some(peers) = config
             .server
             .as_ref()
-            .and_then(|it| it.peer_inspection(&config.server_tls))
+            .and_then(|flag| flag.peer_inspection(&config.server_tls))
         else {
             return;
         };
-        let (local, bytes) = (
-            poll.response.identity.clone(),
-            poll.driver.data_bytes().unwrap_or(0),
-        );
+        let local = poll.response.identity.clone();
+        let bytes = poll.driver.data_bytes().unwrap_or(0);
         let hashes = peers.hashes(request, local, bytes);
+
+        // Dropping the old set aborts its task.
         self.0 = JoinSet::new();
         self.0.spawn(async move {
             hashes

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chronik_core::{
     bootstrap::ServerId,
-    node::Endpoints,
+    node::{EndpointName, Endpoints},
     planner::{
         Abilities, Checks, Desired, Evidence, HostReport, ListedMember, ServerView, Takeover,
     },
@@ -21,12 +21,15 @@ use crate::{
 
 /// Returns the operator's settings. Maintenance mode overrides `--replace-failed`.
 pub(crate) fn desired(config: &Config, handle: &Handle) -> Desired {
+    let voters = handle.operator.cloud.desired_voters(config.voters);
+    let mut replace_failed = config.replace_failed.0;
+    if replace_failed.is_some() && handle.operator.turns.window().until(now()).is_some() {
+        replace_failed = None;
+    }
+
     Desired {
-        voters: handle.operator.cloud.desired_voters(config.voters),
-        replace_failed: config
-            .replace_failed
-            .0
-            .filter(|_| handle.operator.turns.window().until(now()).is_none()),
+        voters,
+        replace_failed,
         is_timeout_explicit: config.flags.replace_failed.is_some(),
         has_gossip_key: config.encrypt_key_file.is_some(),
         skips_periodic_comparison: config.flags.no_periodic_comparison,
@@ -35,35 +38,34 @@ pub(crate) fn desired(config: &Config, handle: &Handle) -> Desired {
 
 /// Brings this host's maintenance turn up to date, and returns what this agent knows about its host.
 pub(super) fn host_report(handle: &Handle, is_server_up: bool) -> HostReport {
-    let (host, repair) = (handle.operator.launch.host(), handle.operator.repair.get());
-    let (facts, me) = (host.facts(now()), handle.snapshot().about.id);
-    handle.operator.turns.observe(
-        me,
-        &repair.shared.turns,
-        is_server_up,
-        host.is_broken(now()),
-        now(),
-    );
+    let operator = &handle.operator;
+    let host = operator.launch.host();
+    let repair = operator.repair.get();
+    let facts = host.facts(now());
+    let me = handle.snapshot().about.id;
+
+    let is_broken = host.is_broken(now());
+    operator
+        .turns
+        .observe(me, &repair.shared.turns, is_server_up, is_broken, now());
+
     HostReport {
         server: None,
-        turn: Some(handle.operator.turns.turn().report(now())),
+        turn: Some(operator.turns.turn().report(now())),
         running_version: None,
         installed_version: facts.installed_version,
         free_bytes: facts.free_bytes,
-        stored_bytes: handle
-            .operator
+        stored_bytes: operator
             .space
             .launcher()
             .report(now())
-            .and_then(|it| it.stored_bytes),
+            .and_then(|report| report.stored_bytes),
         is_volume_missing: facts.is_volume_missing,
         can_rebuild: facts.can_rebuild,
-        has_room: handle.operator.space.defragmenter().has_room(),
-        deadline_in_ms: facts.deadline.and_then(|at| {
-            at.saturating_duration_since(now())
-                .as_millis()
-                .try_into()
-                .ok()
+        has_room: operator.space.defragmenter().has_room(),
+        deadline_in_ms: facts.deadline.and_then(|deadline| {
+            let remaining = deadline.saturating_duration_since(now());
+            remaining.as_millis().try_into().ok()
         }),
     }
 }
@@ -78,116 +80,161 @@ pub(super) struct Poll<'a> {
 impl Poll<'_> {
     /// Returns the cluster as the planner sees it, or `None` if the local server has no valid id.
     pub(super) fn view(self, own_endpoints: &Endpoints, snapshot: &Snapshot) -> Option<ServerView> {
-        let (Self { driver, response }, kind) = (self, self.driver.kind());
-        let listed = |member: &ServerMember| ListedMember {
-            name: if member.name.is_empty() {
-                &member.member
-            } else {
-                &member.name
+        let Self { driver, response } = self;
+        let abilities = self.abilities();
+        let me = response.identity.server_id(driver.kind())?;
+        let leader = response
+            .leader
+            .as_ref()
+            .and_then(|leader| self.server_id(leader));
+
+        let mut members = BTreeMap::new();
+        for member in &response.members {
+            if let Some(id) = self.server_id(&member.member) {
+                members.insert(id, self.listed_member(member, snapshot));
             }
-            .clone(),
-            node: voter_agents::agent(kind, response, member, snapshot)
-                .map(|agent| agent.id)
-                .or_else(|| voter_agents::agent_by_ordinal(member, snapshot))
-                .or_else(|| voter_agents::agent_by_recorded_address(member, snapshot)),
+        }
+
+        Some(ServerView {
+            abilities,
+            me,
+            leader,
+            index: driver.applied(response),
+            version: response.list_version,
+            software_version: response.version.clone(),
+            data_bytes: driver.data_bytes(),
+            members,
+            peer_endpoints: self.peer_endpoints(own_endpoints),
+        })
+    }
+
+    fn abilities(self) -> Abilities {
+        let Self { driver, response } = self;
+        let kind = driver.kind();
+
+        // The driver offers a transfer by returning a future, which does nothing unless it is awaited.
+        let can_request_leadership = driver.request_leadership(response).is_some();
+        let can_hand_over = driver
+            .hand_over(response, &response.identity.member)
+            .is_some();
+        let takeover = if driver.forwards_changes() {
+            Takeover::ThroughFollower
+        } else if can_request_leadership {
+            Takeover::MoveLeadership
+        } else {
+            Takeover::Unsupported
+        };
+
+        Abilities {
+            changes: driver.ability(),
+            has_comparable_index: driver.has_comparable_index(),
+            can_move_learner: driver.can_move_learner(response),
+            is_status_optional: kind.properties().is_status_optional,
+            is_leader_optional: driver.is_leader_optional(),
+            can_move_voter: driver.can_move_voter(),
+            joins_itself: driver.joins_itself(),
+            can_hand_over,
+            has_hashes: kind.has_peer_inspection(),
+            takeover,
+        }
+    }
+
+    /// Describes a member of this poll for the planner, with its agent if that is known.
+    fn listed_member(self, member: &ServerMember, snapshot: &Snapshot) -> ListedMember {
+        let name = if member.name.is_empty() {
+            &member.member
+        } else {
+            &member.name
+        };
+        let node = voter_agents::agent(self.driver.kind(), self.response, member, snapshot)
+            .map(|agent| agent.id)
+            .or_else(|| voter_agents::agent_by_ordinal(member, snapshot))
+            .or_else(|| voter_agents::agent_by_recorded_address(member, snapshot));
+
+        ListedMember {
+            name: name.clone(),
+            node,
             is_voter: member.votes,
             has_run: member.has_run,
             is_up: member.is_up,
             addresses: member.addresses.clone(),
             number: member.number,
-        };
+        }
+    }
+
+    /// Returns the names under which agents announce their server's peer address, in order of preference.
+    fn peer_endpoints(self, own_endpoints: &Endpoints) -> Vec<EndpointName> {
+        let mut names = Vec::new();
+        if let Some(name) = self.peer_endpoint_in_use(own_endpoints) {
+            names.push(name.clone());
+        }
+        if let Some(usual) = self.driver.kind().facts().endpoints.first() {
+            names.extend(
+                usual
+                    .names
+                    .iter()
+                    .filter_map(|name| name.parse::<EndpointName>().ok()),
+            );
+        }
+        names
+    }
+
+    /// Returns the name of this agent's endpoint at which the cluster lists the local server.
+    fn peer_endpoint_in_use(self, own_endpoints: &Endpoints) -> Option<&EndpointName> {
+        let response = self.response;
         let me = response
             .members
             .iter()
-            .find(|member| member.member == response.identity.member);
-        let in_use = own_endpoints
-            .iter()
-            .find(|(_, address)| me.is_some_and(|me| me.addresses.contains(address)));
+            .find(|member| member.member == response.identity.member)?;
+        for (name, address) in own_endpoints {
+            if me.addresses.contains(address) {
+                return Some(name);
+            }
+        }
+
         // A leader that has moved may still be listed at its old address, and without a driver no name is the usual one.
-        let port = me
-            .and_then(|me| me.addresses.first()?.rsplit(':').next())
-            .filter(|_| kind.facts().endpoints.is_empty());
-        let in_use = in_use.or_else(|| {
-            own_endpoints
-                .iter()
-                .find(|(_, address)| address.rsplit(':').next() == port)
-        });
-        let usual = kind
-            .facts()
-            .endpoints
-            .first()
-            .into_iter()
-            .flat_map(|it| it.names)
-            .filter_map(|name| name.parse().ok());
-        let takeover = match driver.request_leadership(response) {
-            _ if driver.forwards_changes() => Takeover::ThroughFollower,
-            Some(_) => Takeover::MoveLeadership,
-            None => Takeover::Unsupported,
-        };
-        Some(ServerView {
-            abilities: Abilities {
-                changes: driver.ability(),
-                has_comparable_index: driver.has_comparable_index(),
-                can_move_learner: driver.can_move_learner(response),
-                is_status_optional: kind.properties().is_status_optional,
-                is_leader_optional: driver.is_leader_optional(),
-                can_move_voter: driver.can_move_voter(),
-                joins_itself: driver.joins_itself(),
-                can_hand_over: driver
-                    .hand_over(response, &response.identity.member)
-                    .is_some(),
-                has_hashes: kind.has_peer_inspection(),
-                takeover,
-            },
-            me: response.identity.server_id(kind)?,
-            leader: response
-                .leader
-                .as_ref()
-                .and_then(|leader| self.server_id(leader)),
-            index: driver.applied(response),
-            version: response.list_version,
-            software_version: response.version.clone(),
-            data_bytes: driver.data_bytes(),
-            members: response
-                .members
-                .iter()
-                .filter_map(|it| Some((self.server_id(&it.member)?, listed(it))))
-                .collect(),
-            peer_endpoints: in_use
-                .map(|(name, _)| name.clone())
-                .into_iter()
-                .chain(usual)
-                .collect(),
-        })
+        let has_usual_name = !self.driver.kind().facts().endpoints.is_empty();
+        if has_usual_name {
+            return None;
+        }
+        let listed_port = me.addresses.first()?.rsplit(':').next();
+        own_endpoints
+            .iter()
+            .find(|(_, address)| address.rsplit(':').next() == listed_port)
+            .map(|(name, _)| name)
     }
 
     /// Probes the members, and makes the checks that go through the driver.
     pub(super) async fn check(self, checks: &Checks) -> Evidence {
         let Self { driver, response } = self;
+        let cluster_version = async {
+            if checks.writes {
+                driver.cluster_version().await
+            } else {
+                None
+            }
+        };
+        let writes = async {
+            if checks.writes {
+                driver.check_writes(response).await
+            } else {
+                WriteCheck::Unknown
+            }
+        };
+        let acknowledging = async {
+            if checks.acknowledgements {
+                driver.acknowledgements(response).await
+            } else {
+                BTreeMap::new()
+            }
+        };
         let (health, cluster_version, writes, acknowledging) = tokio::join!(
             driver.probe(response),
-            async {
-                if checks.writes {
-                    driver.cluster_version().await
-                } else {
-                    None
-                }
-            },
-            async {
-                if checks.writes {
-                    driver.check_writes(response).await
-                } else {
-                    WriteCheck::Unknown
-                }
-            },
-            async {
-                if checks.acknowledgements {
-                    driver.acknowledgements(response).await
-                } else {
-                    BTreeMap::new()
-                }
-            },
+            cluster_version,
+            writes,
+            acknowledging
         );
+
         Evidence {
             answering: health
                 .up
@@ -205,7 +252,7 @@ impl Poll<'_> {
 
     /// Returns the server's own identifier for a member of this poll.
     pub(super) fn member(self, id: &ServerId) -> Option<String> {
-        let mut members = self.response.members.iter().map(|it| &it.member);
+        let mut members = self.response.members.iter().map(|listed| &listed.member);
         members
             .find(|member| self.server_id(member).as_ref() == Some(id))
             .cloned()

@@ -56,6 +56,7 @@ impl PendingJoins {
                 .any(|member| member.addresses == joiner.addresses)
         };
         self.0.retain(|joiner| !has_joined(joiner));
+
         let mut response = response.clone();
         response.members.extend(self.0.iter().cloned());
         response

@@ -46,10 +46,11 @@ impl PortWatch {
 
     /// Returns true if the server had its port open and has closed it.
     pub(super) fn is_closed(&self) -> bool {
-        self.reports.as_ref().is_some_and(StatusLink::is_closed)
-            || self
-                .addr
-                .is_some_and(|addr| is_listening(addr).is_ok_and(|is_open| !is_open))
+        if self.reports.as_ref().is_some_and(StatusLink::is_closed) {
+            return true;
+        }
+        self.addr
+            .is_some_and(|addr| matches!(is_listening(addr), Ok(false)))
     }
 
     /// Completes when the port closes or opens again.
@@ -60,7 +61,8 @@ impl PortWatch {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let is_open = !self.is_closed();
-            if std::mem::replace(&mut self.is_open, is_open) != is_open {
+            if is_open != self.is_open {
+                self.is_open = is_open;
                 return;
             }
         }

@@ -12,16 +12,25 @@ const MAX_UNPUBLISHED: u64 = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct ProgressCounter {
-    /// The published index, with the data version and the members at that time.
-    published: Option<(u64, u64, Vec<ServerMember>)>,
+    published: Option<PublishedIndex>,
     /// The end of the log on which `exec` started the server, until the server has applied that much.
     log_end: Option<u64>,
+}
+
+/// The published index, with the data version and the members at that time.
+#[derive(Debug)]
+struct PublishedIndex {
+    index: u64,
+    version: u64,
+    members: Vec<ServerMember>,
 }
 
 impl ProgressCounter {
     /// Takes note of the `last` report about this server, and of its reasons to wait. Call this for every response.
     pub(super) fn observe(&mut self, last: Option<&ServerReport>, reasons: &[Reason]) {
-        if last.is_none_or(|last| last.once) {
+        // The last report is a heartbeat unless the server has just been started.
+        let is_first_response = last.is_none_or(|last| last.once);
+        if is_first_response {
             *self = Self {
                 published: None,
                 log_end: last.and_then(|last| last.starts),
@@ -38,19 +47,33 @@ impl ProgressCounter {
         version: Option<u64>,
         members: &[ServerMember],
     ) -> u64 {
-        self.log_end.take_if(|end| *end <= applied);
+        if self.log_end.is_some_and(|end| applied >= end) {
+            self.log_end = None;
+        }
         let reached = self.log_end.unwrap_or(applied);
-        self.published.take_if(|(index, old_version, old_members)| {
+
+        // Without a data version, any entry may be a write.
+        let Some(version) = version else {
+            self.published = None;
+            return reached;
+        };
+
+        if let Some(published) = &self.published {
             let is_near = reached
-                .checked_sub(*index)
+                .checked_sub(published.index)
                 .is_some_and(|entries| entries < MAX_UNPUBLISHED);
-            !is_near || version != Some(*old_version) || members != *old_members
+            let is_unchanged = published.version == version && published.members == members;
+            if is_near && is_unchanged {
+                return published.index;
+            }
+        }
+
+        self.published = Some(PublishedIndex {
+            index: reached,
+            version,
+            members: members.to_vec(),
         });
-        version.map_or(reached, |version| {
-            self.published
-                .get_or_insert_with(|| (reached, version, members.to_vec()))
-                .0
-        })
+        reached
     }
 }
 

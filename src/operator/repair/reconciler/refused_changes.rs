@@ -22,7 +22,7 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(120);
 /// A tracker of the server's consecutive refusals of a membership change.
 #[derive(Debug, Default)]
 pub(super) struct RefusalTracker {
-    last: Option<(Change, ServerRequestError, Instant)>,
+    last: Option<Refusal>,
     count: u32,
     /// The start of the first refused attempt.
     since: Option<Instant>,
@@ -31,7 +31,16 @@ pub(super) struct RefusalTracker {
     transferred: Option<Instant>,
 }
 
+/// One attempt that the server has refused.
+#[derive(Debug)]
+struct Refusal {
+    change: Change,
+    error: ServerRequestError,
+    ended_at: Instant,
+}
+
 impl RefusalTracker {
+    /// Counts a refused attempt. The count starts again for another change, or after a long pause.
     pub(super) fn record(
         &mut self,
         change: &Change,
@@ -39,12 +48,13 @@ impl RefusalTracker {
         all_voters_up: bool,
         attempt: Range<Instant>,
     ) {
-        if self
+        let is_repeat = self
             .current(attempt.start)
-            .is_none_or(|(last, ..)| last != change)
-        {
+            .is_some_and(|last| last.change == *change);
+        if !is_repeat {
             self.clear();
         }
+
         self.since.get_or_insert(attempt.start);
         self.count = self.count.saturating_add(1);
         self.count_while_healthy = if all_voters_up {
@@ -52,7 +62,11 @@ impl RefusalTracker {
         } else {
             0
         };
-        self.last = Some((change.clone(), error.clone(), attempt.end));
+        self.last = Some(Refusal {
+            change: change.clone(),
+            error: error.clone(),
+            ended_at: attempt.end,
+        });
     }
 
     pub(super) fn clear(&mut self) {
@@ -64,11 +78,20 @@ impl RefusalTracker {
 
     /// Describes the server's refusal of a membership change, if it persists or needs an operator.
     pub(super) fn problem(&self, now: Instant) -> Option<String> {
-        let (change, error, at) = self.current(now)?;
-        let persists = matches!(error.fault, Fault::Secret(_))
-            || self.count >= STUCK_AFTER
-            || self.since.is_some_and(|since| *at >= since + STUCK_TIME);
-        persists.then(|| format!("the leader cannot {change}: {error}"))
+        let Refusal {
+            change,
+            error,
+            ended_at,
+        } = self.current(now)?;
+        let needs_operator = matches!(error.fault, Fault::Secret(_));
+        let has_lasted = self
+            .since
+            .is_some_and(|since| *ended_at >= since + STUCK_TIME);
+        let persists = self.count >= STUCK_AFTER || has_lasted;
+        if !needs_operator && !persists {
+            return None;
+        }
+        Some(format!("the leader cannot {change}: {error}"))
     }
 
     /// Returns the last error instead of another attempt, if a stuck change has just got no usable reply. Attempts that
@@ -78,13 +101,15 @@ impl RefusalTracker {
         change: &Change,
         now: Instant,
     ) -> Result<(), ServerRequestError> {
-        let Some((last, error, at)) = &self.last else {
+        let Some(last) = &self.last else {
             return Ok(());
         };
+
         let is_stuck =
-            matches!(error.fault, Fault::NotUnderstood(_)) && self.problem(now).is_some();
-        if is_stuck && last == change && now < *at + STUCK_TIME {
-            Err(error.clone())
+            matches!(last.error.fault, Fault::NotUnderstood(_)) && self.problem(now).is_some();
+        let is_recent = now < last.ended_at + STUCK_TIME;
+        if is_stuck && is_recent && last.change == *change {
+            Err(last.error.clone())
         } else {
             Ok(())
         }
@@ -103,10 +128,10 @@ impl RefusalTracker {
         is_due
     }
 
-    fn current(&self, now: Instant) -> Option<&(Change, ServerRequestError, Instant)> {
+    fn current(&self, now: Instant) -> Option<&Refusal> {
         self.last
             .as_ref()
-            .filter(|(.., at)| now < *at + FORGET_AFTER)
+            .filter(|last| now < last.ended_at + FORGET_AFTER)
     }
 }
 

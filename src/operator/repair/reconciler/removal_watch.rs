@@ -21,31 +21,36 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the removal record up to date for as long as the agent runs.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallible {
-    let mut intent = RemovalIntent::default();
-    // A change of the record is repeated until it succeeds.
-    let mut unsaved = None;
     let config = configuration.now().config.clone();
     let Some(kind) = config.server.as_ref().map(ServerFlag::kind) else {
         return std::future::pending().await;
     };
+
     let mut stored = outlived_voters::load(&config.state_dir);
     handle
         .operator
         .repair
         .state
-        .update(|it| it.copy = LocalCopy::new(kind, stored.clone()));
+        .update(|state| state.copy = LocalCopy::new(kind, stored.clone()));
+
+    let mut intent = RemovalIntent::default();
+    // A change of the record is repeated until it succeeds.
+    let mut unsaved = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let (snapshot, active, now) = (handle.snapshot(), configuration.now(), now());
+        let snapshot = handle.snapshot();
+        let active = configuration.now();
         let config = &*active.config;
+        let now = now();
+
         if kind.facts().recovery.is_some() {
             record_outlived(&handle, &config.state_dir, &mut stored).await;
         }
+
         let is_leader_optional = kind.properties().is_status_optional;
-        let serves = snapshot
-            .server
-            .as_ref()
-            .is_some_and(|it| it.answers && (it.leader.is_some() || is_leader_optional));
+        let serves = snapshot.server.as_ref().is_some_and(|server| {
+            server.answers && (server.leader.is_some() || is_leader_optional)
+        });
         let facts = Facts {
             me: snapshot.about.id,
             membership: &snapshot.membership,
@@ -76,17 +81,20 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
 /// Updates the outlived voters, and stores them if they differ from `stored`. The next call retries a failed write.
 async fn record_outlived(handle: &Handle, state_dir: &Path, stored: &mut Outlived) {
     let snapshot = handle.snapshot();
-    if let (Some(me), Some(cluster)) = (snapshot.myself(), &snapshot.founding.cluster)
-        && snapshot
-            .server
-            .as_ref()
-            .is_some_and(|it| it.leader.is_some())
+    let has_leader = snapshot
+        .server
+        .as_ref()
+        .is_some_and(|server| server.leader.is_some());
+    if has_leader
+        && let Some(me) = snapshot.myself()
+        && let Some(cluster) = &snapshot.founding.cluster
     {
-        handle
-            .operator
-            .repair
-            .state
-            .update(|it| it.copy.outlived.observe(me, cluster, &snapshot.membership));
+        handle.operator.repair.state.update(|state| {
+            state
+                .copy
+                .outlived
+                .observe(me, cluster, &snapshot.membership)
+        });
     }
 
     let outlived = handle.operator.repair.get().copy.outlived.clone();

@@ -8,15 +8,13 @@ use crate::handle::Handle;
 
 /// Logs and counts the automatic removals among `changes`, which this agent has made or found to be complete.
 pub(super) fn record(changes: &[ChangeRecord], waited: Option<Duration>, handle: &Handle) {
-    for change @ ChangeRecord {
-        name: voter,
-        replacement,
-        ..
-    } in changes
-    {
+    for change in changes {
         let Some(cause) = change.repair_cause() else {
             continue;
         };
+
+        let voter = &change.name;
+        let replacement = &change.replacement;
         tracing::info!(
             cause = cause.code(),
             seconds = waited.map(|waited| waited.as_secs()),
@@ -28,7 +26,7 @@ pub(super) fn record(changes: &[ChangeRecord], waited: Option<Duration>, handle:
             .operator
             .repair
             .state
-            .update(|it| *it.repairs.entry(cause).or_default() += 1);
+            .update(|state| *state.repairs.entry(cause).or_default() += 1);
     }
 }
 
@@ -49,7 +47,8 @@ fn evidence(cause: RepairCause) -> &'static str {
         RepairCause::DataLost => "its host reported an empty data directory",
         RepairCause::AboveTarget => "it was down and the cluster had more voters than --voters",
         RepairCause::ScaleDown => {
-            "scale-down: all voters were up, and there were more of them than --voters on each of their agents"
+            "scale-down: all voters were up, and there were more of them than --voters \
+             on each of their agents"
         }
         RepairCause::ZoneImbalance => "a server in another zone spreads the voters more evenly",
         RepairCause::Stalled => "its server responded but did not replicate",

@@ -32,22 +32,21 @@ impl ReplicationMonitor {
             .checked
             .as_ref()
             .is_some_and(|(at, members)| now < *at + IDLE_INTERVAL && *members == response.members);
-        if must_be_fresh
-            || !is_recent
-            || self.placement.pending.is_some()
-            || driver.is_placement_stale()
-        {
-            self.placement = driver.placement(response).await.unwrap_or_else(|error| {
-                let members = response
-                    .members
-                    .iter()
-                    .map(|it| it.member.clone())
-                    .collect();
-                Placement::unknown(members, format!("cannot check the replicas: {error}"))
-            });
-            self.checked = Some((now, response.members.clone()));
-            self.restore_error = None;
+        let is_complete = self.placement.pending.is_none();
+        if !must_be_fresh && is_recent && is_complete && !driver.is_placement_stale() {
+            return &self.placement;
         }
+
+        self.placement = driver.placement(response).await.unwrap_or_else(|error| {
+            let members = response
+                .members
+                .iter()
+                .map(|listed| listed.member.clone())
+                .collect();
+            Placement::unknown(members, format!("cannot check the replicas: {error}"))
+        });
+        self.checked = Some((now, response.members.clone()));
+        self.restore_error = None;
         &self.placement
     }
 

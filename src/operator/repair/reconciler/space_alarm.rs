@@ -8,12 +8,16 @@ use crate::{
 
 /// Leaves the steps that the agents take out of the fix for refused writes.
 pub(super) fn explain(writes: WriteCheck, poll: &ServerPollResult, config: &Config) -> WriteCheck {
-    let is_automatic = matches!(writes, WriteCheck::Refused { .. })
-        && poll.members.iter().filter(|it| it.votes).count() >= chronik_core::defrag::MIN_VOTERS;
-    is_automatic
-        .then(|| auto_defrag(config)?.describe_alarm(poll))
-        .flatten()
-        .unwrap_or(writes)
+    let is_refused = matches!(writes, WriteCheck::Refused { .. });
+    let voters = poll.members.iter().filter(|member| member.votes).count();
+    if !is_refused || voters < chronik_core::defrag::MIN_VOTERS {
+        return writes;
+    }
+
+    let Some(server) = auto_defrag(config) else {
+        return writes;
+    };
+    server.describe_alarm(poll).unwrap_or(writes)
 }
 
 pub(super) async fn clear(config: &Config) {

@@ -25,35 +25,45 @@ impl Verifier<'_> {
     /// Checks whether the poll result must be discarded, because it came from another host's server or from a server in
     /// a separate cluster. If so, returns the state to show for the local server and an error message.
     pub(super) fn rejection(&self) -> Option<(LocalServerState, String)> {
-        let wrong_cluster = |problem| (LocalServerState::WrongCluster, problem);
-        let replaced = self.replaced().map(wrong_cluster);
-        replaced
-            .or_else(|| self.not_local())
-            .or_else(|| self.separate_cluster().map(wrong_cluster))
+        if let Some(problem) = self.replaced() {
+            return Some((LocalServerState::WrongCluster, problem));
+        }
+        if let Some(rejection) = self.not_local() {
+            return Some(rejection);
+        }
+        let problem = self.separate_cluster()?;
+        Some((LocalServerState::WrongCluster, problem))
+    }
+
+    /// Returns the responding server's entry in its own member list.
+    fn responding_member(&self) -> Option<&ServerMember> {
+        let identity = &self.response.identity;
+        self.response
+            .members
+            .iter()
+            .find(|member| member.member == identity.member)
+    }
+
+    fn agent_of(&self, member: &ServerMember) -> Option<&Member> {
+        voter_agents::agent(self.driver.kind(), self.response, member, self.snapshot)
     }
 
     /// Describes the problem if this agent's server still runs under a number that another has taken over.
     fn replaced(&self) -> Option<String> {
-        let Self {
-            driver,
-            response,
-            snapshot,
-            ..
-        } = *self;
-        let is_removed = |it: &Reason| matches!(it, Reason::RemovedVoter { .. });
-        if !driver.kind().properties().has_pinned_data
-            || !snapshot.founding.decision.reasons().iter().any(is_removed)
-        {
+        let reasons = self.snapshot.founding.decision.reasons();
+        let is_removed = reasons
+            .iter()
+            .any(|reason| matches!(reason, Reason::RemovedVoter { .. }));
+        if !self.driver.kind().properties().has_pinned_data || !is_removed {
             return None;
         }
-        let me = response
-            .members
-            .iter()
-            .find(|member| member.member == response.identity.member)?;
-        let successor = voter_agents::agent(driver.kind(), response, me, snapshot)?;
+
+        let me = self.responding_member()?;
+        let successor = self.agent_of(me)?;
         Some(format!(
-            "{} still runs under the id {}, which {} has taken over, so writes to it are lost; stop it now, and keep its data",
-            driver.label(),
+            "{} still runs under the id {}, which {} has taken over, so writes to it are lost; \
+             stop it now, and keep its data",
+            self.driver.label(),
             me.member,
             successor.name
         ))
@@ -66,12 +76,12 @@ impl Verifier<'_> {
         match self.cluster_match() {
             ClusterMatch::Same(_) => None,
             ClusterMatch::Open => Some(format!(
-                "cannot verify that {server} is in cluster {expected}; start it with `chronik-agent exec`, or report \
-                 it with `chronik-agent bootstrap complete`"
+                "cannot verify that {server} is in cluster {expected}; start it with \
+                 `chronik-agent exec`, or report it with `chronik-agent bootstrap complete`"
             )),
             ClusterMatch::Other(_) => Some(format!(
-                "{server} is in the wrong cluster: it reports cluster {}, but should be in {expected}; \
-                 {WRONG_CLUSTER_FIX}",
+                "{server} is in the wrong cluster: it reports cluster {}, but should be in \
+                 {expected}; {WRONG_CLUSTER_FIX}",
                 self.response.identity.group
             )),
         }
@@ -95,147 +105,156 @@ impl Verifier<'_> {
     /// The sign is a server that has a leader, but whose member list lacks running servers that make up a majority of
     /// the known voters. A single membership change cannot cause that.
     fn separate_cluster(&self) -> Option<String> {
-        let Self {
-            driver,
-            response,
-            snapshot,
-            ..
-        } = *self;
-        let cluster = snapshot
-            .founding
-            .cluster
-            .as_ref()
-            .filter(|cluster| cluster.established)?;
-        if !response.identity.group.is_empty() || response.leader.is_none() {
+        let cluster = self.snapshot.founding.cluster.as_ref()?;
+        let has_cluster_id = !self.response.identity.group.is_empty();
+        if !cluster.established || has_cluster_id || self.response.leader.is_none() {
             return None;
         }
-        let is_listed = |agent: &Member| {
-            let is_its = |member: &ServerMember| {
-                voter_agents::agent(driver.kind(), response, member, snapshot)
-                    .is_some_and(|it| it.id == agent.id)
-            };
-            agent.id == snapshot.about.id || response.members.iter().any(is_its)
-        };
-        let voters = snapshot
-            .membership
-            .active()
-            .filter(|agent| cluster.has_voter(agent.id));
-        let missing =
-            voters.filter(|agent| agent.founding.server_up == Some(true) && !is_listed(agent));
-        let missing: Vec<&str> = missing.map(|agent| agent.name.as_str()).collect();
-        (missing.len() > cluster.voters.len() / 2).then(|| {
-            format!(
-                "{} is in the wrong cluster: it should be in {}, but does not list the running voters {}; if \
-                 this persists, {WRONG_CLUSTER_FIX}",
-                driver.label(),
-                cluster.id,
-                missing.join(", ")
-            )
-        })
+
+        let mut missing = Vec::new();
+        for agent in self.snapshot.membership.active() {
+            let is_running_voter =
+                cluster.has_voter(agent.id) && agent.founding.server_up == Some(true);
+            if is_running_voter && !self.lists_server_of(agent) {
+                missing.push(agent.name.as_str());
+            }
+        }
+
+        let is_majority = missing.len() > cluster.voters.len() / 2;
+        if !is_majority {
+            return None;
+        }
+        Some(format!(
+            "{} is in the wrong cluster: it should be in {}, but does not list the running voters \
+             {}; if this persists, {WRONG_CLUSTER_FIX}",
+            self.driver.label(),
+            cluster.id,
+            missing.join(", ")
+        ))
+    }
+
+    /// Returns true if the response lists the server of `agent`. The local server always counts as listed.
+    fn lists_server_of(&self, agent: &Member) -> bool {
+        if agent.id == self.snapshot.about.id {
+            return true;
+        }
+        self.response
+            .members
+            .iter()
+            .filter_map(|member| self.agent_of(member))
+            .any(|listed| listed.id == agent.id)
     }
 
     /// Returns true if `member`, whose address this agent does not announce, is nevertheless its voter. Without a built-in
     /// driver, the id in the data does not name the member.
     fn has_moved(&self, member: &ServerMember) -> bool {
-        let Self {
-            response, snapshot, ..
-        } = *self;
-        let (kind, me) = (self.driver.kind(), snapshot.about.id);
-        let is_voter = snapshot
-            .founding
-            .cluster
-            .as_ref()
-            .is_some_and(|it| it.established && it.has_voter(me));
-        let recorded = voter_agents::agent_by_ordinal(member, snapshot)
-            .or_else(|| voter_agents::agent_by_recorded_address(member, snapshot));
+        let me = self.snapshot.about.id;
+        let cluster = self.snapshot.founding.cluster.as_ref();
+        let is_voter = cluster.is_some_and(|cluster| cluster.established && cluster.has_voter(me));
+        if self.driver.kind() != Kind::Hooks || !is_voter {
+            return false;
+        }
+
+        let recorded = voter_agents::agent_by_ordinal(member, self.snapshot)
+            .or_else(|| voter_agents::agent_by_recorded_address(member, self.snapshot));
+        if let Some(agent) = recorded {
+            return agent == me;
+        }
+
         // The record may already have the new address. A voter of this cluster that no agent claims is then the local one.
-        let is_unclaimed = || {
-            member.votes
-                && member.number.is_none()
-                && !response.identity.group.is_empty()
-                && matches!(self.cluster_match(), ClusterMatch::Same(_))
-                && voter_agents::agent(kind, response, member, snapshot).is_none()
-        };
-        kind == Kind::Hooks && is_voter && recorded.map_or_else(is_unclaimed, |id| id == me)
+        member.votes
+            && member.number.is_none()
+            && !self.response.identity.group.is_empty()
+            && matches!(self.cluster_match(), ClusterMatch::Same(_))
+            && self.agent_of(member).is_none()
     }
 
     /// Checks that the server which answered the poll belongs to this agent. It does if this agent advertises its peer
     /// address, or has earlier reported holding its data. If it does not, returns the state to show for the local
     /// server and an error message.
     fn not_local(&self) -> Option<(LocalServerState, String)> {
-        let Self {
-            response, snapshot, ..
-        } = *self;
-        let (kind, server) = (self.driver.kind(), self.driver.label());
-        let about = &snapshot.about;
-        let holder = response
-            .identity
-            .server_id(kind)
-            .and_then(|id| snapshot.founding.holders.get(&id).copied());
-        let me = response
-            .members
-            .iter()
-            .find(|member| member.member == response.identity.member);
-        let addresses = me.map(|me| me.addresses.as_slice()).unwrap_or_default();
-        let is_announced = |announced: &String| addresses.contains(announced);
-        let is_mine = self.own_endpoints.values().any(is_announced);
-        if is_mine || holder == Some(about.id) || me.is_some_and(|me| self.has_moved(me)) {
+        let own_id = self.snapshot.about.id;
+        let server_id = self.response.identity.server_id(self.driver.kind());
+        let holder = server_id.and_then(|id| self.snapshot.founding.holders.get(&id).copied());
+        let member = self.responding_member();
+        let addresses = member
+            .map(|member| member.addresses.as_slice())
+            .unwrap_or_default();
+        let is_owner = |agent_id, endpoints: &Endpoints| {
+            holder == Some(agent_id)
+                || endpoints
+                    .values()
+                    .any(|announced| addresses.contains(announced))
+        };
+
+        if is_owner(own_id, self.own_endpoints)
+            || member.is_some_and(|member| self.has_moved(member))
+        {
             return None;
         }
-        let others = snapshot
+
+        let other_owner = self
+            .snapshot
             .membership
             .active()
-            .filter(|member| member.id != about.id);
-        let other = others
-            .into_iter()
-            .find(|other| holder == Some(other.id) || other.endpoints.values().any(is_announced));
+            .find(|agent| agent.id != own_id && is_owner(agent.id, &agent.endpoints));
         let is_foreign = matches!(self.cluster_match(), ClusterMatch::Other(_));
-        if other.is_none()
-            && response.members.len() == 1
-            && addresses.iter().any(|it| it.starts_with("localhost:"))
-        {
+        let is_standalone = self.response.members.len() == 1
+            && addresses
+                .iter()
+                .any(|address| address.starts_with("localhost:"));
+
+        if other_owner.is_none() && is_standalone {
+            let state = if is_foreign {
+                LocalServerState::WrongCluster
+            } else {
+                LocalServerState::Unknown
+            };
             let problem = format!(
-                "{server} is a standalone server, such as the one that its package starts: stop it, and start it \
-                 with `chronik-agent exec`"
+                "{} is a standalone server, such as the one that its package starts: stop it, and \
+                 start it with `chronik-agent exec`",
+                self.driver.label()
             );
-            return Some((
-                if is_foreign {
-                    LocalServerState::WrongCluster
-                } else {
-                    LocalServerState::Unknown
-                },
-                problem,
-            ));
+            return Some((state, problem));
         }
-        if other.is_none() && is_foreign {
+        if other_owner.is_none() && is_foreign {
             return Some((LocalServerState::WrongCluster, self.cluster_mismatch()?));
         }
-        let problem = match other {
-            None if addresses.is_empty() => format!(
-                "{server} is member {}, which no agent knows: start it with the member number that its agent has, \
-                 or point --server at this agent's local server",
-                response.identity.member
-            ),
-            None if addresses[0]
-                .parse()
-                .is_ok_and(|addr: std::net::SocketAddr| addr.ip().is_unspecified()) =>
-            {
-                format!(
-                    "{server} lists itself at the wildcard address {}: make it advertise the address and port of this \
-                 agent's --endpoint",
-                    addresses[0]
-                )
-            }
-            Some(other) => format!(
-                "{server} is the local server of agent {}: point --server at this agent's local server",
-                other.name
-            ),
-            None => format!(
-                "{server} has the peer address {}, which this agent does not announce: announce it with \
-                 --endpoint, or point --server at this agent's local server",
-                addresses[0]
-            ),
-        };
+
+        let problem = self.describe_other_server(other_owner, addresses);
         Some((LocalServerState::Unknown, problem))
+    }
+
+    /// Says how to fix a poll that was answered by the server of `owner`, or by one at `addresses` that no agent claims.
+    fn describe_other_server(&self, owner: Option<&Member>, addresses: &[String]) -> String {
+        let server = self.driver.label();
+        if let Some(owner) = owner {
+            return format!(
+                "{server} is the local server of agent {}: point --server at this agent's local \
+                 server",
+                owner.name
+            );
+        }
+        let Some(address) = addresses.first() else {
+            return format!(
+                "{server} is member {}, which no agent knows: start it with the member number \
+                 that its agent has, or point --server at this agent's local server",
+                self.response.identity.member
+            );
+        };
+
+        let is_wildcard = address
+            .parse()
+            .is_ok_and(|addr: std::net::SocketAddr| addr.ip().is_unspecified());
+        if is_wildcard {
+            return format!(
+                "{server} lists itself at the wildcard address {address}: make it advertise the \
+                 address and port of this agent's --endpoint"
+            );
+        }
+        format!(
+            "{server} has the peer address {address}, which this agent does not announce: \
+             announce it with --endpoint, or point --server at this agent's local server"
+        )
     }
 }

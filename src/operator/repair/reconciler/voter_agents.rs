@@ -5,7 +5,7 @@ mod reused_id;
 use chronik_core::{
     bootstrap::{Cluster, EstablishedReport, Voter, VoterRef, VoterReport},
     membership::Member,
-    node::{EndpointName, NodeId},
+    node::{EndpointName, Endpoints, NodeId},
 };
 
 use crate::{
@@ -30,18 +30,21 @@ impl VoterMap {
         response: &ServerPollResult,
         snapshot: &Snapshot,
     ) -> Self {
-        let voters = response.members.iter().filter(|member| member.votes);
-        let report = |member: &ServerMember| {
-            let voter = voter_ref(kind, response, member, snapshot)?;
-            Some(VoterReport {
+        let mut voters = Vec::new();
+        for member in response.members.iter().filter(|member| member.votes) {
+            let Some(voter) = voter_ref(kind, response, member, snapshot) else {
+                voters.clear();
+                break;
+            };
+            voters.push(VoterReport {
                 voter,
                 number: member.number,
-            })
-        };
-        let voters: Option<_> = voters.map(report).collect();
+            });
+        }
+
         Self {
             kind,
-            voters: voters.unwrap_or_default(),
+            voters,
             highest_ordinal: response
                 .members
                 .iter()
@@ -63,14 +66,16 @@ impl VoterMap {
         snapshot: &Snapshot,
     ) -> Option<EstablishedReport> {
         let leader = response.leader.as_ref()?;
-        let counts = self
+        let can_leaders_agent_report = self
             .agent(leader, response, snapshot)
             .is_some_and(|agent| cluster.has_say(agent.id));
-        let is_committed =
-            *leader == response.identity.member || response.index.is_some() || !counts;
-        is_committed
-            .then(|| self.to_report(cluster, response))
-            .flatten()
+        let is_from_leader = *leader == response.identity.member;
+
+        let may_be_stale = !is_from_leader && response.index.is_none();
+        if may_be_stale && can_leaders_agent_report {
+            return None;
+        }
+        self.to_report(cluster, response)
     }
 
     /// Converts this voter list to a report, whether or not it is committed. Returns `None` if any voter is
@@ -80,7 +85,10 @@ impl VoterMap {
         cluster: &Cluster,
         response: &ServerPollResult,
     ) -> Option<EstablishedReport> {
-        (!self.voters.is_empty()).then(|| EstablishedReport {
+        if self.voters.is_empty() {
+            return None;
+        }
+        Some(EstablishedReport {
             cluster_id: cluster.id,
             config_index: response.index,
             voters: self.voters.clone(),
@@ -91,21 +99,13 @@ impl VoterMap {
 
     /// Returns true if this list, read from the server, has the same voters as the agent's record of `cluster`.
     pub(super) fn matches_cluster(&self, cluster: &Cluster) -> bool {
-        let is_it = |report: &VoterReport, voter: &Voter| {
-            let is_named = match &report.voter {
-                VoterRef::Id(id) => voter.id == Some(*id),
-                VoterRef::Ordinal(ordinal) => voter.ordinal == Some(*ordinal),
-                VoterRef::Endpoint(name, address) => {
-                    voter.id.is_none() && voter.endpoints.get(name) == Some(address)
-                }
-            };
-            is_named && (report.number.is_none() || report.number == voter.ordinal)
-        };
         self.voters.len() == cluster.voters.len()
-            && self
-                .voters
-                .iter()
-                .all(|reference| cluster.voters.iter().any(|voter| is_it(reference, voter)))
+            && self.voters.iter().all(|report| {
+                cluster
+                    .voters
+                    .iter()
+                    .any(|voter| is_same_voter(report, voter))
+            })
     }
 
     /// Describes the leader, which the server identifies as `member`.
@@ -118,8 +118,8 @@ impl VoterMap {
         let agent = self.agent(member, response, snapshot);
         Leader {
             member: member.to_owned(),
-            id: agent.map(|it| it.id),
-            name: agent.map(|it| it.name.clone()),
+            id: agent.map(|agent| agent.id),
+            name: agent.map(|agent| agent.name.clone()),
         }
     }
 
@@ -138,6 +138,19 @@ impl VoterMap {
     }
 }
 
+/// Returns true if `report`, read from the server, describes the recorded `voter`.
+fn is_same_voter(report: &VoterReport, voter: &Voter) -> bool {
+    let is_named = match &report.voter {
+        VoterRef::Id(id) => voter.id == Some(*id),
+        VoterRef::Ordinal(ordinal) => voter.ordinal == Some(*ordinal),
+        VoterRef::Endpoint(name, address) => {
+            voter.id.is_none() && voter.endpoints.get(name) == Some(address)
+        }
+    };
+    let has_same_number = report.number.is_none() || report.number == voter.ordinal;
+    is_named && has_same_number
+}
+
 /// Finds a cluster member's agent among the gossip members. In order of preference, it is:
 ///
 /// 1. the agent that reported the member's data, or that was assigned its member number;
@@ -150,87 +163,131 @@ pub(super) fn agent<'a>(
     member: &ServerMember,
     snapshot: &'a Snapshot,
 ) -> Option<&'a Member> {
-    known_agent(kind, response, member, snapshot).or_else(|| {
-        // A member with an unknown number is new, so it cannot match an agent in the accepted voter list.
-        let is_nameless = |member: &&ServerMember| {
-            member.addresses.is_empty()
-                && member.number.is_none()
-                && known_agent(kind, response, member, snapshot).is_none()
-        };
-        is_nameless(&member).then_some(())?;
-        let listed = &snapshot.founding.cluster.as_ref()?.voters;
-        let has_other_member = |id: &NodeId| {
-            response.members.iter().any(|member| {
-                known_agent(kind, response, member, snapshot).is_some_and(|agent| agent.id == *id)
-            })
-        };
-        let left: Vec<_> = listed
-            .iter()
-            .filter_map(|voter| voter.id)
-            .filter(|id| !has_other_member(id))
-            .collect();
-        let is_its_agent = |id: &&NodeId| {
-            let mut polled = snapshot.server.iter().flat_map(|server| &server.members);
-            let named_after = member
-                .member
-                .rsplit_once('-')
-                .filter(|_| kind.facts().is_named_by_exec);
-            let agent = snapshot.membership.members.get(id);
-            polled.any(|it| it.member == member.member && it.id == Some(**id))
-                || named_after
-                    .zip(agent)
-                    .is_some_and(|((name, _), agent)| sanitize_name(agent.name.as_str()) == name)
-        };
-        let is_only = left.len() == 1 && response.members.iter().filter(is_nameless).count() == 1;
-        let id = *left.iter().find(|id| is_only || is_its_agent(id))?;
-        snapshot.membership.members.get(&id)
-    })
+    known_agent(kind, response, member, snapshot)
+        .or_else(|| agent_by_elimination(kind, response, member, snapshot))
 }
 
+/// Finds the agent of a member that is known only by its id, among the voters' agents that have no other member.
+fn agent_by_elimination<'a>(
+    kind: Kind,
+    response: &ServerPollResult,
+    member: &ServerMember,
+    snapshot: &'a Snapshot,
+) -> Option<&'a Member> {
+    // A member with an unknown number is new, so it cannot match an agent in the accepted voter list.
+    let is_known_only_by_id =
+        |listed: &ServerMember| listed.addresses.is_empty() && listed.number.is_none();
+    if !is_known_only_by_id(member) {
+        return None;
+    }
+    let cluster = snapshot.founding.cluster.as_ref()?;
+
+    let mut unmatched_agents: Vec<NodeId> =
+        cluster.voters.iter().filter_map(|voter| voter.id).collect();
+    let mut unmatched_members = 0;
+    for listed in &response.members {
+        if let Some(agent) = known_agent(kind, response, listed, snapshot) {
+            unmatched_agents.retain(|id| *id != agent.id);
+        } else if is_known_only_by_id(listed) {
+            unmatched_members += 1;
+        }
+    }
+
+    let is_only_pair = unmatched_agents.len() == 1 && unmatched_members == 1;
+    let id = unmatched_agents.into_iter().find(|id| {
+        is_only_pair
+            || had_agent_at_last_poll(member, *id, snapshot)
+            || is_named_after(kind, member, *id, snapshot)
+    })?;
+    snapshot.membership.members.get(&id)
+}
+
+fn had_agent_at_last_poll(member: &ServerMember, agent: NodeId, snapshot: &Snapshot) -> bool {
+    let Some(last_poll) = &snapshot.server else {
+        return false;
+    };
+    last_poll
+        .members
+        .iter()
+        .any(|polled| polled.member == member.member && polled.id == Some(agent))
+}
+
+/// Returns true if the member's id is the name of `agent` with a suffix, as `exec` forms it.
+fn is_named_after(kind: Kind, member: &ServerMember, agent: NodeId, snapshot: &Snapshot) -> bool {
+    if !kind.facts().is_named_by_exec {
+        return false;
+    }
+    let Some((name, _suffix)) = member.member.rsplit_once('-') else {
+        return false;
+    };
+    let agent = snapshot.membership.members.get(&agent);
+    agent.is_some_and(|agent| sanitize_name(agent.name.as_str()) == name)
+}
+
+/// Finds a member's agent by the member's data, its number or its address, in that order.
 fn known_agent<'a>(
     kind: Kind,
     response: &ServerPollResult,
     member: &ServerMember,
     snapshot: &'a Snapshot,
 ) -> Option<&'a Member> {
-    let members = &snapshot.membership.members;
-    if let Some(holder) =
-        agent_by_data(kind, response, member, snapshot).and_then(|id| members.get(&id))
-    {
-        return Some(holder);
+    let agents = &snapshot.membership.members;
+    let holder = agent_by_data(kind, response, member, snapshot);
+    if let Some(agent) = holder.and_then(|id| agents.get(&id)) {
+        return Some(agent);
     }
     if let Some(id) = agent_by_ordinal(member, snapshot) {
-        return members.get(&id);
+        return agents.get(&id);
     }
-    if kind == Kind::Hooks && agent_by_data(kind, response, member, snapshot).is_some() {
+
+    // From here on, any holder of the data is an agent that has been forgotten.
+    if kind == Kind::Hooks && holder.is_some() {
         return None;
     }
     if member.is_up != Some(true) && agent_by_name(kind, response, member, snapshot).is_some() {
-        // The member's agent has been forgotten. Another server at its address would have another name.
+        // Another server at the member's address would have another name.
         return None;
     }
-    // An agent that announces a member's address may be a new agent on the same host. Its server has no data and must
-    // not take that member's place, or it would vote without the member's log.
+    agent_by_announced_address(member, snapshot)
+}
+
+/// Finds an agent that announces the member's address, and prefers a live one.
+fn agent_by_announced_address<'a>(
+    member: &ServerMember,
+    snapshot: &'a Snapshot,
+) -> Option<&'a Member> {
+    let candidates: Vec<&Member> = snapshot
+        .membership
+        .members
+        .values()
+        .filter(|agent| has_address_among(member, &agent.endpoints))
+        .filter(|agent| may_own(agent, member, snapshot))
+        .collect();
+
+    let live = candidates.iter().find(|agent| agent.status.is_active());
+    live.or(candidates.first()).copied()
+}
+
+/// An agent that announces a member's address may be a new agent on the same host. Its server has no data and must
+/// not take that member's place, or it would vote without the member's log.
+fn may_own(agent: &Member, member: &ServerMember, snapshot: &Snapshot) -> bool {
+    if member.has_run != Some(true) {
+        return true;
+    }
+
+    let has_data = snapshot
+        .founding
+        .holders
+        .values()
+        .any(|holder| *holder == agent.id);
     let cluster = snapshot.founding.cluster.as_ref();
-    let is_candidate = |agent: &Member| {
-        member.has_run != Some(true)
-            || snapshot
-                .founding
-                .holders
-                .values()
-                .any(|holder| *holder == agent.id)
-            || cluster.is_none_or(|cluster| cluster.voters.is_empty() || cluster.has_say(agent.id))
-    };
-    let is_announced = |agent: &&Member| {
-        agent
-            .endpoints
-            .values()
-            .any(|announced| member.addresses.contains(announced))
-            && is_candidate(agent)
-    };
-    let mut announcing: Vec<&Member> = members.values().filter(is_announced).collect();
-    announcing.sort_by_key(|agent| !agent.status.is_active());
-    announcing.first().copied()
+    has_data || cluster.is_none_or(|cluster| cluster.voters.is_empty() || cluster.has_say(agent.id))
+}
+
+fn has_address_among(member: &ServerMember, endpoints: &Endpoints) -> bool {
+    endpoints
+        .values()
+        .any(|address| member.addresses.contains(address))
 }
 
 /// Returns the agent whose local server holds this member's data, according to the server ids that the agents have
@@ -245,21 +302,24 @@ fn agent_by_data(
         .member_id(kind, member)
         .and_then(|id| snapshot.founding.holders.get(&id))
         .copied();
+
     // After a takeover, the old agent still reports data under the member's id.
     if kind.properties().has_pinned_data
         && let Some(successor) = agent_by_ordinal(member, snapshot)
     {
-        return holder.filter(|it| *it == successor);
+        return holder.filter(|holder| *holder == successor);
     }
     if kind != Kind::Hooks || member.number.is_some() {
         return holder;
     }
+
+    // A server that is managed through hooks may reuse a member's id.
     let is_alive = |id: &NodeId| {
         snapshot
             .membership
             .members
             .get(id)
-            .is_some_and(|it| it.status.is_active())
+            .is_some_and(|agent| agent.status.is_active())
     };
     reused_id::owner(
         holder.map(|id| (id, is_alive(&id))),
@@ -274,7 +334,10 @@ fn agent_by_name(
     member: &ServerMember,
     snapshot: &Snapshot,
 ) -> Option<NodeId> {
-    agent_by_data(kind, response, member, snapshot).filter(|_| kind.facts().is_named_by_exec)
+    if !kind.facts().is_named_by_exec {
+        return None;
+    }
+    agent_by_data(kind, response, member, snapshot)
 }
 
 /// Looks up this member's address in the agent's own record of the voters, and returns the node id stored with it. That
@@ -283,18 +346,12 @@ pub(super) fn agent_by_recorded_address(
     member: &ServerMember,
     snapshot: &Snapshot,
 ) -> Option<NodeId> {
-    let voters = snapshot
-        .founding
-        .cluster
+    let cluster = snapshot.founding.cluster.as_ref()?;
+    cluster
+        .voters
         .iter()
-        .flat_map(|cluster| &cluster.voters);
-    let is_it = |voter: &&Voter| {
-        voter
-            .endpoints
-            .values()
-            .any(|address| member.addresses.contains(address))
-    };
-    voters.filter(is_it).find_map(|voter| voter.id)
+        .filter(|voter| has_address_among(member, &voter.endpoints))
+        .find_map(|voter| voter.id)
 }
 
 /// Returns the agent whose server was assigned this member's numeric id, such as ZooKeeper's `myid`. Only a
@@ -321,65 +378,66 @@ pub(super) fn with_addresses(
     mut response: ServerPollResult,
     snapshot: &Snapshot,
 ) -> ServerPollResult {
-    let address = |member: &ServerMember| {
-        let recorded = member.number.and_then(|number| voter(number, snapshot));
-        let id = recorded.map_or_else(
-            || agent_by_name(kind, &response, member, snapshot),
-            |voter| voter.id,
-        );
-        let recorded = recorded.or_else(|| {
-            let id = id?;
-            snapshot
-                .founding
-                .cluster
-                .as_ref()?
-                .voters
-                .iter()
-                .find(|voter| voter.id == Some(id))
-        });
-        let announced = id
-            .and_then(|id| snapshot.membership.members.get(&id))
-            .map(|agent| &agent.endpoints);
-        let endpoints = announced.or(recorded.map(|voter| &voter.endpoints))?;
-        kind.facts()
-            .endpoints
-            .first()?
-            .of(endpoints)
-            .map(|(_, address)| address.to_owned())
-    };
-    let missing = response
-        .members
-        .iter()
-        .map(|it| it.addresses.is_empty().then(|| address(it)).flatten());
-    let missing: Vec<_> = missing.collect();
-    for (member, address) in response.members.iter_mut().zip(missing) {
-        member.addresses.extend(address);
+    // All lookups use the response as the server gave it.
+    let mut found = Vec::new();
+    for (index, member) in response.members.iter().enumerate() {
+        if member.addresses.is_empty()
+            && let Some(address) = announced_address(kind, &response, member, snapshot)
+        {
+            found.push((index, address));
+        }
+    }
+
+    for (index, address) in found {
+        response.members[index].addresses.push(address);
     }
     response
 }
 
+/// Returns the peer address that the member's agent announces, or else the one in the agents' voter list.
+fn announced_address(
+    kind: Kind,
+    response: &ServerPollResult,
+    member: &ServerMember,
+    snapshot: &Snapshot,
+) -> Option<String> {
+    let (agent_id, recorded) = match member.number.and_then(|number| voter(number, snapshot)) {
+        Some(voter) => (voter.id, Some(voter)),
+        None => {
+            let id = agent_by_name(kind, response, member, snapshot)?;
+            let cluster = snapshot.founding.cluster.as_ref();
+            let recorded = cluster
+                .and_then(|cluster| cluster.voters.iter().find(|voter| voter.id == Some(id)));
+            (Some(id), recorded)
+        }
+    };
+
+    let endpoints = match agent_id.and_then(|id| snapshot.membership.members.get(&id)) {
+        Some(agent) => &agent.endpoints,
+        None => &recorded?.endpoints,
+    };
+    let (_, address) = kind.facts().endpoints.first()?.of(endpoints)?;
+    Some(address.to_owned())
+}
+
+/// Identifies a voter for the bootstrap state machine, by its agent's id if possible.
 fn voter_ref(
     kind: Kind,
     response: &ServerPollResult,
     member: &ServerMember,
     snapshot: &Snapshot,
 ) -> Option<VoterRef> {
-    let held = agent_by_data(kind, response, member, snapshot)
-        .or_else(|| agent_by_ordinal(member, snapshot));
-    if let Some(id) = held.or_else(|| Some(agent(kind, response, member, snapshot)?.id)) {
+    let agent_id = agent_by_data(kind, response, member, snapshot)
+        .or_else(|| agent_by_ordinal(member, snapshot))
+        .or_else(|| agent(kind, response, member, snapshot).map(|agent| agent.id))
+        .or_else(|| agent_by_recorded_address(member, snapshot));
+    if let Some(id) = agent_id {
         return Some(VoterRef::Id(id));
     }
-    if let Some(id) = agent_by_recorded_address(member, snapshot) {
-        return Some(VoterRef::Id(id));
-    }
+
     // No known agent announces this member, so identify it by its address.
-    let name: EndpointName = kind
-        .facts()
-        .endpoints
-        .first()?
-        .names
-        .first()?
-        .parse()
-        .ok()?;
-    Some(VoterRef::Endpoint(name, member.addresses.first()?.clone()))
+    let peer_endpoint = kind.facts().endpoints.first()?;
+    let name: EndpointName = peer_endpoint.names.first()?.parse().ok()?;
+    let address = member.addresses.first()?;
+    Some(VoterRef::Endpoint(name, address.clone()))
 }

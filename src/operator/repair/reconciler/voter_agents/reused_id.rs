@@ -5,9 +5,10 @@
 /// `holder` is the agent that last reported data under the member's id, and whether it is alive. `recorded` is the voter
 /// at the member's address in the agents' list. A reinstalled host gets the member only after a list without that voter.
 pub(super) fn owner<Id>(holder: Option<(Id, bool)>, recorded: Option<Id>) -> Option<Id> {
-    holder
-        .and_then(|(id, is_alive)| is_alive.then_some(id))
-        .or(recorded)
+    match holder {
+        Some((id, is_alive)) if is_alive => Some(id),
+        Some(_) | None => recorded,
+    }
 }
 
 #[cfg(test)]
