@@ -25,7 +25,7 @@ pub mod sources;
 mod unknown_variables;
 mod validate;
 
-use std::{collections::BTreeMap, ops::Deref, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fmt, ops::Deref, path::PathBuf, time::Duration};
 
 use chronik_core::{
     bootstrap::{BootstrapPolicy, FounderExpectation},
@@ -114,20 +114,25 @@ impl Config {
         Self::from_parsed(flags.into(), host)
     }
 
+    /// Validates the flags, and completes them with the settings that follow from other flags or from `host`.
     fn from_parsed(mut flags: ParsedFlags, host: &Host) -> Result<Self, ConfigError> {
         auto_tls::check(&flags)?;
         if flags.tls.ca_file.is_some() {
             let dir = state_dir(&flags, host)?;
             auto_tls::use_certificates(&mut flags, &dir);
         }
+
         validate::check(&flags)?;
-        let flags = auto_tls::with_tls_endpoint(with_default_endpoints(flags));
+        let flags = with_default_endpoints(flags);
+        let flags = auto_tls::with_tls_endpoint(flags);
         validate::check_endpoint_checks(&flags)?;
+
         let node_name = node_name(&flags, host)?;
         check_pod_name(&flags, &node_name)?;
         check_features(&flags)?;
         check_enable_auth(&flags)?;
         check_recovery(&flags)?;
+
         Ok(Self {
             state_dir: state_dir(&flags, host)?,
             retry_join: retry_join(&flags)?,
@@ -158,18 +163,23 @@ impl Config {
 
 /// Adds the default endpoints for the kind of server, except those that the builder already sets.
 fn with_default_endpoints(mut flags: ParsedFlags) -> ParsedFlags {
-    for endpoint in flags
-        .server
-        .as_ref()
-        .map_or(&[][..], |server| server.kind().facts().endpoints)
-    {
-        let is_named = |given: &EndpointFlag| endpoint.names.contains(&given.name.as_str());
-        let name = endpoint.names.first().and_then(|name| name.parse().ok());
-        if let Some(name) = name.filter(|_| !flags.endpoints.iter().any(is_named)) {
+    let Some(kind) = flags.server.as_ref().map(ServerFlag::kind) else {
+        return flags;
+    };
+
+    for default in kind.facts().endpoints {
+        // An endpoint may be given under any of its names. The default has the first.
+        let is_given = flags
+            .endpoints
+            .iter()
+            .any(|given| default.names.contains(&given.name.as_str()));
+        let name = default.names.first().and_then(|name| name.parse().ok());
+
+        if !is_given && let Some(name) = name {
             flags.endpoints.push(EndpointFlag {
                 name,
                 host: None,
-                port: endpoint.port,
+                port: default.port,
             });
         }
     }
@@ -188,59 +198,44 @@ fn check_enable_auth(flags: &ParsedFlags) -> Result<(), ConfigError> {
 
 /// Rejects flags that this build could not act on.
 fn check_features(flags: &ParsedFlags) -> Result<(), ConfigError> {
-    for (flag, value, feature, is_built) in [
-        (
-            "aws-lifecycle-hook",
-            flags.aws_hooks.termination.clone(),
-            "aws",
-            cfg!(feature = "aws"),
-        ),
-        (
-            "aws-launch-hook",
-            flags.aws_hooks.launch.clone(),
-            "aws",
-            cfg!(feature = "aws"),
-        ),
-        (
-            "aws-report-unhealthy",
-            flags.aws_hooks.reports_unhealthy.then(|| "true".to_owned()),
-            "aws",
-            cfg!(feature = "aws"),
-        ),
-        (
-            "backup",
-            flags.backup.url.as_ref().map(ToString::to_string),
-            "backup",
-            cfg!(feature = "backup"),
-        ),
-        (
-            "tls-ca-file",
-            flags
-                .tls
-                .ca_file
-                .as_ref()
-                .map(|it| it.display().to_string()),
-            "tls",
-            cfg!(feature = "tls"),
-        ),
-        (
-            "dns",
-            flags.dns.map(|addr| addr.to_string()),
-            "dns",
-            cfg!(feature = "dns"),
-        ),
-    ] {
-        if let Some(value) = value.filter(|_| !is_built) {
-            let problem = format!("needs a build with the `{feature}` feature");
-            return Err(ConfigError::Value {
-                flag,
-                value,
-                origin: String::new(),
-                problem,
-            });
+    if !cfg!(feature = "aws") {
+        let hooks = &flags.aws_hooks;
+        if let Some(hook) = &hooks.termination {
+            return Err(missing_feature("aws", "aws-lifecycle-hook", hook));
+        }
+        if let Some(hook) = &hooks.launch {
+            return Err(missing_feature("aws", "aws-launch-hook", hook));
+        }
+        if hooks.reports_unhealthy {
+            return Err(missing_feature("aws", "aws-report-unhealthy", "true"));
         }
     }
+
+    if !cfg!(feature = "backup")
+        && let Some(url) = &flags.backup.url
+    {
+        return Err(missing_feature("backup", "backup", url));
+    }
+    if !cfg!(feature = "tls")
+        && let Some(path) = &flags.tls.ca_file
+    {
+        return Err(missing_feature("tls", "tls-ca-file", path.display()));
+    }
+    if !cfg!(feature = "dns")
+        && let Some(addr) = flags.dns
+    {
+        return Err(missing_feature("dns", "dns", addr));
+    }
     Ok(())
+}
+
+fn missing_feature(feature: &str, flag: &'static str, value: impl fmt::Display) -> ConfigError {
+    ConfigError::Value {
+        flag,
+        value: value.to_string(),
+        origin: String::new(),
+        problem: format!("needs a build with the `{feature}` feature"),
+    }
 }
 
 /// Checks that the node is named after a pod of its `--statefulset`, because the name tells whether it is scaled down.
@@ -277,11 +272,13 @@ fn node_name(flags: &ConfigBuilder, host: &Host) -> Result<NodeName, ConfigError
 }
 
 fn state_dir(flags: &ConfigBuilder, host: &Host) -> Result<PathBuf, ConfigError> {
-    flags.state_dir.clone().or_else(|| host.state_dir()).ok_or_else(|| {
-        ConfigError::Together(
-            "no default state directory: neither HOME nor XDG_STATE_HOME is set; give --state-dir DIR"
-                .to_owned(),
-        )
+    if let Some(dir) = &flags.state_dir {
+        return Ok(dir.clone());
+    }
+    host.state_dir().ok_or_else(|| {
+        let message = "no default state directory: neither HOME nor XDG_STATE_HOME is set; \
+                       give --state-dir DIR";
+        ConfigError::Together(message.to_owned())
     })
 }
 
@@ -294,33 +291,38 @@ fn retry_join(flags: &ConfigBuilder) -> Result<Vec<Spec>, ConfigError> {
     Ok(specs)
 }
 
+/// Checks that the flags for backups and recovery fit together.
 fn check_recovery(flags: &ParsedFlags) -> Result<(), ConfigError> {
-    let (backup, source) = (&flags.backup, flags.backup.restore_from.as_ref());
+    let backup = &flags.backup;
     for (flag, is_set) in [
         ("--auto-recover", backup.auto_recover),
-        ("--restore-from", source.is_some()),
+        ("--restore-from", backup.restore_from.is_some()),
     ] {
         if is_set && let Some(obstacle) = flags.recovery_obstacle() {
             return Err(ConfigError::Together(format!("{flag} {obstacle}")));
         }
     }
+
     if backup.is_record_only && flags.has_snapshots() {
-        return Err(ConfigError::Together(
-            "--backup-record-only is for a server that cannot be backed up, but this one can: leave it out"
-                .to_owned(),
-        ));
+        let message = "--backup-record-only is for a server that cannot be backed up, \
+                       but this one can: leave it out";
+        return Err(ConfigError::Together(message.to_owned()));
     }
     if backup.key_file.is_some() && backup.compresses == Some(false) {
         return Err(ConfigError::Together(
             "--backup-key-file always compresses: leave out --backup-compression none".to_owned(),
         ));
     }
-    match source.zip(backup.url.as_ref()) {
-        Some((source, url)) if source.is_store(url) => Err(ConfigError::Together(format!(
+
+    if let Some(source) = &backup.restore_from
+        && let Some(url) = &backup.url
+        && source.is_store(url)
+    {
+        return Err(ConfigError::Together(format!(
             "--restore-from and --backup are both {url}: give the new cluster its own --backup URL"
-        ))),
-        Some(_) | None => Ok(()),
+        )));
     }
+    Ok(())
 }
 
 /// Returns the policy on bootstrapping. `--cluster-id` implies `--join-only`, so it takes precedence.
@@ -328,17 +330,22 @@ fn check_recovery(flags: &ParsedFlags) -> Result<(), ConfigError> {
 /// In a StatefulSet, only the first `--bootstrap-expect` pods bootstrap. Later ones could otherwise form a second cluster
 /// while the first have no address yet.
 fn admission(flags: &ParsedFlags, node: &NodeName) -> BootstrapPolicy {
+    if let Some(id) = flags.cluster_id {
+        return BootstrapPolicy::Only(id);
+    }
+
     let ordinal = flags
         .statefulset
         .as_ref()
         .and_then(|name| pod_ordinal(node.as_str(), name));
     let is_later_pod = ordinal
         .zip(flags.bootstrap_expect)
-        .is_some_and(|(ordinal, n)| ordinal >= n.get().into());
-    match (flags.cluster_id, flags.join_only || is_later_pod) {
-        (Some(id), _) => BootstrapPolicy::Only(id),
-        (None, true) => BootstrapPolicy::JoinOnly,
-        (None, false) => BootstrapPolicy::Found,
+        .is_some_and(|(ordinal, expected)| ordinal >= expected.get().into());
+
+    if flags.join_only || is_later_pod {
+        BootstrapPolicy::JoinOnly
+    } else {
+        BootstrapPolicy::Found
     }
 }
 

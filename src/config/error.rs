@@ -56,15 +56,18 @@ pub enum ConfigError {
 impl ConfigError {
     /// Hides the parts of an invalid URL that may hold credentials.
     pub(super) fn mask_url(mut self) -> Self {
-        if let Self::Value { value, .. } = &mut self {
-            let shown = if value.contains('@') {
-                value.find("//").map(|at| at + 2).or(Some(0))
-            } else {
-                value.find('?').map(|at| at + 1)
-            };
-            shown
-                .into_iter()
-                .for_each(|length| value.replace_range(length.., "***"));
+        let Self::Value { value, .. } = &mut self else {
+            return self;
+        };
+
+        // With a user name, only the scheme stays. Otherwise only the query goes.
+        let visible_len = if value.contains('@') {
+            Some(value.find("//").map_or(0, |at| at + 2))
+        } else {
+            value.find('?').map(|at| at + 1)
+        };
+        if let Some(len) = visible_len {
+            value.replace_range(len.., "***");
         }
         self
     }

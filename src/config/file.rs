@@ -10,7 +10,7 @@ use toml::{
 
 use super::{
     error::ConfigError,
-    flag_definition::{Flag, FlagArity, FlagValueSeparator, split_commas},
+    flag_definition::{Flag, FlagArity, split_commas},
     flags::{FLAGS, find_flag},
     other_names,
 };
@@ -36,12 +36,10 @@ pub(super) struct ParsedConfigFile {
 
 /// Reads and parses the file.
 pub(super) fn read(path: &Path) -> Result<ParsedConfigFile, ConfigError> {
-    let text =
-        text::read_bytes(path, MAX_FILE_BYTES).and_then(|bytes| text::decode_commented(&bytes));
-    parse(
-        path,
-        &text.map_err(|error| file_error(path, format!("cannot be read: {error}")))?,
-    )
+    let source = text::read_bytes(path, MAX_FILE_BYTES)
+        .and_then(|bytes| text::decode_commented(&bytes))
+        .map_err(|error| file_error(path, format!("cannot be read: {error}")))?;
+    parse(path, &source)
 }
 
 fn file_error(path: &Path, problem: String) -> ConfigError {
@@ -51,6 +49,7 @@ fn file_error(path: &Path, problem: String) -> ConfigError {
     }
 }
 
+/// Parses `source`, the content of the config file. `path` is used only in messages.
 pub(super) fn parse(path: &Path, source: &str) -> Result<ParsedConfigFile, ConfigError> {
     let table =
         DeTable::parse(source).map_err(|error| file_error(path, syntax_error(source, &error)))?;
@@ -59,23 +58,24 @@ pub(super) fn parse(path: &Path, source: &str) -> Result<ParsedConfigFile, Confi
         source,
         warnings: Vec::new(),
     };
+
     if source.trim().is_empty() {
         // A failed command or a truncated copy would otherwise silently drop every setting, including encryption.
         parser
             .warnings
             .push(format!("--config {}: the file is empty", path.display()));
     }
+
     let mut values = BTreeMap::new();
     for (key, value) in table.get_ref() {
         let flag = find_flag(key.get_ref())
             .ok_or_else(|| unknown_key_error(path, key.get_ref(), value.get_ref()))?;
-        values.insert(
-            flag.name,
-            parser
-                .values(flag, value)
-                .map_err(|problem| file_error(path, problem))?,
-        );
+        let texts = parser
+            .values(flag, value)
+            .map_err(|problem| file_error(path, problem))?;
+        values.insert(flag.name, texts);
     }
+
     Ok(ParsedConfigFile {
         values,
         warnings: parser.warnings,
@@ -84,72 +84,97 @@ pub(super) fn parse(path: &Path, source: &str) -> Result<ParsedConfigFile, Confi
 
 /// Describes a syntax error by its position and key. The rest of the line is not quoted, because it may hold a secret.
 fn syntax_error(source: &str, error: &toml::de::Error) -> String {
-    let (before, after) =
-        source.split_at(source.floor_char_boundary(error.span().map_or(0, |span| span.start)));
-    let start = before.rsplit('\n').next().unwrap_or_default();
-    let (number, column) = (before.matches('\n').count() + 1, start.chars().count() + 1);
-    let line = source[before.len() - start.len()..]
+    let offset = source.floor_char_boundary(error.span().map_or(0, |span| span.start));
+    let (before, after) = source.split_at(offset);
+
+    // Find the line, and its parts on either side of the error.
+    let line_head = before.rsplit('\n').next().unwrap_or_default();
+    let line_tail = after.split('\n').next().unwrap_or_default();
+    let line = source[offset - line_head.len()..]
         .lines()
         .next()
         .unwrap_or_default();
-    let key = line
-        .trim_start()
-        .split(|char: char| !char.is_ascii_alphanumeric() && !"-_.".contains(char))
-        .next();
-    let key = key.filter(|key| find_flag(&key.replace('_', "-")).is_some());
-    let key = key.map(|key| format!(" (`{key}`)")).unwrap_or_default();
-    let hint = match after
-        .chars()
-        .take_while(|char| *char != '\n')
-        .chain(start.chars())
-        .find(|char| !char.is_ascii())
-    {
-        _ if source.trim_start().starts_with('{') => "; the file must be TOML, not JSON".to_owned(),
-        Some(char) if !char.is_alphanumeric() => {
-            format!(
-                "; the line has the non-ASCII character U+{:04X}, perhaps a typographic quote or space",
-                u32::from(char)
-            )
-        }
-        _ if line.split('=').next().is_some_and(|key| key.contains(':')) => {
-            "; the file must be TOML (key = \"value\"), not YAML".to_owned()
-        }
-        _ if !key.is_empty() && is_bare_string(line) => {
-            "; put quotes around a value that is text".to_owned()
-        }
-        _ => String::new(),
+    let number = before.matches('\n').count() + 1;
+    let column = line_head.chars().count() + 1;
+
+    let key = match leading_setting(line) {
+        Some(key) => format!(" (`{key}`)"),
+        None => String::new(),
     };
+    let non_ascii = line_tail
+        .chars()
+        .chain(line_head.chars())
+        .find(|char| !char.is_ascii());
+    let hint = syntax_hint(source, line, non_ascii);
     let message = abridged(error.message().trim_end(), 4 * MAX_DISPLAYED_KEY_LEN);
     format!("TOML parse error at line {number}, column {column}{key}: {message}{hint}")
 }
 
-/// Returns true if `line` assigns a value that has neither quotes nor brackets, and is not a number or a switch.
-fn is_bare_string(line: &str) -> bool {
-    line.split_once('=')
-        .map(|(_, value)| value.split('#').next().unwrap_or(value).trim())
-        .is_some_and(|value| {
-            !value.contains(['"', '\'', '[', '{'])
-                && value.parse::<i64>().is_err()
-                && !["", "true", "false"].contains(&value)
-        })
+/// Returns the key with which `line` begins, as it is written, if it is the name of a setting.
+fn leading_setting(line: &str) -> Option<&str> {
+    let is_key_char = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
+    let key = line.trim_start().split(|char| !is_key_char(char)).next()?;
+
+    let is_setting = find_flag(&key.replace('_', "-")).is_some();
+    is_setting.then_some(key)
 }
 
+/// Guesses the cause of a syntax error in `line`, which has the character `non_ascii`. Returns a suffix for the message,
+/// which is empty if there is no guess.
+fn syntax_hint(source: &str, line: &str, non_ascii: Option<char>) -> String {
+    if source.trim_start().starts_with('{') {
+        return "; the file must be TOML, not JSON".to_owned();
+    }
+
+    if let Some(char) = non_ascii
+        && !char.is_alphanumeric()
+    {
+        return format!(
+            "; the line has the non-ASCII character U+{:04X}, perhaps a typographic quote or space",
+            u32::from(char)
+        );
+    }
+
+    let has_colon_in_key = line.split('=').next().is_some_and(|key| key.contains(':'));
+    if has_colon_in_key {
+        return "; the file must be TOML (key = \"value\"), not YAML".to_owned();
+    }
+
+    if leading_setting(line).is_some() && is_bare_string(line) {
+        return "; put quotes around a value that is text".to_owned();
+    }
+    String::new()
+}
+
+/// Returns true if `line` assigns a value that has neither quotes nor brackets, and is not a number or a switch.
+fn is_bare_string(line: &str) -> bool {
+    let Some((_key, rest)) = line.split_once('=') else {
+        return false;
+    };
+    let without_comment = rest.split('#').next().unwrap_or(rest);
+    let value = without_comment.trim();
+
+    !value.contains(['"', '\'', '[', '{'])
+        && value.parse::<i64>().is_err()
+        && !["", "true", "false"].contains(&value)
+}
+
+/// Returns the error for a key that is not a setting, with the most helpful hint.
 fn unknown_key_error(path: &Path, key: &str, value: &DeValue<'_>) -> ConfigError {
     let key = abridged(key, MAX_DISPLAYED_KEY_LEN).into_owned();
-    let names = FLAGS.iter().map(|flag| flag.name);
-    let remedy = match (key.as_str(), value) {
-        ("config" | "check" | "skip-store", _) => "it is a command-line flag only".to_owned(),
-        (_, DeValue::Table(_)) => other_names::setting(&key)
-            .filter(|known| ["tag", "endpoint"].contains(known))
-            .map_or_else(
-                || TABLES_HINT.to_owned(),
-                |known| format!("did you mean `{known}`?"),
-            ),
-        _ => other_names::setting(&key).map_or_else(
-            || format!("known keys: {}", names.collect::<Vec<_>>().join(", ")),
-            |known| format!("did you mean `{known}`?"),
-        ),
+    let similar = other_names::setting(&key);
+
+    let remedy = if matches!(key.as_str(), "config" | "check" | "skip-store") {
+        "it is a command-line flag only".to_owned()
+    } else if matches!(value, DeValue::Table(_)) && !matches!(similar, Some("tag" | "endpoint")) {
+        TABLES_HINT.to_owned()
+    } else if let Some(known) = similar {
+        format!("did you mean `{known}`?")
+    } else {
+        let names: Vec<_> = FLAGS.iter().map(|flag| flag.name).collect();
+        format!("known keys: {}", names.join(", "))
     };
+
     ConfigError::UnknownKey {
         path: path.display().to_string(),
         key,
@@ -165,24 +190,27 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
+    /// Converts the TOML `value` of `flag` into the texts that would be given on the command line.
     fn values(&mut self, flag: &Flag, value: &Spanned<DeValue<'_>>) -> Result<Vec<String>, String> {
         let key = flag.name;
-        let item = |item: &Spanned<DeValue<'_>>| {
-            self.scalar(item)
-                .filter(|_| matches!(flag.arity, FlagArity::Switch) || !item.get_ref().is_bool())
-        };
-        let values: Option<Vec<_>> = match (flag.arity, value.get_ref()) {
-            (FlagArity::Pairs(..), DeValue::Table(table)) => return self.pairs(flag, "", table),
-            (_, DeValue::Table(_)) if key == "retry-join" => {
+        if let DeValue::Table(table) = value.get_ref() {
+            if matches!(flag.arity, FlagArity::Pairs(..)) {
+                return self.pairs(flag, "", table);
+            }
+            if key == "retry-join" {
                 return Err(format!(
-                    "`{key}` is a table, but a spec is one string: {key} = \"provider=NAME KEY=VALUE\""
+                    "`{key}` is a table, but a spec is one string: \
+                     {key} = \"provider=NAME KEY=VALUE\""
                 ));
             }
-            (_, DeValue::Table(_)) => return Err(format!("`{key}` is a table, but {TABLES_HINT}")),
+            return Err(format!("`{key}` is a table, but {TABLES_HINT}"));
+        }
+
+        let values: Option<Vec<_>> = match (flag.arity, value.get_ref()) {
             (FlagArity::Many(..) | FlagArity::Pairs(..), DeValue::Array(items)) => {
-                items.iter().map(item).collect()
+                items.iter().map(|item| self.item(flag, item)).collect()
             }
-            _ => item(value).map(|text| vec![text]),
+            _ => self.item(flag, value).map(|text| vec![text]),
         };
         let values = values.ok_or_else(|| match flag.arity {
             FlagArity::Switch => format!("`{key}` must be true or false"),
@@ -192,25 +220,28 @@ impl Parser<'_> {
                 format!("`{key}` must be a list of `KEY=VALUE` strings or a table")
             }
         })?;
-        if !matches!(
-            flag.arity,
-            FlagArity::Many(_, FlagValueSeparator::Comma)
-                | FlagArity::Pairs(_, FlagValueSeparator::Comma)
-        ) {
+        if !flag.arity.is_comma_separated() {
             return Ok(values);
         }
+
         // Commas separate values as on the command line, unless they are part of one, such as a socket path.
         let split: Vec<_> = values
             .iter()
             .flat_map(|value| split_commas(value))
             .collect();
-        Ok(
-            if split.is_empty() || (flag.accepts(&values) && !flag.accepts(&split)) {
-                values
-            } else {
-                split
-            },
-        )
+        if split.is_empty() {
+            return Ok(values);
+        }
+        let is_valid_only_unsplit = flag.accepts(&values) && !flag.accepts(&split);
+        Ok(if is_valid_only_unsplit { values } else { split })
+    }
+
+    /// Returns one value of `flag` as a string, or `None` if it has the wrong type. Only a switch takes a boolean.
+    fn item(&self, flag: &Flag, value: &Spanned<DeValue<'_>>) -> Option<String> {
+        if value.get_ref().is_bool() && !matches!(flag.arity, FlagArity::Switch) {
+            return None;
+        }
+        self.scalar(value)
     }
 
     /// Flattens a table into `KEY=VALUE` texts. TOML parses a key with dots as nested tables.
@@ -225,13 +256,11 @@ impl Parser<'_> {
             // No valid key is this long, and a long prefix would be copied for every key below it.
             let name = format!("{prefix}{}", abridged(key.get_ref(), MAX_DISPLAYED_KEY_LEN));
             if let DeValue::Table(inner) = value.get_ref() {
-                pairs.extend(self.pairs(
-                    flag,
-                    &format!("{}.", abridged(&name, MAX_DISPLAYED_KEY_LEN)),
-                    inner,
-                )?);
+                let inner_prefix = format!("{}.", abridged(&name, MAX_DISPLAYED_KEY_LEN));
+                pairs.extend(self.pairs(flag, &inner_prefix, inner)?);
                 continue;
             }
+
             let text = self.scalar(value);
             self.check_placement(flag, key.get_ref(), key.span().start, text.as_deref())?;
             let text = text
@@ -256,29 +285,35 @@ impl Parser<'_> {
         let Some(setting) = find_flag(&key.to_lowercase().replace('_', "-")) else {
             return Ok(());
         };
-        let before = self.source[..at].trim_end_matches([' ', '\t']);
+
         // Inline tables and dotted keys name their table on the same line, so they are deliberate.
+        let before = self.source[..at].trim_end_matches([' ', '\t']);
         if !before.ends_with('\n') {
             return Ok(());
         }
-        let (name, is_protective) = (table.name, is_safety_critical(setting));
+
+        let name = table.name;
         let message = || {
             format!(
-                "line {}: `{key}` is below a [{name}] header, so it is read as part of `{name}` and not as a setting; \
-                 move it above the first header, or write `{name} = [\"{key}=…\"]` if this is intended",
+                "line {}: `{key}` is below a [{name}] header, so it is read as part of `{name}` \
+                 and not as a setting; move it above the first header, or write \
+                 `{name} = [\"{key}=…\"]` if this is intended",
                 before.matches('\n').count() + 1
             )
         };
-        match value.filter(|value| !is_protective && table.accepts(&[format!("{key}={value}")])) {
-            None => return Err(message()),
-            Some(value) => {
-                let is_plausible = setting.name.contains('-')
-                    || setting.accepts(&split_commas(value).collect::<Vec<_>>());
-                if is_plausible && self.warnings.len() < MAX_WARNINGS {
-                    self.warnings
-                        .push(format!("--config {}: {}", self.path.display(), message()));
-                }
-            }
+
+        let Some(value) = value else {
+            return Err(message());
+        };
+        if is_safety_critical(setting) || !table.accepts(&[format!("{key}={value}")]) {
+            return Err(message());
+        }
+
+        let items: Vec<_> = split_commas(value).collect();
+        let looks_like_setting = setting.name.contains('-') || setting.accepts(&items);
+        if looks_like_setting && self.warnings.len() < MAX_WARNINGS {
+            self.warnings
+                .push(format!("--config {}: {}", self.path.display(), message()));
         }
         Ok(())
     }
@@ -289,10 +324,12 @@ impl Parser<'_> {
         let written = || self.source[value.span()].to_owned();
         match value.get_ref() {
             DeValue::String(text) => Some(text.to_string()),
-            DeValue::Integer(number) => Some(
-                i64::from_str_radix(number.as_str(), number.radix())
-                    .map_or_else(|_| written(), |it| it.to_string()),
-            ),
+            DeValue::Integer(number) => {
+                match i64::from_str_radix(number.as_str(), number.radix()) {
+                    Ok(number) => Some(number.to_string()),
+                    Err(_) => Some(written()),
+                }
+            }
             DeValue::Float(_) | DeValue::Boolean(_) | DeValue::Datetime(_) => Some(written()),
             DeValue::Array(_) | DeValue::Table(_) => None,
         }

@@ -3,7 +3,11 @@
 use std::{collections::BTreeMap, path::Path};
 
 use super::{
-    error::ConfigError, file, flag_definition::FlagArity, flags::FLAGS, raw_values::Options,
+    error::ConfigError,
+    file,
+    flag_definition::{Flag, FlagArity},
+    flags::FLAGS,
+    raw_values::Options,
 };
 use crate::os::spelling::absolute_path;
 
@@ -17,24 +21,29 @@ pub(crate) fn parse(path: &str, text: &str) -> Result<FileSettings, ConfigError>
 /// Makes the paths absolute, because the service has another home and working directory. Invalid values are kept for
 /// the parser to report.
 pub(crate) fn from_options(options: &Options) -> FileSettings {
-    let each = FLAGS.iter().filter_map(|flag| {
-        let resolve = |text: &String| {
-            let is_path = match flag.value_name() {
-                "FILE" | "DIR" => true,
-                "URL" | "URL|FILE" => {
-                    !text.contains("://") && flag.accepts(std::slice::from_ref(text))
-                }
-                _ => false,
-            };
-            let path = is_path.then(|| absolute_path(text).ok()).flatten();
-            path.map_or_else(|| text.clone(), |path| path.display().to_string())
-        };
-        Some((
-            flag.name,
-            options.get(flag.name)?.values.iter().map(resolve).collect(),
-        ))
-    });
-    each.collect()
+    let mut settings = FileSettings::new();
+    for flag in FLAGS {
+        if let Some(given) = options.get(flag.name) {
+            let values = given.values.iter().map(|text| make_absolute(flag, text));
+            settings.insert(flag.name, values.collect());
+        }
+    }
+    settings
+}
+
+/// Returns a value of `flag` as an absolute path if it is a usable path, and otherwise unchanged.
+fn make_absolute(flag: &Flag, text: &str) -> String {
+    let is_path = match flag.value_name() {
+        "FILE" | "DIR" => true,
+        "URL" | "URL|FILE" => !text.contains("://") && flag.accepts(&[text.to_owned()]),
+        _ => false,
+    };
+
+    if is_path && let Ok(path) = absolute_path(text) {
+        path.display().to_string()
+    } else {
+        text.to_owned()
+    }
 }
 
 pub(crate) fn to_options(settings: &FileSettings) -> Options {
@@ -46,23 +55,37 @@ pub(crate) fn to_options(settings: &FileSettings) -> Options {
 
 /// Writes no table header, so that the file is safe to append to.
 pub(crate) fn to_toml(settings: &FileSettings) -> String {
-    let lines = FLAGS.iter().filter_map(|flag| {
-        let values = settings.get(flag.name)?;
-        let value = match (flag.arity, values.as_slice()) {
-            (FlagArity::Switch, [one]) if one.parse::<bool>().is_ok() => one.clone(),
-            (FlagArity::One(_), [one])
-                if one.parse::<u16>().is_ok_and(|it| it.to_string() == *one) =>
-            {
-                one.clone()
-            }
-            (FlagArity::Switch | FlagArity::One(_), [one]) => {
-                toml::Value::from(one.as_str()).to_string()
-            }
-            _ => toml::Value::from(values.clone()).to_string(),
-        };
-        Some(format!("{} = {value}\n", flag.name))
-    });
-    lines.collect()
+    let mut toml = String::new();
+    for flag in FLAGS {
+        if let Some(values) = settings.get(flag.name) {
+            let line = format!("{} = {}\n", flag.name, toml_value(flag.arity, values));
+            toml.push_str(&line);
+        }
+    }
+    toml
+}
+
+/// Formats a flag's values as a TOML boolean, integer, string or array.
+fn toml_value(arity: FlagArity, values: &[String]) -> String {
+    let is_list = matches!(arity, FlagArity::Many(..) | FlagArity::Pairs(..));
+    let value = match values {
+        [value] if !is_list => value,
+        _ => return toml::Value::from(values.to_vec()).to_string(),
+    };
+
+    let needs_no_quotes = if matches!(arity, FlagArity::Switch) {
+        value.parse::<bool>().is_ok()
+    } else {
+        // A number such as `007` would lose its spelling.
+        value
+            .parse::<u16>()
+            .is_ok_and(|number| number.to_string() == *value)
+    };
+    if needs_no_quotes {
+        value.clone()
+    } else {
+        toml::Value::from(value.as_str()).to_string()
+    }
 }
 
 #[cfg(test)]

@@ -46,6 +46,16 @@ pub(super) enum FlagArity {
     Pairs(&'static str, FlagValueSeparator),
 }
 
+impl FlagArity {
+    /// Returns true for a list whose values are separated by commas in every source.
+    pub(super) fn is_comma_separated(self) -> bool {
+        matches!(
+            self,
+            Self::Many(_, FlagValueSeparator::Comma) | Self::Pairs(_, FlagValueSeparator::Comma)
+        )
+    }
+}
+
 /// The separator between multiple values in one string.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum FlagValueSeparator {
@@ -64,16 +74,18 @@ impl Flag {
 
     /// Returns the default as shown in the help text, or `None` if there is none to show.
     pub fn default(&self) -> Option<String> {
-        let value = || {
-            Some(self.show(&ConfigBuilder::default()).join(",")).filter(|value| !value.is_empty())
-        };
-        self.default.map(str::to_owned).or_else(value)
+        if let Some(description) = self.default {
+            return Some(description.to_owned());
+        }
+
+        let value = self.show(&ConfigBuilder::default()).join(",");
+        if value.is_empty() { None } else { Some(value) }
     }
 
-    /// Formats this flag's value in `draft` in command-line syntax, with secrets masked. The result is empty if the
+    /// Formats this flag's value in `builder` in command-line syntax, with secrets masked. The result is empty if the
     /// flag is unset.
-    pub fn show(&self, draft: &ConfigBuilder) -> Vec<String> {
-        self.show_parsed(&draft.clone().into())
+    pub fn show(&self, builder: &ConfigBuilder) -> Vec<String> {
+        self.show_parsed(&builder.clone().into())
     }
 
     /// Formats this flag's value like [`Self::show`], also for the flags that a [`ConfigBuilder`] does not hold.
@@ -155,9 +167,9 @@ impl RawFlagValues {
         place: &mut T,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<(), ConfigError> {
-        self.parse_all(parse)?
-            .into_iter()
-            .for_each(|value| *place = value);
+        if let Some(last) = self.parse_all(parse)?.pop() {
+            *place = last;
+        }
         Ok(())
     }
 
@@ -188,17 +200,26 @@ impl RawFlagValues {
         &self,
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<Vec<T>, ConfigError> {
-        let parsed = self.values.iter().map(|value| {
-            let parsed =
-                parse(value).or_else(|problem| parse_leniently(value, &parse).ok_or(problem));
-            parsed.map_err(|problem| ConfigError::Value {
-                flag: self.flag,
-                value: abridged(value, MAX_DISPLAYED_LEN).into_owned(),
-                origin: self.origin(),
-                problem: abridged(&problem, MAX_DISPLAYED_LEN).into_owned(),
-            })
-        });
-        parsed.collect()
+        let mut parsed = Vec::new();
+        for text in &self.values {
+            // If the lenient attempt fails too, the error is about the value as it was written.
+            let value = match parse(text) {
+                Ok(value) => value,
+                Err(problem) => parse_leniently(text, &parse)
+                    .ok_or_else(|| self.invalid_value(text, &problem))?,
+            };
+            parsed.push(value);
+        }
+        Ok(parsed)
+    }
+
+    fn invalid_value(&self, text: &str, problem: &str) -> ConfigError {
+        ConfigError::Value {
+            flag: self.flag,
+            value: abridged(text, MAX_DISPLAYED_LEN).into_owned(),
+            origin: self.origin(),
+            problem: abridged(problem, MAX_DISPLAYED_LEN).into_owned(),
+        }
     }
 
     /// Returns a ` (from SOURCE)` suffix for error messages, or an empty string for the command line.
@@ -223,8 +244,15 @@ impl RawFlagValues {
 /// quotes. If that fails, it also tries lower case, unless the value contains `/`, `=` or `:` and so may be a path or a command.
 fn parse_leniently<T>(value: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
     let value = unquoted(value.trim());
-    let lower = || (!value.contains(['/', '=', ':'])).then(|| value.to_ascii_lowercase());
-    parse(value).ok().or_else(|| parse(&lower()?).ok())
+    if let Ok(parsed) = parse(value) {
+        return Some(parsed);
+    }
+
+    let may_be_case_sensitive = value.contains(['/', '=', ':']);
+    if may_be_case_sensitive {
+        return None;
+    }
+    parse(&value.to_ascii_lowercase()).ok()
 }
 
 /// Splits a comma-separated list, and drops empty items.

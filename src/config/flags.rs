@@ -8,7 +8,7 @@ use chronik_core::{
     node::{NodeId, Role},
     string_enum::StringEnum,
 };
-use chronik_providers::Spec;
+use chronik_providers::{Spec, SpecError};
 
 use super::{
     enums::{LogFormat, Profile},
@@ -36,15 +36,15 @@ pub const FLAGS: &[Flag] = &[
                variable with `;`",
         default: None,
         set: set_retry_join,
-        show: |draft| to_strings(&draft.retry_join),
+        show: |flags| to_strings(&flags.retry_join),
     },
     Flag {
         name: "join",
         arity: FlagArity::Many("ADDR", Comma),
         help: "Addresses of other agents, comma-separated: short for a static --retry-join. Repeatable",
         default: None,
-        set: |draft, given| given.store_many(&mut draft.join, parse_value::seed_addr),
-        show: |draft| to_strings(&draft.join),
+        set: |flags, given| given.store_many(&mut flags.join, parse_value::seed_addr),
+        show: |flags| to_strings(&flags.join),
     },
     Flag {
         name: "bootstrap-expect",
@@ -52,8 +52,8 @@ pub const FLAGS: &[Flag] = &[
         help: "Number of servers that bootstrap the cluster. An agent with --join-only or --cluster-id never \
                bootstraps, even if this is set, so all agents can share one configuration",
         default: Some("unset, never bootstrap"),
-        set: |draft, given| given.store_optional(&mut draft.bootstrap_expect, parse_value::count),
-        show: |draft| to_strings(draft.bootstrap_expect),
+        set: |flags, given| given.store_optional(&mut flags.bootstrap_expect, parse_value::count),
+        show: |flags| to_strings(flags.bootstrap_expect),
     },
     Flag {
         name: "founders",
@@ -62,25 +62,25 @@ pub const FLAGS: &[Flag] = &[
                node ids that `members` lists",
         default: None,
         set: set_founders,
-        show: |draft| to_strings(draft.founders.iter().flat_map(|founders| founders.ids())),
+        show: |flags| to_strings(flags.founders.iter().flat_map(|founders| founders.ids())),
     },
     Flag {
         name: "cluster-id",
         arity: FlagArity::One("ID"),
         help: "Join only the cluster with this id; never bootstrap",
         default: Some("any, or bootstrap one"),
-        set: |draft, given| {
-            given.store_optional(&mut draft.cluster_id, parse_value::parse_validated)
+        set: |flags, given| {
+            given.store_optional(&mut flags.cluster_id, parse_value::parse_validated)
         },
-        show: |draft| to_strings(draft.cluster_id),
+        show: |flags| to_strings(flags.cluster_id),
     },
     Flag {
         name: "join-only",
         arity: FlagArity::Switch,
         help: "Only join a cluster that other agents bootstrap; never bootstrap",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.join_only, parse_value::parse_bool),
-        show: |draft| to_strings(draft.join_only.then_some(true)),
+        set: |flags, given| given.store_one(&mut flags.join_only, parse_value::parse_bool),
+        show: |flags| to_strings(flags.join_only.then_some(true)),
     },
     Flag {
         name: "seed-gate",
@@ -88,8 +88,8 @@ pub const FLAGS: &[Flag] = &[
         help: "What to do if a discovered seed address does not respond: `patient` bootstraps without it after a \
                timeout, `strict` waits indefinitely",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.seed_gate, parse_value::seed_gate),
-        show: |draft| match draft.seed_gate {
+        set: |flags, given| given.store_one(&mut flags.seed_gate, parse_value::seed_gate),
+        show: |flags| match flags.seed_gate {
             SeedGate::Patient => to_strings(["patient"]),
             SeedGate::Strict => to_strings(["strict"]),
         },
@@ -99,34 +99,34 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::Switch,
         help: "In a cluster without a server, let this host take the place of a voter that is gone",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.replace_voters, parse_value::parse_bool),
-        show: |draft| to_strings(draft.replace_voters.then_some(true)),
+        set: |flags, given| given.store_one(&mut flags.replace_voters, parse_value::parse_bool),
+        show: |flags| to_strings(flags.replace_voters.then_some(true)),
     },
     Flag {
         name: "role",
         arity: FlagArity::One("ROLE"),
         help: "`server` (a server's sidecar), or `observer`, which only gossips and answers queries",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.role, parse_value::choice),
-        show: |draft| to_strings([draft.role.word()]),
+        set: |flags, given| given.store_one(&mut flags.role, parse_value::choice),
+        show: |flags| to_strings([flags.role.word()]),
     },
     Flag {
         name: "cluster",
         arity: FlagArity::One("NAME"),
         help: "Cluster name. Agents with different cluster names never merge",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.cluster, parse_value::parse_validated),
-        show: |draft| to_strings([&draft.cluster]),
+        set: |flags, given| given.store_one(&mut flags.cluster, parse_value::parse_validated),
+        show: |flags| to_strings([&flags.cluster]),
     },
     Flag {
         name: "node-name",
         arity: FlagArity::One("NAME"),
         help: "Human-readable name of this node; should be unique",
         default: Some("the host's name"),
-        set: |draft, given| {
-            given.store_optional(&mut draft.node_name, parse_value::parse_validated)
+        set: |flags, given| {
+            given.store_optional(&mut flags.node_name, parse_value::parse_validated)
         },
-        show: |draft| to_strings(&draft.node_name),
+        show: |flags| to_strings(&flags.node_name),
     },
     Flag {
         name: "endpoint",
@@ -134,16 +134,16 @@ pub const FLAGS: &[Flag] = &[
         help: "An address of the local server to publish, such as `raft=:5001`; the host defaults to the advertised \
                address. Repeatable",
         default: None,
-        set: |draft, given| given.store_many(&mut draft.endpoints, parse_value::endpoint),
-        show: |draft| to_strings(&draft.endpoints),
+        set: |flags, given| given.store_many(&mut flags.endpoints, parse_value::endpoint),
+        show: |flags| to_strings(&flags.endpoints),
     },
     Flag {
         name: "endpoint-check",
         arity: FlagArity::Pairs("NAME=tcp|http:/PATH", Comma),
         help: "Check that endpoint every two seconds, and leave it out of DNS answers while it fails. Repeatable",
         default: None,
-        set: |draft, given| given.store_many(&mut draft.endpoint_checks, str::parse),
-        show: |draft| to_strings(&draft.endpoint_checks),
+        set: |flags, given| given.store_many(&mut flags.endpoint_checks, str::parse),
+        show: |flags| to_strings(&flags.endpoint_checks),
     },
     Flag {
         name: "server",
@@ -154,8 +154,8 @@ pub const FLAGS: &[Flag] = &[
         default: Some(
             "none: the agents decide how the server starts, but do not repair its cluster",
         ),
-        set: |draft, given| given.store_optional(&mut draft.server, str::parse),
-        show: |draft| to_strings(&draft.server),
+        set: |flags, given| given.store_optional(&mut flags.server, str::parse),
+        show: |flags| to_strings(&flags.server),
     },
     Flag {
         name: "tls-ca-file",
@@ -163,90 +163,90 @@ pub const FLAGS: &[Flag] = &[
         help: "CA certificate and key (PEM) from which this host issues and renews its own certificates. Turns on mutual \
                TLS for etcd",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.tls.ca_file, parse_value::file_name),
-        show: |draft| to_strings(draft.tls.ca_file.iter().map(|path| path.display())),
+        set: |flags, given| given.store_optional(&mut flags.tls.ca_file, parse_value::file_name),
+        show: |flags| to_strings(flags.tls.ca_file.iter().map(|path| path.display())),
     },
     Flag {
         name: "tls-name",
         arity: FlagArity::Many("NAME", Comma),
         help: "Additional DNS name or IP address for the server's certificate, such as a load balancer's. Repeatable",
         default: None,
-        set: |draft, given| {
-            given.store_many(&mut draft.tls.names, crate::pki::settings::parse_name)
+        set: |flags, given| {
+            given.store_many(&mut flags.tls.names, crate::pki::settings::parse_name)
         },
-        show: |draft| to_strings(&draft.tls.names),
+        show: |flags| to_strings(&flags.tls.names),
     },
     Flag {
         name: "tls-lifetime",
         arity: FlagArity::One("DURATION"),
         help: "How long this host's certificates are valid. They are renewed after a third of that time",
         default: Some("7days"),
-        set: |draft, given| {
-            given.store_one(&mut draft.tls.lifetime, |text| text.to_owned().try_into())
+        set: |flags, given| {
+            given.store_one(&mut flags.tls.lifetime, |text| text.to_owned().try_into())
         },
-        show: |draft| vec![draft.tls.lifetime.into()],
+        show: |flags| vec![flags.tls.lifetime.into()],
     },
     Flag {
         name: "tls-allow-plain",
         arity: FlagArity::Switch,
         help: "Let etcd accept connections without TLS too, while a running cluster moves to --tls-ca-file",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.tls.allows_plain, parse_value::parse_bool),
-        show: |draft| to_strings(draft.tls.allows_plain.then_some(true)),
+        set: |flags, given| given.store_one(&mut flags.tls.allows_plain, parse_value::parse_bool),
+        show: |flags| to_strings(flags.tls.allows_plain.then_some(true)),
     },
     Flag {
         name: "server-ca-file",
         arity: FlagArity::One("FILE"),
         help: "CA certificates (PEM) that verify the local server, if --server has an https, tls or rediss URL",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.server_tls.ca, parse_value::file_name),
-        show: |draft| to_strings(draft.server_tls.ca.iter().map(|path| path.display())),
+        set: |flags, given| given.store_optional(&mut flags.server_tls.ca, parse_value::file_name),
+        show: |flags| to_strings(flags.server_tls.ca.iter().map(|path| path.display())),
     },
     Flag {
         name: "server-cert-file",
         arity: FlagArity::One("FILE"),
         help: "Client certificate (PEM), with its chain, that the agent presents to the local server",
         default: None,
-        set: |draft, given| {
-            given.store_optional(&mut draft.server_tls.cert, parse_value::file_name)
+        set: |flags, given| {
+            given.store_optional(&mut flags.server_tls.cert, parse_value::file_name)
         },
-        show: |draft| to_strings(draft.server_tls.cert.iter().map(|path| path.display())),
+        show: |flags| to_strings(flags.server_tls.cert.iter().map(|path| path.display())),
     },
     Flag {
         name: "server-key-file",
         arity: FlagArity::One("FILE"),
         help: "Private key (PEM) for --server-cert-file",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.server_tls.key, parse_value::file_name),
-        show: |draft| to_strings(draft.server_tls.key.iter().map(|path| path.display())),
+        set: |flags, given| given.store_optional(&mut flags.server_tls.key, parse_value::file_name),
+        show: |flags| to_strings(flags.server_tls.key.iter().map(|path| path.display())),
     },
     Flag {
         name: "server-secret-file",
         arity: FlagArity::One("FILE"),
         help: "File containing the local server's admin credential. It must be private (mode 0600 or 0640)",
         default: None,
-        set: |draft, given| {
-            given.store_optional(&mut draft.server_tls.secret, parse_value::file_name)
+        set: |flags, given| {
+            given.store_optional(&mut flags.server_tls.secret, parse_value::file_name)
         },
-        show: |draft| to_strings(draft.server_tls.secret.iter().map(|path| path.display())),
+        show: |flags| to_strings(flags.server_tls.secret.iter().map(|path| path.display())),
     },
     Flag {
         name: "etcd-enable-auth",
         arity: FlagArity::Switch,
         help: "If etcd's authentication is off, turn it on with the root:PASSWORD in --server-secret-file",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.etcd_enable_auth, parse_value::parse_bool),
-        show: |draft| to_strings(draft.etcd_enable_auth.then_some(true)),
+        set: |flags, given| given.store_one(&mut flags.etcd_enable_auth, parse_value::parse_bool),
+        show: |flags| to_strings(flags.etcd_enable_auth.then_some(true)),
     },
     Flag {
         name: "server-timeout",
         arity: FlagArity::One("DURATION"),
         help: "Time limit for one hook of --server hooks=DIR, or for one step of --server api",
         default: Some("10s"),
-        set: |draft, given| {
-            given.store_optional(&mut draft.server_timeout, parse_value::short_duration)
+        set: |flags, given| {
+            given.store_optional(&mut flags.server_timeout, parse_value::short_duration)
         },
-        show: |draft| to_strings(Some(humantime::format_duration(draft.server_timeout()))),
+        show: |flags| to_strings(Some(humantime::format_duration(flags.server_timeout()))),
     },
     Flag {
         name: "voters",
@@ -256,16 +256,16 @@ pub const FLAGS: &[Flag] = &[
         default: Some(
             "all servers, or the initial cluster size if the kind of server has no non-voting members",
         ),
-        set: |draft, given| given.store_optional(&mut draft.voters, parse_value::voters),
-        show: |draft| to_strings(draft.voters),
+        set: |flags, given| given.store_optional(&mut flags.voters, parse_value::voters),
+        show: |flags| to_strings(flags.voters),
     },
     Flag {
         name: "statefulset",
         arity: FlagArity::One("NAME"),
         help: "The Kubernetes StatefulSet of this pod. The desired number of voters follows its replicas, up to --voters",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.statefulset, parse_value::statefulset),
-        show: |draft| to_strings(&draft.statefulset),
+        set: |flags, given| given.store_optional(&mut flags.statefulset, parse_value::statefulset),
+        show: |flags| to_strings(&flags.statefulset),
     },
     Flag {
         name: "aws-lifecycle-hook",
@@ -273,159 +273,159 @@ pub const FLAGS: &[Flag] = &[
         help: "On EC2, remove the server from its cluster before a spot interruption or an Auto Scaling termination, \
                then complete this lifecycle hook and stop",
         default: None,
-        set: |draft, given| {
+        set: |flags, given| {
             given.store_optional(
-                &mut draft.aws_hooks.termination,
+                &mut flags.aws_hooks.termination,
                 parse_value::lifecycle_hook,
             )
         },
-        show: |draft| to_strings(&draft.aws_hooks.termination),
+        show: |flags| to_strings(&flags.aws_hooks.termination),
     },
     Flag {
         name: "aws-launch-hook",
         arity: FlagArity::One("NAME"),
         help: "On EC2, complete this Auto Scaling launch hook once `health --for caught-up` passes",
         default: None,
-        set: |draft, given| {
-            given.store_optional(&mut draft.aws_hooks.launch, parse_value::lifecycle_hook)
+        set: |flags, given| {
+            given.store_optional(&mut flags.aws_hooks.launch, parse_value::lifecycle_hook)
         },
-        show: |draft| to_strings(&draft.aws_hooks.launch),
+        show: |flags| to_strings(&flags.aws_hooks.launch),
     },
     Flag {
         name: "aws-report-unhealthy",
         arity: FlagArity::Switch,
         help: "On EC2, have the Auto Scaling group terminate and replace an instance whose server cannot be repaired",
         default: None,
-        set: |draft, given| {
+        set: |flags, given| {
             given.store_one(
-                &mut draft.aws_hooks.reports_unhealthy,
+                &mut flags.aws_hooks.reports_unhealthy,
                 parse_value::parse_bool,
             )
         },
-        show: |draft| to_strings(draft.aws_hooks.reports_unhealthy.then_some(true)),
+        show: |flags| to_strings(flags.aws_hooks.reports_unhealthy.then_some(true)),
     },
     Flag {
         name: "replace-failed",
         arity: FlagArity::One("DURATION|never"),
         help: "How long a voter must be down before it is replaced",
         default: Some("12s to 10m by cause; never for Chronik"),
-        set: |draft, given| given.store_optional(&mut draft.replace_failed, str::parse),
-        show: |draft| to_strings(draft.replace_failed),
+        set: |flags, given| given.store_optional(&mut flags.replace_failed, str::parse),
+        show: |flags| to_strings(flags.replace_failed),
     },
     Flag {
         name: "drain-time",
         arity: FlagArity::One("DURATION"),
         help: "Time that clients and load balancers get to leave the server before its maintenance turn begins",
         default: Some("3s"),
-        set: |draft, given| {
-            given.store_optional(&mut draft.drain_time, parse_value::short_duration)
+        set: |flags, given| {
+            given.store_optional(&mut flags.drain_time, parse_value::short_duration)
         },
-        show: |draft| to_strings(Some(humantime::format_duration(draft.drain_time()))),
+        show: |flags| to_strings(Some(humantime::format_duration(flags.drain_time()))),
     },
     Flag {
         name: "auto-defrag",
         arity: FlagArity::Switch,
         help: "Defragment etcd when that is worthwhile, one member at a time, and clear its NOSPACE alarm",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.auto_defrag, parse_value::parse_bool),
-        show: |draft| to_strings(draft.auto_defrag.then_some(true)),
+        set: |flags, given| given.store_one(&mut flags.auto_defrag, parse_value::parse_bool),
+        show: |flags| to_strings(flags.auto_defrag.then_some(true)),
     },
     Flag {
         name: "no-periodic-comparison",
         arity: FlagArity::Switch,
         help: "Do not compare the data of etcd's members again while they agree; a new member is still compared",
         default: None,
-        set: |draft, given| {
-            given.store_one(&mut draft.no_periodic_comparison, parse_value::parse_bool)
+        set: |flags, given| {
+            given.store_one(&mut flags.no_periodic_comparison, parse_value::parse_bool)
         },
-        show: |draft| to_strings(draft.no_periodic_comparison.then_some(true)),
+        show: |flags| to_strings(flags.no_periodic_comparison.then_some(true)),
     },
     Flag {
         name: "backup",
         arity: FlagArity::One("URL"),
         help: "Shared directory or bucket (s3://, gs:// or az://) that holds backups and remembers the cluster",
         default: None,
-        set: |draft, given| {
+        set: |flags, given| {
             given
-                .store_optional(&mut draft.backup.url, str::parse)
+                .store_optional(&mut flags.backup.url, str::parse)
                 .map_err(ConfigError::mask_url)
         },
-        show: |draft| to_strings(&draft.backup.url),
+        show: |flags| to_strings(&flags.backup.url),
     },
     Flag {
         name: "backup-interval",
         arity: FlagArity::One("DURATION"),
         help: "Time between backups while the data changes",
         default: Some("5m"),
-        set: |draft, given| {
-            given.store_one(&mut draft.backup.interval, parse_value::backup_interval)
+        set: |flags, given| {
+            given.store_one(&mut flags.backup.interval, parse_value::backup_interval)
         },
-        show: |draft| to_strings(Some(humantime::format_duration(draft.backup.interval))),
+        show: |flags| to_strings(Some(humantime::format_duration(flags.backup.interval))),
     },
     Flag {
         name: "backup-retention",
         arity: FlagArity::One("DURATION"),
         help: "How long hourly and daily backups are kept",
         default: Some("7days"),
-        set: |draft, given| {
-            given.store_one(&mut draft.backup.retention, parse_value::backup_retention)
+        set: |flags, given| {
+            given.store_one(&mut flags.backup.retention, parse_value::backup_retention)
         },
-        show: |draft| to_strings(Some(humantime::format_duration(draft.backup.retention))),
+        show: |flags| to_strings(Some(humantime::format_duration(flags.backup.retention))),
     },
     Flag {
         name: "backup-compression",
         arity: FlagArity::One("zstd|none"),
         help: "Compression of the backups. Agents of release 0.3.0 cannot use a store with compressed ones",
         default: Some("zstd in a new store"),
-        set: |draft, given| {
+        set: |flags, given| {
             given.store_optional(
-                &mut draft.backup.compresses,
+                &mut flags.backup.compresses,
                 parse_value::backup_compression,
             )
         },
-        show: |draft| to_strings(draft.backup.compression()),
+        show: |flags| to_strings(flags.backup.compression()),
     },
     Flag {
         name: "backup-key-file",
         arity: FlagArity::One("FILE"),
         help: "File of age keys for the backups, one per line: the first encrypts, all decrypt. Reloaded when it changes",
         default: Some("not encrypted"),
-        set: |draft, given| {
-            given.store_optional(&mut draft.backup.key_file, parse_value::file_name)
+        set: |flags, given| {
+            given.store_optional(&mut flags.backup.key_file, parse_value::file_name)
         },
-        show: |draft| to_strings(draft.backup.key_file.iter().map(|path| path.display())),
+        show: |flags| to_strings(flags.backup.key_file.iter().map(|path| path.display())),
     },
     Flag {
         name: "backup-record-only",
         arity: FlagArity::Switch,
         help: "Accept --backup for a server that cannot be backed up. The store then only remembers the cluster",
         default: None,
-        set: |draft, given| {
-            given.store_one(&mut draft.backup.is_record_only, parse_value::parse_bool)
+        set: |flags, given| {
+            given.store_one(&mut flags.backup.is_record_only, parse_value::parse_bool)
         },
-        show: |draft| to_strings(draft.backup.is_record_only.then_some(true)),
+        show: |flags| to_strings(flags.backup.is_record_only.then_some(true)),
     },
     Flag {
         name: "auto-recover",
         arity: FlagArity::Switch,
         help: "Rebuild the cluster from its most advanced copy once a majority is proven to be lost",
         default: None,
-        set: |draft, given| {
-            given.store_one(&mut draft.backup.auto_recover, parse_value::parse_bool)
+        set: |flags, given| {
+            given.store_one(&mut flags.backup.auto_recover, parse_value::parse_bool)
         },
-        show: |draft| to_strings(draft.backup.auto_recover.then_some(true)),
+        show: |flags| to_strings(flags.backup.auto_recover.then_some(true)),
     },
     Flag {
         name: "restore-from",
         arity: FlagArity::One("URL|FILE"),
         help: "Create the cluster from another cluster's latest backup, or from a snapshot, if the --backup store is empty",
         default: None,
-        set: |draft, given| {
+        set: |flags, given| {
             given
-                .store_optional(&mut draft.backup.restore_from, str::parse)
+                .store_optional(&mut flags.backup.restore_from, str::parse)
                 .map_err(ConfigError::mask_url)
         },
-        show: |draft| to_strings(&draft.backup.restore_from),
+        show: |flags| to_strings(&flags.backup.restore_from),
     },
     Flag {
         name: "datacenter",
@@ -433,8 +433,8 @@ pub const FLAGS: &[Flag] = &[
         help: "The site where this host runs. Timeouts adapt to the links between datacenters, and voters are spread \
                across them",
         default: Some("the cloud's region, if known"),
-        set: |draft, given| given.store_optional(&mut draft.datacenter, parse_value::datacenter),
-        show: |draft| to_strings(&draft.datacenter),
+        set: |flags, given| given.store_optional(&mut flags.datacenter, parse_value::datacenter),
+        show: |flags| to_strings(&flags.datacenter),
     },
     Flag {
         name: "tag",
@@ -443,9 +443,9 @@ pub const FLAGS: &[Flag] = &[
                with `,`",
         default: None,
         set: set_tags,
-        show: |draft| {
+        show: |flags| {
             to_strings(
-                draft
+                flags
                     .tags
                     .iter()
                     .map(|(key, value)| format!("{key}={value}")),
@@ -457,8 +457,8 @@ pub const FLAGS: &[Flag] = &[
         arity: FlagArity::One("ADDR[:PORT]"),
         help: "Listen address for gossip, UDP and TCP on the same port",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.bind, parse_value::bind),
-        show: |draft| to_strings([draft.bind]),
+        set: |flags, given| given.store_one(&mut flags.bind, parse_value::bind),
+        show: |flags| to_strings([flags.bind]),
     },
     Flag {
         name: "advertise",
@@ -466,22 +466,18 @@ pub const FLAGS: &[Flag] = &[
         help: "Address advertised to other agents; an interface (`eth0`) or network (`10.0.0.0/8`) selects this \
                host's first address on it",
         default: Some("detected automatically, and logged"),
-        set: |draft, given| given.store_optional(&mut draft.advertise, parse_value::advertise),
-        show: |draft| to_strings(&draft.advertise),
+        set: |flags, given| given.store_optional(&mut flags.advertise, parse_value::advertise),
+        show: |flags| to_strings(&flags.advertise),
     },
     Flag {
         name: "http",
         arity: FlagArity::Many("ADDR:PORT|unix:PATH", Comma),
         help: "Where the local API listens. Repeatable",
         default: None,
-        set: |draft, given| given.store_many(&mut draft.http, parse_value::http),
-        show: |draft| {
-            to_strings(
-                draft
-                    .http
-                    .iter()
-                    .map(|at| at.to_string().trim_start_matches("http://").to_owned()),
-            )
+        set: |flags, given| given.store_many(&mut flags.http, parse_value::http),
+        show: |flags| {
+            let urls = to_strings(&flags.http);
+            to_strings(urls.iter().map(|url| url.trim_start_matches("http://")))
         },
     },
     Flag {
@@ -490,8 +486,8 @@ pub const FLAGS: &[Flag] = &[
         help: "Additional host name that the local API accepts in requests, such as the one that a metrics collector \
                uses. Repeatable",
         default: None,
-        set: |draft, given| given.store_many(&mut draft.http_allow_hosts, parse_value::web_host),
-        show: |draft| to_strings(&draft.http_allow_hosts),
+        set: |flags, given| given.store_many(&mut flags.http_allow_hosts, parse_value::web_host),
+        show: |flags| to_strings(&flags.http_allow_hosts),
     },
     Flag {
         name: "http-token-file",
@@ -499,10 +495,10 @@ pub const FLAGS: &[Flag] = &[
         help: "File containing the API token on one line. Write requests require the token; if --http is not a \
                loopback address, so do reads, except /livez and /readyz",
         default: Some("none; any local user can make changes"),
-        set: |draft, given| {
-            given.store_optional(&mut draft.http_token_file, parse_value::file_name)
+        set: |flags, given| {
+            given.store_optional(&mut flags.http_token_file, parse_value::file_name)
         },
-        show: |draft| to_strings(draft.http_token_file.iter().map(|path| path.display())),
+        show: |flags| to_strings(flags.http_token_file.iter().map(|path| path.display())),
     },
     Flag {
         name: "metrics",
@@ -510,24 +506,24 @@ pub const FLAGS: &[Flag] = &[
         help: "An additional listen address that serves only /metrics, /livez, /v1/health and /v1/servers, and \
                needs no token",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.metrics, parse_value::metrics),
-        show: |draft| to_strings(draft.metrics),
+        set: |flags, given| given.store_optional(&mut flags.metrics, parse_value::metrics),
+        show: |flags| to_strings(flags.metrics),
     },
     Flag {
         name: "dns",
         arity: FlagArity::One("ADDR:PORT"),
         help: "Answer DNS queries for the live members and the usable servers at this address, in the zone CLUSTER.internal",
         default: None,
-        set: |draft, given| given.store_optional(&mut draft.dns, parse_value::dns),
-        show: |draft| to_strings(draft.dns),
+        set: |flags, given| given.store_optional(&mut flags.dns, parse_value::dns),
+        show: |flags| to_strings(flags.dns),
     },
     Flag {
         name: "state-dir",
         arity: FlagArity::One("DIR"),
         help: "Directory for the agent's identity and persistent state",
         default: Some("/var/lib/chronik-agent as root, else $XDG_STATE_HOME/chronik-agent"),
-        set: |draft, given| given.store_optional(&mut draft.state_dir, parse_value::directory),
-        show: |draft| to_strings(draft.state_dir.iter().map(|path| path.display())),
+        set: |flags, given| given.store_optional(&mut flags.state_dir, parse_value::directory),
+        show: |flags| to_strings(flags.state_dir.iter().map(|path| path.display())),
     },
     Flag {
         name: "encrypt-key-file",
@@ -535,58 +531,58 @@ pub const FLAGS: &[Flag] = &[
         help: "File of gossip encryption keys from `keygen`, one per line: the first encrypts, all decrypt. Reloaded \
                when it changes and on SIGHUP",
         default: Some("not encrypted"),
-        set: |draft, given| {
-            given.store_optional(&mut draft.encrypt_key_file, parse_value::file_name)
+        set: |flags, given| {
+            given.store_optional(&mut flags.encrypt_key_file, parse_value::file_name)
         },
-        show: |draft| to_strings(draft.encrypt_key_file.iter().map(|path| path.display())),
+        show: |flags| to_strings(flags.encrypt_key_file.iter().map(|path| path.display())),
     },
     Flag {
         name: "require-encryption",
         arity: FlagArity::Switch,
         help: "Refuse to start without --encrypt-key-file",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.require_encryption, parse_value::parse_bool),
-        show: |draft| to_strings(draft.require_encryption.then_some(true)),
+        set: |flags, given| given.store_one(&mut flags.require_encryption, parse_value::parse_bool),
+        show: |flags| to_strings(flags.require_encryption.then_some(true)),
     },
     Flag {
         name: "profile",
         arity: FlagArity::One("PROFILE"),
         help: "Protocol timing: `local`, `lan` or `wan`",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.profile, parse_value::choice),
-        show: |draft| to_strings([draft.profile.word()]),
+        set: |flags, given| given.store_one(&mut flags.profile, parse_value::choice),
+        show: |flags| to_strings([flags.profile.word()]),
     },
     Flag {
         name: "reap-failed",
         arity: FlagArity::One("DURATION"),
         help: "How long a failed member stays in the member list; use the same value on every node",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.reap_failed, str::parse),
-        show: |draft| to_strings([draft.reap_failed]),
+        set: |flags, given| given.store_one(&mut flags.reap_failed, str::parse),
+        show: |flags| to_strings([flags.reap_failed]),
     },
     Flag {
         name: "reap-left",
         arity: FlagArity::One("DURATION"),
         help: "How long a member that has left stays in the member list; use the same value on every node",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.reap_left, str::parse),
-        show: |draft| to_strings([draft.reap_left]),
+        set: |flags, given| given.store_one(&mut flags.reap_left, str::parse),
+        show: |flags| to_strings([flags.reap_left]),
     },
     Flag {
         name: "log-format",
         arity: FlagArity::One("FORMAT"),
         help: "Logs on standard error: `text` or `json`",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.log_format, parse_value::choice),
-        show: |draft| to_strings([draft.log_format.word()]),
+        set: |flags, given| given.store_one(&mut flags.log_format, parse_value::choice),
+        show: |flags| to_strings([flags.log_format.word()]),
     },
     Flag {
         name: "log-level",
         arity: FlagArity::One("LEVEL"),
         help: "`error`, `warn`, `info`, `debug`, `trace`, `off`, or directives such as `info,chronik_agent=debug`",
         default: None,
-        set: |draft, given| given.store_one(&mut draft.log_level, parse_value::log_level),
-        show: |draft| to_strings([&draft.log_level]),
+        set: |flags, given| given.store_one(&mut flags.log_level, parse_value::log_level),
+        show: |flags| to_strings([&flags.log_level]),
     },
     Flag {
         name: "on",
@@ -595,13 +591,13 @@ pub const FLAGS: &[Flag] = &[
                receives the event as one line of JSON on standard input. Repeatable; separate values in the \
                environment variable with `;`",
         default: None,
-        set: |draft, given| {
-            let mut hooks = draft.hooks();
-            given
-                .store_many(&mut hooks, AnyEventHook::parse)
-                .map(|()| draft.set_hooks(hooks))
+        set: |flags, given| {
+            let mut hooks = flags.hooks();
+            given.store_many(&mut hooks, AnyEventHook::parse)?;
+            flags.set_hooks(hooks);
+            Ok(())
         },
-        show: |draft| to_strings(draft.hooks()),
+        show: |flags| to_strings(flags.hooks()),
     },
 ];
 
@@ -640,12 +636,18 @@ const HEADINGS: [(&str, &str); 11] = [
 
 /// Returns the help heading under which a flag appears.
 pub(super) fn heading(name: &str) -> &'static str {
-    let place = |name: &str| FLAGS.iter().position(|flag| flag.name == name);
-    let above = HEADINGS
-        .iter()
-        .rev()
-        .find(|(first, _)| place(first) <= place(name));
-    above.map_or("Running the agent", |(_, heading)| heading)
+    const DEFAULT: &str = "Running the agent";
+
+    let mut current = DEFAULT;
+    for flag in FLAGS {
+        if let Some((_, heading)) = HEADINGS.iter().find(|(first, _)| *first == flag.name) {
+            current = heading;
+        }
+        if flag.name == name {
+            return current;
+        }
+    }
+    DEFAULT
 }
 
 /// Looks up a flag by name.
@@ -658,43 +660,58 @@ fn to_strings<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
 }
 
 /// Parses the `--retry-join` specs. An error gives a spec's position instead of its text, which may contain secrets.
-fn set_retry_join(draft: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
-    let spec = |(number, text): (usize, &String)| {
-        Spec::parse(text).map_err(|error| match list_mistake(text, given.values.get(number)) {
-            Some(problem) => ConfigError::Together(format!(
-                "--retry-join number {number}{} {problem}",
-                given.origin()
-            )),
-            None => ConfigError::Spec {
-                number,
-                origin: given.origin(),
-                error,
-            },
-        })
-    };
-    draft.retry_join = (1..)
-        .zip(&given.values)
-        .map(spec)
-        .collect::<Result<_, _>>()?;
+fn set_retry_join(flags: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
+    let mut specs = Vec::new();
+    for (index, text) in given.values.iter().enumerate() {
+        let spec = Spec::parse(text).map_err(|error| spec_error(given, index, error))?;
+        specs.push(spec);
+    }
+
+    flags.retry_join = specs;
     Ok(())
+}
+
+/// Explains why the `--retry-join` value at `index` is invalid. A mistake in the list comes before the spec's own `error`.
+fn spec_error(given: &RawFlagValues, index: usize, error: SpecError) -> ConfigError {
+    let number = index + 1;
+    let origin = given.origin();
+
+    match list_mistake(&given.values[index], given.values.get(index + 1)) {
+        Some(problem) => {
+            ConfigError::Together(format!("--retry-join number {number}{origin} {problem}"))
+        }
+        None => ConfigError::Spec {
+            number,
+            origin,
+            error,
+        },
+    }
 }
 
 /// Explains the invalid spec `text` if the list of specs is at fault. `next` is the following item.
 fn list_mistake(text: &str, next: Option<&String>) -> Option<&'static str> {
     if !text.contains("provider=") {
-        None
-    } else if text.trim_start().starts_with('[') {
-        Some(
-            "is a list: write the spec without brackets; in the variable, separate several specs with `;`",
-        )
-    } else {
-        next.filter(|next| next.contains('=') && !next.contains("provider")).map(
-            |_| "continues in the next value: put a provider and its keys in one string, separated by spaces",
-        )
+        return None;
     }
+
+    if text.trim_start().starts_with('[') {
+        return Some(
+            "is a list: write the spec without brackets; \
+             in the variable, separate several specs with `;`",
+        );
+    }
+
+    let is_continued = next.is_some_and(|next| next.contains('=') && !next.contains("provider"));
+    if is_continued {
+        return Some(
+            "continues in the next value: put a provider and its keys in one string, \
+             separated by spaces",
+        );
+    }
+    None
 }
 
-fn set_founders(draft: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
+fn set_founders(flags: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
     let mut founders = BTreeSet::new();
     for id in given.parse_all(|id| parse_value::parse_validated::<NodeId>(id.trim()))? {
         if !founders.insert(id) {
@@ -705,20 +722,21 @@ fn set_founders(draft: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), Co
     if founders.is_empty() {
         return Ok(());
     }
+
     let refused =
         |error: InvalidFounderCount| ConfigError::Together(format!("--founders: {error}"));
-    draft.founders = Some(founders.try_into().map_err(refused)?);
+    flags.founders = Some(founders.try_into().map_err(refused)?);
     Ok(())
 }
 
-fn set_tags(draft: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
+fn set_tags(flags: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
     for (key, value) in given.parse_all(parse_value::tag)? {
-        if draft.tags.contains_key(&key) {
+        if flags.tags.contains_key(&key) {
             return Err(ConfigError::Together(format!(
                 "--tag {key}={value}: `{key}` is given twice; give each tag one value"
             )));
         }
-        draft.tags.insert(key, value);
+        flags.tags.insert(key, value);
     }
     Ok(())
 }
@@ -810,14 +828,14 @@ mod tests {
             SAMPLES.iter().map(|(name, _)| *name).collect::<Vec<_>>()
         );
         for (flag, (_, sample)) in FLAGS.iter().zip(SAMPLES) {
-            let mut draft = ParsedFlags::default();
+            let mut flags = ParsedFlags::default();
             let given = RawFlagValues {
                 flag: flag.name,
                 values: to_strings(*sample),
                 origin: Origin::Flag,
             };
-            (flag.set)(&mut draft, &given).unwrap();
-            assert_eq!(flag.show_parsed(&draft), *sample, "{}", flag.name);
+            (flag.set)(&mut flags, &given).unwrap();
+            assert_eq!(flag.show_parsed(&flags), *sample, "{}", flag.name);
             assert_ne!(
                 flag.show_parsed(&ParsedFlags::default()),
                 *sample,
@@ -827,7 +845,7 @@ mod tests {
             for other in FLAGS.iter().filter(|other| other.name != flag.name) {
                 let changed = format!("{} changes {}", flag.name, other.name);
                 assert_eq!(
-                    other.show_parsed(&draft),
+                    other.show_parsed(&flags),
                     other.show_parsed(&ParsedFlags::default()),
                     "{changed}"
                 );
@@ -841,15 +859,15 @@ mod tests {
             .iter()
             .filter(|flag| matches!(flag.arity, FlagArity::Many(..) | FlagArity::Pairs(..)))
         {
-            let mut draft = ParsedFlags::default();
+            let mut flags = ParsedFlags::default();
             let given = RawFlagValues {
                 flag: flag.name,
                 values: Vec::new(),
                 origin: Origin::Flag,
             };
-            (flag.set)(&mut draft, &given).unwrap();
+            (flag.set)(&mut flags, &given).unwrap();
             assert_eq!(
-                flag.show_parsed(&draft),
+                flag.show_parsed(&flags),
                 flag.show_parsed(&ParsedFlags::default()),
                 "{}",
                 flag.name

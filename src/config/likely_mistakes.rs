@@ -5,7 +5,11 @@ use std::time::Duration;
 use chronik_providers::{Spec, text::unquoted};
 
 use super::{
-    address::DEFAULT_GOSSIP_PORT, flags::FLAGS, parsed_settings::ParsedFlags, raw_values::Options,
+    address::DEFAULT_GOSSIP_PORT,
+    flag_definition::{Flag, RawFlagValues},
+    flags::FLAGS,
+    parsed_settings::ParsedFlags,
+    raw_values::Options,
 };
 use crate::servers::ServerFlag;
 
@@ -19,93 +23,118 @@ const SERVICE_PORTS: &[(&str, &str)] = &[
     ("2380", "etcd's peers"),
 ];
 
-pub(super) fn find(given: &Options, draft: &ParsedFlags) -> Vec<String> {
-    let mut found = Vec::new();
+/// Returns a warning for each likely mistake. `flags` are the parsed values of `given`.
+pub(super) fn find(given: &Options, flags: &ParsedFlags) -> Vec<String> {
+    let mut warnings = Vec::new();
+
     for flag in FLAGS {
         let Some(raw) = given.get(flag.name) else {
             continue;
         };
-        let mut warn =
-            |problem: &str| found.push(format!("--{}{} {problem}", flag.name, raw.origin()));
-        let value = flag.show_parsed(draft).join(",");
-        if draft.backup.url.is_none()
-            && [
-                "backup-interval",
-                "backup-retention",
-                "backup-compression",
-                "backup-record-only",
-            ]
-            .contains(&flag.name)
-        {
-            warn("has no effect, and no backups are taken: add --backup URL");
-        }
-        if flag.value_name().starts_with("DURATION")
-            && raw.values.iter().any(|it| it.trim().ends_with('M'))
-        {
-            warn(&format!(
-                "has the ambiguous unit `M`, and is read as {value}: write `min` or `months`"
-            ));
-        } else if flag.name == "backup-retention"
-            && draft.backup.retention < Duration::from_hours(1)
-        {
-            warn(&format!(
-                "is {value}, which is less than an hour: `m` means minutes; for months, write `months`"
-            ));
-        }
-        if flag.name == "node-name" && unquoted(&value) != value {
-            warn("has quotes, which are part of the name: leave them out");
-        }
-        if flag.name == "server"
-            && draft.server.as_ref().is_some_and(ServerFlag::is_api)
-            && draft.endpoints.is_empty()
-        {
-            warn(
-                "is api, but the other servers learn no address of this one: add --endpoint NAME=:PORT",
-            );
+        for problem in flag_problems(flag, raw, flags) {
+            warnings.push(format!("--{}{} {problem}", flag.name, raw.origin()));
         }
     }
-    for (key, value) in &draft.tags {
-        if value
+
+    for (key, value) in &flags.tags {
+        let looks_like_list = value
             .split_once(',')
-            .is_some_and(|(_, rest)| rest.contains('='))
-        {
-            found.push(format!(
-                "--tag {key}={value} is one tag, with commas in its value: repeat --tag for each tag"
+            .is_some_and(|(_, rest)| rest.contains('='));
+        if looks_like_list {
+            warnings.push(format!(
+                "--tag {key}={value} is one tag, with commas in its value: \
+                 repeat --tag for each tag"
             ));
         }
     }
-    let join = Spec::of_addrs(&draft.join).ok();
-    for (flag, spec) in draft
-        .retry_join
-        .iter()
-        .map(|it| ("retry-join", it))
-        .chain(join.iter().map(|it| ("join", it)))
-    {
-        let doubts = spec
-            .doubts()
-            .into_iter()
-            .chain(service_port(spec, draft.bind.port()));
-        found.extend(doubts.map(|doubt| format!("--{flag}: {doubt}")));
+
+    let gossip_port = flags.bind.port();
+    for spec in &flags.retry_join {
+        warnings.extend(spec_warnings("retry-join", spec, gossip_port));
     }
-    found
+    if let Ok(spec) = Spec::of_addrs(&flags.join) {
+        warnings.extend(spec_warnings("join", &spec, gossip_port));
+    }
+    warnings
+}
+
+/// Returns the likely mistakes in one flag that was given as `raw`, each phrased to follow the flag's name.
+fn flag_problems(flag: &Flag, raw: &RawFlagValues, flags: &ParsedFlags) -> Vec<String> {
+    let mut problems = Vec::new();
+    let value = flag.show_parsed(flags).join(",");
+
+    let needs_backup = matches!(
+        flag.name,
+        "backup-interval" | "backup-retention" | "backup-compression" | "backup-record-only"
+    );
+    if needs_backup && flags.backup.url.is_none() {
+        problems.push("has no effect, and no backups are taken: add --backup URL".to_owned());
+    }
+
+    let is_duration = flag.value_name().starts_with("DURATION");
+    if is_duration && raw.values.iter().any(|text| text.trim().ends_with('M')) {
+        problems.push(format!(
+            "has the ambiguous unit `M`, and is read as {value}: write `min` or `months`"
+        ));
+    } else if flag.name == "backup-retention" && flags.backup.retention < Duration::from_hours(1) {
+        problems.push(format!(
+            "is {value}, which is less than an hour: `m` means minutes; for months, write `months`"
+        ));
+    }
+
+    if flag.name == "node-name" && unquoted(&value) != value {
+        problems.push("has quotes, which are part of the name: leave them out".to_owned());
+    }
+
+    let is_api = flags.server.as_ref().is_some_and(ServerFlag::is_api);
+    if flag.name == "server" && is_api && flags.endpoints.is_empty() {
+        let problem = "is api, but the other servers learn no address of this one: \
+                       add --endpoint NAME=:PORT";
+        problems.push(problem.to_owned());
+    }
+    problems
+}
+
+/// Returns the warnings about one seed provider, which was given with the flag `flag`.
+fn spec_warnings(flag: &str, spec: &Spec, gossip_port: u16) -> Vec<String> {
+    let mut doubts = spec.doubts();
+    if let Some(doubt) = service_port(spec, gossip_port) {
+        doubts.push(doubt);
+    }
+    doubts
+        .iter()
+        .map(|doubt| format!("--{flag}: {doubt}"))
+        .collect()
 }
 
 /// Returns a warning if a spec sends gossip to the default port of another service.
 fn service_port(spec: &Spec, gossip_port: u16) -> Option<String> {
     // Agents on other ports, as on a shared host, can have any port.
-    (gossip_port == DEFAULT_GOSSIP_PORT).then_some(())?;
+    if gossip_port != DEFAULT_GOSSIP_PORT {
+        return None;
+    }
+
+    // A port is part of an address in `addrs=`, or the value of `port=`.
     let text = spec.to_string();
-    let seeds = text.split_once(" addrs=").map(|(_, list)| {
-        list.split([',', ' ', '"'])
-            .filter_map(|it| it.rsplit_once(':'))
-    });
-    let key = text
-        .split(' ')
-        .filter_map(|pair| pair.strip_prefix("port="));
-    let mut ports = seeds.into_iter().flatten().map(|(_, port)| port).chain(key);
-    let (port, owner) =
-        ports.find_map(|port| SERVICE_PORTS.iter().find(|(known, _)| *known == port))?;
+    let mut ports = Vec::new();
+    if let Some((_, list)) = text.split_once(" addrs=") {
+        let addrs = list.split([',', ' ', '"']);
+        ports.extend(
+            addrs
+                .filter_map(|addr| addr.rsplit_once(':'))
+                .map(|(_, port)| port),
+        );
+    }
+    ports.extend(
+        text.split(' ')
+            .filter_map(|pair| pair.strip_prefix("port=")),
+    );
+
+    let (port, owner) = ports
+        .into_iter()
+        .find_map(|port| SERVICE_PORTS.iter().find(|(known, _)| *known == port))?;
     Some(format!(
-        "{port} is the port of {owner}, but seeds need the agents' gossip port: leave it out to use {gossip_port}"
+        "{port} is the port of {owner}, but seeds need the agents' gossip port: \
+         leave it out to use {gossip_port}"
     ))
 }

@@ -2,7 +2,7 @@
 
 use chronik_providers::misspelling_of;
 
-use super::flags::FLAGS;
+use super::flags::{FLAGS, find_flag};
 
 /// Commands and flags of Consul and Serf that have another name here, each with the closest equivalent.
 pub(crate) const EQUIVALENTS: &[(&str, &str)] = &[
@@ -138,24 +138,27 @@ pub(crate) fn guess(name: &str) -> Option<&'static str> {
 /// Returns the name of the setting that `name` means, if it is a known synonym or a misspelling.
 pub(super) fn setting(name: &str) -> Option<&'static str> {
     let name = flag_spelling(name);
-    let names = || FLAGS.iter().map(|flag| flag.name);
-    let equivalent = || {
-        EQUIVALENTS
-            .iter()
-            .find(|(theirs, _)| theirs.strip_prefix("--") == Some(&name))
-    };
-    let synonym = || {
-        let flag = guess(&name)
-            .or_else(|| Some(equivalent()?.1))?
-            .split(' ')
-            .next()?
-            .strip_prefix("--")?;
-        names().find(|known| *known == flag)
-    };
-    names()
-        .find(|known| *known == name)
-        .or_else(synonym)
-        .or_else(|| misspelling_of(&name, names()))
+
+    if let Some(flag) = find_flag(&name) {
+        return Some(flag.name);
+    }
+    if let Some(setting) = synonym(&name) {
+        return Some(setting);
+    }
+    misspelling_of(&name, FLAGS.iter().map(|flag| flag.name))
+}
+
+/// Returns the setting that the tables of guesses and equivalents give for `name`, unless they give a command.
+fn synonym(name: &str) -> Option<&'static str> {
+    let equivalent = EQUIVALENTS
+        .iter()
+        .find(|(theirs, _)| theirs.strip_prefix("--") == Some(name))
+        .map(|(_, ours)| *ours);
+    let usage = guess(name).or(equivalent)?;
+
+    let first_word = usage.split(' ').next()?;
+    let flag = find_flag(first_word.strip_prefix("--")?)?;
+    Some(flag.name)
 }
 
 fn flag_spelling(name: &str) -> String {

@@ -21,59 +21,73 @@ use tracing_subscriber::filter::Targets;
 use super::address::{Advertise, DEFAULT_GOSSIP_PORT, DEFAULT_HTTP_PORT, EndpointFlag, HttpAddr};
 use crate::os::spelling::{authority, ip_and_port, listener};
 
+const LOG_LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
+
 /// Parses a peer's IP address and port. The port defaults to the gossip port.
 pub(crate) fn gossip_addr(text: &str) -> Option<SocketAddr> {
     let (ip, port) = ip_and_port(text)?;
-    Some(SocketAddr::new(
-        ip,
-        nonzero(port).ok()?.unwrap_or(DEFAULT_GOSSIP_PORT),
-    ))
+    let port = nonzero(port).ok()?;
+    Some(SocketAddr::new(ip, port.unwrap_or(DEFAULT_GOSSIP_PORT)))
 }
 
 pub(super) fn bind(text: &str) -> Result<SocketAddr, String> {
     listener(text, (Ipv4Addr::UNSPECIFIED, DEFAULT_GOSSIP_PORT).into()).ok_or_else(|| {
-        "is not an IP address; write ADDR or ADDR:PORT, such as 0.0.0.0:7946 or [::]:7946 (--advertise takes \
-         interface names)"
+        "is not an IP address; write ADDR or ADDR:PORT, such as 0.0.0.0:7946 or [::]:7946 \
+         (--advertise takes interface names)"
             .to_owned()
     })
 }
 
+/// Parses `--advertise`: an IP address, a network or an interface, each with an optional port.
 pub(super) fn advertise(text: &str) -> Result<Advertise, String> {
     if let Some((ip, port)) = ip_and_port(text) {
         if ip.is_unspecified() {
             return Err(
-                "is not an address that other agents can reach; leave the flag out to detect one automatically, or \
-                 give an address, an interface or a network"
+                "is not an address that other agents can reach; leave the flag out to detect one \
+                 automatically, or give an address, an interface or a network"
                     .to_owned(),
             );
         }
         return Ok(Advertise::Addr(ip, nonzero(port)?));
     }
+
     let (name, port) = split_port(text);
-    let port = port
-        .map(|port| {
-            port.parse()
-                .map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535"))
-        })
-        .transpose()?;
-    let port = nonzero(port)?;
+    let port = match port {
+        Some(port) => nonzero(Some(port.parse().map_err(|_| invalid_port(port))?))?,
+        None => None,
+    };
+
     if name.contains('/') {
         let network: IpNet = name
             .parse()
             .map_err(|_| "is not a network; write it as 10.0.0.0/8 or fd00::/8".to_owned())?;
         return Ok(Advertise::Network(network, port));
     }
-    let like_an_address = name
-        .bytes()
-        .all(|byte| byte.is_ascii_digit() || byte == b'.')
-        || name.contains(':');
-    // The kernel's IFNAMSIZ is 16, including the terminating NUL. Interface names contain no whitespace or slashes.
-    if like_an_address || name.is_empty() || name.len() > 15 || name.contains(char::is_whitespace) {
-        return Err("is neither an address (10.0.0.1, 10.0.0.1:7946, [fd00::1]:7946), nor an interface (eth0), nor a \
-                    network (10.0.0.0/8); host names are not looked up"
-            .to_owned());
+
+    if !is_interface_name(name) {
+        return Err(
+            "is neither an address (10.0.0.1, 10.0.0.1:7946, [fd00::1]:7946), nor an interface \
+             (eth0), nor a network (10.0.0.0/8); host names are not looked up"
+                .to_owned(),
+        );
     }
     Ok(Advertise::Interface(name.to_owned(), port))
+}
+
+/// Returns true if `name` could be that of an interface, and does not look like a mistyped address.
+fn is_interface_name(name: &str) -> bool {
+    let looks_like_ipv4 = name
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let looks_like_ipv6 = name.contains(':');
+    // The kernel's IFNAMSIZ is 16, including the terminating NUL. Interface names contain no whitespace or slashes.
+    let is_valid = (1..=15).contains(&name.len()) && !name.contains(char::is_whitespace);
+
+    is_valid && !looks_like_ipv4 && !looks_like_ipv6
+}
+
+fn invalid_port(port: &str) -> String {
+    format!("has no valid port: `{port}` is not between 1 and 65535")
 }
 
 fn nonzero(port: Option<u16>) -> Result<Option<u16>, String> {
@@ -87,33 +101,41 @@ fn nonzero(port: Option<u16>) -> Result<Option<u16>, String> {
 
 /// Splits a port off `eth0:7946`, `10.0.0.0/8:7946` and `fd00::/8:7946`.
 fn split_port(text: &str) -> (&str, Option<&str>) {
-    let from = text.find('/').unwrap_or(0);
-    match text.get(from..).and_then(|rest| rest.rfind(':')) {
-        Some(colon) => (
-            text.get(..from + colon).unwrap_or(text),
-            text.get(from + colon + 1..),
-        ),
-        None => (text, None),
+    // The colons before a network's slash belong to its IPv6 address.
+    let search_from = text.find('/').unwrap_or(0);
+    match text.rsplit_once(':') {
+        Some((name, port)) if name.len() >= search_from => (name, Some(port)),
+        Some(_) | None => (text, None),
     }
 }
 
+/// Parses `--http`: the path of a unix socket, with or without `unix:`, or a TCP address.
 pub(crate) fn http(text: &str) -> Result<HttpAddr, String> {
     let text = unquoted(text.trim());
-    let is_path = text.starts_with(['/', '~', '$']) || text.starts_with("./");
-    if let Some(path) = text.strip_prefix("unix:").or(is_path.then_some(text)) {
-        let path = expand_path(path)?;
-        // `sun_path` holds 108 bytes including the terminating NUL, and the socket is first created with a temporary
-        // suffix.
-        return match path.as_os_str().len() {
-            0 => Err("has an empty path; write unix:/run/chronik-agent.sock".to_owned()),
-            1..=100 => Ok(HttpAddr::Unix(path)),
-            _ => Err("is longer than the 100-byte limit for a socket path".to_owned()),
-        };
+    if let Some(path) = text.strip_prefix("unix:") {
+        return unix_socket(path);
     }
-    listener(text, (Ipv4Addr::LOCALHOST, DEFAULT_HTTP_PORT).into()).map(HttpAddr::Tcp).ok_or_else(|| {
-        "is neither ADDR:PORT nor unix:PATH; write 127.0.0.1:7947, [::1]:7947 or unix:/run/chronik-agent.sock"
-            .to_owned()
-    })
+    if text.starts_with(['/', '~', '$']) || text.starts_with("./") {
+        return unix_socket(text);
+    }
+
+    let addr = listener(text, (Ipv4Addr::LOCALHOST, DEFAULT_HTTP_PORT).into()).ok_or(
+        "is neither ADDR:PORT nor unix:PATH; \
+         write 127.0.0.1:7947, [::1]:7947 or unix:/run/chronik-agent.sock",
+    )?;
+    Ok(HttpAddr::Tcp(addr))
+}
+
+fn unix_socket(path: &str) -> Result<HttpAddr, String> {
+    let path = expand_path(path)?;
+
+    // `sun_path` holds 108 bytes including the terminating NUL, and the socket is first created with a temporary
+    // suffix.
+    match path.as_os_str().len() {
+        0 => Err("has an empty path; write unix:/run/chronik-agent.sock".to_owned()),
+        1..=100 => Ok(HttpAddr::Unix(path)),
+        _ => Err("is longer than the 100-byte limit for a socket path".to_owned()),
+    }
 }
 
 pub(super) fn metrics(text: &str) -> Result<SocketAddr, String> {
@@ -130,23 +152,24 @@ pub(super) fn statefulset(text: &str) -> Result<String, String> {
     let is_allowed =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     let is_name = !text.is_empty() && text.bytes().all(is_allowed);
-    is_name
-        .then(|| text.to_owned())
-        .ok_or_else(|| "is not the name of a StatefulSet, such as etcd".to_owned())
+    if !is_name {
+        return Err("is not the name of a StatefulSet, such as etcd".to_owned());
+    }
+    Ok(text.to_owned())
 }
 
 /// Parses `--server-timeout` and `--drain-time`.
 pub(super) fn short_duration(text: &str) -> Result<std::time::Duration, String> {
     let timeout = humantime::parse_duration(text)
         .ok()
-        .filter(|it| (1000..=300_000).contains(&it.as_millis()));
+        .filter(|timeout| (1000..=300_000).contains(&timeout.as_millis()));
     timeout.ok_or_else(|| "is not a duration from 1s to 5m: write 30s, for example".to_owned())
 }
 
 pub(super) fn backup_interval(text: &str) -> Result<std::time::Duration, String> {
     let interval = humantime::parse_duration(text)
         .ok()
-        .filter(|it| (1..=86_400).contains(&it.as_secs()));
+        .filter(|interval| (1..=86_400).contains(&interval.as_secs()));
     interval.ok_or_else(|| "is not a duration from 1s to 24h: write 5m, for example".to_owned())
 }
 
@@ -161,56 +184,62 @@ pub(super) fn backup_compression(text: &str) -> Result<bool, String> {
 pub(super) fn backup_retention(text: &str) -> Result<std::time::Duration, String> {
     let retention = humantime::parse_duration(text)
         .ok()
-        .filter(|it| (1..=3653 * 86_400).contains(&it.as_secs()));
+        .filter(|retention| (1..=3653 * 86_400).contains(&retention.as_secs()));
     retention.ok_or_else(|| "is not a duration from 1s to 10y: write 30d, for example".to_owned())
 }
 
 pub(super) fn lifecycle_hook(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_/".contains(&byte);
     let is_name = (1..=255).contains(&text.len()) && text.bytes().all(is_allowed);
-    is_name
-        .then(|| text.to_owned())
-        .ok_or_else(|| "is not the name of a lifecycle hook, such as chronik-agent".to_owned())
+    if !is_name {
+        return Err("is not the name of a lifecycle hook, such as chronik-agent".to_owned());
+    }
+    Ok(text.to_owned())
 }
 
 /// Parses the name of a datacenter.
 pub(super) fn datacenter(text: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let is_name = (1..=63).contains(&text.len()) && text.bytes().all(is_allowed);
-    is_name.then(|| text.to_owned()).ok_or_else(|| {
-        "is not a datacenter name: use up to 63 letters, digits, `-`, `_` and `.`, such as eu-central-1"
-            .to_owned()
-    })
+    if !is_name {
+        return Err(
+            "is not a datacenter name: use up to 63 letters, digits, `-`, `_` and `.`, \
+             such as eu-central-1"
+                .to_owned(),
+        );
+    }
+    Ok(text.to_owned())
 }
 
 /// Parses the maximum number of voters, which must be odd.
 pub(super) fn voters(text: &str) -> Result<VoterCount, String> {
     let count = text.parse::<u16>().map_err(|_| {
-        "is not a valid number of voters: write an odd one, such as 3 or 5, or leave the flag out".to_owned()
+        "is not a valid number of voters: write an odd one, such as 3 or 5, \
+             or leave the flag out"
+            .to_owned()
     })?;
     count
         .try_into()
         .map_err(|error: InvalidVoterCount| error.advice())
 }
 
+/// Parses `--endpoint NAME=[HOST]:PORT`. A bare port is accepted too.
 pub(super) fn endpoint(text: &str) -> Result<EndpointFlag, String> {
-    let shape = || {
-        "is not NAME=[HOST]:PORT, such as raft=:5001, kafka=db1:9092 or raft=[fd00::1]:5001"
-            .to_owned()
-    };
-    let (name, addr) = text.split_once('=').ok_or_else(shape)?;
+    let (name, addr) = text.split_once('=').ok_or(
+        "is not NAME=[HOST]:PORT, such as raft=:5001, kafka=db1:9092 or raft=[fd00::1]:5001",
+    )?;
     let name = name
         .parse()
         .map_err(|error| format!("is not NAME=[HOST]:PORT: {error}"))?;
+
     let addr = authority(addr);
     let (host, port) = addr.rsplit_once(':').unwrap_or(("", addr));
-    let port = parse_port(port)
-        .map_err(|_| format!("has no valid port: `{port}` is not between 1 and 65535"))?
-        .get();
+    let port = parse_port(port).map_err(|_| invalid_port(port))?.get();
     let host = match host {
         "" => None,
         host => Some(endpoint_host(host, port)?),
     };
+
     Ok(EndpointFlag { name, host, port })
 }
 
@@ -220,10 +249,9 @@ fn endpoint_host(text: &str, port: u16) -> Result<String, String> {
             "has an IPv6 address without brackets: write [{text}]:{port}"
         )),
         Ok(Host::Ip(_) | Host::Name(_)) => {
-            let checked = check_endpoint(&format!("{text}:{port}"));
-            checked
-                .map(|()| text.to_owned())
-                .map_err(|error| format!("has no valid host: {error}"))
+            check_endpoint(&format!("{text}:{port}"))
+                .map_err(|error| format!("has no valid host: {error}"))?;
+            Ok(text.to_owned())
         }
         Err(fault) => Err(format!("has no valid host: `{text}` {fault}")),
     }
@@ -233,10 +261,11 @@ fn endpoint_host(text: &str, port: u16) -> Result<String, String> {
 pub(super) fn web_host(text: &str) -> Result<String, String> {
     match text.parse() {
         Ok(Host::Name(_) | Host::Ip(IpAddr::V4(_))) => Ok(text.to_lowercase()),
-        Ok(Host::Ip(IpAddr::V6(_))) | Err(_) => {
-            Err("is not a valid host name; write it without scheme and port, such as node-1.example.com"
-                .to_owned())
-        }
+        Ok(Host::Ip(IpAddr::V6(_))) | Err(_) => Err(
+            "is not a valid host name; write it without scheme and port, \
+             such as node-1.example.com"
+                .to_owned(),
+        ),
     }
 }
 
@@ -258,35 +287,22 @@ pub(super) fn default_log_level() -> Targets {
 /// Parses a log level or per-module directives. Rejects an unknown bare level, which would otherwise be silently
 /// treated as a module name.
 pub(super) fn log_level(text: &str) -> Result<Targets, String> {
-    let levels = ["error", "warn", "info", "debug", "trace", "off"];
-    let level = |word: &str| match word.trim().to_lowercase().as_str() {
-        "warning" => "warn".to_owned(),
-        "err" => "error".to_owned(),
-        word => word.to_owned(),
-    };
-    let directive = |word: &str| match word.split_once('=') {
-        // Modules are named after the crate, `chronik_agent`, and not after the program.
-        Some((module, word)) if !module.is_empty() && !word.is_empty() => Some(format!(
-            "{}={}",
-            module.trim().replace('-', "_"),
-            level(word)
-        )),
-        Some(_) => None,
-        None => Some(level(word)).filter(|level| levels.contains(&level.as_str())),
-    };
-    let directives = text
-        .split(',')
-        .map(str::trim)
-        .map(|word| directive(word).ok_or(word));
-    let directives: Vec<_> = directives.collect::<Result<_, _>>().map_err(|word| {
-        format!(
-            "has an invalid level `{word}`; write one of {}, or directives such as info,chronik_agent=debug",
-            levels.join(", ")
-        )
-    })?;
+    let mut directives = Vec::new();
+    for word in text.split(',').map(str::trim) {
+        let Some(directive) = normalize_directive(word) else {
+            return Err(format!(
+                "has an invalid level `{word}`; write one of {}, \
+                 or directives such as info,chronik_agent=debug",
+                LOG_LEVELS.join(", ")
+            ));
+        };
+        directives.push(directive);
+    }
+
     let targets: Targets = directives.join(",").parse().map_err(|error| {
         format!("cannot be read: {error}; write a filter like info,chronik_agent=debug")
     })?;
+
     // Directives that match nothing in the agent, perhaps through a typo, must not silence even its errors.
     let covers_agent = targets.default_level().is_some()
         || targets.iter().any(|(module, _)| is_own_module(module));
@@ -295,6 +311,29 @@ pub(super) fn log_level(text: &str) -> Result<Targets, String> {
     } else {
         targets.with_default(Level::INFO)
     })
+}
+
+/// Returns `LEVEL` or `MODULE=LEVEL` as `tracing` spells it. Returns `None` for an unknown bare level, or an empty part.
+fn normalize_directive(directive: &str) -> Option<String> {
+    let Some((module, level)) = directive.split_once('=') else {
+        let level = normalize_level(directive);
+        return LOG_LEVELS.contains(&level.as_str()).then_some(level);
+    };
+    if module.is_empty() || level.is_empty() {
+        return None;
+    }
+
+    // Modules are named after the crate, `chronik_agent`, and not after the program.
+    let module = module.trim().replace('-', "_");
+    Some(format!("{module}={}", normalize_level(level)))
+}
+
+fn normalize_level(level: &str) -> String {
+    match level.trim().to_lowercase().as_str() {
+        "warning" => "warn".to_owned(),
+        "err" => "error".to_owned(),
+        level => level.to_owned(),
+    }
 }
 
 fn is_own_module(module: &str) -> bool {
@@ -330,8 +369,8 @@ pub(super) fn count(text: &str) -> Result<NonZeroU16, String> {
         .filter(|count: &NonZeroU16| usize::from(count.get()) <= MOST_FOUNDERS);
     count.ok_or_else(|| {
         format!(
-            "is not a valid number of servers: write 1 to {MOST_FOUNDERS}, usually 3 or 5, or leave the flag out to \
-             disable bootstrapping"
+            "is not a valid number of servers: write 1 to {MOST_FOUNDERS}, usually 3 or 5, \
+             or leave the flag out to disable bootstrapping"
         )
     })
 }
@@ -356,7 +395,9 @@ pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
 /// address.
 pub(super) fn seed_addr(text: &str) -> Result<SocketAddr, String> {
     gossip_addr(text).ok_or_else(|| {
-        "is not an IP address; write 10.0.0.1 or 10.0.0.1:7946; for a name use --retry-join, which also takes provider specs".to_owned()
+        "is not an IP address; write 10.0.0.1 or 10.0.0.1:7946; \
+             for a name use --retry-join, which also takes provider specs"
+            .to_owned()
     })
 }
 

@@ -209,11 +209,10 @@ impl BackupSettings {
 
 impl Default for BackupSettings {
     fn default() -> Self {
-        let (interval, retention) = (Duration::from_mins(5), Duration::from_hours(7 * 24));
         Self {
             url: None,
-            interval,
-            retention,
+            interval: Duration::from_mins(5),
+            retention: Duration::from_hours(7 * 24),
             compresses: None,
             key_file: None,
             is_record_only: false,
@@ -228,35 +227,30 @@ impl ParsedFlags {
     pub(crate) fn has_snapshots(&self) -> bool {
         self.server
             .as_ref()
-            .is_some_and(|it| it.snapshots(&self.server_tls).is_some())
+            .is_some_and(|server| server.snapshots(&self.server_tls).is_some())
     }
 
     /// Returns the reason why the agents cannot recover the cluster with these settings, as the predicate of a sentence.
     pub(crate) fn recovery_obstacle(&self) -> Option<&'static str> {
-        let obstacles = [
-            (self.backup.url.is_none(), "needs --backup URL"),
-            (
-                !self.has_snapshots(),
-                "needs --server etcd, or the hooks `snapshot` and `restore`",
-            ),
-            (
-                self.encrypt_key_file.is_none(),
-                "needs --encrypt-key-file, because it trusts the other agents' reports",
-            ),
-            (
-                self.cluster_id.is_some(),
-                "gives the cluster a new id: use --join-only instead of --cluster-id",
-            ),
-            (
-                self.voters.is_none()
-                    && self.statefulset.is_none()
-                    && matches!(self.server, Some(ServerFlag::Hooks(_))),
-                "needs --voters with hooks, as the size to grow back to",
-            ),
-        ];
-        obstacles
-            .into_iter()
-            .find_map(|(applies, obstacle)| applies.then_some(obstacle))
+        if self.backup.url.is_none() {
+            return Some("needs --backup URL");
+        }
+        if !self.has_snapshots() {
+            return Some("needs --server etcd, or the hooks `snapshot` and `restore`");
+        }
+        if self.encrypt_key_file.is_none() {
+            return Some("needs --encrypt-key-file, because it trusts the other agents' reports");
+        }
+        if self.cluster_id.is_some() {
+            return Some("gives the cluster a new id: use --join-only instead of --cluster-id");
+        }
+
+        let has_hooks = matches!(self.server, Some(ServerFlag::Hooks(_)));
+        let has_target_size = self.voters.is_some() || self.statefulset.is_some();
+        if has_hooks && !has_target_size {
+            return Some("needs --voters with hooks, as the size to grow back to");
+        }
+        None
     }
 
     /// Returns `--drain-time`.

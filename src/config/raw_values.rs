@@ -32,11 +32,11 @@ pub struct Options {
 }
 
 impl Options {
-    /// Parses every given flag into `draft`, in the order of the flag table.
-    pub(super) fn apply_to(&self, draft: &mut ParsedFlags) -> Result<(), ConfigError> {
+    /// Parses every given flag into `flags`, in the order of the flag table.
+    pub(super) fn apply_to(&self, flags: &mut ParsedFlags) -> Result<(), ConfigError> {
         for flag in FLAGS {
             if let Some(given) = self.given.get(flag.name) {
-                (flag.set)(draft, given)?;
+                (flag.set)(flags, given)?;
             }
         }
         Ok(())
@@ -86,17 +86,13 @@ impl Options {
             let flag = super::flags::find_flag(name)
                 .expect("the caller names a flag in FLAGS")
                 .name;
-            let given = RawFlagValues {
+
+            let given = options.given.entry(flag).or_insert(RawFlagValues {
                 flag,
                 values: Vec::new(),
                 origin: Origin::Flag,
-            };
-            options
-                .given
-                .entry(flag)
-                .or_insert(given)
-                .values
-                .push(value.to_owned());
+            });
+            given.values.push(value.to_owned());
         }
         options
     }
@@ -118,7 +114,10 @@ impl clap::Args for Options {
             .hide_env_values(true)
             .value_parser(clap::value_parser!(OsString))
             .value_hint(ValueHint::FilePath)
-            .help("A TOML file whose keys are the names of these flags; flags and environment variables override it");
+            .help(
+                "A TOML file whose keys are the names of these flags; \
+             flags and environment variables override it",
+            );
         let check = Arg::new("check")
             .long("check")
             .action(ArgAction::SetTrue)
@@ -128,6 +127,7 @@ impl clap::Args for Options {
             .action(ArgAction::SetTrue)
             .requires("check")
             .help("With --check, do not try out the backup store");
+
         command
             .next_help_heading("Running the agent")
             .args(FLAGS.iter().map(arg))
@@ -139,6 +139,7 @@ impl clap::Args for Options {
     }
 }
 
+/// Describes one flag to clap.
 fn arg(flag: &Flag) -> Arg {
     let arg = Arg::new(flag.name)
         .long(flag.name)
@@ -152,6 +153,7 @@ fn arg(flag: &Flag) -> Arg {
         })
         .help_heading(heading(flag.name))
         .help(flag.help());
+
     match flag.arity {
         FlagArity::Switch => arg
             .num_args(0..=1)
@@ -172,16 +174,17 @@ impl clap::FromArgMatches for Options {
         let given = FLAGS
             .iter()
             .filter_map(|flag| Some((flag.name, read_raw_values(flag, matches)?)));
+
+        // An empty environment variable counts as unset, as for the other flags.
+        let is_from_variable = matches.value_source("config") == Some(ValueSource::EnvVariable);
+        let config = match matches.get_one::<OsString>("config") {
+            Some(path) if path.is_empty() && is_from_variable => None,
+            path => path.map(PathBuf::from),
+        };
+
         Ok(Self {
             given: given.collect(),
-            // An empty environment variable counts as unset, as for the other flags.
-            config: matches
-                .get_one::<OsString>("config")
-                .filter(|path| {
-                    !path.is_empty()
-                        || matches.value_source("config") != Some(ValueSource::EnvVariable)
-                })
-                .map(PathBuf::from),
+            config,
             check: matches.get_flag("check"),
             skips_store: matches.get_flag("skip-store"),
         })
@@ -196,31 +199,50 @@ impl clap::FromArgMatches for Options {
 /// Returns the raw values for one flag. An empty environment variable counts as unset, because that is what `${NAME:-}`
 /// in a Compose file produces.
 fn read_raw_values(flag: &Flag, matches: &ArgMatches) -> Option<RawFlagValues> {
-    let mut values: Vec<String> = matches.get_many::<String>(flag.name)?.cloned().collect();
+    let values: Vec<String> = matches.get_many::<String>(flag.name)?.cloned().collect();
+
     if matches.value_source(flag.name) != Some(ValueSource::EnvVariable) {
-        // A script that builds a list often leaves a trailing comma.
-        let is_list = matches!(
-            flag.arity,
-            FlagArity::Many(_, FlagValueSeparator::Comma)
-                | FlagArity::Pairs(_, FlagValueSeparator::Comma)
-        );
-        // Without a shell, the quotes in `--join="a,b"` remain, and clap's split separates them.
-        let joined = values.join(",");
-        if is_list && values.len() > 1 && unquoted(&joined) != joined {
-            values = unquoted(&joined).split(',').map(str::to_owned).collect();
-        }
-        if is_list && values.iter().any(|value| !value.trim().is_empty()) {
-            values.retain(|value| !value.trim().is_empty());
-        }
         return Some(RawFlagValues {
             flag: flag.name,
-            values,
+            values: clean_arguments(flag, values),
             origin: Origin::Flag,
         });
     }
+
     // Undoes clap's split at commas, because `docker run --env-file` keeps the quotes around the whole value.
-    let variable = values.join(",");
-    let text = unquoted(variable.trim());
+    let values = split_variable(flag, &values.join(","));
+    if values.is_empty() {
+        return None;
+    }
+    Some(RawFlagValues {
+        flag: flag.name,
+        values,
+        origin: Origin::Environment,
+    })
+}
+
+/// Removes stray quotes and empty items from a comma-separated list on the command line. Other values stay as they are.
+fn clean_arguments(flag: &Flag, mut values: Vec<String>) -> Vec<String> {
+    if !flag.arity.is_comma_separated() {
+        return values;
+    }
+
+    // Without a shell, the quotes in `--join="a,b"` remain, and clap's split separates them.
+    let joined = values.join(",");
+    if values.len() > 1 && unquoted(&joined) != joined {
+        values = unquoted(&joined).split(',').map(str::to_owned).collect();
+    }
+
+    // A script that builds a list often leaves a trailing comma.
+    if values.iter().any(|value| !value.trim().is_empty()) {
+        values.retain(|value| !value.trim().is_empty());
+    }
+    values
+}
+
+/// Splits the content of a flag's environment variable into its values, trimmed and without empty ones.
+fn split_variable(flag: &Flag, content: &str) -> Vec<String> {
+    let text = unquoted(content.trim());
     let values = match flag.arity {
         FlagArity::Many(_, FlagValueSeparator::InVariable(separator))
         | FlagArity::Pairs(_, FlagValueSeparator::InVariable(separator)) => {
@@ -229,41 +251,44 @@ fn read_raw_values(flag: &Flag, matches: &ArgMatches) -> Option<RawFlagValues> {
         FlagArity::Many(_, FlagValueSeparator::Comma)
         | FlagArity::Pairs(_, FlagValueSeparator::Comma) => split_commas(text).collect(),
         // A path keeps its quotes until it is known that no such file exists.
-        FlagArity::One("FILE" | "DIR") if !text.is_empty() => vec![variable.clone()],
+        FlagArity::One("FILE" | "DIR") if !text.is_empty() => vec![content.to_owned()],
         FlagArity::Switch | FlagArity::One(_) => vec![text.to_owned()],
     };
-    let values = values
+
+    values
         .iter()
         .map(|value| value.trim().to_owned())
-        .filter(|value| !value.is_empty());
-    let values: Vec<String> = values.collect();
-    (!values.is_empty()).then_some(RawFlagValues {
-        flag: flag.name,
-        values,
-        origin: Origin::Environment,
-    })
+        .filter(|value| !value.is_empty())
+        .collect()
 }
 
 /// Splits at `separator` outside of quotes; an unbalanced quote is left for the parser of the value to report.
 fn split_unquoted(text: &str, separator: char) -> Vec<String> {
-    let mut parts = vec![String::new()];
-    let (mut quote, mut escaped) = (None, false);
+    let mut parts = Vec::new();
+    let mut part = String::new();
+    let mut open_quote = None;
+    let mut is_escaped = false;
+
     for char in text.chars() {
-        if char == separator && quote.is_none() {
-            parts.push(String::new());
+        if char == separator && open_quote.is_none() {
+            parts.push(std::mem::take(&mut part));
             continue;
         }
-        match quote {
-            Some('"') if escaped => escaped = false,
-            Some('"') if char == '\\' => escaped = true,
-            Some(open) if open == char => quote = None,
-            None if char == '"' || char == '\'' => quote = Some(char),
-            Some(_) | None => {}
-        }
-        if let Some(part) = parts.last_mut() {
-            part.push(char);
+        part.push(char);
+
+        // A backslash escapes the next character, but only inside double quotes.
+        if is_escaped {
+            is_escaped = false;
+        } else if open_quote == Some('"') && char == '\\' {
+            is_escaped = true;
+        } else if open_quote == Some(char) {
+            open_quote = None;
+        } else if open_quote.is_none() && matches!(char, '"' | '\'') {
+            open_quote = Some(char);
         }
     }
+
+    parts.push(part);
     parts
 }
 

@@ -15,8 +15,12 @@ impl ReplaceFailed {
     /// expected time until a second host fails. It is `never` for servers that hold data which no other server takes
     /// over.
     pub(super) fn default_for(server: Option<&ServerFlag>) -> Self {
-        let is_missed = server.is_some_and(|server| server.kind().facts().is_missed);
-        Self((!is_missed).then_some(Duration::from_secs(600)))
+        let holds_own_data = server.is_some_and(|server| server.kind().facts().is_missed);
+        if holds_own_data {
+            Self(None)
+        } else {
+            Self(Some(Duration::from_secs(600)))
+        }
     }
 }
 

@@ -17,24 +17,25 @@ pub struct Change {
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = |values: &[String]| {
-            if values.is_empty() {
-                "unset".to_owned()
-            } else {
-                values.join(", ")
-            }
-        };
-        let Self {
-            flag,
-            was,
-            now,
-            waits,
-        } = self;
-        let (was, now) = (shown(was), shown(now));
-        match (waits, was == now) {
-            (true, _) => write!(f, "--{flag} stays {was} until a restart, and is {now} then"),
-            (false, true) => write!(f, "--{flag} is {now}, with a changed secret"),
-            (false, false) => write!(f, "--{flag} is {now}, and was {was}"),
+        let flag = self.flag;
+        let was = show_values(&self.was);
+        let now = show_values(&self.now);
+
+        if self.waits {
+            write!(f, "--{flag} stays {was} until a restart, and is {now} then")
+        } else if was == now {
+            // Secrets are masked, so the two values look the same.
+            write!(f, "--{flag} is {now}, with a changed secret")
+        } else {
+            write!(f, "--{flag} is {now}, and was {was}")
         }
+    }
+}
+
+fn show_values(values: &[String]) -> String {
+    if values.is_empty() {
+        "unset".to_owned()
+    } else {
+        values.join(", ")
     }
 }

@@ -14,46 +14,54 @@ use crate::os::private_file;
 /// later.
 pub(super) fn check(options: &Options) -> Result<(), ConfigError> {
     for (given, path) in sources(options) {
-        let (value, problem) = match (find_exposed(&path), private_file::read_variable(&path)) {
-            (Some((shown, problem)), _) => (shown.to_owned(), problem.to_owned()),
-            (None, Some(Err(error))) => (
-                path.display().to_string(),
-                format!("cannot be read: {error}"),
-            ),
-            (None, Some(Ok(_)) | None) => continue,
-        };
-        return Err(ConfigError::Value {
+        let invalid = |value: String, problem: String| ConfigError::Value {
             flag: given.flag,
             value,
             origin: given.origin(),
             problem,
-        });
+        };
+
+        if let Some((stand_in, problem)) = find_exposed(&path) {
+            return Err(invalid(stand_in.to_owned(), problem.to_owned()));
+        }
+        if let Some(Err(error)) = private_file::read_variable(&path) {
+            let problem = format!("cannot be read: {error}");
+            return Err(invalid(path.display().to_string(), problem));
+        }
     }
     Ok(())
 }
 
 /// If `path` looks like a secret and not like its source, returns a stand-in that may be shown, and the problem.
 pub(crate) fn find_exposed(path: &Path) -> Option<(&'static str, &'static str)> {
-    let text = path.to_str().filter(|_| path.symlink_metadata().is_err())?;
-    // Shorter names such as `CAFE` are plausible, but `openssl rand -hex 16` gives 32 digits.
-    let is_hex = |text: &str| text.len() >= 32 && text.bytes().all(|it| it.is_ascii_hexdigit());
-    let is_secret = |text: &str| {
-        is_hex(text)
-            || text.contains("-----BEGIN ")
-            || text.contains("AGE-SECRET-KEY-")
-            || text.lines().any(|line| Key::parse(line.trim()).is_some())
-    };
-    match text.strip_prefix("env:") {
-        Some(name) if is_secret(name) || !name.chars().all(private_file::is_name_char) => Some((
-            "env:***",
-            "does not name an environment variable: write env:NAME, without `$`",
-        )),
-        None if is_secret(text) => Some((
-            "***",
-            "looks like the secret itself: name its file, or its environment variable as env:NAME",
-        )),
-        Some(_) | None => None,
+    let text = path.to_str()?;
+    let is_existing_file = path.symlink_metadata().is_ok();
+    if is_existing_file {
+        return None;
     }
+
+    if let Some(name) = text.strip_prefix("env:") {
+        if looks_like_secret(name) || !name.chars().all(private_file::is_name_char) {
+            let problem = "does not name an environment variable: write env:NAME, without `$`";
+            return Some(("env:***", problem));
+        }
+    } else if looks_like_secret(text) {
+        let problem =
+            "looks like the secret itself: name its file, or its environment variable as env:NAME";
+        return Some(("***", problem));
+    }
+    None
+}
+
+/// Returns true for a hexadecimal token, PEM, an age key or a gossip key.
+fn looks_like_secret(text: &str) -> bool {
+    // Shorter names such as `CAFE` are plausible, but `openssl rand -hex 16` gives 32 digits.
+    let is_hex = text.len() >= 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+
+    is_hex
+        || text.contains("-----BEGIN ")
+        || text.contains("AGE-SECRET-KEY-")
+        || text.lines().any(|line| Key::parse(line.trim()).is_some())
 }
 
 /// Returns true if a setting or a provider spec reads the variable `name`.
@@ -62,8 +70,12 @@ pub(super) fn is_named(name: &str, options: &Options) -> bool {
         .iter()
         .filter_map(|flag| options.get(flag.name))
         .flat_map(|given| &given.values);
-    let mut rests = values.flat_map(|value| value.split("env:").skip(1));
-    rests.any(|rest| rest.split(|it| !private_file::is_name_char(it)).next() == Some(name))
+
+    // A variable's name follows `env:`, and ends at the first character that cannot be part of one.
+    values
+        .flat_map(|value| value.split("env:").skip(1))
+        .filter_map(|rest| rest.split(|char| !private_file::is_name_char(char)).next())
+        .any(|variable| variable == name)
 }
 
 /// Returns the first flag whose secret is in a variable.
@@ -74,11 +86,14 @@ pub(crate) fn find_variable(options: &Options) -> Option<&'static str> {
         .map(|(given, _)| given.flag)
 }
 
-/// Leaves out invalid paths, which the parser reports.
+/// Returns each given flag that names a secret's source, with its path. Leaves out invalid paths, which the parser reports.
 fn sources(options: &Options) -> impl Iterator<Item = (&RawFlagValues, PathBuf)> {
     let given = FLAGS
         .iter()
         .filter(|flag| flag.is_secret_source())
         .filter_map(|flag| options.get(flag.name));
-    given.filter_map(|given| Some((given, expand_path(given.values.last()?).ok()?)))
+    given.filter_map(|given| {
+        let path = expand_path(given.values.last()?).ok()?;
+        Some((given, path))
+    })
 }

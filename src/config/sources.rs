@@ -29,15 +29,15 @@ struct RuntimeOverrides {
 }
 
 impl RuntimeOverrides {
-    fn apply_to(&self, draft: &mut ConfigBuilder) {
+    fn apply_to(&self, flags: &mut ConfigBuilder) {
         for (key, value) in &self.tags {
             match value {
-                Some(value) => draft.tags.insert(key.clone(), value.clone()),
-                None => draft.tags.remove(key),
+                Some(value) => flags.tags.insert(key.clone(), value.clone()),
+                None => flags.tags.remove(key),
             };
         }
         if let Some(level) = &self.log_level {
-            draft.log_level = level.clone();
+            flags.log_level = level.clone();
         }
     }
 
@@ -59,7 +59,7 @@ pub struct Sources {
     /// Options from the command line and the environment.
     cli_and_env: Options,
     /// Options from the command line and the environment, merged with the config file.
-    read: Options,
+    merged: Options,
     /// Warnings about the config file.
     warnings: Vec<String>,
     host: Host,
@@ -72,14 +72,17 @@ impl Sources {
     /// # Errors
     /// Returns the first problem found, with a suggested fix.
     pub fn read(given: Options, host: Host) -> Result<Self, ConfigError> {
-        let (read, warnings) = merge_config_file(&given)?;
+        let (merged, warnings) = merge_config_file(&given)?;
+
+        // A variable that a setting names as `env:NAME` is not a typo, whatever it is called.
         let mut host = host;
         host.variables
-            .retain(|name| !secret_sources::is_named(name, &read));
-        unknown_variables::check(&host.variables, &read)?;
+            .retain(|name| !secret_sources::is_named(name, &merged));
+        unknown_variables::check(&host.variables, &merged)?;
+
         Ok(Self {
             cli_and_env: given,
-            read,
+            merged,
             warnings,
             host,
             overrides: RuntimeOverrides::default(),
@@ -89,23 +92,26 @@ impl Sources {
     /// Returns probable mistakes that do not stop the agent: ignored variables, keys that seem misplaced in the
     /// file, and doubtful values.
     pub fn warnings(&self) -> Vec<String> {
-        let variables = unknown_variables::unknown_variables(&self.host.variables).map(|name| {
-            let hint = unknown_variables::find_similar_variable(name)
-                .map(|known| format!(" (did you mean `{known}`?)"));
-            format!(
-                "{name}{}: unknown environment variable: correct it, or unset it",
-                hint.unwrap_or_default()
-            )
-        });
-        let mut draft = ParsedFlags::default();
-        let doubts = self
-            .read
-            .apply_to(&mut draft)
-            .map(|()| likely_mistakes::find(&self.read, &draft));
-        variables
-            .chain(self.warnings.iter().cloned())
-            .chain(doubts.unwrap_or_default())
-            .collect()
+        let mut warnings = Vec::new();
+        for name in unknown_variables::unknown_variables(&self.host.variables) {
+            let hint = match unknown_variables::find_similar_variable(name) {
+                Some(known) => format!(" (did you mean `{known}`?)"),
+                None => String::new(),
+            };
+            warnings.push(format!(
+                "{name}{hint}: unknown environment variable: correct it, or unset it"
+            ));
+        }
+
+        warnings.extend_from_slice(&self.warnings);
+
+        // An invalid value is an error, which `config` reports.
+        let mut flags = ParsedFlags::default();
+        let parsed = self.merged.apply_to(&mut flags);
+        if parsed.is_ok() {
+            warnings.extend(likely_mistakes::find(&self.merged, &flags));
+        }
+        warnings
     }
 
     /// Reloads the config file.
@@ -118,12 +124,13 @@ impl Sources {
         if metadata.is_some_and(|metadata| metadata.file_type().is_fifo()) {
             return Ok(self.clone());
         }
-        let (read, warnings) = merge_config_file(&self.cli_and_env)?;
+
+        let (merged, warnings) = merge_config_file(&self.cli_and_env)?;
         for warning in &warnings {
             tracing::warn!("possible configuration mistake: {warning}");
         }
         Ok(Self {
-            read,
+            merged,
             warnings,
             ..self.clone()
         })
@@ -141,6 +148,7 @@ impl Sources {
     ) -> Result<Self, ConfigError> {
         let mut next = self.clone();
         next.overrides.tags.extend(tags);
+
         match log_level {
             Some(CONFIGURED) => next.overrides.log_level = None,
             Some(level) => {
@@ -162,20 +170,19 @@ impl Sources {
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn config(&self) -> Result<Config, ConfigError> {
-        secret_sources::check(&self.read)?;
-        let mut draft = ParsedFlags::default();
-        self.read.apply_to(&mut draft)?;
-        self.overrides.apply_to(&mut draft);
-        let origins = self
-            .read
-            .origins()
-            .into_iter()
-            .chain(self.overrides.origins())
-            .collect();
+        secret_sources::check(&self.merged)?;
+
+        let mut flags = ParsedFlags::default();
+        self.merged.apply_to(&mut flags)?;
+        self.overrides.apply_to(&mut flags);
+
+        let mut origins = self.merged.origins();
+        origins.extend(self.overrides.origins());
+
         Ok(Config {
             origins,
-            skips_store: self.read.skips_store,
-            ..Config::from_parsed(draft, &self.host)?
+            skips_store: self.merged.skips_store,
+            ..Config::from_parsed(flags, &self.host)?
         })
     }
 }

@@ -24,19 +24,21 @@ pub(super) fn check(variables: &[String], options: &Options) -> Result<(), Confi
         .filter(|flag| is_safety_critical(flag, options))
         .map(variable)
         .collect();
-    // `CLUSTER_IP` is a common name in Kubernetes, and not a typo of `CLUSTER_ID`.
-    let typos = unknown_variables(variables).filter(|name| !name.ends_with("_IP"));
-    let typos = typos.filter_map(|name| {
-        Some((
-            name,
-            critical
-                .iter()
-                .find(|known| levenshtein(name, known) <= MAX_TYPO_DISTANCE)?,
-        ))
-    });
-    let typos: Vec<_> = typos
-        .map(|(name, known)| format!("{name} (did you mean `{known}`?)"))
-        .collect();
+
+    let mut typos = Vec::new();
+    for name in unknown_variables(variables) {
+        // `CLUSTER_IP` is a common name in Kubernetes, and not a typo of `CLUSTER_ID`.
+        if name.ends_with("_IP") {
+            continue;
+        }
+        let similar = critical
+            .iter()
+            .find(|known| levenshtein(name, known) <= MAX_TYPO_DISTANCE);
+        if let Some(known) = similar {
+            typos.push(format!("{name} (did you mean `{known}`?)"));
+        }
+    }
+
     if typos.is_empty() {
         Ok(())
     } else {
@@ -48,14 +50,17 @@ pub(super) fn check(variables: &[String], options: &Options) -> Result<(), Confi
 /// cluster, or start without its state.
 fn is_safety_critical(flag: &str, options: &Options) -> bool {
     const RESTRICTIONS: [&str; 3] = ["join-only", "cluster-id", "founders"];
+
+    let may_bootstrap = options.is_set("bootstrap-expect");
+    if RESTRICTIONS.contains(&flag) {
+        let is_restricted = RESTRICTIONS.iter().any(|flag| options.is_set(flag));
+        return may_bootstrap && !is_restricted;
+    }
+
     match flag {
         "encrypt-key-file" | "require-encryption" => !options.is_set("encrypt-key-file"),
         "backup-key-file" | "config" | "http-token-file" | "state-dir" => !options.is_set(flag),
-        "cluster" => options.is_set("bootstrap-expect") && !options.is_set(flag),
-        _ if RESTRICTIONS.contains(&flag) => {
-            options.is_set("bootstrap-expect")
-                && !RESTRICTIONS.iter().any(|flag| options.is_set(flag))
-        }
+        "cluster" => may_bootstrap && !options.is_set(flag),
         _ => false,
     }
 }
@@ -63,32 +68,43 @@ fn is_safety_critical(flag: &str, options: &Options) -> bool {
 /// Returns the known variable that `name` may be a typo or another name of.
 pub(super) fn find_similar_variable(name: &str) -> Option<String> {
     let name = name.to_uppercase().replace('-', "_");
-    let distances = known_variables()
-        .into_iter()
-        .map(|known| (levenshtein(&name, &known), known));
-    let typo = distances
-        .min()
-        .filter(|(distance, _)| *distance <= MAX_TYPO_DISTANCE)
-        .map(|(_, known)| known);
-    let rest = name
+
+    let without_prefix = name
         .strip_prefix(PREFIX)
         .or(name.strip_prefix("CHRONIK_"))
         .unwrap_or(&name);
-    other_names::setting(rest).map(variable).or(typo)
+    if let Some(setting) = other_names::setting(without_prefix) {
+        return Some(variable(setting));
+    }
+
+    // Among equally close variables, the first in the alphabet wins.
+    let (distance, closest) = known_variables()
+        .into_iter()
+        .map(|known| (levenshtein(&name, &known), known))
+        .min()?;
+    (distance <= MAX_TYPO_DISTANCE).then_some(closest)
 }
 
 /// Returns the variables that have the agent's prefix but match no flag, except those set by Kubernetes or Docker.
 pub(super) fn unknown_variables(variables: &[String]) -> impl Iterator<Item = &str> {
     let known = known_variables();
-    let is_unknown = move |name: &&str| {
-        let upper = name.to_uppercase();
-        let rest = upper.strip_prefix(PREFIX);
-        rest.is_some_and(|rest| !known.iter().any(|known| known == name) && !is_service_link(rest))
-            || upper
-                .strip_prefix("CHRONIK_")
-                .is_some_and(|rest| DISTINCTIVE.contains(&rest))
-    };
-    variables.iter().map(String::as_str).filter(is_unknown)
+    variables
+        .iter()
+        .map(String::as_str)
+        .filter(move |name| is_unknown(name, &known))
+}
+
+/// Returns true if the variable `name` seems to be meant for the agent, but is none of the `known` ones.
+fn is_unknown(name: &str, known: &[String]) -> bool {
+    let upper = name.to_uppercase();
+
+    if let Some(rest) = upper.strip_prefix(PREFIX) {
+        let is_known = known.iter().any(|known| known == name);
+        return !is_known && !is_service_link(rest);
+    }
+    upper
+        .strip_prefix("CHRONIK_")
+        .is_some_and(|rest| DISTINCTIVE.contains(&rest))
 }
 
 fn known_variables() -> Vec<String> {
