@@ -52,14 +52,15 @@ use tokio::{
 };
 use zeroize::Zeroizing;
 
-pub use self::{error::AgentError, event_loop::AgentExit};
 use self::{
+    crash_watch::CrashWatch,
     event_loop::{EventLoop, EventLoopInputs, EventLoopOutputs},
     publish_snapshots::Publisher,
     quarantine::{Arrival, Clearance},
     reload::ConfigReloader,
     succession_store::SuccessionStore,
 };
+pub use self::{error::AgentError, event_loop::AgentExit};
 use crate::{
     config::{Config, sources::Sources},
     handle::{Command, Handle, live_config::LiveConfig, planner_link::PlannerLink},
@@ -131,6 +132,7 @@ async fn run_until_left(
     let mut signals = Signals::catch()?;
     fd_limit::raise();
     let (mut reloader, configuration) = ConfigReloader::new(config, sources, levels)?;
+
     let mut preferred = None;
     loop {
         let running = run_until_restart(
@@ -157,43 +159,48 @@ async fn run_until_restart(
     log: &Log,
     signals: &mut Signals,
 ) -> Result<AgentExit, AgentError> {
+    // Binding records the new address, so read the previous one first.
     let config = configuration.now().config.clone();
     let previous_ip = LocationRecord::read(&config.state_dir).map(|record| record.home.addr.ip());
     let mut agent = Agent::bind_with(configuration, preferred.clone()).await?;
+
     let may_return =
         advertise::is_automatic(config.advertise.as_ref(), config.bind) && preferred.is_none();
     let follows_seeds = agent.may_change_address && preferred.is_none();
     let handle = agent.handle();
-    let at = handle.snapshot().about.advertised;
+    let current = handle.snapshot().about.advertised;
+
     agent
         .event_loop
         .set_service_manager(ServiceManager::of_this_process());
     watchdog::watch(agent.event_loop.heartbeat(), log.clone())?;
-    let (stop, stopping) = watch::channel(false);
+
+    let (stop, mut stop_requested) = watch::channel(false);
     let running = agent.run(async move {
-        let mut stopping = stopping;
         // An error means that the sender was dropped without a stop signal, so none can arrive.
-        if stopping.wait_for(|stop| *stop).await.is_err() {
+        if stop_requested.wait_for(|stop| *stop).await.is_err() {
             std::future::pending::<()>().await;
         }
     });
     tokio::pin!(running);
+
+    // This never completes. It only asks the agent to leave, and `running` then ends with `AgentExit::Moved`.
     let address_change = async {
         tokio::select! {
-            next = address_watch::wait_for_address_change(&config, at) => tracing::info!(
-                was = %at, now = %next.addr, because = next.because,
+            next = address_watch::wait_for_address_change(&config, current) => tracing::info!(
+                was = %current, now = %next.addr, because = next.because,
                 "this host's address has changed; the agent is moving to the new one"
             ),
             next = address_watch::wait_for_seed_address(&handle), if follows_seeds => {
                 tracing::info!(
-                    was = %at, now = %next.addr, because = next.because,
+                    was = %current, now = %next.addr, because = next.because,
                     "the seeds point to another address of this host; the agent is moving to it"
                 );
                 *preferred = Some(next);
             }
             next = address_watch::wait_for_previous_address(&handle, previous_ip), if may_return => {
                 tracing::info!(
-                    was = %at, now = %next.addr,
+                    was = %current, now = %next.addr,
                     "the address of the previous run has appeared; the agent is moving back to it"
                 );
                 *preferred = Some(next);
@@ -202,12 +209,16 @@ async fn run_until_restart(
         handle.leave_to_move().await;
         std::future::pending::<()>().await;
     };
+
+    // The first signal starts a graceful leave.
     tokio::select! {
         ended = &mut running => return ended,
         () = signals.next() => stop.send_replace(true),
         () = address_change => return Ok(AgentExit::Moved),
         () = reloader.serve(&handle) => return Err(AgentError::TaskEnded("configuration")),
     };
+
+    // A second one aborts it.
     tokio::select! {
         ended = running => ended,
         () = signals.next_stop() => Err(AgentError::Aborted),
@@ -220,7 +231,8 @@ async fn run_until_restart(
 /// # Errors
 /// Fails if they are too large.
 pub fn check_metadata(config: &Config, advertised: SocketAddr) -> Result<(), AgentError> {
-    Ok(gossip::encode(&core_settings::metadata(config, advertised)).map(drop)?)
+    gossip::encode(&core_settings::metadata(config, advertised))?;
+    Ok(())
 }
 
 /// An agent with its sockets and its state, ready to run.
@@ -271,22 +283,21 @@ impl Agent {
         configuration: LiveConfig,
         preferred: Option<Advertised>,
     ) -> Result<Self, AgentError> {
+        // Lock the state directory, and bind every socket.
         let config = configuration.now().config.clone();
-        let (state, listeners) = (
-            StateDir::open(&config.state_dir)?,
-            bind_listeners(&config).await?,
-        );
-        let (
-            Sockets {
-                datagrams,
-                tcp,
-                addr,
-            },
-            advertised,
-            clearance,
-        ) = bind_gossip(&config, &state, preferred).await?;
-        let (quarantine, started) = (clearance.quarantine(), clock());
+        let state = StateDir::open(&config.state_dir)?;
+        let listeners = bind_listeners(&config).await?;
+        let (sockets, advertised, clearance) = bind_gossip(&config, &state, preferred).await?;
+        let Sockets {
+            datagrams,
+            tcp,
+            addr: bound,
+        } = sockets;
+        let quarantine = clearance.quarantine();
+        let started = clock();
         let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
+
+        // Load the node's identity.
         let metadata = core_settings::metadata(&config, advertised.addr);
         state.migrate(|old| {
             old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints)
@@ -295,11 +306,15 @@ impl Agent {
             node,
             previous_epoch,
             cached,
-            stored,
+            on_disk,
         } = load_startup_state(&state, &config, &clearance, started)?;
+
+        let cluster = match quarantine {
+            Some(quarantine) => quarantine.cluster_name(&config),
+            None => config.cluster.clone(),
+        };
         let settings = Settings {
-            cluster: quarantine
-                .map_or_else(|| config.cluster.clone(), |it| it.cluster_name(&config)),
+            cluster,
             timing: core_settings::timing(&config),
             key: node.founding.key.clone(),
             addr: advertised.addr,
@@ -307,80 +322,85 @@ impl Agent {
             former: previous_epoch,
             metadata,
             cached,
-            encryption: key_reload::load_at_startup(&config, addr, &mut system_rng())?,
+            encryption: key_reload::load_at_startup(&config, bound, &mut system_rng())?,
             read_record: gossip::Record::read,
             seed: rng.next_u64(),
         };
         let may_change_address = may_change_address(&config, &node);
-        let server = LocalServer::new(&config, &settings).filter(|_| quarantine.is_none());
+
+        // A possible copy manages no server.
+        let mut server = LocalServer::new(&config, &settings);
+        if quarantine.is_some() {
+            server = None;
+        }
         let driver = server.as_ref().map(|server| &*server.driver);
+
+        // Create the state machine.
         let mut bootstrap = core_settings::bootstrap_config(&config, &settings, driver);
         bootstrap.admission = clearance.restrict(config.admission);
         let gossip = start_gossip(settings, &config, started.instant)?;
-        let mut machine = Machine::new(
-            gossip,
-            bootstrap,
-            node,
-            StdRng::from_rng(&mut rng),
-            started.instant,
-        );
-        let sources = seed_polling::create_pollers(&config, addr, &mut rng)?;
+        let machine_rng = StdRng::from_rng(&mut rng);
+        let mut machine = Machine::new(gossip, bootstrap, node, machine_rng, started.instant);
+
+        let pollers = seed_polling::create_pollers(&config, bound, &mut rng)?;
         let about = Arc::new(log_startup(
             &config,
             machine.me(),
-            addr,
+            bound,
             &advertised,
             started,
         ));
-        prepare_machine(&mut machine, &config, &about, stored);
+        prepare_machine(&mut machine, &config, &about, on_disk);
         restore_recovery(&mut machine, &state, driver, started);
-        let (commands, queued) = mpsc::channel(CHANNEL_CAPACITY);
-        let (requests, requested) = mpsc::channel(CHANNEL_CAPACITY);
-        let (updates, updated) = mpsc::channel(CHANNEL_CAPACITY);
-        let (link, planner) = mpsc::channel(1);
-        let (to_reconciler, change_requests) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
+
+        // Connect the other tasks to the event loop.
+        let (command_tx, command_rx) = mpsc::channel(CHANNEL_CAPACITY);
+        let (request_tx, request_rx) = mpsc::channel(CHANNEL_CAPACITY);
+        let (update_tx, update_rx) = mpsc::channel(CHANNEL_CAPACITY);
+        let (planner_tx, planner_rx) = mpsc::channel(1);
+        let (change_tx, change_rx) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
+        let (key_change_tx, key_change_rx) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
+
+        let crash_watch = driver.is_none().then(CrashWatch::default);
+        let succession_store =
+            SuccessionStore::open(&config, &mut machine, rng.next_u64(), started.instant);
         let inputs = EventLoopInputs {
             datagrams,
-            commands: queued,
-            planner,
-            requests: requested,
-            provider_updates: updated,
-            crash_watch: driver.is_none().then(Default::default),
-            succession_store: SuccessionStore::open(
-                &config,
-                &mut machine,
-                rng.next_u64(),
-                started.instant,
-            ),
+            commands: command_rx,
+            planner: planner_rx,
+            requests: request_rx,
+            provider_updates: update_rx,
+            crash_watch,
+            succession_store,
         };
-        let (key_changes, changed_keys) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
         let outputs = EventLoopOutputs {
-            key_changes,
-            change_requests: to_reconciler,
+            key_changes: key_change_tx,
+            change_requests: change_tx,
         };
-        let channels = (change_requests, PlannerLink(link));
-        let (operator, hooks) = Operator::new(
-            &config,
-            &mut machine,
-            server,
-            channels,
-            quarantine.is_some(),
-        );
-        let reports = sources.iter().map(ProviderPoller::report).collect();
+
+        let reconciler_channels = (change_rx, PlannerLink(planner_tx));
+        let is_copy = quarantine.is_some();
+        let (operator, hooks) =
+            Operator::new(&config, &mut machine, server, reconciler_channels, is_copy);
+
+        let reports = pollers.iter().map(ProviderPoller::report).collect();
         let (publisher, snapshots) = Publisher::new(&machine, about.clone(), reports, hooks);
+        let handle = operator.attach(create_handle(snapshots, command_tx, &publisher, &config));
+        let event_loop = Box::new(EventLoop::new(
+            machine, state, inputs, about, publisher, outputs, new_key,
+        ));
+
         Ok(Self {
-            handle: operator.attach(create_handle(snapshots, commands, &publisher, &config)),
             configuration,
-            event_loop: Box::new(EventLoop::new(
-                machine, state, inputs, about, publisher, outputs, new_key,
-            )),
-            pollers: (sources, rng),
+            event_loop,
+            pollers: (pollers, rng),
             operator,
             listeners,
             streams: tcp,
-            requests,
-            updates,
-            changed_keys,
+            requests: request_tx,
+            updates: update_tx,
+            changed_keys: key_change_rx,
+            handle,
             clearance,
             may_change_address,
         })
@@ -406,81 +426,108 @@ impl Agent {
         let operator = self
             .operator
             .start(self.handle.clone(), self.configuration.clone());
-        let key_file = config
-            .encrypt_key_file
-            .clone()
-            .zip(self.event_loop.keyring().cloned());
-        let mut core = self.event_loop;
-        let quotas = core.quotas();
+
+        // The event loop moves into its task, so first take what the other tasks need from it.
+        let mut event_loop = self.event_loop;
+        let keyring = event_loop.keyring().cloned();
+        let quotas = event_loop.quotas();
         tasks.spawn(async move {
-            let exit = Box::pin(core.run(stop)).await;
-            FinishedTask::EventLoop(core, exit)
+            let exit = Box::pin(event_loop.run(stop)).await;
+            FinishedTask::EventLoop(event_loop, exit)
         });
-        let (configuration, handle) = (self.configuration.clone(), self.handle.clone());
+
+        let configuration = self.configuration.clone();
+        let handle = self.handle.clone();
         tasks.spawn(async move {
             let stop = async move {
                 // An error means that the agent is gone, which ends the API as well.
                 api_stop_rx.wait_for(|ended| *ended).await.ok();
             };
             http::serve(self.listeners.http, handle, configuration, stop).await;
-            FinishedTask::Other("API")
+            FinishedTask::Api
         });
+
         tasks.spawn(async move {
             transport::accept(self.streams, self.requests, quotas).await;
             FinishedTask::Other("stream")
         });
+
         #[cfg(feature = "dns")]
         if let Some(dns) = self.listeners.dns {
             tasks.spawn(dns.serve(self.handle.clone()).map(|never| match never {}));
         }
+
         let checks =
             endpoint_checks::run_checks(config.flags.endpoint_checks.clone(), self.handle.clone());
         tasks.spawn(checks.map(|never| match never {}));
+
         // The hooks of a copy would act on the original's behalf.
         if self.clearance.quarantine().is_none() {
             let hooks = event_hooks::run_hooks(config.flags.hooks(), self.handle.clone());
-            tasks.spawn(hooks.map(|_| FinishedTask::Other("reactions")));
+            tasks.spawn(hooks.map(|()| FinishedTask::Other("reactions")));
         }
+
+        // The quarantine may end without stopping the agent, so it shares a task with the watchers, which never end.
         let quarantine = self
             .clearance
             .watch(self.handle.clone(), self.configuration.clone());
-        tasks.spawn(join(operator.watchers, quarantine).map(|(never, _)| match never {}));
-        let ((sources, rng), handle) = (self.pollers, self.handle.clone());
+        tasks.spawn(join(operator.watchers, quarantine).map(|(never, ())| match never {}));
+
+        let (pollers, rng) = self.pollers;
+        let handle = self.handle.clone();
         tasks.spawn(async move {
-            seed_polling::poll_providers(sources, rng, self.configuration, handle, self.updates)
+            seed_polling::poll_providers(pollers, rng, self.configuration, handle, self.updates)
                 .await;
             FinishedTask::Other("retry-join")
         });
+
         tasks.spawn(operator.reconciler.map(|()| FinishedTask::Other("server")));
-        if let Some((path, keyring)) = key_file {
-            let (handle, changes) = (self.handle.clone(), self.changed_keys);
+
+        if let Some(path) = config.encrypt_key_file.clone()
+            && let Some(keyring) = keyring
+        {
+            let handle = self.handle.clone();
+            let changes = self.changed_keys;
             tasks.spawn(async move {
                 key_reload::watch_key_file(path, keyring, changes, handle).await;
                 FinishedTask::Other("keys")
             });
         }
-        let first = tasks.join_next().await.transpose()?;
-        api_stop_tx.send_replace(true);
-        let exit = match first {
-            Some(FinishedTask::EventLoop(core, exit)) => {
-                // Drop the core only now. Dropping it ends the other tasks, and one of them could appear to have exited
-                // first.
-                drop(core);
-                exit
-            }
-            Some(FinishedTask::Other(task)) => return Err(AgentError::TaskEnded(task)),
-            None => return Err(AgentError::TaskEnded("only")),
-        };
-        // Only the API has work to finish: its in-flight responses, which take at most a second.
-        while let Some(task) = tasks.join_next().await.transpose()? {
-            if matches!(task, FinishedTask::Other("API")) {
-                break;
-            }
-        }
-        // The agent may restart in this process and bind the same addresses, so the sockets must be closed first.
-        tasks.shutdown().await;
-        Ok(exit)
+
+        supervise(&mut tasks, &api_stop_tx).await
     }
+}
+
+/// Waits for the first task to end, and then stops the others. It is an error unless that task is the event loop.
+async fn supervise(
+    tasks: &mut JoinSet<FinishedTask>,
+    api_stop: &watch::Sender<bool>,
+) -> Result<AgentExit, AgentError> {
+    let first = tasks.join_next().await.transpose()?;
+    api_stop.send_replace(true);
+
+    let exit = match first {
+        Some(FinishedTask::EventLoop(event_loop, exit)) => {
+            // Drop the event loop only now. Dropping it ends the other tasks, and one of them could appear to have
+            // exited first.
+            drop(event_loop);
+            exit
+        }
+        Some(FinishedTask::Api) => return Err(AgentError::TaskEnded("API")),
+        Some(FinishedTask::Other(task)) => return Err(AgentError::TaskEnded(task)),
+        None => return Err(AgentError::TaskEnded("only")),
+    };
+
+    // Only the API has work to finish: its in-flight responses, which take at most a second.
+    while let Some(task) = tasks.join_next().await.transpose()? {
+        if matches!(task, FinishedTask::Api) {
+            break;
+        }
+    }
+
+    // The agent may restart in this process and bind the same addresses, so the sockets must be closed first.
+    tasks.shutdown().await;
+    Ok(exit)
 }
 
 /// Creates the handle, which shares the publisher's channels.
@@ -505,24 +552,33 @@ async fn bind_gossip(
     preferred: Option<Advertised>,
 ) -> Result<(Sockets, Advertised, Clearance), AgentError> {
     let interfaces = advertise::interfaces()?;
-    let bound = sockets::bind(advertise::bound_for(config.bind, &interfaces)).await?;
-    let (addr, rng) = (bound.addr, StdRng::from_rng(&mut system_rng()));
-    let advertised = choose_address(config, state, addr, &interfaces, preferred)?;
+    let sockets = sockets::bind(advertise::bound_for(config.bind, &interfaces)).await?;
+    let bound = sockets.addr;
+    let rng = StdRng::from_rng(&mut system_rng());
+
+    let advertised = choose_address(config, state, bound, &interfaces, preferred)?;
     let arrival = Arrival::read(
         state,
         config,
-        (advertised.addr, &interfaces),
+        advertised.addr,
+        &interfaces,
         clock().unix_ms(),
     )?;
+
     // During the search, a node that had this address before would take an open port for its own original.
-    let kept = (!arrival.is_displaced()).then_some(bound);
-    let clearance = Box::pin(arrival.clear(state, config, rng)).await?;
-    let bound = if let Some(kept) = kept {
-        kept
+    let open_sockets = if arrival.is_displaced() {
+        drop(sockets);
+        None
     } else {
-        sockets::bind(addr).await?
+        Some(sockets)
     };
-    Ok((bound, advertised, clearance))
+    let clearance = Box::pin(arrival.decide(state, config, rng)).await?;
+
+    let sockets = match open_sockets {
+        Some(sockets) => sockets,
+        None => sockets::bind(bound).await?,
+    };
+    Ok((sockets, advertised, clearance))
 }
 
 /// Chooses the address to advertise. Unless a flag names it, that to which the seeds have pointed comes first, and then
@@ -552,12 +608,11 @@ fn choose_address(
     let Some(previous) = previous.filter(|ip| *ip != default.addr.ip()) else {
         return Ok(default);
     };
-    let is_configured = state
-        .node()
-        .ok()
-        .flatten()
-        .is_some_and(|node| is_configured(&node));
-    Ok(advertise::keep_previous(previous, is_configured, bound, interfaces).unwrap_or(default))
+
+    let stored_node = state.node().ok().flatten();
+    let is_configured = stored_node.is_some_and(|node| is_configured(&node));
+    let kept = advertise::keep_previous(previous, is_configured, bound, interfaces);
+    Ok(kept.unwrap_or(default))
 }
 
 fn may_change_address(config: &Config, node: &NodeRecord) -> bool {
@@ -589,6 +644,7 @@ fn start_gossip(
 ) -> Result<Gossip, gossip::MetadataTooLarge> {
     let remembered = peer_ids::load(&config.state_dir, &settings.cached);
     let has_providers = !config.retry_join.is_empty();
+
     let mut gossip = Gossip::new(settings, now)?;
     gossip.remember(&remembered, has_providers, now);
     gossip.set_seed_listings(
@@ -606,22 +662,27 @@ fn prepare_machine(
     machine: &mut Machine,
     config: &Config,
     about: &AgentStartupInfo,
-    stored: Stored,
+    on_disk: StateOnDisk,
 ) {
-    let started = about.started;
+    let now = about.started.instant;
     machine.offset_indexes(about.index_base());
-    machine.note_unheard_providers(!config.retry_join.is_empty());
-    machine.note_first_poll_running(!config.retry_join.is_empty());
-    if config.seed_gate == SeedGate::Strict && about.bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED)
-    {
+
+    // No provider has been polled yet.
+    let has_providers = !config.retry_join.is_empty();
+    machine.note_unheard_providers(has_providers);
+    machine.note_first_poll_running(has_providers);
+
+    let is_dual_stack = about.bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+    if config.seed_gate == SeedGate::Strict && is_dual_stack {
         machine.await_both_families();
     }
-    match stored {
-        Stored::Saved => {}
-        Stored::Unsaved => machine.note_unsaved_epoch(),
-        Stored::Unused(fault) => machine.handle_fault(fault, started.instant),
+
+    match on_disk {
+        StateOnDisk::Saved => {}
+        StateOnDisk::Unsaved => machine.note_unsaved_epoch(),
+        StateOnDisk::Unused(fault) => machine.handle_fault(fault, now),
     }
-    history_store::restore(machine, &config.state_dir, started.instant);
+    history_store::restore(machine, &config.state_dir, now);
 }
 
 /// Continues a `voters recover` request from before the restart, if it takes effect at the server's next start.
@@ -633,9 +694,9 @@ fn restore_recovery(
 ) {
     let needs_start =
         driver.is_some_and(|driver| driver.kind().facts().recovery == Some(Recovery::Start));
-    if let Some((request, has_expired)) =
-        recovery::load(state, started.wall).filter(|_| needs_start)
-    {
+    let stored = recovery::load(state, started.wall);
+
+    if needs_start && let Some((request, has_expired)) = stored {
         machine
             .bootstrap()
             .restore_recovery(request, has_expired, started.instant);
@@ -646,6 +707,8 @@ fn restore_recovery(
 /// A task that has ended.
 enum FinishedTask {
     EventLoop(Box<EventLoop>, AgentExit),
+    Api,
+    /// Any other task, with its name for the error message.
     Other(&'static str),
 }
 
@@ -656,11 +719,27 @@ struct StartupState {
     previous_epoch: Option<Epoch>,
     /// The members' addresses from the previous run.
     cached: Vec<SocketAddr>,
-    stored: Stored,
+    on_disk: StateOnDisk,
+}
+
+impl StartupState {
+    /// Creates a node with a temporary id, for a run that cannot use the stored state because of `fault`.
+    fn temporary(fault: Reason, cached: Vec<SocketAddr>, unix_ms: u64) -> Self {
+        let node = NodeRecord {
+            epoch: Epoch::next(None, unix_ms),
+            founding: BootstrapRecord::blank(new_key()),
+        };
+        Self {
+            node,
+            previous_epoch: None,
+            cached,
+            on_disk: StateOnDisk::Unused(fault),
+        }
+    }
 }
 
 /// How the state on disk relates to the one with which the node starts.
-enum Stored {
+enum StateOnDisk {
     Saved,
     /// It lacks the new epoch. The event loop repeats the write, and reports its failure.
     Unsaved,
@@ -677,66 +756,73 @@ fn load_startup_state(
     started: Clock,
 ) -> Result<StartupState, StateError> {
     let unix_ms = started.unix_ms();
-    let temporary = |fault, cached| {
-        let node = NodeRecord {
-            epoch: Epoch::next(None, unix_ms),
-            founding: BootstrapRecord::blank(new_key()),
-        };
-        Ok(StartupState {
-            node,
-            previous_epoch: None,
-            cached,
-            stored: Stored::Unused(fault),
-        })
-    };
-    let (known, location, is_copy) = match (clearance, load_node(state, config)) {
-        (Clearance::Free { record, is_copy }, Ok(known)) => (known, record, *is_copy),
-        (Clearance::Free { .. }, Err(error)) => {
-            log_unusable_state(&error);
-            return temporary(error.reason(), state.peers());
-        }
-        (Clearance::Held(quarantine), _) => {
+    let loaded = load_node(state, config);
+
+    let (location, is_copy) = match clearance {
+        Clearance::Free { record, is_copy } => (record, *is_copy),
+        Clearance::Held(quarantine) => {
             let reason = quarantine.reason(config);
             tracing::warn!("{reason}");
-            return temporary(reason, Vec::new());
+            return Ok(StartupState::temporary(reason, Vec::new(), unix_ms));
         }
     };
-    let previous_epoch = known.as_ref().map(|known| known.epoch);
+    let stored = match loaded {
+        Ok(stored) => stored,
+        Err(error) => {
+            log_unusable_state(&error);
+            return Ok(StartupState::temporary(
+                error.reason(),
+                state.peers(),
+                unix_ms,
+            ));
+        }
+    };
+
+    let previous_epoch = stored.as_ref().map(|node| node.epoch);
     let epoch = Epoch::next(previous_epoch, unix_ms);
-    let mut record = known.map(|known| known.founding);
-    if let Some(renewed) = record
-        .as_ref()
-        .filter(|_| is_copy)
-        .and_then(|it| it.afresh(new_key()))
-    {
-        // Copies of one state directory, for example from a machine image, would otherwise share a node id.
-        tracing::info!(
-            "the state directory was copied, so this agent starts as a new node with a new id"
-        );
-        record = Some(renewed);
-        if !config.retry_join.is_empty() {
-            // The original's peers would connect this agent's seeds to the original's cluster.
-            state.keep_peers(&[])?;
-        }
-    }
-    let record = record.unwrap_or_else(|| BootstrapRecord::blank(new_key()));
-    let node = NodeRecord {
-        epoch,
-        founding: record,
+    let founding = match stored {
+        Some(node) if is_copy => renew_copied_identity(node.founding, state, config)?,
+        Some(node) => node.founding,
+        None => BootstrapRecord::blank(new_key()),
     };
-    let stored = match state.keep_node(&node) {
-        Ok(()) => Stored::Saved,
-        Err(_) if node.founding.has_started_server() => Stored::Unsaved,
+    let node = NodeRecord { epoch, founding };
+
+    // A failed write stops the start, unless this node has already started a server.
+    let on_disk = match state.keep_node(&node) {
+        Ok(()) => StateOnDisk::Saved,
+        Err(_) if node.founding.has_started_server() => StateOnDisk::Unsaved,
         Err(error) => return Err(error),
     };
     state.record_location(state.locations());
-    quarantine::settle(location, &config.state_dir);
+    quarantine::store_location(location, &config.state_dir);
+
     Ok(StartupState {
         node,
         previous_epoch,
         cached: state.peers(),
-        stored,
+        on_disk,
     })
+}
+
+/// Gives a copied record a new key and id. Returns it unchanged if a cluster may depend on its id.
+fn renew_copied_identity(
+    copied: BootstrapRecord,
+    state: &StateDir,
+    config: &Config,
+) -> Result<BootstrapRecord, StateError> {
+    // Copies of one state directory, for example from a machine image, would otherwise share a node id.
+    let Some(renewed) = copied.afresh(new_key()) else {
+        return Ok(copied);
+    };
+    tracing::info!(
+        "the state directory was copied, so this agent starts as a new node with a new id"
+    );
+
+    if !config.retry_join.is_empty() {
+        // The original's peers would connect this agent's seeds to the original's cluster.
+        state.keep_peers(&[])?;
+    }
+    Ok(renewed)
 }
 
 /// Reads the stored node. Without a server, its record of the voters must be readable too: the node would otherwise count
@@ -758,15 +844,24 @@ fn log_startup(
     started: Clock,
 ) -> AgentStartupInfo {
     tracing::info!(
-        version = env!("CARGO_PKG_VERSION"), node = %me.id, name = %config.node_name, cluster = %config.cluster, epoch = me.epoch().0,
-        %bound, advertised = %advertised.addr, because = advertised.because, "started"
+        version = env!("CARGO_PKG_VERSION"),
+        node = %me.id,
+        name = %config.node_name,
+        cluster = %config.cluster,
+        epoch = me.epoch().0,
+        %bound,
+        advertised = %advertised.addr,
+        because = advertised.because,
+        "started"
     );
     if advertised.addr.ip().is_loopback() && bound.ip().is_unspecified() {
         tracing::warn!(
             advertised = %advertised.addr,
-            "this host has no address that others could reach: assign one, and the agent will use it within seconds"
+            "this host has no address that others could reach: \
+             assign one, and the agent will use it within seconds"
         );
     }
+
     AgentStartupInfo {
         id: me.id,
         epoch: me.epoch(),
@@ -804,7 +899,7 @@ fn new_key() -> NodeKey {
 fn log_unusable_state(error: &impl std::fmt::Display) {
     tracing::error!(
         %error,
-        "the state file is unusable, so this agent cannot take part in bootstrapping a cluster: run \
-         `chronik-agent bootstrap` and follow its advice"
+        "the state file is unusable, so this agent cannot take part in bootstrapping a cluster: \
+         run `chronik-agent bootstrap` and follow its advice"
     );
 }

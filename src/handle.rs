@@ -283,15 +283,19 @@ impl Handle {
         &self,
         mut ready: impl FnMut(&Snapshot) -> bool,
     ) -> Result<Arc<Snapshot>, Stopped> {
-        let (mut snapshots, mut state) = (self.snapshots.clone(), self.operator.subscribe());
+        let mut snapshots = self.snapshots.clone();
+        let mut operator_state = self.operator.subscribe();
+
         loop {
             let snapshot = snapshots.borrow_and_update().clone();
             if ready(&snapshot) {
                 return Ok(snapshot);
             }
+
+            // `ready` may read the operator's state too, so a change there is also a reason to check again.
             tokio::select! {
                 changed = snapshots.changed() => changed.map_err(|_| Stopped)?,
-                Ok(()) = state.changed() => {}
+                Ok(()) = operator_state.changed() => {}
             }
         }
     }
@@ -308,17 +312,19 @@ impl Handle {
     /// # Errors
     /// Fails if the agent stops first, or if the disk write fails.
     pub async fn decision(&self) -> Result<Decision, HandleError<Infallible>> {
-        let waits = |decision: &Decision| matches!(decision, Decision::Wait { .. });
+        let is_wait = |decision: &Decision| matches!(decision, Decision::Wait { .. });
         loop {
             let decided = self
-                .wait_for(|snapshot| !waits(&snapshot.founding.decision))
+                .wait_for(|snapshot| !is_wait(&snapshot.founding.decision))
                 .await?;
             let decision = decided.founding.decision.clone();
             if !matches!(decision, Decision::Bootstrap(_)) {
                 return Ok(decision);
             }
+
+            // Asking records the decision as delivered. It may have become `Wait` again in the meantime.
             let recorded = self.ask_decision(None).await?;
-            if !waits(&recorded) {
+            if !is_wait(&recorded) {
                 return Ok(recorded);
             }
         }
@@ -394,6 +400,7 @@ impl Handle {
         )]
         let now = Instant::now();
         self.operator.handle_poll(&seen, now);
+
         let command = Command::See {
             seen: Box::new(seen),
             is_silent,

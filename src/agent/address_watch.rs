@@ -38,23 +38,28 @@ const LATE_ADDRESS_TIMEOUT: Duration = Duration::from_secs(300);
 /// The netlink(7) groups for link and address changes: `RTMGRP_LINK`, `RTMGRP_IPV4_IFADDR`, `RTMGRP_IPV6_IFADDR`.
 const NETLINK_GROUPS: u32 = 0x1 | 0x10 | 0x100;
 
-/// Waits until two consecutive checks find the same replacement for the advertised address `now`, and returns it.
-pub(super) async fn wait_for_address_change(config: &Config, now: SocketAddr) -> Advertised {
+/// Waits until two consecutive checks find the same replacement for the advertised address `current`, and returns it.
+pub(super) async fn wait_for_address_change(config: &Config, current: SocketAddr) -> Advertised {
     let netlink = open_netlink_socket().ok();
     let mut candidate = None;
+
     loop {
         // Listing the interfaces worked at startup, so treat a failure as transient.
         let interfaces = advertise::interfaces().unwrap_or_default();
-        let next = advertise::moved(config.advertise.as_ref(), config.bind, now, &interfaces);
-        match next {
+        match advertise::moved(config.advertise.as_ref(), config.bind, current, &interfaces) {
             Some(next) if candidate.as_ref() == Some(&next) => return next,
             next => candidate = next,
         }
-        match (&candidate, &netlink) {
-            (Some(_), _) | (None, None) => sleep(CONFIRM_INTERVAL).await,
-            (None, Some(netlink)) => {
-                _ = timeout(FALLBACK_POLL_INTERVAL, wait_for_notification(netlink)).await
-            }
+
+        // A candidate is checked_seeds again soon. Without one, the kernel's notification is the time to look.
+        if candidate.is_none()
+            && let Some(netlink) = &netlink
+        {
+            timeout(FALLBACK_POLL_INTERVAL, wait_for_notification(netlink))
+                .await
+                .ok();
+        } else {
+            sleep(CONFIRM_INTERVAL).await;
         }
     }
 }
@@ -66,42 +71,45 @@ pub(super) async fn wait_for_previous_address(
     previous: Option<IpAddr>,
 ) -> Advertised {
     let about = handle.snapshot().about.clone();
-    let find = || {
-        let interfaces = advertise::interfaces().unwrap_or_default();
-        advertise::keep_previous(previous?, false, about.bound, &interfaces)
-    };
-    let appears = async {
-        loop {
-            sleep(CONFIRM_INTERVAL).await;
-            if let Some(found) = find() {
-                return found;
-            }
-        }
-    };
 
-    let has_changed = previous.is_some_and(|ip| ip != about.advertised.ip());
-    if has_changed && let Ok(found) = timeout(LATE_ADDRESS_TIMEOUT, appears).await {
+    if let Some(previous) = previous
+        && previous != about.advertised.ip()
+        && let Ok(found) = timeout(LATE_ADDRESS_TIMEOUT, wait_for_ip(previous, about.bound)).await
+    {
         return found;
     }
     std::future::pending().await
+}
+
+/// Polls the interfaces until one that other hosts can reach has the address `ip`.
+async fn wait_for_ip(ip: IpAddr, bound: SocketAddr) -> Advertised {
+    loop {
+        sleep(CONFIRM_INTERVAL).await;
+
+        let interfaces = advertise::interfaces().unwrap_or_default();
+        if let Some(found) = advertise::keep_previous(ip, false, bound, &interfaces) {
+            return found;
+        }
+    }
 }
 
 /// Waits until the seeds point to another of this host's addresses, and returns it. Never returns once the current
 /// address is confirmed, or may have entered a cluster's configuration.
 pub(super) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
     let mut snapshots = handle.subscribe();
-    let mut checked = Vec::new();
+    let mut checked_seeds = Vec::new();
 
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
         let seeds = describe_seeds(&snapshot);
         let current = snapshot.about.advertised;
-        if may_be_configured(&snapshot) || seeds.iter().any(|seed| seed.addr.ip() == current.ip()) {
+        let is_confirmed = seeds.iter().any(|seed| seed.addr.ip() == current.ip());
+        if may_be_configured(&snapshot) || is_confirmed {
             break;
         }
         drop(snapshot);
 
-        if seeds != checked {
+        if seeds != checked_seeds {
             let interfaces = advertise::interfaces().unwrap_or_default();
             if let Some(next) =
                 seed_address::choose(current, &seeds, &interfaces, seed_address::route_source)
@@ -112,7 +120,7 @@ pub(super) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
             if seeds.iter().any(|seed| seed.is_member) {
                 break;
             }
-            checked = seeds;
+            checked_seeds = seeds;
         }
 
         if snapshots.changed().await.is_err() {
@@ -171,6 +179,7 @@ async fn wait_for_notification(netlink: &AsyncFd<OwnedFd>) {
         // An error means that the runtime is being shut down.
         std::future::pending::<()>().await;
     }
-    let take = |socket: &OwnedFd| Ok(recv(socket, &mut [0; 64], RecvFlags::TRUNC)?);
-    while netlink.try_io(Interest::READABLE, take).is_ok() {}
+
+    let discard_one = |socket: &OwnedFd| Ok(recv(socket, &mut [0; 64], RecvFlags::TRUNC)?);
+    while netlink.try_io(Interest::READABLE, discard_one).is_ok() {}
 }

@@ -5,12 +5,12 @@ pub(super) fn of(provider: &str, zone: &str) -> Option<String> {
     match provider {
         // The region ends with the first number: `eu-central-1a`, `us-west-2-lax-1a`, `europe-west10-b`.
         "aws" | "gce" => {
-            let number = zone.find(|it: char| it.is_ascii_digit())?;
-            let digits = zone[number..]
+            let number_start = zone.find(|char: char| char.is_ascii_digit())?;
+            let digits = zone[number_start..]
                 .bytes()
                 .take_while(u8::is_ascii_digit)
                 .count();
-            Some(zone[..number + digits].to_owned())
+            Some(zone[..number_start + digits].to_owned())
         }
         // These clouds have no zones, so their providers report the region.
         "digitalocean" | "hcloud" | "linode" => Some(zone.to_owned()),

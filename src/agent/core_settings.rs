@@ -16,6 +16,7 @@ use crate::{
     servers::Driver,
 };
 
+/// Returns what this node announces about itself in gossip.
 pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
     let endpoints = config.endpoints.iter().map(|endpoint| {
         let addr = match &endpoint.host {
@@ -24,6 +25,8 @@ pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
         };
         (endpoint.name.clone(), addr)
     });
+
+    // `--datacenter` and the Kubernetes node override a `--tag` with the same key.
     let mut tags = config.tags.clone();
     let host = kubernetes::node_name().filter(|name| check_tag_value(name).is_ok());
     for (tag, value) in [
@@ -32,23 +35,40 @@ pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
     ] {
         tag.write(&mut tags, value.as_deref().or(tag.of(&config.tags)));
     }
+
+    let expected_servers = config
+        .terms()
+        .and_then(|expectation| u16::try_from(expectation.expect()).ok())
+        .and_then(NonZeroU16::new);
     Metadata {
         name: config.node_name.clone(),
         role: config.role,
-        expect: config
-            .terms()
-            .and_then(|expectation| NonZeroU16::new(u16::try_from(expectation.expect()).ok()?)),
+        expect: expected_servers,
         endpoints: endpoints.collect(),
         tags,
         founding: BootstrapSummary::default(),
     }
 }
 
+/// Returns the settings of the bootstrap protocol. `driver` is that of the local server, if there is one.
 pub(super) fn bootstrap_config(
     config: &Config,
     settings: &Settings,
     driver: Option<&dyn Driver>,
 ) -> bootstrap::Config {
+    let join_method = match driver {
+        Some(driver) if driver.kind().facts().takes_place_itself => ServerJoinMethod::ByItself,
+        Some(driver) if driver.ability().is_some() => ServerJoinMethod::Admitted,
+        Some(_) | None => ServerJoinMethod::Free,
+    };
+
+    // Without a gossip key, anyone could join and issue an operator's directive.
+    let directive_scope = if settings.encryption.is_some() {
+        DirectiveScope::Everywhere
+    } else {
+        DirectiveScope::Here
+    };
+
     bootstrap::Config {
         cluster_name: config.cluster.clone(),
         role: config.role,
@@ -58,17 +78,9 @@ pub(super) fn bootstrap_config(
         zone: zone_of(&config.tags),
         terms: config.terms(),
         admission: config.admission,
-        entry: match driver {
-            Some(driver) if driver.kind().facts().takes_place_itself => ServerJoinMethod::ByItself,
-            Some(driver) if driver.ability().is_some() => ServerJoinMethod::Admitted,
-            Some(_) | None => ServerJoinMethod::Free,
-        },
+        entry: join_method,
         seed_gate: config.seed_gate,
-        words: if settings.encryption.is_some() {
-            DirectiveScope::Everywhere
-        } else {
-            DirectiveScope::Here
-        },
+        words: directive_scope,
         timing: ballot_timing(config.profile),
     }
 }

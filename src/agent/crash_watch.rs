@@ -23,7 +23,7 @@ pub(super) struct CrashWatch {
 impl CrashWatch {
     /// Returns the time at which the event loop must wake up for the next check.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.next_check.filter(|_| self.was_open)
+        if self.was_open { self.next_check } else { None }
     }
 
     /// Runs [`Self::check`] if it is due.
@@ -35,37 +35,31 @@ impl CrashWatch {
 
     /// Marks the server as down if its last open port has closed. The first call starts the periodic checks.
     pub(super) fn check(&mut self, machine: &mut Machine, now: Instant) {
-        let is_up = machine
-            .founding()
-            .server
-            .as_ref()
-            .is_some_and(|server| server.up == Some(true));
+        let server = machine.founding().server.as_ref();
+        let is_up = server.is_some_and(|server| server.up == Some(true));
+        // If the kernel cannot be asked, the last result stays.
         let is_open =
             is_up && ports(machine).any(|addr| is_listening(addr).unwrap_or(self.was_open));
+
         if is_up && self.was_open && !is_open {
             machine.server_is_silent(now);
         }
-        *self = Self {
-            was_open: is_open,
-            next_check: Some(now + CHECK_INTERVAL),
-        };
+
+        self.was_open = is_open;
+        self.next_check = Some(now + CHECK_INTERVAL);
     }
 }
 
 /// Returns the addresses of the announced endpoints. A host name stands for the agent's own address.
 fn ports(machine: &Machine) -> impl Iterator<Item = SocketAddr> {
-    let own = machine.me().addr().ip();
-    machine
-        .gossip()
-        .own_metadata()
-        .endpoints
-        .values()
-        .filter_map(move |endpoint| {
-            endpoint.parse().ok().or_else(|| {
-                Some(SocketAddr::new(
-                    own,
-                    endpoint.rsplit_once(':')?.1.parse().ok()?,
-                ))
-            })
-        })
+    let own_ip = machine.me().addr().ip();
+    let endpoints = machine.gossip().own_metadata().endpoints.values();
+
+    endpoints.filter_map(move |endpoint| {
+        if let Ok(addr) = endpoint.parse::<SocketAddr>() {
+            return Some(addr);
+        }
+        let (_host, port) = endpoint.rsplit_once(':')?;
+        Some(SocketAddr::new(own_ip, port.parse().ok()?))
+    })
 }

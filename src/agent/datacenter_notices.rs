@@ -22,62 +22,54 @@ impl DatacenterOutages {
     /// Returns true while an outage or a recovery has reached only some of a datacenter's members, so that the notice
     /// should wait for the others. `reported` is the membership at the time of the last notices.
     pub(super) fn is_spreading(&self, reported: &Membership, current: &Membership) -> bool {
-        let status =
-            |view: &Membership, id: &NodeId| view.members.get(id).map(|member| member.status);
-        let is_returning = |lost: &BTreeSet<NodeId>| {
-            let has = |wanted| lost.iter().any(|id| status(current, id) == Some(wanted));
-            has(MemberStatus::Alive) && has(MemberStatus::Failed)
-        };
-        let datacenters_of = |wanted: &dyn Fn(&Member) -> bool| -> BTreeSet<&str> {
-            current
-                .members
-                .values()
-                .filter(|it| wanted(it))
-                .filter_map(|it| datacenter::of(&it.tags))
-                .collect()
-        };
-        let failing = datacenters_of(&|it| {
-            it.status == MemberStatus::Failed && status(reported, &it.id) != Some(it.status)
+        let with_new_failures = datacenters_with(current, |member| {
+            member.status == MemberStatus::Failed
+                && !has_status(reported, member.id, MemberStatus::Failed)
         });
-        !failing.is_disjoint(&datacenters_of(&|it| it.status == MemberStatus::Suspect))
-            || self.reported.values().any(is_returning)
+        let with_suspects =
+            datacenters_with(current, |member| member.status == MemberStatus::Suspect);
+        let is_outage_spreading = !with_new_failures.is_disjoint(&with_suspects);
+
+        is_outage_spreading
+            || self
+                .reported
+                .values()
+                .any(|lost| is_partly_back(lost, current))
     }
 
     /// Returns the notices for new outages and recoveries, and takes their members out of `joined` and `failed`.
     pub(super) fn update(
         &mut self,
         membership: &Membership,
-        (joined, failed): (&mut Vec<Subject>, &mut Vec<Subject>),
+        joined: &mut Vec<Subject>,
+        failed: &mut Vec<Subject>,
         times: (Instant, Instant),
     ) -> Vec<Event> {
         let unreachable = datacenter::unreachable(membership);
+
         let mut notices = Vec::new();
-        let mut report = |row, name: &str, subjects: &mut Vec<Subject>| {
-            let is_there = |subject: &mut Subject| {
-                let member = subject.id.and_then(|id| membership.members.get(&id));
-                member.is_some_and(|member| datacenter::of(&member.tags) == Some(name))
-            };
-            let subjects: Vec<_> = subjects.extract_if(.., is_there).collect();
-            let more = [("datacenter", name.to_owned())];
-            notices.extend(
-                (!subjects.is_empty()).then(|| Event::new(row, times, subjects, None, &more)),
-            );
+        let mut report = |template, name: &str, subjects: Vec<Subject>| {
+            if !subjects.is_empty() {
+                let placeholders = [("datacenter", name.to_owned())];
+                notices.push(Event::new(template, times, subjects, None, &placeholders));
+            }
         };
-        for name in self
-            .reported
-            .keys()
-            .filter(|name| !unreachable.contains_key(name.as_str()))
-        {
-            report(&notice::DATACENTER_RECOVERED, name, joined);
+        for name in self.reported.keys() {
+            if !unreachable.contains_key(name.as_str()) {
+                let returned = take_members_in(name, joined, membership);
+                report(&notice::DATACENTER_RECOVERED, name, returned);
+            }
         }
-        unreachable
-            .keys()
-            .for_each(|name| report(&notice::DATACENTER_UNREACHABLE, name, failed));
-        let ids = |members: Vec<&Member>| members.iter().map(|member| member.id).collect();
-        self.reported = unreachable
-            .into_iter()
-            .map(|(name, lost)| (name.to_owned(), ids(lost)))
-            .collect();
+        for name in unreachable.keys() {
+            let lost = take_members_in(name, failed, membership);
+            report(&notice::DATACENTER_UNREACHABLE, name, lost);
+        }
+
+        self.reported.clear();
+        for (name, members) in unreachable {
+            let ids = members.iter().map(|member| member.id).collect();
+            self.reported.insert(name.to_owned(), ids);
+        }
         notices
     }
 
@@ -85,4 +77,43 @@ impl DatacenterOutages {
     pub(super) fn contains(&self, id: NodeId) -> bool {
         self.reported.values().any(|lost| lost.contains(&id))
     }
+}
+
+/// Returns the datacenters that have a member for which `predicate` holds.
+fn datacenters_with(
+    membership: &Membership,
+    predicate: impl Fn(&Member) -> bool,
+) -> BTreeSet<&str> {
+    membership
+        .members
+        .values()
+        .filter(|member| predicate(member))
+        .filter_map(|member| datacenter::of(&member.tags))
+        .collect()
+}
+
+/// Returns true if some of the members that were `lost` in an outage are alive again, and others are still failed.
+fn is_partly_back(lost: &BTreeSet<NodeId>, membership: &Membership) -> bool {
+    let any_is = |status| lost.iter().any(|id| has_status(membership, *id, status));
+    any_is(MemberStatus::Alive) && any_is(MemberStatus::Failed)
+}
+
+fn has_status(membership: &Membership, id: NodeId, status: MemberStatus) -> bool {
+    membership
+        .members
+        .get(&id)
+        .is_some_and(|member| member.status == status)
+}
+
+/// Removes the members of the datacenter `name` from `subjects`, and returns them.
+fn take_members_in(
+    name: &str,
+    subjects: &mut Vec<Subject>,
+    membership: &Membership,
+) -> Vec<Subject> {
+    let is_there = |subject: &mut Subject| {
+        let member = subject.id.and_then(|id| membership.members.get(&id));
+        member.is_some_and(|member| datacenter::of(&member.tags) == Some(name))
+    };
+    subjects.extract_if(.., is_there).collect()
 }

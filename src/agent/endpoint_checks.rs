@@ -40,6 +40,7 @@ pub(super) async fn run_checks(checks: Vec<EndpointCheck>, handle: Handle) -> In
     std::future::pending().await
 }
 
+/// Checks one endpoint for ever, and publishes whether it is passing or failing.
 async fn run_check(check: &EndpointCheck, handle: &Handle) {
     let endpoint = &check.endpoint;
     let mut failures: u32 = 0;
@@ -59,8 +60,8 @@ async fn run_check(check: &EndpointCheck, handle: &Handle) {
                 if failures == FAILURE_THRESHOLD {
                     tracing::warn!(
                         %endpoint, error,
-                        "the endpoint fails its check, so clients are not sent to it: start its service, or correct \
-                         --endpoint or --endpoint-check"
+                        "the endpoint fails its check, so clients are not sent to it: \
+                         start its service, or correct --endpoint or --endpoint-check"
                     );
                     publish(check, CheckState::Failing, handle);
                 }

@@ -44,7 +44,8 @@ pub enum AgentError {
     Io(#[from] io::Error),
     /// A second signal interrupted the graceful leave.
     #[error(
-        "stopped by a second signal before the leave was announced; other members will mark this node as failed"
+        "stopped by a second signal before the leave was announced; \
+             other members will mark this node as failed"
     )]
     Aborted,
     /// A task exited unexpectedly.

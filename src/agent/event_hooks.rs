@@ -28,27 +28,34 @@ pub(crate) async fn run_hooks(hooks: Vec<AnyEventHook>, handle: Handle) {
 /// Runs one hook command on each matching event, one run at a time, until the agent stops. Events that occur during a
 /// run are passed together, in order, to the next run.
 async fn run_hook(hook: AnyEventHook, handle: Handle) {
-    let mut last = 0;
-    let is_match = |notice: &Event| notice.kind == hook.event;
-    while let Ok(snapshot) = handle
-        .wait_for(|snapshot| snapshot.notices.new_events(last).any(is_match))
-        .await
-    {
-        let events = snapshot
+    let is_match = |event: &Event| event.kind == hook.event;
+    let mut last_handled = 0;
+
+    loop {
+        let next_match =
+            handle.wait_for(|snapshot| snapshot.notices.new_events(last_handled).any(is_match));
+        let Ok(snapshot) = next_match.await else {
+            return;
+        };
+
+        let mut input = String::new();
+        for event in snapshot
             .notices
-            .new_events(last)
-            .filter(|notice| is_match(notice));
-        let lines = events.map(|notice| {
-            let notice = notices::Event::of(notice, &snapshot.about);
-            serde_json::to_string(&notice).expect("texts and numbers serialise infallibly") + "\n"
-        });
-        let input: String = lines.collect();
-        last = snapshot.notices.last();
+            .new_events(last_handled)
+            .filter(|event| is_match(event))
+        {
+            let event = notices::Event::of(event, &snapshot.about);
+            let json =
+                serde_json::to_string(&event).expect("texts and numbers serialise infallibly");
+            input.push_str(&json);
+            input.push('\n');
+        }
+        last_handled = snapshot.notices.last();
+
         let mut shell = Command::new("sh");
         shell.args(["-c", &hook.command]);
-        if let Err(failure) =
-            run_program(shell, input.as_bytes(), HOOK_TIMEOUT, MAX_OUTPUT_BYTES).await
-        {
+        let result = run_program(shell, input.as_bytes(), HOOK_TIMEOUT, MAX_OUTPUT_BYTES).await;
+        if let Err(failure) = result {
             tracing::warn!(
                 event = hook.event.word(),
                 "the command of --on {hook} failed: {failure}"

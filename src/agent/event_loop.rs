@@ -6,6 +6,7 @@ mod commands;
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
+    pin::Pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -146,6 +147,15 @@ struct OutgoingDials {
     has_backlog: bool,
 }
 
+/// The state for reading datagrams, which is carried from one iteration to the next.
+struct DatagramIntake {
+    buffer: Vec<u8>,
+    /// The time that the next iteration may spend on datagrams.
+    time_limit: Duration,
+    /// The number of datagrams handled since the timers last ran.
+    since_timers: usize,
+}
+
 /// The liveness signals that the event loop sends.
 #[derive(Default)]
 struct LivenessSignals {
@@ -186,14 +196,12 @@ impl EventLoop {
         inputs: EventLoopInputs,
         about: Arc<AgentStartupInfo>,
         publisher: Publisher,
-        EventLoopOutputs {
-            key_changes,
-            change_requests,
-        }: EventLoopOutputs,
+        outputs: EventLoopOutputs,
         new_key: fn() -> NodeKey,
     ) -> Self {
         let state = Arc::new(state);
         let quotas = TransportQuotas::new(machine.gossip().gate());
+
         Self {
             machine,
             inputs,
@@ -204,9 +212,9 @@ impl EventLoop {
             persister: StatePersister::new(state.clone()),
             peer_cache: PeerAddressCache::new(state, about.started.instant),
             replies: PendingReplies::default(),
-            rpc_router: MembershipRpcRouter::new(change_requests),
+            rpc_router: MembershipRpcRouter::new(outputs.change_requests),
             about,
-            key_changes,
+            key_changes: outputs.key_changes,
             leaving: LeaveProgress::default(),
             new_key,
             timer: DeadlineTimer::new(),
@@ -237,93 +245,146 @@ impl EventLoop {
     /// Runs the event loop until the agent has left the cluster. The other tasks run until `self` is dropped.
     pub(super) async fn run(&mut self, stop: impl Future<Output = ()>) -> AgentExit {
         tokio::pin!(stop);
-        let mut buffer = vec![0; MAX_DATAGRAM + 1];
-        let mut stopped = false;
-        let (mut since_timers, mut share) = (0, DATAGRAM_TIME_PER_ITERATION.0);
+        let mut has_stop_fired = false;
+        let mut intake = DatagramIntake {
+            buffer: vec![0; MAX_DATAGRAM + 1],
+            time_limit: DATAGRAM_TIME_PER_ITERATION.0,
+            since_timers: 0,
+        };
+
         // Every member verifies each version of this agent's tags, so set them before it joins.
         self.publisher.apply_results(&mut self.machine, now());
         self.publisher.announce_providers(&mut self.machine, now());
+
         while !self.leaving.is_done {
-            let due = self.next_deadline();
-            let wake = tokio::select! {
-                biased;
-                () = &mut stop, if !stopped => WakeReason::Stop,
-                Some(written) = self.persister.wait_for_write() => WakeReason::WriteCompleted(Box::new(written)),
-                Some(written) = self.inputs.succession_store.wait_for_write() => WakeReason::SuccessionWritten(written),
-                () = self.inputs.datagrams.readable() => WakeReason::Datagrams,
-                Some(request) = self.inputs.requests.recv() => WakeReason::Request(request),
-                Some(Ok(dialled)) = self.dials.in_flight.join_next() => WakeReason::DialCompleted(dialled),
-                Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
-                Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
-                input = self.publisher.operator.next_input() => input.map_or(WakeReason::Refresh, WakeReason::Recovery),
-                Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
-                () = self.timer.wait(due, now()) => WakeReason::Timer,
-            };
+            let wake = self.wait_for_wake(stop.as_mut(), has_stop_fired).await;
+            has_stop_fired |= matches!(wake, WakeReason::Stop);
+
             // A hung disk write counts as a stall: without its disk, the agent can neither vote nor learn an outcome.
             if self.persister.is_idle() {
                 self.liveness.heartbeat.beat();
             }
+
             let now = now();
-            stopped |= matches!(wake, WakeReason::Stop);
-            let began = CpuStopwatch::start();
-            self.handle_wake(wake, now);
-            self.handle_local_input(now);
-            let before = now.elapsed();
-            let more = self.handle_datagrams(&mut buffer, share, now);
-            let datagrams = now.elapsed().saturating_sub(before);
-            self.handle_frames(now);
-            let others = now.elapsed().saturating_sub(datagrams);
-            share = others.clamp(DATAGRAM_TIME_PER_ITERATION.0, DATAGRAM_TIME_PER_ITERATION.1);
-            since_timers += more.unwrap_or_default();
-            // Run timers only after the queued datagrams, which may prove that a member is alive.
-            if more.is_none() || since_timers >= MAX_DATAGRAMS_BEFORE_TIMERS {
-                since_timers = 0;
-                self.machine.handle_timeout(now);
-            }
-            if let Some(watch) = &mut self.inputs.crash_watch {
-                watch.handle_timeout(&mut self.machine, now);
-            }
-            self.machine.finish_input(now);
-            let took = began.elapsed();
+            let stopwatch = CpuStopwatch::start();
+            self.handle_input_and_timers(wake, &mut intake, now);
+            let input_time = stopwatch.elapsed();
+
             self.persist(now).await;
-            let began = CpuStopwatch::start();
-            self.flush_output(
-                if took > INPUT_TIME_PER_ITERATION * 2 {
-                    Duration::ZERO
-                } else {
-                    DIAL_TIME_PER_ITERATION
-                },
-                now,
-            );
-            self.cpu_limiter.record_iteration(took + began.elapsed());
+
+            // An iteration that is already long starts only one TCP request.
+            let stopwatch = CpuStopwatch::start();
+            let dial_time = if input_time > INPUT_TIME_PER_ITERATION * 2 {
+                Duration::ZERO
+            } else {
+                DIAL_TIME_PER_ITERATION
+            };
+            self.flush_output(dial_time, now);
+            self.cpu_limiter
+                .record_iteration(input_time + stopwatch.elapsed());
         }
+
         self.finish_saving(now()).await;
         self.peer_cache.finish().await;
         // The agent may restart in this process, and must then read the latest record.
         self.inputs.succession_store.wait_for_write().await;
         self.replies.leave_announced();
-        match (self.persister.is_reset(), self.leaving.is_moving) {
-            (true, _) => AgentExit::StartOver,
-            (false, true) => AgentExit::Moved,
-            (false, false) => AgentExit::Left,
+
+        if self.persister.is_reset() {
+            AgentExit::StartOver
+        } else if self.leaving.is_moving {
+            AgentExit::Moved
+        } else {
+            AgentExit::Left
         }
     }
 
+    /// Waits for the next input or deadline. If several are ready, the first in the list wins.
+    async fn wait_for_wake(
+        &mut self,
+        stop: Pin<&mut impl Future<Output = ()>>,
+        has_stop_fired: bool,
+    ) -> WakeReason {
+        let deadline = self.next_deadline();
+
+        tokio::select! {
+            biased;
+            // A future must not be polled again once it has completed.
+            () = stop, if !has_stop_fired => WakeReason::Stop,
+            Some(written) = self.persister.wait_for_write() => {
+                WakeReason::WriteCompleted(Box::new(written))
+            }
+            Some(written) = self.inputs.succession_store.wait_for_write() => {
+                WakeReason::SuccessionWritten(written)
+            }
+            () = self.inputs.datagrams.readable() => WakeReason::Datagrams,
+            Some(request) = self.inputs.requests.recv() => WakeReason::Request(request),
+            Some(Ok(dial)) = self.dials.in_flight.join_next() => WakeReason::DialCompleted(dial),
+            Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
+            Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
+            input = self.publisher.operator.next_input() => match input {
+                Some(input) => WakeReason::Recovery(input),
+                None => WakeReason::Refresh,
+            },
+            Some(update) = self.inputs.provider_updates.recv() => WakeReason::Update(update),
+            () = self.timer.wait(deadline, now()) => WakeReason::Timer,
+        }
+    }
+
+    /// Handles the input that woke the loop, then as much queued input as the time limits allow, and then the timers.
+    fn handle_input_and_timers(
+        &mut self,
+        wake: WakeReason,
+        intake: &mut DatagramIntake,
+        now: Instant,
+    ) {
+        self.handle_wake(wake, now);
+        self.handle_local_input(now);
+
+        let before_datagrams = now.elapsed();
+        let handled_until_limit = self.handle_datagrams(&mut intake.buffer, intake.time_limit, now);
+        let datagram_time = now.elapsed().saturating_sub(before_datagrams);
+
+        self.handle_frames(now);
+
+        // In the next iteration, datagrams get as much time as all other input took in this one.
+        let other_input_time = now.elapsed().saturating_sub(datagram_time);
+        let (min_time, max_time) = DATAGRAM_TIME_PER_ITERATION;
+        intake.time_limit = other_input_time.clamp(min_time, max_time);
+
+        // Run timers only after the queued datagrams, which may prove that a member is alive.
+        let is_socket_drained = handled_until_limit.is_none();
+        intake.since_timers += handled_until_limit.unwrap_or_default();
+        if is_socket_drained || intake.since_timers >= MAX_DATAGRAMS_BEFORE_TIMERS {
+            intake.since_timers = 0;
+            self.machine.handle_timeout(now);
+        }
+        if let Some(watch) = &mut self.inputs.crash_watch {
+            watch.handle_timeout(&mut self.machine, now);
+        }
+
+        self.machine.finish_input(now);
+    }
+
+    /// Returns the earliest time at which anything is due.
     fn next_deadline(&self) -> Instant {
-        let deadlines = [
-            self.machine.poll_timeout(),
-            self.persister.retry_deadline(),
-            self.leaving.deadline,
-        ];
-        let at_once = self.dials.has_backlog.then_some(self.about.started.instant);
+        // The start lies in the past, so waiting TCP requests wake the loop at once.
+        let dial_backlog = self.dials.has_backlog.then_some(self.about.started.instant);
         let port_check = self
             .inputs
             .crash_watch
             .as_ref()
             .and_then(CrashWatch::deadline);
+
+        let deadlines = [
+            self.machine.poll_timeout(),
+            self.persister.retry_deadline(),
+            self.leaving.deadline,
+            dial_backlog,
+            port_check,
+        ];
         deadlines
             .into_iter()
-            .chain([at_once, port_check])
             .flatten()
             .fold(self.publisher.next_deadline(), Instant::min)
     }
@@ -331,6 +392,7 @@ impl EventLoop {
     fn handle_wake(&mut self, wake: WakeReason, now: Instant) {
         match wake {
             WakeReason::Stop => {
+                // A stop overrides a move that is in progress.
                 self.leaving.is_moving = false;
                 self.leave(now);
             }
@@ -340,69 +402,94 @@ impl EventLoop {
                 self.rpc_router
                     .handle_planner_message(*message, &mut self.machine, now)
             }
-            WakeReason::Recovery(_) if self.leaving.deadline.is_some() => {}
-            WakeReason::Recovery(input) => {
-                let by = self.author(RECOVERY_AUTHOR.parse().ok(), now);
-                self.publisher
-                    .operator
-                    .handle_input(input, &mut self.machine, &by, now);
-            }
-            WakeReason::Request(Request {
-                from,
-                mut frame,
-                reply,
-                reservation,
-            }) => {
-                if !self.cpu_limiter.allow(from.ip(), now) {
-                    return;
-                }
-                let began = CpuStopwatch::start();
-                let answer = self.machine.handle_request(from, frame.bytes(), now);
-                self.cpu_limiter.charge(from.ip(), began, now);
-                drop(reservation);
-                // Like a datagram, the response may depend on state that must be persisted first.
-                let response =
-                    answer.and_then(|frame| self.quotas.reserve_response(from.ip(), frame));
-                if let Some(mut response) = response {
-                    response.expects_follow_up = self.machine.gossip().expects_follow_up();
-                    self.replies.reply_after_iteration(reply, response);
-                }
-            }
-            WakeReason::DialCompleted(CompletedDial {
-                exchange,
-                mut answer,
-                reservation,
-                stream,
-            }) => {
-                let answer = answer
-                    .as_mut()
-                    .map(Frame::bytes)
-                    .map_err(|error| error.clone());
-                self.machine.handle_reply(exchange, answer, now);
-                drop(reservation);
-                if let Some(stream) = stream {
-                    self.dials.open.insert(exchange, stream);
-                }
-            }
-            WakeReason::Update(update) => {
-                // Applying results rescans all seeds and starts a round of dials, so do it once for all providers.
-                let mut has_polled = self.publisher.update_provider(update);
-                while let Ok(update) = self.inputs.provider_updates.try_recv() {
-                    has_polled |= self.publisher.update_provider(update);
-                }
-                if has_polled {
-                    self.apply_provider_results(now);
-                }
-                self.publisher.refresh(now);
-            }
+            WakeReason::Recovery(input) => self.handle_recovery_input(input, now),
+            WakeReason::Request(request) => self.handle_tcp_request(request, now),
+            WakeReason::DialCompleted(dial) => self.handle_completed_dial(dial, now),
+            WakeReason::Update(update) => self.handle_provider_updates(update, now),
             WakeReason::WriteCompleted(written) => self.handle_write_result(*written, now),
             WakeReason::SuccessionWritten(written) => {
                 self.inputs
                     .succession_store
                     .handle_result(written, &mut self.machine, now);
             }
+            // Every iteration handles these anyway.
             WakeReason::Datagrams | WakeReason::Timer => {}
         }
+    }
+
+    /// Passes an input of disaster recovery to the operator, unless the agent is leaving.
+    fn handle_recovery_input(&mut self, input: RecoveryInput, now: Instant) {
+        if self.leaving.deadline.is_some() {
+            return;
+        }
+
+        let author = self.author(RECOVERY_AUTHOR.parse().ok(), now);
+        self.publisher
+            .operator
+            .handle_input(input, &mut self.machine, &author, now);
+    }
+
+    /// Answers another agent's request, unless its host has used up its share of the CPU time.
+    fn handle_tcp_request(&mut self, request: Request, now: Instant) {
+        let Request {
+            from,
+            mut frame,
+            reply,
+            reservation,
+        } = request;
+        if !self.cpu_limiter.allow(from.ip(), now) {
+            return;
+        }
+
+        let stopwatch = CpuStopwatch::start();
+        let answer = self.machine.handle_request(from, frame.bytes(), now);
+        self.cpu_limiter.charge(from.ip(), stopwatch, now);
+        drop(reservation);
+
+        let Some(answer) = answer else {
+            return;
+        };
+        let Some(mut response) = self.quotas.reserve_response(from.ip(), answer) else {
+            return;
+        };
+        response.expects_follow_up = self.machine.gossip().expects_follow_up();
+        // Like a datagram, the response may depend on state that must be persisted first.
+        self.replies.reply_after_iteration(reply, response);
+    }
+
+    /// Passes the result of an outgoing TCP request to the state machine, and keeps its connection for a follow-up.
+    fn handle_completed_dial(&mut self, dial: CompletedDial, now: Instant) {
+        let CompletedDial {
+            exchange,
+            mut answer,
+            reservation,
+            stream,
+        } = dial;
+
+        let answer = answer
+            .as_mut()
+            .map(Frame::bytes)
+            .map_err(|error| error.clone());
+        self.machine.handle_reply(exchange, answer, now);
+        drop(reservation);
+
+        if let Some(stream) = stream {
+            self.dials.open.insert(exchange, stream);
+        }
+    }
+
+    /// Stores the provider update `first`, and all that are queued behind it.
+    fn handle_provider_updates(&mut self, first: Update, now: Instant) {
+        let mut has_polled = self.publisher.update_provider(first);
+        while let Ok(update) = self.inputs.provider_updates.try_recv() {
+            has_polled |= self.publisher.update_provider(update);
+        }
+
+        // Applying results rescans all seeds and starts a round of dials, so do it once for all providers.
+        if has_polled {
+            self.apply_provider_results(now);
+        }
+        self.publisher.refresh(now);
     }
 
     fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
@@ -410,6 +497,7 @@ impl EventLoop {
         if let Some(watch) = &mut self.inputs.crash_watch {
             watch.check(&mut self.machine, now);
         }
+
         // The leader must not learn that a server waits to join before it learns its version.
         self.publisher
             .operator
@@ -417,24 +505,26 @@ impl EventLoop {
         self.machine.server_attests(report, now);
     }
 
+    /// Passes the result of a poll of the local server to the state machine, and publishes it.
     fn handle_poll(
         &mut self,
-        seen: PolledServerStatus,
+        status: PolledServerStatus,
         is_silent: bool,
-        list: Option<EstablishedReport>,
+        voter_list: Option<EstablishedReport>,
         now: Instant,
     ) {
-        self.machine.server_was_polled(seen.answers);
+        self.machine.server_was_polled(status.answers);
         if is_silent {
             self.machine.server_is_silent(now);
-        } else if !seen.answers && self.publisher.operator.is_poll_inconclusive() {
+        } else if !status.answers && self.publisher.operator.is_poll_inconclusive() {
             self.machine.server_is_unknown(now);
         }
-        self.machine.bootstrap().server_lists(list, now);
-        self.machine
-            .council()
-            .note_applied(seen.applied.filter(|_| seen.answers));
-        self.publisher.update_server(seen, now);
+        self.machine.bootstrap().server_lists(voter_list, now);
+
+        let applied = if status.answers { status.applied } else { None };
+        self.machine.council().note_applied(applied);
+
+        self.publisher.update_server(status, now);
     }
 
     /// Passes the providers' current seeds, zone and region to the state machine.
@@ -463,16 +553,16 @@ impl EventLoop {
         self.publisher.refresh(now);
     }
 
-    /// Handles received datagrams until none are left or the time `share` has passed since `now`. Returns `None` if
+    /// Handles received datagrams until none are left or `time_limit` has passed since `now`. Returns `None` if
     /// none are left, and otherwise the number handled.
     fn handle_datagrams(
         &mut self,
         buffer: &mut [u8],
-        share: Duration,
+        time_limit: Duration,
         now: Instant,
     ) -> Option<usize> {
         let mut count = 0;
-        while now.elapsed() < share {
+        while now.elapsed() < time_limit {
             match self.inputs.datagrams.try_receive(buffer) {
                 Ok((length, from)) => {
                     self.machine
@@ -494,31 +584,33 @@ impl EventLoop {
                 .handle_planner_message(message, &mut self.machine, now);
         }
         for input in self.publisher.operator.queued_inputs() {
-            self.handle_wake(WakeReason::Recovery(input), now);
+            self.handle_recovery_input(input, now);
         }
         if let Ok(update) = self.inputs.provider_updates.try_recv() {
-            self.handle_wake(WakeReason::Update(update), now);
+            self.handle_provider_updates(update, now);
         }
+
         while now.elapsed() < INPUT_TIME_PER_ITERATION
             && let Ok(command) = self.inputs.commands.try_recv()
         {
-            self.handle_wake(WakeReason::Command(command), now);
+            self.handle_command(command, now);
         }
     }
 
     /// Handles queued TCP frames. Responses come first, because their number is bounded by this agent's own requests.
     fn handle_frames(&mut self, now: Instant) {
         while now.elapsed() < INPUT_TIME_PER_ITERATION
-            && let Some(dialled) = self.dials.in_flight.try_join_next()
+            && let Some(finished_task) = self.dials.in_flight.try_join_next()
         {
-            if let Ok(dialled) = dialled {
-                self.handle_wake(WakeReason::DialCompleted(dialled), now);
+            if let Ok(dial) = finished_task {
+                self.handle_completed_dial(dial, now);
             }
         }
+
         while now.elapsed() < INPUT_TIME_PER_ITERATION
             && let Ok(request) = self.inputs.requests.try_recv()
         {
-            self.handle_wake(WakeReason::Request(request), now);
+            self.handle_tcp_request(request, now);
         }
     }
 
@@ -549,8 +641,12 @@ impl EventLoop {
     /// messages that depend on unsaved state.
     async fn persist(&mut self, now: Instant) {
         self.inputs.succession_store.start_write(&self.machine, now);
-        while self.persister.start_next_write(&mut self.machine, now) && self.machine.awaits_save()
-        {
+
+        loop {
+            let is_writing = self.persister.start_next_write(&mut self.machine, now);
+            if !is_writing || !self.machine.awaits_save() {
+                return;
+            }
             if let Some(written) = self.persister.wait_for_write().await {
                 self.handle_write_result(written, now);
             }
@@ -572,45 +668,44 @@ impl EventLoop {
             .flush(self.persister.outcome(&self.machine).as_ref());
     }
 
+    /// Publishes a snapshot if one is due, and with it updates the service manager and the cache of peers.
     fn publish(&mut self, now: Instant) {
         if !self.publisher.is_due(&self.machine, now) {
             return;
         }
-        let leaving = self.leaving.deadline.is_some();
+
         // Do not report an in-process restart as stopping, or the service manager would kill the restarted node.
-        let ends = leaving && !self.persister.is_reset() && !self.leaving.is_moving;
-        self.liveness.service_manager.tell(if ends {
+        let is_leaving = self.leaving.deadline.is_some();
+        let will_restart = self.persister.is_reset() || self.leaving.is_moving;
+        let stage = if is_leaving && !will_restart {
             Stage::Stopping
         } else {
             Stage::Running
-        });
-        if !leaving {
+        };
+        self.liveness.service_manager.tell(stage);
+
+        if !is_leaving {
             self.publisher.apply_results(&mut self.machine, now);
         }
         self.machine.refresh_contact();
-        let quotas = self
-            .quotas
-            .use_now()
-            .into_iter()
-            .chain(self.cpu_limiter.usage(now))
-            .collect();
-        self.publisher.publish(
-            &self.machine,
-            (quotas, self.persister.writes),
-            self.leaving.deadline,
-            now,
-        );
+
+        let mut quotas = self.quotas.use_now().to_vec();
+        quotas.extend(self.cpu_limiter.usage(now));
+        let writes = self.persister.writes;
+        self.publisher
+            .publish(&self.machine, quotas, writes, self.leaving.deadline, now);
+
         // The members of a temporary identity must not replace those of the stored one.
-        if !leaving && self.machine.fault().is_none() {
+        if !is_leaving && self.machine.fault().is_none() {
             self.peer_cache
                 .save_if_changed(self.machine.membership(), self.about.id, now);
         }
     }
 
     /// Carries out the state machine's output: handles its events, sends its packets, publishes the agent's state, and
-    /// finally replies to clients. Any state that the output depends on must already be on disk. `dialling` limits the
+    /// finally replies to clients. Any state that the output depends on must already be on disk. `dial_time` limits the
     /// time spent on starting TCP requests, but at least one is always started.
-    fn flush_output(&mut self, dialling: Duration, now: Instant) {
+    fn flush_output(&mut self, dial_time: Duration, now: Instant) {
         while let Some(event) = self.machine.poll_event() {
             self.handle_event(event, now);
         }
@@ -620,11 +715,28 @@ impl EventLoop {
                 .seed_poll_requested
                 .send_replace(Some(now));
         }
-        self.publisher
-            .update_shared(self.machine.council().replica().state(), now);
+
+        let shared_state = self.machine.council().replica().state();
+        self.publisher.update_shared(shared_state, now);
         while let Some(event) = self.machine.council().poll_event() {
             self.rpc_router.handle_event(event, &mut self.machine, now);
         }
+
+        self.send_datagrams();
+        self.start_dials(dial_time);
+        self.publish(now);
+        self.flush_replies();
+
+        if self
+            .leaving
+            .deadline
+            .is_some_and(|deadline| deadline <= now)
+        {
+            self.leaving.is_done = true;
+        }
+    }
+
+    fn send_datagrams(&mut self) {
         while let Some(transmit) = self.machine.poll_transmit() {
             let to = self.map_to_socket_family(transmit.to);
             // If the send buffer is full, the datagram is dropped. The protocol tolerates packet loss.
@@ -633,25 +745,27 @@ impl EventLoop {
                 self.quotas.log_send_error(to, &error);
             }
         }
-        let began = self::now();
-        self.dials.has_backlog = loop {
-            let Some(dial) = self.machine.poll_dial() else {
-                break false;
-            };
+    }
+
+    /// Starts queued TCP requests until `time_limit` has passed, and closes the connections of finished exchanges.
+    fn start_dials(&mut self, time_limit: Duration) {
+        let began = now();
+        self.dials.has_backlog = false;
+        while let Some(dial) = self.machine.poll_dial() {
             let open = self.dials.open.remove(&dial.exchange);
             let request =
                 transport::send_request(dial, open, self.about.bound.ip(), self.quotas.clone());
             self.dials.in_flight.spawn(request);
-            if began.elapsed() > dialling {
-                break true;
+
+            if began.elapsed() > time_limit {
+                self.dials.has_backlog = true;
+                break;
             }
-        };
+        }
+
         self.dials
             .open
             .retain(|exchange, _| self.machine.gossip().is_exchange_pending(*exchange));
-        self.publish(now);
-        self.flush_replies();
-        self.leaving.is_done |= self.leaving.deadline.is_some_and(|by| by <= now);
     }
 
     fn handle_event(&mut self, event: Event, now: Instant) {
@@ -663,12 +777,12 @@ impl EventLoop {
                     .collect();
                 self.replies.join_ended(join, outcomes);
             }
-            Event::KeysAnswered(asked, answers) => self.replies.keys_answered(asked, answers),
+            Event::KeysAnswered(query, answers) => self.replies.keys_answered(query, answers),
             Event::ChangeKeys(change) => {
-                if self.key_changes.try_send(change).is_err() {
-                    self.machine.set_keyring(Err(
-                        "too many gossip key changes at once: try again".to_owned()
-                    ));
+                let queued = self.key_changes.try_send(change);
+                if queued.is_err() {
+                    let error = "too many gossip key changes at once: try again".to_owned();
+                    self.machine.set_keyring(Err(error));
                 }
             }
             Event::Left => self.leaving.is_done = true,

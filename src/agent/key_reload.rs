@@ -34,25 +34,29 @@ pub(super) fn load_at_startup(
         if !bound.ip().is_loopback() {
             tracing::warn!(
                 %bound,
-                "gossip is not encrypted: anyone who can reach this port can join and remove members; create a gossip \
-                 key with `chronik-agent keygen` and give every agent --encrypt-key-file"
+                "gossip is not encrypted: anyone who can reach this port can join and remove \
+                 members; create a gossip key with `chronik-agent keygen` and give every agent \
+                 --encrypt-key-file"
             );
         }
         return Ok(None);
     };
+
     let keyring = key_file::read(path)?;
     let mut boot = [0; 16];
     rng.fill_bytes(&mut boot);
-    let (sends, keys) = (keyring.sending().id(), keyring.ids().count());
+
+    let sends = keyring.sending().id();
+    let keys = keyring.ids().count();
     tracing::info!(%sends, keys, "gossip is encrypted");
     Ok(Some(Encryption { keyring, boot }))
 }
 
 /// Watches the key file until the agent stops, and writes to it the keyring changes that authenticated members request.
-/// `used` is the keyring loaded at startup.
+/// `in_use` is the keyring loaded at startup.
 pub(super) async fn watch_key_file(
     path: PathBuf,
-    mut used: Keyring,
+    mut in_use: Keyring,
     mut changes: mpsc::Receiver<KeyChange>,
     handle: Handle,
 ) {
@@ -60,39 +64,45 @@ pub(super) async fn watch_key_file(
     let mut poll_timer = tokio::time::interval(POLL_INTERVAL);
     poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The file may have changed since it was read at the start.
-    let mut seen = None;
+    let mut loaded_version = None;
+
     loop {
+        // Wait for a reason to load the file. Only a member's request comes with a change to apply.
         let change = tokio::select! {
             () = sighup.next() => None,
             Some(change) = changes.recv() => Some(change),
             _ = poll_timer.tick() => {
                 let version = key_file::version(&path);
-                if version == seen || version.is_none() {
+                if version == loaded_version || version.is_none() {
                     continue;
                 }
                 None
             }
         };
+
         // Disk I/O may be slow, so it runs on a blocking thread.
         let file = path.clone();
-        let done = tokio::task::spawn_blocking(move || {
+        let reload = tokio::task::spawn_blocking(move || {
             let keyring = reload_keyring(&file, change.as_ref());
             (key_file::version(&file), keyring)
         });
-        let Ok((version, keyring)) = done.await else {
+        let Ok((version, keyring)) = reload.await else {
             continue;
         };
-        seen = version;
-        let unchanged = keyring.as_ref().ok() == Some(&used);
+        loaded_version = version;
+
         // After an earlier load error, send even an unchanged keyring, to clear the error from snapshots.
-        if unchanged && handle.snapshot().encryption.trouble.is_none() {
+        let is_unchanged = keyring.as_ref().ok() == Some(&in_use);
+        if is_unchanged && handle.snapshot().encryption.trouble.is_none() {
             continue;
         }
+
         match &keyring {
             Ok(keyring) => {
-                let (sends, keys) = (keyring.sending().id(), keyring.ids().count());
+                let sends = keyring.sending().id();
+                let keys = keyring.ids().count();
                 tracing::info!(%sends, keys, "loaded the gossip keys");
-                used = keyring.clone();
+                in_use = keyring.clone();
             }
             Err(error) => {
                 tracing::error!(%error, "cannot update the gossip keys; keeping the current ones")

@@ -1,13 +1,13 @@
 //! Routes membership RPCs between the state machine, the API and the reconciler, which manages the local server.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 
 use chronik_core::{
     machine::Machine,
-    membership::Member,
-    membership_rpc::{
-        AgentStatusReport, ChangeRequest, ChangeResponse, ChangeResult, ChangeResultKind, Event,
-    },
+    membership_rpc::{AgentStatusReport, ChangeResponse, ChangeResult, ChangeResultKind, Event},
     node::{NodeId, Role},
 };
 use tokio::sync::{mpsc, oneshot};
@@ -53,60 +53,43 @@ impl MembershipRpcRouter {
                 among,
                 reply,
             } => {
-                let me = machine.me().id;
-                let is_asked = |member: &&Member| {
-                    member.id != me
-                        && if among {
-                            about.contains(&member.id)
-                        } else {
-                            member.role == Role::Server
-                        }
-                };
-                let asked = machine
-                    .membership()
-                    .active()
-                    .filter(is_asked)
-                    .map(|member| member.id)
-                    .collect();
-                let number = machine.council().survey(asked, &about, now);
+                let recipients = survey_recipients(machine, &about, among);
+                let number = machine.council().survey(recipients, &about, now);
+
                 self.surveys.retain(|_, reply| !reply.is_closed());
                 self.surveys.insert(number, reply);
             }
             MembershipRpcCommand::Tell(statuses) => {
-                statuses
-                    .into_iter()
-                    .for_each(|(to, status)| machine.council().tell(to, status));
+                for (to, status) in statuses {
+                    machine.council().tell(to, status);
+                }
             }
             MembershipRpcCommand::Wish {
                 leader,
-                verb,
-                node,
-                ticket,
-                reply,
-            } if leader == machine.me().id => {
-                let queued = QueuedChangeRequest {
-                    operation: verb,
-                    node,
-                    execute: ticket.is_some(),
-                    requester: ChangeRequester::Local(reply),
-                };
-                self.send_to_reconciler(queued, machine, now);
-            }
-            MembershipRpcCommand::Wish {
-                leader,
-                verb,
+                verb: operation,
                 node,
                 ticket,
                 reply,
             } => {
-                let number = machine.council().wish(leader, verb, node, ticket);
-                self.forwarded_requests
-                    .retain(|_, reply| !reply.is_closed());
-                self.forwarded_requests.insert(number, reply);
+                // The leader's agent handles a change request itself, and any other forwards it there.
+                if leader == machine.me().id {
+                    let queued = QueuedChangeRequest {
+                        operation,
+                        node,
+                        execute: ticket.is_some(),
+                        requester: ChangeRequester::Local(reply),
+                    };
+                    self.send_to_reconciler(queued, machine, now);
+                } else {
+                    let number = machine.council().wish(leader, operation, node, ticket);
+                    self.forwarded_requests
+                        .retain(|_, reply| !reply.is_closed());
+                    self.forwarded_requests.insert(number, reply);
+                }
             }
             MembershipRpcCommand::Recover { cluster_id, reply } => {
-                let taken = machine.bootstrap().recover(cluster_id, now);
-                replies.reply_after_write(reply, taken);
+                let result = machine.bootstrap().recover(cluster_id, now);
+                replies.reply_after_write(reply, result);
             }
             MembershipRpcCommand::Grant {
                 to,
@@ -126,10 +109,9 @@ impl MembershipRpcRouter {
         now: Instant,
     ) {
         machine.council().replica().update(message.update, now);
-        self.surveys.insert(
-            machine.council().survey(message.asked, &message.about, now),
-            message.reply,
-        );
+
+        let number = machine.council().survey(message.asked, &message.about, now);
+        self.surveys.insert(number, message.reply);
     }
 
     /// Handles a membership RPC event from the state machine.
@@ -149,52 +131,73 @@ impl MembershipRpcRouter {
                 }
             }
             Event::Wished(from, request) => {
-                let ChangeRequest {
-                    verb, node, ticket, ..
-                } = request.clone();
-                let requester = ChangeRequester::Remote(from, request);
-                self.send_to_reconciler(
-                    QueuedChangeRequest {
-                        operation: verb,
-                        node,
-                        execute: ticket.is_some(),
-                        requester,
-                    },
-                    machine,
-                    now,
-                );
+                let queued = QueuedChangeRequest {
+                    operation: request.verb,
+                    node: request.node.clone(),
+                    execute: request.ticket.is_some(),
+                    requester: ChangeRequester::Remote(from, request),
+                };
+                self.send_to_reconciler(queued, machine, now);
             }
         }
     }
 
+    /// Queues a change request for the reconciler. If that is impossible, sends a refusal to the requester.
     fn send_to_reconciler(
         &mut self,
         queued: QueuedChangeRequest,
         machine: &mut Machine,
         now: Instant,
     ) {
-        let Err(refused) = self.reconciler.try_send(queued) else {
+        let Err(error) = self.reconciler.try_send(queued) else {
             return;
         };
-        let text = match refused {
+
+        let text = match error {
             mpsc::error::TrySendError::Full(_) => {
                 "too many membership change requests are queued: retry in a moment"
             }
             mpsc::error::TrySendError::Closed(_) => {
-                "this agent has no --server: run the command on an agent that has one, or restart this agent with \
-                 --server"
+                "this agent has no --server: run the command on an agent that has one, \
+                 or restart this agent with --server"
             }
         };
-        let granted = ChangeResult {
+        let refusal = ChangeResult {
             verdict: ChangeResultKind::Refused,
             text: text.to_owned(),
             newcomer: None,
         };
-        match refused.into_inner().requester {
-            ChangeRequester::Local(reply) => drop(reply.send(ChangeResponse::here(granted))),
+
+        match error.into_inner().requester {
+            ChangeRequester::Local(reply) => {
+                // The client may have gone.
+                reply.send(ChangeResponse::here(refusal)).ok();
+            }
             ChangeRequester::Remote(to, request) => {
-                machine.council().answer_wish(to, &request, granted, now)
+                machine.council().answer_wish(to, &request, refusal, now);
             }
         }
     }
+}
+
+/// Returns the other live members that a survey goes to: its `subjects` if it `asks_subjects`, and otherwise the servers.
+fn survey_recipients(
+    machine: &Machine,
+    subjects: &BTreeSet<NodeId>,
+    asks_subjects: bool,
+) -> BTreeSet<NodeId> {
+    let me = machine.me().id;
+
+    let mut recipients = BTreeSet::new();
+    for member in machine.membership().active() {
+        let is_asked = if asks_subjects {
+            subjects.contains(&member.id)
+        } else {
+            member.role == Role::Server
+        };
+        if is_asked && member.id != me {
+            recipients.insert(member.id);
+        }
+    }
+    recipients
 }

@@ -17,40 +17,43 @@ pub(super) async fn watch(sources: Sources, error: watch::Sender<Option<String>>
     let sources = Arc::new(sources);
     loop {
         sleep(INTERVAL).await;
-        let sources = sources.clone();
+
         // The start has already logged the warnings about these files.
-        let checked =
+        let sources = sources.clone();
+        let silent_check =
             spawn_blocking(move || with_default(NoSubscriber::new(), || check(&sources).err()));
-        let found = checked.await.unwrap_or_default();
-        if found != *error.borrow() {
-            found
-                .iter()
-                .for_each(|error| tracing::warn!(error, "the agent would fail its next start"));
-            error.send_replace(found);
+        let found = silent_check.await.unwrap_or_default();
+        if found == *error.borrow() {
+            continue;
         }
+
+        if let Some(error) = &found {
+            tracing::warn!(error, "the agent would fail its next start");
+        }
+        error.send_replace(found);
     }
 }
 
+/// Reads the files that a start needs, and returns the first error.
 fn check(sources: &Sources) -> Result<(), String> {
-    let config = sources
-        .reread()
-        .and_then(|it| it.config())
-        .map_err(|it| it.to_string())?;
-    // A pipe can be read only once.
-    let is_file = |path: &&Path| !path.exists() || path.is_file();
-    config
-        .http_token_file
-        .as_deref()
-        .filter(is_file)
-        .map(Token::read)
-        .transpose()
-        .map_err(|it| it.to_string())?;
-    config
-        .encrypt_key_file
-        .as_deref()
-        .filter(is_file)
-        .map(key_file::read)
-        .transpose()
-        .map_err(|it| it.to_string())?;
-    StateDir::check_record(&config.state_dir).map_err(|it| it.to_string())
+    let sources = sources.reread().map_err(|error| error.to_string())?;
+    let config = sources.config().map_err(|error| error.to_string())?;
+
+    if let Some(path) = &config.http_token_file
+        && can_read_again(path)
+    {
+        Token::read(path).map_err(|error| error.to_string())?;
+    }
+    if let Some(path) = &config.encrypt_key_file
+        && can_read_again(path)
+    {
+        key_file::read(path).map_err(|error| error.to_string())?;
+    }
+
+    StateDir::check_record(&config.state_dir).map_err(|error| error.to_string())
+}
+
+/// Returns false for a special file, because a pipe can be read only once.
+fn can_read_again(path: &Path) -> bool {
+    !path.exists() || path.is_file()
 }

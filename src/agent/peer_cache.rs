@@ -39,15 +39,17 @@ impl PeerAddressCache {
     /// Saves the addresses of the active members other than `me` if they have changed. Writes on a blocking thread,
     /// because the disk may be slow. A node that is alone keeps its previously cached addresses.
     pub(super) fn save_if_changed(&mut self, membership: &Membership, me: NodeId, now: Instant) {
-        self.reap();
+        self.remove_finished_writes();
         if now < self.next_write_at || !self.writes.is_empty() {
             return;
         }
+
         let others = membership.active().filter(|member| member.id != me);
         let peers: Vec<_> = others.map(|member| (member.addr, member.id)).collect();
         if peers.is_empty() || peers == self.peers {
             return;
         }
+
         self.peers.clone_from(&peers);
         let interval = if peers.len() < ENOUGH_PEERS {
             EARLY_WRITE_INTERVAL
@@ -55,18 +57,14 @@ impl PeerAddressCache {
             MIN_WRITE_INTERVAL
         };
         self.next_write_at = now + interval;
+
         let state = self.state.clone();
         self.writes.spawn_blocking(move || {
-            let addrs: Vec<_> = peers.iter().map(|(addr, _)| *addr).collect();
-            // The ids come first, because an address without one is trusted more.
-            let saved =
-                peer_ids::save(state.path(), peers.into_iter().collect()).map_err(|error| error.to_string());
-            if let Err(error) =
-                saved.and_then(|()| state.keep_peers(&addrs).map_err(|error| error.to_string()))
-            {
+            if let Err(error) = write_peers(&state, peers) {
                 tracing::warn!(
                     %error,
-                    "cannot save the members' addresses for the next start: make the state directory writable"
+                    "cannot save the members' addresses for the next start: \
+                     make the state directory writable"
                 );
             }
         });
@@ -77,7 +75,15 @@ impl PeerAddressCache {
         while self.writes.join_next().await.is_some() {}
     }
 
-    fn reap(&mut self) {
+    fn remove_finished_writes(&mut self) {
         while self.writes.try_join_next().is_some() {}
     }
+}
+
+fn write_peers(state: &StateDir, peers: Vec<(SocketAddr, NodeId)>) -> Result<(), String> {
+    let addrs: Vec<_> = peers.iter().map(|(addr, _)| *addr).collect();
+
+    // The ids come first, because an address without one is trusted more.
+    peer_ids::save(state.path(), peers.into_iter().collect()).map_err(|error| error.to_string())?;
+    state.keep_peers(&addrs).map_err(|error| error.to_string())
 }

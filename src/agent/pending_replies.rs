@@ -42,10 +42,10 @@ impl PendingReplies {
 
     pub(super) fn reply_after_keys(
         &mut self,
-        asked: KeysId,
+        query: KeysId,
         reply: oneshot::Sender<Option<Vec<MemberKeys>>>,
     ) {
-        self.keys.insert(asked, reply);
+        self.keys.insert(query, reply);
     }
 
     pub(super) fn reply_after_leave(&mut self, reply: oneshot::Sender<()>) {
@@ -69,11 +69,11 @@ impl PendingReplies {
         answer: Result<T, R>,
     ) {
         self.durable.push(Box::new(move |written| {
-            let written = written.map_err(HandleError::Unwritten);
-            send(
-                reply,
-                written.and_then(|()| answer.map_err(HandleError::Refused)),
-            );
+            let result = match written {
+                Ok(()) => answer.map_err(HandleError::Refused),
+                Err(unwritten) => Err(HandleError::Unwritten(unwritten)),
+            };
+            send(reply, result);
         }));
     }
 
@@ -89,25 +89,30 @@ impl PendingReplies {
         }
     }
 
-    pub(super) fn keys_answered(&mut self, asked: KeysId, answers: Vec<MemberKeys>) {
-        if let Some(reply) = self.keys.remove(&asked) {
+    pub(super) fn keys_answered(&mut self, query: KeysId, answers: Vec<MemberKeys>) {
+        if let Some(reply) = self.keys.remove(&query) {
             send(reply, Some(answers));
         }
     }
 
     pub(super) fn leave_announced(&mut self) {
-        self.leaves.drain(..).for_each(|reply| send(reply, ()));
+        for reply in self.leaves.drain(..) {
+            send(reply, ());
+        }
     }
 
     /// Sends the client replies that were deferred to the end of this event loop iteration. If `written` holds the
     /// result of the disk writes, also sends the replies that were waiting for those. `None` means that a write is
     /// still in progress.
     pub(super) fn flush(&mut self, written: Option<&Result<(), Unwritten>>) {
-        self.deferred.drain(..).for_each(|answer| answer());
+        for send_reply in self.deferred.drain(..) {
+            send_reply();
+        }
+
         if let Some(written) = written {
-            self.durable
-                .drain(..)
-                .for_each(|answer| answer(written.clone()));
+            for send_reply in self.durable.drain(..) {
+                send_reply(written.clone());
+            }
         }
     }
 }

@@ -59,23 +59,24 @@ impl SourceCpuUsage {
 impl CpuLimiter {
     /// Returns true if the address `from` is within its CPU time allowance, so that its request should be handled.
     pub(super) fn allow(&mut self, from: IpAddr, now: Instant) -> bool {
-        let usage = self
-            .sources
-            .get(&source_key(from))
-            .map(|usage| usage.remaining(now));
-        if usage.is_none_or(|usage| usage < BURST_ALLOWANCE) {
+        let usage = self.sources.get(&source_key(from));
+        if usage.is_none_or(|usage| usage.remaining(now) < BURST_ALLOWANCE) {
             return true;
         }
+
         self.refused += 1;
-        if self
+        let is_log_due = self
             .last_logged
-            .is_none_or(|logged| now.saturating_duration_since(logged) >= LOG_INTERVAL)
-        {
+            .is_none_or(|logged| now.saturating_duration_since(logged) >= LOG_INTERVAL);
+        if is_log_due {
             self.last_logged = Some(now);
             tracing::warn!(
-                budget = "core_milliseconds", %from, limit = BURST_ALLOWANCE.as_secs_f64() * 1000.0, refused = self.refused,
-                "a resource limit for peers and clients was reached: one remote address is using too much of the \
-                 agent's CPU time (logged at most once a minute)"
+                budget = "core_milliseconds",
+                %from,
+                limit = BURST_ALLOWANCE.as_secs_f64() * 1000.0,
+                refused = self.refused,
+                "a resource limit for peers and clients was reached: one remote address is using \
+                 too much of the agent's CPU time (logged at most once a minute)"
             );
         }
         false
@@ -88,6 +89,7 @@ impl CpuLimiter {
         if self.sources.len() >= MAX_SOURCES && !self.sources.contains_key(&from) {
             self.evict(now);
         }
+
         let usage = self.sources.entry(from).or_insert(SourceCpuUsage {
             used: Duration::ZERO,
             at: now,
@@ -98,18 +100,20 @@ impl CpuLimiter {
         };
     }
 
+    /// Makes room for another source: forgets those that are no longer charged anything, or else the lightest one.
     fn evict(&mut self, now: Instant) {
         self.sources
             .retain(|_, usage| !usage.remaining(now).is_zero());
-        let least = self
+        if self.sources.len() < MAX_SOURCES {
+            return;
+        }
+
+        let lightest = self
             .sources
             .iter()
-            .min_by_key(|(_, usage)| usage.remaining(now))
-            .map(|(from, _)| *from);
-        if self.sources.len() >= MAX_SOURCES
-            && let Some(least) = least
-        {
-            self.sources.remove(&least);
+            .min_by_key(|(_, usage)| usage.remaining(now));
+        if let Some((&source, _)) = lightest {
+            self.sources.remove(&source);
         }
     }
 
@@ -121,17 +125,18 @@ impl CpuLimiter {
 
     /// Returns the usage of the heaviest source and the duration of the longest loop iteration, for metrics.
     pub(super) fn usage(&self, now: Instant) -> [QuotaUsage; 2] {
-        let max = self
+        let heaviest = self
             .sources
             .values()
             .map(|usage| usage.remaining(now))
             .max()
             .unwrap_or_default();
         let ms = |time: Duration| usize::try_from(time.as_millis()).unwrap_or(usize::MAX);
+
         [
             QuotaUsage {
                 name: "core_milliseconds",
-                used: ms(max),
+                used: ms(heaviest),
                 limit: ms(BURST_ALLOWANCE),
                 refused: self.refused,
             },
@@ -161,8 +166,9 @@ impl CpuStopwatch {
 
 fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
-    let (secs, nanos) = (u64::try_from(time.tv_sec), u32::try_from(time.tv_nsec));
-    Duration::new(secs.unwrap_or_default(), nanos.unwrap_or_default())
+    let secs = u64::try_from(time.tv_sec).unwrap_or_default();
+    let nanos = u32::try_from(time.tv_nsec).unwrap_or_default();
+    Duration::new(secs, nanos)
 }
 
 #[cfg(test)]

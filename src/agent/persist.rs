@@ -82,11 +82,10 @@ impl StatePersister {
 
     /// Returns the time at which a failed write of the state file should be retried.
     pub(super) fn retry_deadline(&self) -> Option<Instant> {
-        let refused = self
-            .failed
-            .as_ref()
-            .filter(|_| self.is_idle() && !self.is_reset);
-        refused.map(|refused| refused.retry_at)
+        if !self.is_idle() || self.is_reset {
+            return None;
+        }
+        self.failed.as_ref().map(|failed| failed.retry_at)
     }
 
     /// Returns true if no write of the state file is in progress.
@@ -135,6 +134,7 @@ impl StatePersister {
         self.writes.ended += 1;
         self.writes.failed += u64::from(written.result.is_err());
         self.writes.took += written.took;
+
         match written.write {
             StateWrite::Save(save) => self.handle_save_result(save, written.result, machine, now),
             StateWrite::PendingReset(next) => {
@@ -148,12 +148,17 @@ impl StatePersister {
         if !self.is_idle() {
             return None;
         }
-        let unwritten = match machine.fault() {
-            _ if machine.is_durable() => None,
-            _ if self.is_reset => Some("this node is being reset".to_owned()),
-            fault => fault.map(ToString::to_string),
+
+        let outcome = if machine.is_durable() {
+            Ok(())
+        } else if self.is_reset {
+            Err(Unwritten("this node is being reset".to_owned()))
+        } else if let Some(fault) = machine.fault() {
+            Err(Unwritten(fault.to_string()))
+        } else {
+            Ok(())
         };
-        Some(unwritten.map_or(Ok(()), |why| Err(Unwritten(why))))
+        Some(outcome)
     }
 
     /// Returns the next write of the state file. A reset to a new node has priority, and nothing more is written once
@@ -162,43 +167,37 @@ impl StatePersister {
         if self.is_reset {
             return None;
         }
-        if let Some(next) = self.resets.pop() {
-            return Some(StateWrite::PendingReset(Box::new(next)));
+        if let Some(reset) = self.resets.pop() {
+            return Some(StateWrite::PendingReset(Box::new(reset)));
         }
-        let again = self
-            .failed
-            .take_if(|refused| refused.retry_at <= now)
-            .map(|refused| refused.save);
-        again
-            .or_else(|| machine.poll_save().map(Box::new))
-            .map(StateWrite::Save)
+
+        if let Some(due) = self.failed.take_if(|failed| failed.retry_at <= now) {
+            return Some(StateWrite::Save(due.save));
+        }
+
+        let save = machine.poll_save()?;
+        Some(StateWrite::Save(Box::new(save)))
     }
 
+    /// Starts `write` on a blocking thread, and stores the pending `voters recover` request with it.
     fn spawn_write(&mut self, write: StateWrite, request: Option<RecoveryRequest>) {
         let state = self.state.clone();
         self.in_flight.spawn(async move {
             let record = match &write {
                 StateWrite::Save(save) => save.record(),
-                StateWrite::PendingReset(next) => next.record.clone(),
+                StateWrite::PendingReset(reset) => reset.record.clone(),
             };
             let is_reset = matches!(write, StateWrite::PendingReset(_));
-            let began = now();
-            let written = tokio::task::spawn_blocking(move || {
-                // The request goes first, because it has no effect without the record that it belongs to.
-                recovery::store(&state, request, wall_clock())?;
-                state.keep_node(&record)?;
 
-                // The old node's votes may go only once that node has. A file that stays is reported at the next start.
-                if is_reset && let Err(error) = succession_record::remove(state.path()) {
-                    tracing::warn!("{error}");
-                }
-                Ok::<_, StateError>(())
-            })
-            .await;
-            let result = match written {
+            let began = now();
+            let task = tokio::task::spawn_blocking(move || {
+                write_files(&state, &record, request, is_reset)
+            });
+            let result = match task.await {
                 Ok(result) => result.map_err(|error| error.to_string()),
                 Err(error) => Err(error.to_string()),
             };
+
             CompletedWrite {
                 write,
                 result,
@@ -214,11 +213,12 @@ impl StatePersister {
         machine: &mut Machine,
         now: Instant,
     ) {
-        let before = machine.fault().cloned();
+        let earlier_fault = machine.fault().cloned();
+
         match result {
             Ok(()) => {
                 machine.saved(*save, now);
-                if before.is_some() && machine.fault().is_none() {
+                if earlier_fault.is_some() && machine.fault().is_none() {
                     tracing::info!(
                         "the state file was written: this agent can take part in bootstrap again"
                     );
@@ -230,10 +230,10 @@ impl StatePersister {
                     save,
                     retry_at: now + RETRY_DELAY,
                 });
+
                 // Logged once, not at every attempt.
-                if let Some(fault) = machine
-                    .fault()
-                    .filter(|fault| before.as_ref() != Some(fault))
+                if let Some(fault) = machine.fault()
+                    && earlier_fault.as_ref() != Some(fault)
                 {
                     tracing::error!("{fault}");
                 }
@@ -251,18 +251,38 @@ impl StatePersister {
     ) {
         let PendingReset { record, reply } = next;
         self.is_reset = result.is_ok();
+
         let answer = match result {
             Ok(()) => Ok(record.founding.node_id()),
             Err(why) => Err(HandleError::Unwritten(Unwritten(format!(
                 "the node was not reset: {why}"
             )))),
         };
+
         match (reply, answer) {
             (Some(reply), answer) => replies.reply_after_iteration(reply, answer),
             (None, Ok(_)) => {}
             (None, Err(why)) => tracing::error!("cannot write the new node's state file: {why}"),
         }
     }
+}
+
+/// Writes the node's record and its recovery request. After a reset, also removes the old node's succession record.
+fn write_files(
+    state: &StateDir,
+    record: &NodeRecord,
+    request: Option<RecoveryRequest>,
+    is_reset: bool,
+) -> Result<(), StateError> {
+    // The request goes first, because it has no effect without the record that it belongs to.
+    recovery::store(state, request, wall_clock())?;
+    state.keep_node(record)?;
+
+    // The old node's votes may go only once that node has. A file that stays is reported at the next start.
+    if is_reset && let Err(error) = succession_record::remove(state.path()) {
+        tracing::warn!("{error}");
+    }
+    Ok(())
 }
 
 #[expect(

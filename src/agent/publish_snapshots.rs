@@ -65,34 +65,34 @@ impl Publisher {
         reports: Vec<ProviderReport>,
         operator: LoopHooks,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
-        let refresh_at = about.started.instant;
+        let now = about.started.instant;
         let discovery = Arc::new(Discovery {
             index: about.index_base() + 1,
             providers: reports,
         });
         let first = Arc::new(Snapshot {
             notices: Arc::new(History::starting_after(about.index_base())),
-            ..snapshot(machine, &about, &discovery, None, None, refresh_at)
+            ..snapshot(machine, &about, &discovery, None, None, now)
         });
+
         let differ = SnapshotDiffer::new(&first);
-        let (snapshots, latest) = watch::channel(first);
+        let (snapshots, receiver) = watch::channel(first);
         let channels = Arc::new(LoopChannels::default());
         channels.versions.send_replace(versions(machine));
-        (
-            Self {
-                about,
-                discovery,
-                seed_listings: SeedListingTracker::default(),
-                channels,
-                server: None,
-                operator,
-                snapshots,
-                differ,
-                reasons: ReasonLog::default(),
-                refresh_at,
-            },
-            latest,
-        )
+
+        let publisher = Self {
+            about,
+            discovery,
+            seed_listings: SeedListingTracker::default(),
+            channels,
+            server: None,
+            operator,
+            snapshots,
+            differ,
+            reasons: ReasonLog::default(),
+            refresh_at: now,
+        };
+        (publisher, receiver)
     }
 
     /// Returns the time at which the event loop must wake up to publish the agent's state again.
@@ -107,18 +107,16 @@ impl Publisher {
 
     /// Publishes the other tasks' results in gossip, and reaps terminated members.
     pub(super) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
-        let (last, detach) = (
-            self.snapshots.borrow().clone(),
-            *self.channels.detach.borrow(),
-        );
+        let last = self.snapshots.borrow().clone();
+
+        let detach = *self.channels.detach.borrow();
         let checks = endpoint_check::encode(&self.channels.endpoint_checks.borrow());
-        machine.set_tags(
-            [
-                (ReservedTag::Detach, detach),
-                (ReservedTag::Checks, checks.as_deref()),
-            ],
-            now,
-        );
+        let tags = [
+            (ReservedTag::Detach, detach),
+            (ReservedTag::Checks, checks.as_deref()),
+        ];
+        machine.set_tags(tags, now);
+
         machine.request_succession(*self.channels.succession_request.borrow());
         self.operator
             .announce(machine, self.server.as_deref(), &last.encryption, now);
@@ -164,20 +162,20 @@ impl Publisher {
 
     /// Returns the seeds from all providers, each labelled with its provider.
     pub(super) fn seeds(&self) -> Vec<Seed> {
-        let seeds = (1..)
-            .zip(&self.discovery.providers)
-            .flat_map(|(number, report)| {
-                let by: Arc<str> = format!(
-                    "provider {}, number {number} of `chronik-agent discovery`",
-                    report.provider
-                )
-                .into();
-                report.addrs.iter().map(move |addr| Seed {
+        let mut seeds = Vec::new();
+        for (number, report) in (1..).zip(&self.discovery.providers) {
+            let label: Arc<str> = Arc::from(format!(
+                "provider {}, number {number} of `chronik-agent discovery`",
+                report.provider
+            ));
+            for addr in &report.addrs {
+                seeds.push(Seed {
                     addr: *addr,
-                    by: by.clone(),
-                })
-            });
-        seeds.collect()
+                    by: label.clone(),
+                });
+            }
+        }
+        seeds
     }
 
     /// Returns how current each of the seeds is.
@@ -199,11 +197,11 @@ impl Publisher {
 
     /// Stores the latest observation of the local server.
     pub(super) fn update_server(&mut self, latest: PolledServerStatus, now: Instant) {
-        if self
+        let has_changed = self
             .server
             .as_ref()
-            .is_none_or(|last| last.index != latest.index)
-        {
+            .is_none_or(|last| last.index != latest.index);
+        if has_changed {
             self.refresh(now);
         }
         self.server = Some(Arc::new(latest));
@@ -246,45 +244,39 @@ impl Publisher {
     pub(super) fn publish(
         &mut self,
         machine: &Machine,
-        (quotas, writes): (Vec<QuotaUsage>, StateWriteStats),
+        mut quotas: Vec<QuotaUsage>,
+        writes: StateWriteStats,
         leave_by: Option<Instant>,
         now: Instant,
     ) {
         self.refresh_at = now + REFRESH_INTERVAL;
-        let quotas = [quotas, dial_usage(machine.gossip().dial_use())].concat();
+
+        quotas.extend(dial_usage(machine.gossip().dial_use()));
         let last = self.snapshots.borrow().clone();
+        let server = self.server.clone();
         let mut next = Snapshot {
             budgets: quotas,
             writes,
             notices: last.notices.clone(),
-            ..snapshot(
-                machine,
-                &self.about,
-                &self.discovery,
-                self.server.clone(),
-                leave_by,
-                now,
-            )
+            ..snapshot(machine, &self.about, &self.discovery, server, leave_by, now)
         };
+
+        // Log the new notices, and add them to the history.
         let Assessment {
             status,
-            notices,
-            has_changed,
+            notices: operator_notices,
+            has_changed: has_assessment_changed,
         } = self.operator.assess(&next, now);
-        let started = self.about.started;
-        for notice in self
-            .differ
-            .diff(&last, &next, &status)
-            .into_iter()
-            .chain(notices)
-        {
+        let mut notices = self.differ.diff(&last, &next, &status);
+        notices.extend(operator_notices);
+        for notice in notices {
             if !notice.is_past {
-                notice.log(
-                    &humantime::format_rfc3339_seconds(started.wall_at(notice.since)).to_string(),
-                );
+                let since = self.about.started.wall_at(notice.since);
+                notice.log(&humantime::format_rfc3339_seconds(since).to_string());
             }
             Arc::make_mut(&mut next.notices).add(notice);
         }
+
         let next = Arc::new(next);
         if last.membership.index != next.membership.index {
             self.channels.versions.send_replace(versions(machine));
@@ -292,30 +284,37 @@ impl Publisher {
         }
         self.operator.log_findings(&status, now);
         self.reasons.update(&next, now);
-        let has_changed = has_changed
-            || last.membership.index != next.membership.index
-            || last.quorum.index != next.quorum.index
-            || last.founding.index != next.founding.index
-            || last.discovery.index != next.discovery.index
-            || last.notices.last() != next.notices.last()
-            || server_index(&last) != server_index(&next)
-            || last.joined != next.joined
-            || last.leaving != next.leaving;
+
         // A reader that waits for a change is not woken for a refresh.
+        let wakes_readers = has_assessment_changed || has_changed(&last, &next);
         self.snapshots.send_if_modified(|current| {
             *current = next;
-            has_changed
+            wakes_readers
         });
         self.operator.publish_status(&self.about);
     }
 }
 
+/// Returns true if `next` is more than a periodic refresh of `last`.
+fn has_changed(last: &Snapshot, next: &Snapshot) -> bool {
+    last.membership.index != next.membership.index
+        || last.quorum.index != next.quorum.index
+        || last.founding.index != next.founding.index
+        || last.discovery.index != next.discovery.index
+        || last.notices.last() != next.notices.last()
+        || server_index(last) != server_index(next)
+        || last.joined != next.joined
+        || last.leaving != next.leaving
+}
+
+/// Returns the agent version of each member that reports one.
 fn versions(machine: &Machine) -> Arc<MemberVersions> {
     let ids = machine.membership().members.keys();
-    Arc::new(
-        ids.filter_map(|id| Some((*id, machine.gossip().agent_version(*id)?.clone())))
-            .collect(),
-    )
+    let versions = ids.filter_map(|id| {
+        let version = machine.gossip().agent_version(*id)?;
+        Some((*id, version.clone()))
+    });
+    Arc::new(versions.collect())
 }
 
 fn server_index(snapshot: &Snapshot) -> Option<u64> {
@@ -349,45 +348,41 @@ fn snapshot(
     }
 }
 
-fn dial_usage(
-    DialStats {
-        in_flight,
-        waiting,
-        given_up,
-    }: DialStats,
-) -> Vec<QuotaUsage> {
-    let (max, waits) = (DialStats::MAX_IN_FLIGHT, DialStats::MAX_WAITING);
-    let under_way = QuotaUsage {
+/// Describes the limits on outgoing TCP requests as quotas, for the metrics.
+fn dial_usage(stats: DialStats) -> [QuotaUsage; 2] {
+    let in_flight = QuotaUsage {
         name: "dials",
-        used: in_flight,
-        limit: max,
+        used: stats.in_flight,
+        limit: DialStats::MAX_IN_FLIGHT,
         refused: 0,
     };
-    vec![
-        under_way,
-        QuotaUsage {
-            name: "dials_waiting",
-            used: waiting,
-            limit: waits,
-            refused: given_up,
-        },
-    ]
+    let waiting = QuotaUsage {
+        name: "dials_waiting",
+        used: stats.waiting,
+        limit: DialStats::MAX_WAITING,
+        refused: stats.given_up,
+    };
+    [in_flight, waiting]
 }
 
 /// Logs at debug level each member that is new or has restarted or has a new status. The events reported to operators
 /// summarise the same changes.
 fn log_changes(before: &Membership, after: &Membership) {
     for (id, member) in &after.members {
-        let before = before.members.get(id);
-        let (name, addr, status) = (&member.name, member.addr, member.status);
-        match before {
-            Some(before) if before.status == status && before.epoch == member.epoch => {}
-            Some(before) => {
-                tracing::debug!(target: MEMBERS_LOG_TARGET, %name, %id, %addr, %status, was = %before.status, "member")
-            }
-            None => {
-                tracing::debug!(target: MEMBERS_LOG_TARGET, %name, %id, %addr, %status, "member")
-            }
+        let name = &member.name;
+        let addr = member.addr;
+        let status = member.status;
+
+        let Some(known) = before.members.get(id) else {
+            tracing::debug!(target: MEMBERS_LOG_TARGET, %name, %id, %addr, %status, "member");
+            continue;
+        };
+        if known.status != status || known.epoch != member.epoch {
+            tracing::debug!(
+                target: MEMBERS_LOG_TARGET,
+                %name, %id, %addr, %status, was = %known.status,
+                "member"
+            );
         }
     }
 }

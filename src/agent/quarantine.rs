@@ -1,4 +1,5 @@
-//! Keeps state that has woken up in another place away from its cluster until it is known to have been moved.
+//! Keeps an agent whose state was last used in another place away from its cluster, until that state is known to have been
+//! moved and not copied.
 //!
 //! An agent in quarantine leaves its stored identity untouched. It runs under a temporary id, and gossips under a derived
 //! cluster name, so it meets only other copies. It restarts in place when the verdict changes.
@@ -8,6 +9,7 @@ mod search;
 
 use std::{
     collections::BTreeMap,
+    io,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
@@ -47,7 +49,7 @@ const GRACE: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The state directory at startup, and the place in which it has woken up.
+/// The recorded and the current location of the state directory at startup.
 pub(super) struct Arrival {
     record: LocationRecord,
     here: Location,
@@ -64,6 +66,7 @@ pub(super) enum Clearance {
         record: Box<LocationRecord>,
         is_copy: bool,
     },
+    /// In quarantine, because the stored state may be a copy.
     Held(Box<Quarantine>),
 }
 
@@ -72,44 +75,41 @@ impl Arrival {
     pub(super) fn read(
         state: &StateDir,
         config: &Config,
-        (addr, interfaces): (SocketAddr, &[InterfaceAddr]),
+        addr: SocketAddr,
+        interfaces: &[InterfaceAddr],
         unix_ms: u64,
     ) -> Result<Self, StateError> {
-        let (dir, own_ips) = (
-            &config.state_dir,
-            interfaces.iter().map(|it| it.ip).collect::<Vec<_>>(),
-        );
-        let here = Location::current(
-            config,
-            addr,
-            core_settings::metadata(config, addr).endpoints,
-            &own_ips,
-        );
+        let dir = &config.state_dir;
+        let own_ips: Vec<_> = interfaces.iter().map(|interface| interface.ip).collect();
+        let endpoints = core_settings::metadata(config, addr).endpoints;
+        let here = Location::current(config, addr, endpoints, &own_ips);
+
+        // The files move before the next step is stored, so that a crash in between repeats this one.
         let mut stored = LocationRecord::read(dir);
-        if let Some(Step::Renew { adopt }) = stored.as_ref().and_then(|it| it.step.clone()) {
-            let next = stored.insert(LocationRecord::new(
-                here.clone(),
-                Some(Step::Join { adopt }),
-            ));
-            files::move_identity_aside(dir, unix_ms)
-                .and_then(|()| next.write(dir))
-                .map_err(|error| StateError::Io {
-                    path: dir.clone(),
-                    action: "write to it",
-                    error,
-                })?;
+        if let Some(record) = &stored
+            && let Some(Step::Renew { adopt }) = record.step
+        {
+            let next = LocationRecord::new(here.clone(), Some(Step::Join { adopt }));
+            files::move_identity_aside(dir, unix_ms).map_err(|error| write_error(dir, error))?;
+            next.write(dir).map_err(|error| write_error(dir, error))?;
+            stored = Some(next);
         }
+
         let node = state.node().ok().flatten();
-        let record = stored.unwrap_or_else(|| {
-            let earlier = node.as_ref().filter(|_| state.locations().is_recorded());
-            let home = earlier.and_then(|node| Location::infer(&node.founding, &here));
-            LocationRecord::new(home.unwrap_or_else(|| here.clone()), None)
-        });
+        let record = match stored {
+            Some(record) => record,
+            None => {
+                let home = infer_home(state, node.as_ref(), &here).unwrap_or_else(|| here.clone());
+                LocationRecord::new(home, None)
+            }
+        };
+
+        let displaced = if record.belongs_at(&here) { None } else { node };
         Ok(Self {
-            displaced: node.filter(|_| !record.belongs_at(&here)),
             record,
             here,
             own_ips,
+            displaced,
         })
     }
 
@@ -117,8 +117,8 @@ impl Arrival {
         self.displaced.is_some()
     }
 
-    /// Searches for the original of displaced state, which takes a few seconds.
-    pub(super) async fn clear(
+    /// Decides how the agent may start. For displaced state, this searches for the original, which takes a few seconds.
+    pub(super) async fn decide(
         self,
         state: &StateDir,
         config: &Config,
@@ -130,38 +130,40 @@ impl Arrival {
             own_ips,
             displaced,
         } = self;
-        let step = record.step.clone().filter(|_| !record.awaits_exec());
-        let (settled, has_moved) = (
-            Box::new(LocationRecord::new(here.clone(), step)),
-            state.locations().has_moved(),
-        );
-        let key = NodeKey::new(&Zeroizing::new(rng.random()));
-        let is_dispensable = displaced
-            .as_ref()
-            .is_some_and(|node| node.founding.afresh(key.clone()).is_some());
-        let Some(node) = displaced.filter(|_| !(is_dispensable && has_moved)) else {
+
+        // A node that starts freely makes this place its home. Only a quarantine can wait for `exec`.
+        let remaining_step = if record.awaits_exec() {
+            None
+        } else {
+            record.step.clone()
+        };
+        let record_here = Box::new(LocationRecord::new(here.clone(), remaining_step));
+        let is_other_directory = state.locations().has_moved();
+        let temporary_key = NodeKey::new(&Zeroizing::new(rng.random()));
+
+        let Some(node) = displaced else {
             return Ok(Clearance::Free {
-                record: settled,
-                is_copy: has_moved,
+                record: record_here,
+                is_copy: is_other_directory,
             });
         };
-        let keyring = config
-            .encrypt_key_file
-            .as_deref()
-            .map(key_file::read)
-            .transpose()?;
-        let encryption = keyring.map(|keyring| Encryption {
-            keyring,
-            boot: rng.random(),
-        });
-        let cluster = node
-            .founding
-            .cluster_name
-            .clone()
-            .unwrap_or_else(|| config.cluster.clone());
+
+        // A node on which no cluster depends can simply take a new id, so it is never held back.
+        let is_dispensable = node.founding.afresh(temporary_key.clone()).is_some();
+        if is_dispensable && is_other_directory {
+            return Ok(Clearance::Free {
+                record: record_here,
+                is_copy: true,
+            });
+        }
+
+        // Search under the stored cluster name, which is the one that the original uses.
+        let encryption = load_encryption(config, &mut rng)?;
+        let stored_name = node.founding.cluster_name.clone();
+        let cluster = stored_name.unwrap_or_else(|| config.cluster.clone());
         let is_quick = is_dispensable || record.home.is_same_pod(&here);
         let mut search = Search {
-            query: MemberQuery::new(cluster, encryption, key.id(), here.addr),
+            query: MemberQuery::new(cluster, encryption, temporary_key.id(), here.addr),
             node,
             home: record.home.clone(),
             here,
@@ -171,45 +173,30 @@ impl Arrival {
             answers: BTreeMap::new(),
             listed_alive_since: None,
         };
-        let began = now();
-        let seeds = if is_quick {
-            Some(Vec::new())
-        } else {
-            poll_seeds(config).await
-        };
-        let verdict = loop {
-            let (findings, verdict) =
-                rule::judge(record.findings, search.run(seeds.as_deref()).await);
-            record.findings = findings;
-            let may_change =
-                verdict == Verdict::ListedAlive || verdict == Verdict::Moved && !is_quick;
-            if !may_change || began.elapsed() >= GRACE {
-                break verdict;
-            }
-            sleep(RETRY_INTERVAL).await;
-        };
+        let verdict = search_at_startup(&mut search, &mut record, config, is_quick).await;
+
         if is_dispensable {
             return Ok(Clearance::Free {
-                record: settled,
+                record: record_here,
                 is_copy: verdict == Verdict::Copied,
             });
         }
         if verdict == Verdict::Moved && !record.awaits_exec() {
-            tracing::info!(from = %record.home, "the state was moved here, and no original was found");
+            tracing::info!(
+                from = %record.home,
+                "the state was moved here, and no original was found"
+            );
             return Ok(Clearance::Free {
-                record: settled,
+                record: record_here,
                 is_copy: false,
             });
         }
-        let failed = |error| StateError::Io {
-            path: config.state_dir.clone(),
-            action: "write to it",
-            error,
-        };
-        record.write(&config.state_dir).map_err(failed)?;
-        Ok(Clearance::Held(Box::new(Quarantine::new(
-            search, record, verdict,
-        ))))
+
+        // The findings must outlast a restart, because an original that falls silent may only be rebooting.
+        let dir = &config.state_dir;
+        record.write(dir).map_err(|error| write_error(dir, error))?;
+        let quarantine = Quarantine::new(search, record, verdict);
+        Ok(Clearance::Held(Box::new(quarantine)))
     }
 }
 
@@ -238,27 +225,89 @@ impl Clearance {
             Self::Held(quarantine) => Box::pin(quarantine.run(handle, configuration)).await,
             Self::Free { record, .. } => {
                 let state_dir = configuration.now().config.state_dir.clone();
-                join(record, handle, state_dir).await;
+                complete_join_step(record, handle, state_dir).await;
             }
         }
     }
 }
 
 /// Stores the location of a node that runs. A failure is only logged, because the node does not depend on it.
-pub(super) fn settle(record: &LocationRecord, state_dir: &Path) {
+pub(super) fn store_location(record: &LocationRecord, state_dir: &Path) {
     if let Err(error) = record.write(state_dir) {
         tracing::warn!(
             %error,
-            "cannot record the state directory's location; a copy of it will not be recognised at startup"
+            "cannot record the state directory's location; a copy of it will not be \
+             recognised at startup"
         );
     }
 }
 
-async fn join(mut record: Box<LocationRecord>, handle: Handle, state_dir: PathBuf) {
+/// Infers where a node ran before, if it has no location record but its directory has a recorded fingerprint.
+fn infer_home(state: &StateDir, node: Option<&NodeRecord>, here: &Location) -> Option<Location> {
+    let node = node?;
+    if !state.locations().is_recorded() {
+        return None;
+    }
+    Location::infer(&node.founding, here)
+}
+
+/// Returns the gossip encryption for the search, or `None` without a key file.
+fn load_encryption(config: &Config, rng: &mut StdRng) -> Result<Option<Encryption>, AgentError> {
+    let Some(path) = &config.encrypt_key_file else {
+        return Ok(None);
+    };
+    let keyring = key_file::read(path)?;
+    Ok(Some(Encryption {
+        keyring,
+        boot: rng.random(),
+    }))
+}
+
+/// Repeats the search while its verdict may still change, for up to [`GRACE`], and adds the findings to `record`. A
+/// search that `is_quick` polls no provider, and concludes a move at once.
+async fn search_at_startup(
+    search: &mut Search,
+    record: &mut LocationRecord,
+    config: &Config,
+    is_quick: bool,
+) -> Verdict {
+    let began = now();
+    let seeds = if is_quick {
+        Some(Vec::new())
+    } else {
+        poll_seeds(config).await
+    };
+
+    loop {
+        let evidence = search.run(seeds.as_deref()).await;
+        let (findings, verdict) = rule::judge(record.findings, evidence);
+        record.findings = findings;
+
+        let original_may_appear = verdict == Verdict::Moved && !is_quick;
+        let may_change = verdict == Verdict::ListedAlive || original_may_appear;
+        if !may_change || began.elapsed() >= GRACE {
+            return verdict;
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn write_error(state_dir: &Path, error: io::Error) -> StateError {
+    StateError::Io {
+        path: state_dir.to_owned(),
+        action: "write to it",
+        error,
+    }
+}
+
+/// Carries out a pending [`Step::Join`]: waits until the former copy has a cluster, and then clears the step on disk.
+async fn complete_join_step(mut record: Box<LocationRecord>, handle: Handle, state_dir: PathBuf) {
     let Some(Step::Join { adopt }) = record.step.take() else {
         return;
     };
+
     while handle.snapshot().founding.cluster.is_none() {
+        // A detached copy adopts the cluster that was made from its data, with itself as the only voter.
         if let Some(cluster_id) = adopt {
             let voters = vec![VoterRef::Id(handle.snapshot().about.id).into()];
             let report = EstablishedReport {
@@ -274,29 +323,32 @@ async fn join(mut record: Box<LocationRecord>, handle: Handle, state_dir: PathBu
         }
         sleep(RETRY_INTERVAL).await;
     }
-    tokio::task::spawn_blocking(move || settle(&record, &state_dir))
+
+    tokio::task::spawn_blocking(move || store_location(&record, &state_dir))
         .await
         .ok();
 }
 
 /// Polls every provider once. Returns `None` if there are providers, but none lists a seed.
 async fn poll_seeds(config: &Config) -> Option<Vec<SocketAddr>> {
-    let mut polls = Vec::new();
     let reach = seed_polling::reach(config);
+    let mut polls = Vec::new();
     for spec in &config.retry_join {
         let provider = spec.connect_within(reach, DEFAULT_GOSSIP_PORT).ok()?;
-        polls.push(async move {
-            timeout(PROVIDER_TIMEOUT, provider.discover())
-                .await
-                .ok()?
-                .ok()
-        });
+        polls.push(async move { timeout(PROVIDER_TIMEOUT, provider.discover()).await });
     }
-    let seeds: Vec<_> = join_all(polls)
-        .await
-        .into_iter()
-        .flatten()
-        .flat_map(|seeds| seeds.addrs)
-        .collect();
-    (config.retry_join.is_empty() || !seeds.is_empty()).then_some(seeds)
+
+    let mut seeds = Vec::new();
+    for result in join_all(polls).await {
+        // A provider that fails or times out lists nothing.
+        if let Ok(Ok(listed)) = result {
+            seeds.extend(listed.addrs);
+        }
+    }
+
+    let has_providers = !config.retry_join.is_empty();
+    if has_providers && seeds.is_empty() {
+        return None;
+    }
+    Some(seeds)
 }

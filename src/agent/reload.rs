@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
 use super::{core_settings, error::AgentError, next_start};
 use crate::{
@@ -56,23 +56,17 @@ impl ConfigReloader {
         let (configuration, active, requests) = LiveConfig::new(Arc::new(config), token);
         let sighup =
             SighupListener::catch("run `chronik-agent config reload` to reload the --config file");
-        let LiveConfig {
-            is_rejected,
-            start_error,
-            ..
-        } = configuration.clone();
-        Ok((
-            Self {
-                sources,
-                levels,
-                active,
-                requests,
-                sighup,
-                is_rejected,
-                start_error,
-            },
-            configuration,
-        ))
+
+        let reloader = Self {
+            sources,
+            levels,
+            active,
+            requests,
+            sighup,
+            is_rejected: configuration.is_rejected.clone(),
+            start_error: configuration.start_error.clone(),
+        };
+        Ok((reloader, configuration))
     }
 
     /// Applies each reload or override request to the agent behind `handle`.
@@ -81,95 +75,110 @@ impl ConfigReloader {
             self.sources.clone(),
             self.start_error.clone(),
         ));
+
         loop {
             let (update, reply) = tokio::select! {
                 never = &mut file_check => match never {},
-                () = self.sighup.next() => (ConfigUpdate::Reading, None),
+                () = self.sighup.next() => (ConfigUpdate::reload(), None),
                 Some((update, reply)) = self.requests.recv() => (update, Some(reply)),
             };
-            let is_reload = matches!(update, ConfigUpdate::Reading);
-            let changed = self.change(update, handle).await;
+
+            let is_reload = update.is_reload();
+            let result = self.apply(update, handle).await;
             if is_reload {
-                self.is_rejected.send_replace(changed.is_err());
+                self.is_rejected.send_replace(result.is_err());
             }
-            log_result(&changed);
-            // The client may have gone.
-            reply.map(|reply: oneshot::Sender<ConfigUpdateResult>| reply.send(changed).ok());
+
+            log_result(&result);
+            if let Some(reply) = reply {
+                // The client may have gone.
+                reply.send(result).ok();
+            }
         }
     }
 
-    async fn change(&mut self, update: ConfigUpdate, handle: &Handle) -> ConfigUpdateResult {
-        let (sources, before) = (self.sources.clone(), self.active.borrow().clone());
-        let is_reload = matches!(update, ConfigUpdate::Reading);
-        let used = before.config.clone();
+    /// Validates `update` and puts it into effect. Returns the settings that have changed.
+    async fn apply(&mut self, update: ConfigUpdate, handle: &Handle) -> ConfigUpdateResult {
+        let before = self.active.borrow().clone();
+        let is_reload = update.is_reload();
+
         // Disk I/O may be slow, so it runs on a blocking thread.
-        let checked = tokio::task::spawn_blocking(move || validate_change(&used, &sources, update));
-        let checked = checked.await.map_err(|error| error.to_string())??;
+        let sources = self.sources.clone();
+        let current = before.config.clone();
+        let validation =
+            tokio::task::spawn_blocking(move || validate_change(&current, &sources, update));
         let ValidatedConfigChange {
             sources,
             config,
             token,
             mut changes,
-        } = checked;
-        let announced = core_settings::metadata(&config, handle.snapshot().about.advertised);
-        let announced = handle.announce(announced.endpoints, announced.tags).await;
+        } = validation.await.map_err(|error| error.to_string())??;
+
+        // This is the last step that can fail, so it comes before any other change.
+        let metadata = core_settings::metadata(&config, handle.snapshot().about.advertised);
+        let announced = handle.announce(metadata.endpoints, metadata.tags).await;
         announced
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string())?;
-        if token
-            .as_ref()
-            .zip(before.token.as_ref())
-            .is_some_and(|(new, old)| !new.is_same_as(old))
+            .map_err(|stopped| stopped.to_string())?
+            .map_err(|too_large| too_large.to_string())?;
+
+        if let Some(new) = &token
+            && let Some(old) = &before.token
+            && !new.is_same_as(old)
         {
             tracing::info!("replaced the API token");
         }
         self.levels.set(&config.log_level);
         self.sources = sources;
+
         let waiting = changes
             .iter()
             .filter(|change| change.waits)
             .cloned()
             .collect();
-        let readings = before.readings + u64::from(is_reload);
         self.active.send_replace(Arc::new(ActiveConfig {
             config: Arc::new(config),
             token,
             waiting,
-            readings,
+            readings: before.readings + u64::from(is_reload),
         }));
+
         // Report changes that need a restart only for a reload, not for a run-time override.
-        changes.retain(|change| is_reload || !change.waits);
+        if !is_reload {
+            changes.retain(|change| !change.waits);
+        }
         Ok(changes)
     }
 }
 
 /// Builds the new configuration and validates it, including its token file, key file and providers, as at startup.
 fn validate_change(
-    used: &Config,
+    current: &Config,
     sources: &Sources,
     update: ConfigUpdate,
 ) -> Result<ValidatedConfigChange, String> {
-    let sources = match update {
-        ConfigUpdate::Reading => sources.reread(),
-        ConfigUpdate::Saying { tags, log_level } => sources.say(tags, log_level.as_deref()),
+    let sources = update
+        .apply_to(sources)
+        .map_err(|error| error.to_string())?;
+    let requested = sources.config().map_err(|error| error.to_string())?;
+    let (config, changes) = current
+        .follow(&requested)
+        .map_err(|error| error.to_string())?;
+
+    let token = match &config.http_token_file {
+        Some(path) => Some(Token::read(path).map_err(|error| error.to_string())?),
+        None => None,
     };
-    let sources = sources.map_err(|error| error.to_string())?;
-    let next = sources.config().map_err(|error| error.to_string())?;
-    let (config, changes) = used.follow(&next).map_err(|error| error.to_string())?;
-    let token = config
-        .http_token_file
-        .as_deref()
-        .map(Token::read)
-        .transpose();
-    let token = token.map_err(|error| error.to_string())?;
+
+    // The providers and the keys are only tried here. Their own tasks load them.
     let reach = super::seed_polling::reach(&config);
     for spec in &config.retry_join {
-        let ready = spec.connect_within(reach, DEFAULT_GOSSIP_PORT);
-        ready.map_err(|error| format!("--retry-join {spec}: {error}"))?;
+        spec.connect_within(reach, DEFAULT_GOSSIP_PORT)
+            .map_err(|error| format!("--retry-join {spec}: {error}"))?;
     }
     if let Some(path) = &config.encrypt_key_file {
         key_file::read(path).map_err(|error| error.to_string())?;
     }
+
     Ok(ValidatedConfigChange {
         sources,
         config,
@@ -179,8 +188,8 @@ fn validate_change(
 }
 
 /// Logs one line per change, or the error.
-fn log_result(changed: &ConfigUpdateResult) {
-    match changed {
+fn log_result(result: &ConfigUpdateResult) {
+    match result {
         Ok(changes) if changes.is_empty() => {
             tracing::info!("reloaded the configuration: no setting has changed")
         }

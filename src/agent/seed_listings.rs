@@ -23,30 +23,32 @@ impl SeedListingTracker {
             let Some(answered) = report.answered else {
                 continue;
             };
+
             // The result may describe any moment of the poll.
-            let began = report
+            let poll_began = report
                 .took
                 .and_then(|took| answered.checked_sub(took))
                 .unwrap_or(answered);
-            let keeps_earlier =
+            let repeats_earlier_seeds =
                 report.error.is_some() || ProviderReport::is_partial(&report.warnings);
+
             for addr in &report.addrs {
-                let at = before
-                    .get(addr)
-                    .copied()
-                    .filter(|_| keeps_earlier)
-                    .unwrap_or(began);
-                self.listed_at
-                    .entry(*addr)
-                    .and_modify(|known| *known = at.max(*known))
-                    .or_insert(at);
+                let listed_at = match before.get(addr) {
+                    Some(earlier) if repeats_earlier_seeds => *earlier,
+                    Some(_) | None => poll_began,
+                };
+                // If several providers list a seed, the latest time counts.
+                let latest = self.listed_at.entry(*addr).or_insert(listed_at);
+                *latest = listed_at.max(*latest);
             }
         }
-        let finds_all =
-            |it: &ProviderReport| it.answered.is_none() || !MANUAL_PROVIDERS.contains(&it.provider);
+
+        let finds_all_hosts = reports.iter().any(|report| {
+            report.answered.is_none() || !MANUAL_PROVIDERS.contains(&report.provider)
+        });
         SeedListings {
             listed_at: self.listed_at.clone(),
-            finds_all_hosts: reports.iter().any(finds_all),
+            finds_all_hosts,
         }
     }
 }

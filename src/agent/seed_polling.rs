@@ -19,17 +19,18 @@ pub(super) fn create_pollers(
     bound: SocketAddr,
     rng: &mut StdRng,
 ) -> Result<Vec<ProviderPoller>, SpecError> {
-    let poller = |(position, spec): (usize, &chronik_providers::Spec)| {
+    let mut pollers = Vec::new();
+    for (position, spec) in config.retry_join.iter().enumerate() {
         let provider = spec.connect_within(Reach::of(bound), DEFAULT_GOSSIP_PORT)?;
-        Ok(ProviderPoller::new(
+        pollers.push(ProviderPoller::new(
             position,
             spec.provider(),
             spec.to_string(),
             provider,
             rng.next_u64(),
-        ))
-    };
-    config.retry_join.iter().enumerate().map(poller).collect()
+        ));
+    }
+    Ok(pollers)
 }
 
 /// Returns the address families that the gossip socket reaches, if it is bound now. On an IPv6-only host, they differ from
@@ -47,21 +48,24 @@ pub(super) async fn poll_providers(
     handle: Handle,
     updates: mpsc::Sender<Update>,
 ) {
-    let mut readings = configuration.now().readings;
+    let mut load_count = configuration.now().readings;
     loop {
         let mut tasks = JoinSet::new();
-        for poller in pollers.drain(..) {
+        for poller in pollers {
             tasks.spawn(poller.run(handle.clone(), updates.clone()));
         }
-        let mut next = loop {
+
+        // Let them run until a reload provides their replacements. One that ends means that the agent has stopped.
+        pollers = loop {
             tokio::select! {
                 Some(_) = tasks.join_next() => return,
-                () = configuration.wait_for_reload(readings) => {}
+                () = configuration.wait_for_reload(load_count) => {}
             }
-            let now = configuration.now();
-            readings = now.readings;
-            match create_pollers(&now.config, handle.snapshot().about.bound, &mut rng) {
-                Ok(next) => break next,
+
+            let active = configuration.now();
+            load_count = active.readings;
+            match create_pollers(&active.config, handle.snapshot().about.bound, &mut rng) {
+                Ok(replacements) => break replacements,
                 // Unlikely: the reload validated these specs a moment ago.
                 Err(error) => {
                     tracing::error!(
@@ -71,16 +75,15 @@ pub(super) async fn poll_providers(
             }
         };
         tasks.shutdown().await;
-        let known = handle.snapshot().discovery.clone();
-        next.iter_mut()
-            .for_each(|poller| poller.restore_report(&known.providers));
-        if handle
-            .set_providers(next.iter().map(ProviderPoller::report).collect())
-            .await
-            .is_err()
-        {
+
+        // A provider that the reload has kept also keeps its seeds.
+        let discovery = handle.snapshot().discovery.clone();
+        for poller in &mut pollers {
+            poller.restore_report(&discovery.providers);
+        }
+        let reports = pollers.iter().map(ProviderPoller::report).collect();
+        if handle.set_providers(reports).await.is_err() {
             return;
         }
-        pollers = next;
     }
 }

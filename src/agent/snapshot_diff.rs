@@ -12,14 +12,14 @@ use chronik_core::{
     membership::{Member, MemberStatus, Membership, ReservedTag},
     node::{NodeId, TagKey},
     quorum::{Missing, Quorum, QuorumStatus},
-    status::{Code, Progress, ServerStatus, Status},
+    status::{Code, Problem, Progress, ServerStatus, Status},
 };
 
 use super::datacenter_notices::DatacenterOutages;
 use crate::{
-    notice::{self, Event, Subject, Tally},
+    notice::{self, Event, EventTemplate, Subject, Tally},
     os::kubernetes,
-    snapshot::{Discovery, LostVoters, ProviderReport, Snapshot},
+    snapshot::{Discovery, LostVoters, Snapshot},
 };
 
 /// Debounce delay before membership and quorum changes are logged as events. Members on one host or network fail within
@@ -89,90 +89,96 @@ impl SnapshotDiffer {
 
     /// Returns a notice for each voter that has lost its data, once the planner has said what can be done.
     fn data_loss_notices(&mut self, next: &Snapshot, status: &Status) -> Vec<Event> {
-        let (before, now) = (std::mem::take(&mut self.data_lost), next.taken);
-        let lost = status
-            .voters
-            .iter()
-            .filter(|voter| voter.server == ServerStatus::DataLost);
-        let notices = lost.filter_map(|voter| {
-            let member = next.membership.members.get(&voter.id?)?;
-            let due = before
-                .get(&member.id)
-                .copied()
-                .unwrap_or(Some(now + ADVICE_TIMEOUT));
-            let due = self.data_lost.entry(member.id).or_insert(due);
-            let problem = status
-                .problems
-                .iter()
-                .find(|it| it.code == Code::DataLost && it.node.as_ref() == Some(&voter.name))?;
-            // An automatic repair may be over within seconds.
-            let is_repair_off = status
-                .problems
-                .iter()
-                .any(|it| matches!(it.code, Code::RepairOff | Code::Maintenance));
-            let awaits_leader = next.server.is_some() && status.failures_tolerated.is_none();
-            let may_wait = (is_repair_off || awaits_leader)
-                && problem.next.is_none()
-                && problem.advice.len() == 1;
-            due.take_if(|due| *due <= now || !may_wait)?;
-            let fix = [(
-                "fix",
-                kubernetes::platform()
-                    .describe(&problem.advice)
-                    .unwrap_or_default(),
-            )];
-            Some(Event::new(
+        let now = next.taken;
+        // The map is rebuilt, so that a voter that has data again is forgotten.
+        let before = std::mem::take(&mut self.data_lost);
+
+        let mut notices = Vec::new();
+        for voter in &status.voters {
+            if voter.server != ServerStatus::DataLost {
+                continue;
+            }
+            let Some(member) = voter.id.and_then(|id| next.membership.members.get(&id)) else {
+                continue;
+            };
+
+            let known = before.get(&member.id).copied();
+            let log_by = self
+                .data_lost
+                .entry(member.id)
+                .or_insert(known.unwrap_or(Some(now + ADVICE_TIMEOUT)));
+            let Some(deadline) = *log_by else {
+                // It has been logged.
+                continue;
+            };
+
+            let problem = status.problems.iter().find(|problem| {
+                problem.code == Code::DataLost && problem.node.as_ref() == Some(&voter.name)
+            });
+            let Some(problem) = problem else {
+                continue;
+            };
+            if now < deadline && awaits_advice(problem, next, status) {
+                continue;
+            }
+
+            *log_by = None;
+            let fix = kubernetes::platform().describe(&problem.advice);
+            notices.push(Event::new(
                 &notice::VOTER_DATA_LOST,
                 (now, now),
                 vec![subject(member)],
                 None,
-                &fix,
-            ))
-        });
-        notices.collect()
+                &[("fix", fix.unwrap_or_default())],
+            ));
+        }
+        notices
     }
 
     /// Returns a notice for each voter whose server is newly held back.
     fn held_back_notices(&mut self, next: &Snapshot, status: &Status) -> Vec<Event> {
-        let held = || {
-            status
-                .voters
+        // The set is rebuilt, so that a voter is reported again if it is held back a second time.
+        let reported = std::mem::take(&mut self.held_back);
+
+        let mut notices = Vec::new();
+        for voter in &status.voters {
+            let Some((id, fault)) = voter.id.zip(voter.held) else {
+                continue;
+            };
+            self.held_back.insert(id);
+            if reported.contains(&id) {
+                continue;
+            }
+
+            let missing = next
+                .quorum
+                .missing
                 .iter()
-                .filter_map(|voter| voter.id.zip(voter.held))
-        };
-        let reported = std::mem::replace(&mut self.held_back, held().map(|(id, _)| id).collect());
-        let notices = held()
-            .filter(|(id, _)| !reported.contains(id))
-            .filter_map(|(id, held)| {
-                let missing = next
-                    .quorum
-                    .missing
-                    .iter()
-                    .find(|missing| missing.id == Some(id))?;
-                let subject = Subject {
-                    remark: "",
-                    ..missing_voter_subject(missing, &next.quorum, &next.membership)
-                };
-                let reason = [("reason", held.predicate.to_owned())];
-                Some(Event::new(
-                    &notice::VOTER_HELD_BACK,
-                    (next.taken, next.taken),
-                    vec![subject],
-                    None,
-                    &reason,
-                ))
-            });
-        notices.collect()
+                .find(|missing| missing.id == Some(id));
+            let Some(missing) = missing else {
+                continue;
+            };
+            let subject = Subject {
+                remark: "",
+                ..missing_voter_subject(missing, &next.quorum, &next.membership)
+            };
+            notices.push(Event::new(
+                &notice::VOTER_HELD_BACK,
+                (next.taken, next.taken),
+                vec![subject],
+                None,
+                &[("reason", fault.predicate.to_owned())],
+            ));
+        }
+        notices
     }
 
     /// Compares the agent state `next` with its predecessor `last`, and returns the notices that are now due.
     pub(super) fn diff(&mut self, last: &Snapshot, next: &Snapshot, status: &Status) -> Vec<Event> {
         let now = next.taken;
-        let mut notices = [
-            self.data_loss_notices(next, status),
-            self.held_back_notices(next, status),
-        ]
-        .concat();
+        let mut notices = self.data_loss_notices(next, status);
+        notices.extend(self.held_back_notices(next, status));
+
         if last.founding.index != next.founding.index {
             if is_established(next) && !is_established(last) {
                 // Restart the grace period, because servers come up one at a time, as agents do.
@@ -187,246 +193,279 @@ impl SnapshotDiffer {
         if last.discovery.index != next.discovery.index {
             notices.extend(self.provider_notices(&next.discovery, now));
         }
-        let changed = last.membership.index != next.membership.index
+
+        // Changes to the members and the quorum are only noted here, and reported once they have settled.
+        let have_members_changed = last.membership.index != next.membership.index
             && !MemberStatusChanges::between(&last.membership, &next.membership, next.about.id)
                 .is_empty();
-        let hidden_before =
-            std::mem::replace(&mut self.hidden_quorum, hidden_quorum(&next.quorum, status));
-        if changed
-            || hidden_before != self.hidden_quorum
-            || quorum_differs(&last.quorum, &next.quorum)
-        {
+        let hidden = hidden_quorum(&next.quorum, status);
+        let has_quorum_changed =
+            hidden != self.hidden_quorum || quorum_differs(&last.quorum, &next.quorum);
+        self.hidden_quorum = hidden;
+        if have_members_changed || has_quorum_changed {
             let first = self.changes.map_or(now, |(first, _)| first);
             self.changes = Some((first, now));
         }
-        // Wait for a pending data loss check, so that the log does not first advise starting that server.
-        let is_checking = || {
-            next.quorum.has_quorum()
-                && !LostVoters::candidates(next)
-                    .iter()
-                    .all(|id| self.data_lost.contains_key(id))
-        };
-        let is_spreading = || self.outages.is_spreading(&self.members, &next.membership);
-        let is_due = |(first, last): (Instant, Instant)| {
-            now >= first + MAX_DEBOUNCE_DELAY
-                || now >= last + DEBOUNCE_DELAY && !is_checking() && !is_spreading()
-        };
-        let is_early = !next.quorum.has_quorum()
+
+        let is_starting = !next.quorum.has_quorum()
             && self.missing.is_empty()
             && now < self.started + STARTUP_GRACE;
-        if self.changes.is_some_and(is_due) && !is_early && !next.leaving {
+        if self.are_changes_due(next) && !is_starting && !next.leaving {
             notices.extend(self.flush_changes(next, status));
         }
         notices
     }
 
+    /// Returns true if there are unreported changes that have settled, or have waited as long as they may.
+    fn are_changes_due(&self, next: &Snapshot) -> bool {
+        let Some((first_change, last_change)) = self.changes else {
+            return false;
+        };
+        if next.taken >= first_change + MAX_DEBOUNCE_DELAY {
+            return true;
+        }
+        if next.taken < last_change + DEBOUNCE_DELAY {
+            return false;
+        }
+
+        // Wait for a pending data loss check, so that the log does not first advise starting that server.
+        let is_checking_data_loss = next.quorum.has_quorum()
+            && LostVoters::candidates(next)
+                .iter()
+                .any(|id| !self.data_lost.contains_key(id));
+        !is_checking_data_loss && !self.outages.is_spreading(&self.members, &next.membership)
+    }
+
     /// Returns notices for all membership and quorum changes since the previous call.
     fn flush_changes(&mut self, next: &Snapshot, status: &Status) -> Vec<Event> {
         let now = next.taken;
-        let since = self.changes.take().map_or(now, |(first, _)| first);
+        let first_change = self.changes.take().map_or(now, |(first, _)| first);
         let before = std::mem::replace(&mut self.members, next.membership.clone());
-        let MemberStatusChanges {
-            mut joined,
-            left,
-            mut failed,
-            updated,
-            removed,
-            since: moved,
-        } = MemberStatusChanges::between(&before, &next.membership, next.about.id);
-        let moved = (now, moved.unwrap_or(since));
-        let datacenters = self
-            .outages
-            .update(&next.membership, (&mut joined, &mut failed), moved);
-        let quorum_notice = self.quorum_notice(next, status, since);
+        let mut members = MemberStatusChanges::between(&before, &next.membership, next.about.id);
+        let times = (now, members.since.unwrap_or(first_change));
+
+        // The members that a datacenter's notice names are taken out of the lists.
+        let mut notices = self.outages.update(
+            &next.membership,
+            &mut members.joined,
+            &mut members.failed,
+            times,
+        );
+        let quorum_notice = self.quorum_notice(next, status, first_change);
+
         // If the quorum notice already names all failed members, their own notice is logged only at debug level.
-        let is_named = |subject: &Subject| {
-            quorum_notice
-                .iter()
-                .any(|notice| notice.subjects.iter().any(|named| named.id == subject.id))
-        };
-        let is_covered = !failed.is_empty() && failed.iter().all(is_named);
-        let about = |row, subjects: Vec<Subject>| {
-            (!subjects.is_empty()).then(|| Event::new(row, moved, subjects, None, &[]))
-        };
-        let failed = about(&notice::FAILED, failed).map(|notice| Event {
-            level: if is_covered {
-                tracing::Level::DEBUG
-            } else {
-                notice.level
-            },
-            ..notice
-        });
-        let members = [
-            about(&notice::JOINED, joined),
-            about(&notice::LEFT, left),
-            failed,
-            about(&notice::UPDATED, updated),
-            about(&notice::REMOVED, removed),
-        ];
-        datacenters
-            .into_iter()
-            .chain(members.into_iter().flatten())
-            .chain(quorum_notice)
-            .collect()
+        let mut failed_template = notice::FAILED;
+        if let Some(quorum_notice) = &quorum_notice
+            && names_all(quorum_notice, &members.failed)
+        {
+            failed_template.level = tracing::Level::DEBUG;
+        }
+
+        for (template, subjects) in [
+            (notice::JOINED, members.joined),
+            (notice::LEFT, members.left),
+            (failed_template, members.failed),
+            (notice::UPDATED, members.updated),
+            (notice::REMOVED, members.removed),
+        ] {
+            if !subjects.is_empty() {
+                notices.push(Event::new(&template, times, subjects, None, &[]));
+            }
+        }
+        if let Some(quorum_notice) = quorum_notice {
+            notices.push(quorum_notice);
+        }
+        notices
     }
 
     /// Returns a notice if quorum was lost or regained, or if a voter became unavailable while quorum holds.
     fn quorum_notice(
         &mut self,
         next: &Snapshot,
-        assessed: &Status,
-        since: Instant,
+        status: &Status,
+        first_change: Instant,
     ) -> Option<Event> {
-        let (now, quorum) = (next.taken, &next.quorum);
-        let before = std::mem::replace(&mut self.missing, missing_voters(quorum));
-        let (status, alive) = self
-            .hidden_quorum
-            .map_or((quorum.status, quorum.voters_alive), |it| {
-                (QuorumStatus::Quorate, it)
-            });
-        let tally = Tally {
-            voters: quorum.voters,
-            alive,
-            required: quorum.required,
+        let missing_before = std::mem::replace(&mut self.missing, missing_voters(&next.quorum));
+        let quorum_status = if self.hidden_quorum.is_some() {
+            QuorumStatus::Quorate
+        } else {
+            next.quorum.status
         };
-        let build_notice = |row, missing: &[&Missing], since, more: &[(&str, String)]| {
-            let subjects = missing
-                .iter()
-                .map(|missing| missing_voter_subject(missing, quorum, &next.membership));
-            let steps =
-                assessed.first_steps(&Vec::from_iter(missing.iter().map(|it| it.name.as_str())));
-            let fix = kubernetes::platform()
-                .describe(&steps)
-                .map(|fix| ("fix", fix));
-            Event::new(
-                row,
-                (now, since),
-                subjects.collect(),
-                Some(tally),
-                &[more, fix.as_slice()].concat(),
-            )
-        };
-        let has_agent = |missing: &&Missing| {
-            missing.status.is_some_and(|status| status.is_active()) && !quorum.stale
-        };
-        let has_lost_data = |missing: &&Missing| {
-            missing
-                .id
-                .is_some_and(|id| self.data_lost.contains_key(&id) || self.held_back.contains(&id))
-        };
-        let is_cut_off =
-            |missing: &&Missing| missing.id.is_some_and(|id| self.outages.contains(id));
-        match (status, self.quorum_lost_since) {
-            (QuorumStatus::Lost, None) => {
-                let all: Vec<&Missing> = self.missing.iter().collect();
-                let since = all
-                    .iter()
-                    .filter_map(|missing| missing.since)
-                    .max()
-                    .unwrap_or(since);
-                self.quorum_lost_since = Some(since);
-                let row = match (all.is_empty(), quorum.stale) {
-                    (true, _) => &notice::QUORUM_UNKNOWN,
-                    (false, true) => &notice::QUORUM_NOT_VISIBLE,
-                    (false, false) if all.iter().any(has_lost_data) => &notice::QUORUM_DATA_LOST,
-                    (false, false) if all.iter().all(has_agent) => {
-                        &notice::QUORUM_LOST_SERVERS_UNRESPONSIVE
-                    }
-                    (false, false) if all.iter().any(is_cut_off) => &notice::QUORUM_CUT_OFF,
-                    (false, false) => &notice::QUORUM_LOST,
-                };
-                Some(build_notice(
-                    row,
-                    &all,
-                    since,
-                    &[("reason", quorum.reasons.join("; "))],
-                ))
-            }
-            (QuorumStatus::Quorate, Some(lost)) => {
+
+        match (quorum_status, self.quorum_lost_since) {
+            (QuorumStatus::Lost, None) => Some(self.note_quorum_lost(next, status, first_change)),
+            (QuorumStatus::Quorate, Some(lost_since)) => {
                 self.quorum_lost_since = None;
-                Some(build_notice(
-                    &notice::QUORUM_RESTORED,
-                    &[],
-                    now,
-                    &[("lasted", format_elapsed(lost, now))],
-                ))
+                let now = next.taken;
+                let lasted = [("lasted", format_elapsed(lost_since, now))];
+                Some(self.voters_notice(&notice::QUORUM_RESTORED, &[], now, &lasted, next, status))
             }
             (QuorumStatus::Quorate, None) => {
-                let is_new =
-                    |missing: &&Missing| !before.iter().any(|known| known.name == missing.name);
-                let has_failed = |missing: &&Missing| missing.status != Some(MemberStatus::Left);
-                let mut new: Vec<&Missing> = self
-                    .missing
-                    .iter()
-                    .filter(is_new)
-                    .filter(has_failed)
-                    .collect();
-                // Data loss has its own notice, and restarting the server would not help.
-                new.retain(|missing| !has_lost_data(missing));
-                let since = new
-                    .iter()
-                    .filter_map(|missing| missing.since)
-                    .min()
-                    .unwrap_or(since);
-                let row = if new.iter().all(has_agent) {
-                    &notice::VOTER_SERVER_UNRESPONSIVE
-                } else if new.iter().all(is_cut_off) {
-                    &notice::VOTER_CUT_OFF
-                } else {
-                    &notice::VOTER_FAILED
-                };
-                (!new.is_empty()).then(|| build_notice(row, &new, since, &[]))
+                self.voter_failure_notice(&missing_before, next, status, first_change)
             }
             (QuorumStatus::Forming | QuorumStatus::Conflict | QuorumStatus::Lost, _) => None,
         }
     }
 
+    /// Records the start of a loss of quorum, and returns the notice that fits its cause.
+    fn note_quorum_lost(
+        &mut self,
+        next: &Snapshot,
+        status: &Status,
+        first_change: Instant,
+    ) -> Event {
+        let quorum = &next.quorum;
+        let last_failure = self.missing.iter().filter_map(|voter| voter.since).max();
+        let since = last_failure.unwrap_or(first_change);
+        self.quorum_lost_since = Some(since);
+
+        let missing: Vec<&Missing> = self.missing.iter().collect();
+        let template = if missing.is_empty() {
+            &notice::QUORUM_UNKNOWN
+        } else if quorum.stale {
+            &notice::QUORUM_NOT_VISIBLE
+        } else if missing.iter().any(|voter| self.has_unusable_data(voter)) {
+            &notice::QUORUM_DATA_LOST
+        } else if missing.iter().all(|voter| has_live_agent(voter, quorum)) {
+            &notice::QUORUM_LOST_SERVERS_UNRESPONSIVE
+        } else if missing.iter().any(|voter| self.is_cut_off(voter)) {
+            &notice::QUORUM_CUT_OFF
+        } else {
+            &notice::QUORUM_LOST
+        };
+
+        let reason = [("reason", quorum.reasons.join("; "))];
+        self.voters_notice(template, &missing, since, &reason, next, status)
+    }
+
+    /// Returns a notice for the voters that have failed while quorum holds, unless they were missing before.
+    fn voter_failure_notice(
+        &self,
+        missing_before: &[Missing],
+        next: &Snapshot,
+        status: &Status,
+        first_change: Instant,
+    ) -> Option<Event> {
+        let mut failed = Vec::new();
+        for voter in &self.missing {
+            let is_new = !missing_before.iter().any(|known| known.name == voter.name);
+            let has_left = voter.status == Some(MemberStatus::Left);
+            // Data loss has its own notice, and restarting the server would not help.
+            if is_new && !has_left && !self.has_unusable_data(voter) {
+                failed.push(voter);
+            }
+        }
+        if failed.is_empty() {
+            return None;
+        }
+
+        let template = if failed
+            .iter()
+            .all(|voter| has_live_agent(voter, &next.quorum))
+        {
+            &notice::VOTER_SERVER_UNRESPONSIVE
+        } else if failed.iter().all(|voter| self.is_cut_off(voter)) {
+            &notice::VOTER_CUT_OFF
+        } else {
+            &notice::VOTER_FAILED
+        };
+
+        let first_failure = failed.iter().filter_map(|voter| voter.since).min();
+        let since = first_failure.unwrap_or(first_change);
+        Some(self.voters_notice(template, &failed, since, &[], next, status))
+    }
+
+    /// Builds a notice about `voters`, with the quorum's counts and any fix that the status advises for them.
+    fn voters_notice(
+        &self,
+        template: &EventTemplate,
+        voters: &[&Missing],
+        since: Instant,
+        placeholders: &[(&str, String)],
+        next: &Snapshot,
+        status: &Status,
+    ) -> Event {
+        let quorum = &next.quorum;
+        let subjects = voters
+            .iter()
+            .map(|voter| missing_voter_subject(voter, quorum, &next.membership))
+            .collect();
+        let tally = Tally {
+            voters: quorum.voters,
+            alive: self.hidden_quorum.unwrap_or(quorum.voters_alive),
+            required: quorum.required,
+        };
+
+        let names: Vec<&str> = voters.iter().map(|voter| voter.name.as_str()).collect();
+        let mut placeholders = placeholders.to_vec();
+        if let Some(fix) = kubernetes::platform().describe(&status.first_steps(&names)) {
+            placeholders.push(("fix", fix));
+        }
+
+        Event::new(
+            template,
+            (next.taken, since),
+            subjects,
+            Some(tally),
+            &placeholders,
+        )
+    }
+
+    /// Returns true if the voter's server has lost its data, or is held back because of it.
+    fn has_unusable_data(&self, voter: &Missing) -> bool {
+        voter
+            .id
+            .is_some_and(|id| self.data_lost.contains_key(&id) || self.held_back.contains(&id))
+    }
+
+    /// Returns true if the voter was lost in the outage of its datacenter.
+    fn is_cut_off(&self, voter: &Missing) -> bool {
+        voter.id.is_some_and(|id| self.outages.contains(id))
+    }
+
     /// Returns notices for providers that keep failing or have recovered.
     fn provider_notices(&mut self, discovery: &Discovery, now: Instant) -> Vec<Event> {
-        self.providers_down.retain(|spec, _| {
-            discovery
-                .providers
-                .iter()
-                .any(|report| report.spec == *spec)
-        });
+        // Forget the providers that a reload has removed.
+        let reports = &discovery.providers;
+        self.providers_down
+            .retain(|spec, _| reports.iter().any(|report| report.spec == *spec));
+
         let mut notices = Vec::new();
-        for report in &discovery.providers {
-            let ProviderReport {
-                provider,
-                spec,
-                failures,
-                error,
-                addrs,
-                answered,
-                ..
-            } = report;
-            let provider = ("provider", (*provider).to_owned());
-            match (self.providers_down.get(spec).copied(), error) {
-                (None, Some(error)) if *failures >= PROVIDER_FAILURE_THRESHOLD => {
-                    let since = answered.unwrap_or(self.started);
-                    self.providers_down.insert(spec.clone(), since);
-                    let counts = [
-                        ("failures", failures.to_string()),
-                        ("known", addrs.len().to_string()),
+        for report in reports {
+            let provider = ("provider", report.provider.to_owned());
+            let down_since = self.providers_down.get(&report.spec).copied();
+
+            match (down_since, &report.error) {
+                (None, Some(error)) if report.failures >= PROVIDER_FAILURE_THRESHOLD => {
+                    let since = report.answered.unwrap_or(self.started);
+                    self.providers_down.insert(report.spec.clone(), since);
+
+                    let placeholders = [
+                        provider,
+                        ("reason", error.clone()),
+                        ("failures", report.failures.to_string()),
+                        ("known", report.addrs.len().to_string()),
                     ];
-                    let more = [&[provider, ("reason", error.clone())], &counts[..]].concat();
+                    let template = &notice::PROVIDER_FAILED;
                     notices.push(Event::new(
-                        &notice::PROVIDER_FAILED,
+                        template,
                         (now, since),
                         vec![],
                         None,
-                        &more,
+                        &placeholders,
                     ));
                 }
                 (Some(since), None) => {
-                    self.providers_down.remove(spec);
-                    let more = [provider, ("lasted", format_elapsed(since, now))];
+                    self.providers_down.remove(&report.spec);
+
+                    let placeholders = [provider, ("lasted", format_elapsed(since, now))];
+                    let template = &notice::PROVIDER_RECOVERED;
                     notices.push(Event::new(
-                        &notice::PROVIDER_RECOVERED,
+                        template,
                         (now, now),
                         vec![],
                         None,
-                        &more,
+                        &placeholders,
                     ));
                 }
                 (None, _) | (Some(_), Some(_)) => {}
@@ -436,6 +475,31 @@ impl SnapshotDiffer {
     }
 }
 
+/// Returns true if the notice about the data loss `problem` may wait for the planner to say more.
+fn awaits_advice(problem: &Problem, next: &Snapshot, status: &Status) -> bool {
+    // An automatic repair may be over within seconds.
+    let is_repair_off = status
+        .problems
+        .iter()
+        .any(|other| matches!(other.code, Code::RepairOff | Code::Maintenance));
+    let awaits_leader = next.server.is_some() && status.failures_tolerated.is_none();
+    let has_no_plan_yet = problem.next.is_none() && problem.advice.len() == 1;
+
+    (is_repair_off || awaits_leader) && has_no_plan_yet
+}
+
+/// Returns true if every one of `members` is a subject of `notice`.
+fn names_all(notice: &Event, members: &[Subject]) -> bool {
+    members
+        .iter()
+        .all(|member| notice.subjects.iter().any(|named| named.id == member.id))
+}
+
+/// Returns true if a missing voter's agent is known to run, so that only its server can be at fault.
+fn has_live_agent(voter: &Missing, quorum: &Quorum) -> bool {
+    voter.status.is_some_and(|status| status.is_active()) && !quorum.stale
+}
+
 /// Returns the number of working voters, if the servers have a quorum although too few of their agents are alive.
 fn hidden_quorum(quorum: &Quorum, status: &Status) -> Option<usize> {
     let working = status
@@ -443,10 +507,13 @@ fn hidden_quorum(quorum: &Quorum, status: &Status) -> Option<usize> {
         .iter()
         .filter(|voter| voter.progress == Some(Progress::Current))
         .count();
-    (quorum.status == QuorumStatus::Lost
-        && status.is_writable == Some(true)
-        && working >= quorum.required)
-        .then_some(working)
+    let servers_have_quorum = status.is_writable == Some(true) && working >= quorum.required;
+
+    if quorum.status == QuorumStatus::Lost && servers_have_quorum {
+        Some(working)
+    } else {
+        None
+    }
 }
 
 fn is_established(snapshot: &Snapshot) -> bool {
@@ -463,23 +530,20 @@ impl MemberStatusChanges {
     fn between(before: &Membership, after: &Membership, me: NodeId) -> Self {
         let mut changed = Self::default();
         for member in after.members.values().filter(|member| member.id != me) {
-            let known = before.members.get(&member.id);
-            let was = known.map(|known| (known.status.is_active(), known.status, known.epoch));
-            let list = match (was, member.status) {
-                (Some((true, _, epoch)), MemberStatus::Alive | MemberStatus::Suspect)
-                    if epoch == member.epoch =>
-                {
-                    continue;
-                }
-                (Some((_, status, _)), now) if status == now && !now.is_active() => continue,
-                // Ignore a member that had already failed or left when this node first learned of it.
-                (None, MemberStatus::Failed | MemberStatus::Left) => continue,
-                (_, MemberStatus::Alive | MemberStatus::Suspect) => &mut changed.joined,
-                (_, MemberStatus::Failed) => &mut changed.failed,
-                (_, MemberStatus::Left) => &mut changed.left,
+            if !has_new_status(before.members.get(&member.id), member) {
+                continue;
+            }
+
+            let list = match member.status {
+                MemberStatus::Alive | MemberStatus::Suspect => &mut changed.joined,
+                MemberStatus::Failed => &mut changed.failed,
+                MemberStatus::Left => &mut changed.left,
             };
             list.push(subject(member));
-            changed.since = changed.since.into_iter().chain([member.since]).min();
+
+            if changed.since.is_none_or(|earliest| member.since < earliest) {
+                changed.since = Some(member.since);
+            }
         }
 
         for known in before.members.values() {
@@ -494,6 +558,20 @@ impl MemberStatusChanges {
 
     fn is_empty(&self) -> bool {
         self.since.is_none() && self.updated.is_empty() && self.removed.is_empty()
+    }
+}
+
+/// Returns true if `member` has joined, restarted, left or failed since its earlier entry `before`.
+fn has_new_status(before: Option<&Member>, member: &Member) -> bool {
+    let Some(before) = before else {
+        // Ignore a member that had already failed or left when this node first learned of it.
+        return member.status.is_active();
+    };
+
+    if member.status.is_active() {
+        !before.status.is_active() || before.epoch != member.epoch
+    } else {
+        before.status != member.status
     }
 }
 
@@ -531,10 +609,10 @@ fn missing_voter_subject(missing: &Missing, quorum: &Quorum, membership: &Member
         Some(MemberStatus::Alive | MemberStatus::Suspect) => "its server is unresponsive",
         None => "not seen since this agent started",
     };
-    let name = missing.name.clone();
+
     Subject {
         id: missing.id,
-        name,
+        name: missing.name.clone(),
         addr: member.map(|member| member.addr),
         status: missing.status,
         remark,
@@ -549,6 +627,7 @@ fn missing_voters(quorum: &Quorum) -> Vec<Missing> {
     }
 }
 
+/// Returns true if the quorum's status or its missing voters differ.
 fn quorum_differs(one: &Quorum, other: &Quorum) -> bool {
     let names = |quorum: &Quorum| -> BTreeSet<String> {
         missing_voters(quorum)
@@ -566,39 +645,53 @@ fn decision_notices(before: &Decision, after: &Decision, now: Instant) -> Vec<Ev
         return Vec::new();
     }
     let mut notices = Vec::new();
+
     let (name, cluster) = summarize_decision(after);
     if summarize_decision(before) != (name, cluster) {
-        let cluster = cluster
-            .map(|id| format!(", cluster {id}"))
-            .unwrap_or_default();
-        let more = [("decision", name.to_owned()), ("cluster", cluster)];
+        let cluster = match cluster {
+            Some(id) => format!(", cluster {id}"),
+            None => String::new(),
+        };
+        let placeholders = [("decision", name.to_owned()), ("cluster", cluster)];
         notices.push(Event::new(
             &notice::DECISION,
             (now, now),
             vec![],
             None,
-            &more,
+            &placeholders,
         ));
     }
-    if let Decision::Conflict(conflict) = after {
-        let known = match before {
-            Decision::Conflict(before) => before.reasons.as_slice(),
-            Decision::Wait { .. }
-            | Decision::Bootstrap(_)
-            | Decision::Resume(_)
-            | Decision::Join(_) => &[],
-        };
-        let is_new = |reason: &&Reason| !known.contains(reason);
-        notices.extend(conflict.reasons.iter().filter(is_new).map(|reason| {
-            let more = [
-                ("reason", reason.sentence()),
-                ("remedy", reason.remedy()),
-                ("code", reason.code().to_owned()),
-            ];
-            Event::new(&notice::CONFLICT, (now, now), vec![], None, &more)
-        }));
+
+    let known_conflicts = conflict_reasons(before);
+    for reason in conflict_reasons(after) {
+        if known_conflicts.contains(reason) {
+            continue;
+        }
+        let placeholders = [
+            ("reason", reason.sentence()),
+            ("remedy", reason.remedy()),
+            ("code", reason.code().to_owned()),
+        ];
+        notices.push(Event::new(
+            &notice::CONFLICT,
+            (now, now),
+            vec![],
+            None,
+            &placeholders,
+        ));
     }
     notices
+}
+
+/// Returns the reasons of a conflict, and none for any other decision.
+fn conflict_reasons(decision: &Decision) -> &[Reason] {
+    match decision {
+        Decision::Conflict(conflict) => conflict.reasons.as_slice(),
+        Decision::Wait { .. }
+        | Decision::Bootstrap(_)
+        | Decision::Resume(_)
+        | Decision::Join(_) => &[],
+    }
 }
 
 /// Returns the name of a bootstrap decision, such as `wait` or `join`, and the id of the cluster that it refers to, if

@@ -83,6 +83,7 @@ impl SuccessionStore {
         self.in_flight.join_next().await?.ok()
     }
 
+    /// Reports a finished write to `machine`, or schedules a retry if it has failed.
     pub(super) fn handle_result(
         &mut self,
         written: WrittenRecord,
@@ -95,11 +96,12 @@ impl SuccessionStore {
                 machine.succession_saved(record, now);
             }
             (_, Err(error)) => {
+                // Logged once, not at every attempt.
                 if self.retry_at.is_none() {
                     tracing::error!(
                         %error,
-                        "cannot store the voters, so this agent cannot vote on replacing one: make the state directory \
-                         writable"
+                        "cannot store the voters, so this agent cannot vote on replacing one: \
+                         make the state directory writable"
                     );
                 }
                 self.retry_at = Some(now + RETRY_DELAY);

@@ -22,7 +22,7 @@ use crate::os::fd_limit::register_readable;
 pub(super) struct DeadlineTimer {
     timer: Option<AsyncFd<OwnedFd>>,
     /// The deadline that the timerfd is currently set to.
-    set: Option<Instant>,
+    armed_for: Option<Instant>,
 }
 
 impl DeadlineTimer {
@@ -31,31 +31,36 @@ impl DeadlineTimer {
             .inspect_err(|error| tracing::debug!(%error, "cannot create a kernel timer"));
         Self {
             timer: timer.ok(),
-            set: None,
+            armed_for: None,
         }
     }
 
     /// Waits until `at`; may return early. Cancel-safe: after the future is dropped, it may be called with any other
     /// deadline.
     pub(super) async fn wait(&mut self, at: Instant, now: Instant) {
-        let wait = at.saturating_duration_since(now);
+        let remaining = at.saturating_duration_since(now);
         let Some(timer) = &self.timer else {
-            return tokio::time::sleep(wait).await;
+            return tokio::time::sleep(remaining).await;
         };
-        if wait.is_zero() {
+        if remaining.is_zero() {
             return;
         }
-        if self.set != Some(at) && set(timer, wait).is_err() {
-            return tokio::time::sleep(wait).await;
+
+        if self.armed_for != Some(at) {
+            let armed = arm(timer, remaining);
+            if armed.is_err() {
+                return tokio::time::sleep(remaining).await;
+            }
+            self.armed_for = Some(at);
         }
-        self.set = Some(at);
+
         match timer.readable().await {
             // The timer is set again before the next wait, so its expiry count does not need to be read.
             Ok(mut guard) => guard.clear_ready(),
             // The runtime is being shut down.
             Err(_) => pending().await,
         }
-        self.set = None;
+        self.armed_for = None;
     }
 }
 
@@ -67,7 +72,8 @@ fn kernel_timer() -> io::Result<AsyncFd<OwnedFd>> {
     register_readable(timer)
 }
 
-fn set(timer: &AsyncFd<OwnedFd>, wait: Duration) -> io::Result<()> {
+/// Sets the timer to fire once, after `wait`.
+fn arm(timer: &AsyncFd<OwnedFd>, wait: Duration) -> io::Result<()> {
     let once = Itimerspec {
         it_interval: Timespec::default(),
         it_value: timespec(wait)?,
@@ -102,7 +108,7 @@ mod tests {
             DeadlineTimer::new(),
             DeadlineTimer {
                 timer: None,
-                set: None,
+                armed_for: None,
             },
         ] {
             let start = now();

@@ -29,12 +29,8 @@ impl ReasonLog {
     /// Logs each explanation of the bootstrap decision once, after it has held for `LOG_DELAY`. Reasons why the local
     /// server cannot start yet are logged at info level, and any other remarks as warnings.
     pub(super) fn update(&mut self, snapshot: &Snapshot, now: Instant) {
-        let Snapshot {
-            founding: bootstrap,
-            about,
-            ..
-        } = snapshot;
-        let waits = match &bootstrap.decision {
+        let bootstrap = &snapshot.founding;
+        let wait_reasons = match &bootstrap.decision {
             Decision::Wait { reasons } => reasons.as_slice(),
             // A conflict is reported immediately, as a notice.
             Decision::Bootstrap(_)
@@ -42,15 +38,14 @@ impl ReasonLog {
             | Decision::Join(_)
             | Decision::Conflict(_) => &[],
         };
-        let all = || {
-            waits
-                .iter()
-                .chain(&bootstrap.remarks)
-                .map(|reason| (reason.cause(), reason))
-        };
+        let reasons = wait_reasons.iter().chain(&bootstrap.remarks);
+
+        // A cause that has ended is forgotten, so that it is logged again if it returns.
         self.0
-            .retain(|key, _| all().any(|(cause, _)| cause == *key));
-        for (cause, reason) in all() {
+            .retain(|cause, _| reasons.clone().any(|reason| reason.cause() == *cause));
+
+        for reason in reasons {
+            let cause = reason.cause();
             let tracked = self.0.entry(cause).or_insert(TrackedReason {
                 since: now,
                 is_logged: false,
@@ -59,10 +54,14 @@ impl ReasonLog {
                 continue;
             }
             tracked.is_logged = true;
-            let since = humantime::format_rfc3339_seconds(about.started.wall_at(tracked.since));
-            let (code, cause) = (reason.code(), (cause != reason.code()).then_some(cause));
+
+            let since = snapshot.about.started.wall_at(tracked.since);
+            let since = humantime::format_rfc3339_seconds(since);
+            let code = reason.code();
+            // The field is left out if it would repeat the code.
+            let cause = if cause == code { None } else { Some(cause) };
             let text = snapshot.explain(reason);
-            if waits.contains(reason) {
+            if wait_reasons.contains(reason) {
                 tracing::info!(decision = "wait", code, cause, %since, "{text}");
             } else {
                 tracing::warn!(code, cause, %since, "{text}");

@@ -6,7 +6,7 @@ use chronik_core::node::TagKey;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    config::{Change, Config},
+    config::{Change, Config, ConfigError, sources::Sources},
     storage::api_token::Token,
 };
 
@@ -31,15 +31,45 @@ pub struct ActiveConfig {
 /// A requested change to the live configuration.
 #[derive(Debug)]
 pub enum ConfigUpdate {
-    /// Reload the config file.
+    /// Reload the configuration, as on SIGHUP or `POST /v1/config/reload`: read the config file again, and apply the
+    /// settings that can change without a restart.
     Reading,
-    /// Override tags or the log level at run time.
+    /// Set tags and the log level, as `POST /v1/config/set` does. These values override every other source until the
+    /// process exits. No config file is read.
     Saying {
         /// The tags to set. A value of `None` removes the tag.
         tags: BTreeMap<TagKey, Option<String>>,
-        /// The new log level, unparsed.
+        /// The new log level, unparsed. `None` leaves it as it is, and `configured` removes an earlier override.
         log_level: Option<String>,
     },
+}
+
+impl ConfigUpdate {
+    /// Creates a request to reload the config file.
+    pub(crate) fn reload() -> Self {
+        Self::Reading
+    }
+
+    /// Creates a request to override tags and the log level at run time.
+    pub(crate) fn set_tags_and_log_level(
+        tags: BTreeMap<TagKey, Option<String>>,
+        log_level: Option<String>,
+    ) -> Self {
+        Self::Saying { tags, log_level }
+    }
+
+    /// Returns true for a reload, and false for a run-time override.
+    pub(crate) fn is_reload(&self) -> bool {
+        matches!(self, Self::Reading)
+    }
+
+    /// Returns the sources as they are after this update. A reload reads the config file, so it blocks.
+    pub(crate) fn apply_to(self, sources: &Sources) -> Result<Sources, ConfigError> {
+        match self {
+            Self::Reading => sources.reread(),
+            Self::Saying { tags, log_level } => sources.say(tags, log_level.as_deref()),
+        }
+    }
 }
 
 /// The result of a change request: the changed settings, or the reason why nothing was changed.
@@ -74,24 +104,22 @@ impl LiveConfig {
         watch::Sender<Arc<ActiveConfig>>,
         mpsc::Receiver<ConfigUpdateRequest>,
     ) {
-        let (changes, active) = watch::channel(Arc::new(ActiveConfig {
+        let initial = ActiveConfig {
             config,
             token,
             waiting: Vec::new(),
             readings: 1,
-        }));
-        let (requests, requested) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        let (is_rejected, start_error) = Default::default();
-        (
-            Self {
-                active,
-                requests,
-                is_rejected,
-                start_error,
-            },
-            changes,
-            requested,
-        )
+        };
+        let (active_tx, active_rx) = watch::channel(Arc::new(initial));
+        let (request_tx, request_rx) = mpsc::channel(MAX_QUEUED_REQUESTS);
+
+        let live_config = Self {
+            active: active_rx,
+            requests: request_tx,
+            is_rejected: watch::Sender::default(),
+            start_error: watch::Sender::default(),
+        };
+        (live_config, active_tx, request_rx)
     }
 
     /// Returns the current configuration.
@@ -101,12 +129,9 @@ impl LiveConfig {
 
     /// Waits until the configuration has been loaded more than `readings` times.
     pub(crate) async fn wait_for_reload(&mut self, readings: u64) {
-        if self
-            .active
-            .wait_for(|now| now.readings > readings)
-            .await
-            .is_err()
-        {
+        let reload = self.active.wait_for(|active| active.readings > readings);
+        // A fixed configuration has no sender, and is never reloaded.
+        if reload.await.is_err() {
             std::future::pending().await
         }
     }
@@ -116,13 +141,14 @@ impl LiveConfig {
     /// # Errors
     /// Returns the reason why the configuration was left unchanged.
     pub async fn change(&self, update: ConfigUpdate) -> ConfigUpdateResult {
-        let embedded =
-            |_| "this agent runs inside another program: change its configuration there".to_owned();
         let (reply, answer) = oneshot::channel();
-        self.requests
-            .send((update, reply))
-            .await
-            .map_err(embedded)?;
+
+        // Nothing receives the requests for a fixed configuration.
+        if self.requests.send((update, reply)).await.is_err() {
+            return Err(
+                "this agent runs inside another program: change its configuration there".to_owned(),
+            );
+        }
         answer
             .await
             .map_err(|_| "the agent is stopping".to_owned())?

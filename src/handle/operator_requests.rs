@@ -52,13 +52,12 @@ impl ChangeRequester {
                 Ok(())
             }
             Self::Remote(to, request) => {
-                handle
-                    .council(MembershipRpcCommand::Grant {
-                        to,
-                        wish: request,
-                        granted,
-                    })
-                    .await
+                let response = MembershipRpcCommand::Grant {
+                    to,
+                    wish: request,
+                    granted,
+                };
+                handle.council(response).await
             }
         }
     }

@@ -22,12 +22,14 @@ pub(crate) struct PlannerMessage {
 pub(crate) struct PlannerLink(pub(crate) mpsc::Sender<PlannerMessage>);
 
 impl PlannerLink {
+    /// Applies `update` to the shared state, without surveying any other agent.
     pub(crate) async fn share(&self, update: Update) -> Result<(), Stopped> {
         self.survey(update, BTreeSet::new(), BTreeSet::new())
             .await
             .map(drop)
     }
 
+    /// Applies `update` to the shared state, and returns the reports of the `asked` agents on the nodes in `about`.
     pub(crate) async fn survey(
         &self,
         update: Update,
@@ -35,15 +37,14 @@ impl PlannerLink {
         about: BTreeSet<NodeId>,
     ) -> Result<BTreeMap<NodeId, AgentStatusReport>, Stopped> {
         let (reply, reports) = oneshot::channel();
-        self.0
-            .send(PlannerMessage {
-                update,
-                asked,
-                about,
-                reply,
-            })
-            .await
-            .map_err(|_| Stopped)?;
+        let message = PlannerMessage {
+            update,
+            asked,
+            about,
+            reply,
+        };
+
+        self.0.send(message).await.map_err(|_| Stopped)?;
         reports.await.map_err(|_| Stopped)
     }
 }

@@ -29,6 +29,7 @@ impl Handle {
             .status_link
             .as_ref()
             .ok_or(HandleError::Refused(StatusRefused::NotEnabled))?;
+
         let is_removed = matches!(
             self.snapshot().founding.decision.reasons(),
             [Reason::RemovedVoter { .. }]
@@ -37,6 +38,7 @@ impl Handle {
             // The removal is on record, and the server would add itself again during the usual delay.
             return Ok(Some(link.stop(&status)));
         }
+
         tokio::select! {
             step = link.report(status, is_removed) => step.map_err(HandleError::Refused),
             () = self.commands.closed() => Err(Stopped.into()),

@@ -1,12 +1,13 @@
 //! Handles in-process commands: passes each to the state machine and schedules its reply.
 
-use std::time::Instant;
+use std::{net::SocketAddr, time::Instant};
 
 use chronik_core::{
     bootstrap::{Author, AuthorName, DataLoss, Decision, GoneTarget, NodeRecord, ResetRefused},
     membership::former_id,
     node::{NodeId, PersonName},
 };
+use tokio::sync::oneshot;
 
 use super::EventLoop;
 use crate::{
@@ -30,6 +31,7 @@ impl EventLoop {
                 self.leave(now);
             }
             Command::Move => {
+                // An agent that is already leaving does not come back.
                 self.leaving.is_moving = self.leaving.deadline.is_none();
                 self.leave(now);
             }
@@ -40,29 +42,18 @@ impl EventLoop {
                 self.replies.reply_after_iteration(reply, ());
             }
             Command::Keys { change, reply } => match self.machine.ask_keys(change, now) {
-                Some(asked) => self.replies.reply_after_keys(asked, reply),
+                Some(query) => self.replies.reply_after_keys(query, reply),
                 None => self.replies.reply_after_iteration(reply, None),
             },
-            Command::Join { addrs, reply } if self.replies.joins() >= MAX_JOINS => {
-                let refuse = |addr| JoinOutcome {
-                    addr,
-                    error: Some(TOO_MANY_JOINS.to_owned()),
-                };
-                self.replies
-                    .reply_after_iteration(reply, addrs.into_iter().map(refuse).collect());
-            }
-            Command::Join { addrs, reply } => {
-                let join = self.machine.join(addrs, now);
-                self.replies.reply_after_join(join, reply);
-            }
+            Command::Join { addrs, reply } => self.join(addrs, reply, now),
             Command::Attest { report, reply } => {
                 self.handle_server_report(report, now);
                 self.replies.reply_after_write(reply, Ok(()));
             }
             Command::Establish { report, reply } => {
                 let by = self.author(None, now);
-                let taken = self.machine.bootstrap().established_by(&report, by, now);
-                self.replies.reply_after_write(reply, taken);
+                let result = self.machine.bootstrap().established_by(&report, by, now);
+                self.replies.reply_after_write(reply, result);
             }
             Command::Ask { server_id, reply } => {
                 let decision = self.machine.server_asks(server_id.as_ref(), now);
@@ -109,9 +100,9 @@ impl EventLoop {
                 self.replies.reply_after_write(reply, vouched);
             }
             Command::Forget { id, by, reply } => {
-                let forgotten = self
-                    .machine
-                    .forget(self.current_id(id), self.author(by, now), now);
+                let id = self.current_id(id);
+                let by = self.author(by, now);
+                let forgotten = self.machine.forget(id, by, now);
                 self.replies.reply_after_write(reply, forgotten);
             }
             Command::Override {
@@ -143,6 +134,28 @@ impl EventLoop {
         }
     }
 
+    /// Starts contacting `addrs`, or reports a failure for each if too many join requests are in progress.
+    fn join(
+        &mut self,
+        addrs: Vec<SocketAddr>,
+        reply: oneshot::Sender<Vec<JoinOutcome>>,
+        now: Instant,
+    ) {
+        if self.replies.joins() >= MAX_JOINS {
+            let refusals = addrs.into_iter().map(|addr| JoinOutcome {
+                addr,
+                error: Some(TOO_MANY_JOINS.to_owned()),
+            });
+            self.replies
+                .reply_after_iteration(reply, refusals.collect());
+            return;
+        }
+
+        let join = self.machine.join(addrs, now);
+        self.replies.reply_after_join(join, reply);
+    }
+
+    /// Sends `decision` after the next write. If that fails, it is withheld unless it depends on nothing unsaved.
     fn reply_with_decision(&mut self, reply: Reply<Decision>, decision: Decision) {
         if self.machine.bootstrap().needs_no_write(&decision) {
             self.replies.reply_after_attempt(reply, decision);
@@ -188,22 +201,22 @@ impl EventLoop {
         }
     }
 
+    /// Queues the write that makes this a new node, or replies with the reason why it may not be reset.
     fn reset(&mut self, data_loss: DataLoss, by: Author, reply: Reply<NodeId, ResetRefused>) {
-        match self
-            .machine
-            .bootstrap()
-            .reset((self.new_key)(), data_loss, by)
-        {
-            Ok(record) => self.persister.queue_reset(
-                NodeRecord {
+        let key = (self.new_key)();
+
+        match self.machine.bootstrap().reset(key, data_loss, by) {
+            Ok(founding) => {
+                let record = NodeRecord {
                     epoch: self.about.epoch,
-                    founding: record,
-                },
-                Some(reply),
-            ),
-            Err(refused) => self
-                .replies
-                .reply_after_iteration(reply, Err(HandleError::Refused(refused))),
+                    founding,
+                };
+                self.persister.queue_reset(record, Some(reply));
+            }
+            Err(refused) => {
+                let error = HandleError::Refused(refused);
+                self.replies.reply_after_iteration(reply, Err(error));
+            }
         }
     }
 }

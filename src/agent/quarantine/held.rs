@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use chronik_core::{
-    bootstrap::{BootstrapPolicy, ClusterId, Reason, WaitCause},
+    bootstrap::{BootstrapPolicy, ClusterId, Reason, ServerId, ServerReport, WaitCause},
     membership::{Member, ReservedTag},
     node::ClusterName,
 };
@@ -53,18 +53,12 @@ impl Quarantine {
 
     /// Returns the name under which the copies of one cluster gossip.
     pub(crate) fn cluster_name(&self, config: &Config) -> ClusterName {
-        let original = self
-            .search
-            .node
-            .founding
-            .notes
-            .as_ref()
-            .map(|it| it.cluster_id.to_string());
-        let digest = Sha256::digest(format!(
-            "{} {}",
-            config.cluster,
-            original.unwrap_or_default()
-        ));
+        let original_id = match &self.search.node.founding.notes {
+            Some(history) => history.cluster_id.to_string(),
+            None => String::new(),
+        };
+        let digest = Sha256::digest(format!("{} {original_id}", config.cluster));
+
         let name = format!("copy-{}", data_encoding::HEXLOWER.encode(&digest[..8]));
         name.parse()
             .expect("letters, digits and a hyphen make a valid name")
@@ -72,14 +66,21 @@ impl Quarantine {
 
     /// Returns the reason why the server waits.
     pub(crate) fn reason(&self, config: &Config) -> Reason {
-        let home = &self.record.home;
-        let mut remedy =
-            "to join the cluster at this agent's seeds without this data, run `chronik-agent clone rejoin`"
-                .to_owned();
+        let mut remedy = String::new();
         if can_detach(config) {
-            remedy.insert_str(0, "to make the copies an independent cluster, run `chronik-agent clone detach` on one of them; ");
+            remedy.push_str(
+                "to make the copies an independent cluster, \
+                 run `chronik-agent clone detach` on one of them; ",
+            );
         }
-        let doubt = match self.verdict {
+        remedy.push_str(
+            "to join the cluster at this agent's seeds without this data, \
+             run `chronik-agent clone rejoin`",
+        );
+
+        let home = &self.record.home;
+        let sign_of_copy = match self.verdict {
+            // `Moved` is held back only while the copy is already becoming a new node.
             Verdict::Copied | Verdict::Moved => {
                 return WaitCause::STATE_COPIED.reason(&home.to_string(), &remedy);
             }
@@ -91,86 +92,103 @@ impl Quarantine {
             Verdict::ListedAlive => "its peers still list it as alive",
             Verdict::SeedsUnknown => "no provider has listed a seed",
         };
+
         let remedy = format!("if it was moved, run `chronik-agent clone resume`; {remedy}");
-        WaitCause::STATE_DISPLACED.reason(&format!("{home}, and {doubt}"), &remedy)
+        WaitCause::STATE_DISPLACED.reason(&format!("{home}, and {sign_of_copy}"), &remedy)
     }
 
+    /// Serves `clone` requests and advances the quarantine until the agent must restart, and then restarts it.
     pub(super) async fn run(mut self: Box<Self>, handle: Handle, configuration: LiveConfig) {
-        let (requests, mut requested) = mpsc::channel(1);
-        let (began, mut last_search, mut last_error) = (now(), now(), None);
+        let (request_sender, mut requests) = mpsc::channel(1);
+        let began = now();
+        let mut last_search = now();
+        let mut last_error = None;
+
         while !self.must_restart {
-            let task = match &self.record.step {
-                Some(Step::Detach(id)) => Some(CloneTask {
-                    detach: Some(id.to_string()),
-                }),
-                Some(Step::MoveAside) => Some(CloneTask { detach: None }),
-                Some(Step::Renew { .. } | Step::Join { .. }) | None => None,
-            };
             handle.quarantine.send_replace(Some(QuarantineLink {
-                requests: requests.clone(),
-                task,
+                requests: request_sender.clone(),
+                task: self.task_for_exec(),
             }));
-            let request = timeout(TICK, requested.recv()).await;
-            let (config, snapshot) = (configuration.now().config.clone(), handle.snapshot());
+
+            let received = timeout(TICK, requests.recv()).await;
+            let config = configuration.now().config.clone();
+            let snapshot = handle.snapshot();
             let is_search_due =
                 last_search.elapsed() >= MAX_SEARCH_INTERVAL.min(began.elapsed() / 4);
-            let result = if let Ok(Some((request, reply))) = request {
-                reply
-                    .send(self.handle_request(request, &snapshot, &config).await)
-                    .ok();
+
+            if let Ok(Some((request, reply))) = received {
+                let result = self.handle_request(request, &snapshot, &config).await;
+                // The client may have gone.
+                reply.send(result).ok();
                 continue;
-            } else if self.record.awaits_exec() {
+            }
+
+            let result = if self.record.awaits_exec() {
                 self.follow_exec(&handle, &config).await
-            } else if config.encrypt_key_file.is_some()
-                && others(&snapshot).any(|it| ReservedTag::Detach.of(&it.tags) == Some(READY))
-            {
+            } else if is_other_copy_detached(&snapshot, &config) {
                 self.follow_detached_copy(&snapshot, &config).await
             } else if is_search_due && self.verdict != Verdict::Copied {
                 last_search = now();
-                self.review(&snapshot, &config).await
+                self.review_verdict(&snapshot, &config).await
             } else {
                 continue;
             };
-            if let Some(error) = result
-                .err()
-                .filter(|error| last_error.as_ref() != Some(error))
+
+            if let Err(error) = result
+                && last_error.as_ref() != Some(&error)
             {
                 tracing::warn!(error, "this copy keeps waiting");
                 last_error = Some(error);
             }
         }
+
         handle.leave_to_move().await;
     }
 
+    /// Returns what `exec` must do with the server's data in the current step, if anything.
+    fn task_for_exec(&self) -> Option<CloneTask> {
+        match &self.record.step {
+            Some(Step::Detach(server_id)) => Some(CloneTask {
+                detach: Some(server_id.to_string()),
+            }),
+            Some(Step::MoveAside) => Some(CloneTask { detach: None }),
+            Some(Step::Renew { .. } | Step::Join { .. }) | None => None,
+        }
+    }
+
     /// Searches once, and stores the findings.
-    async fn look(
+    async fn search_once(
         &mut self,
         snapshot: &Snapshot,
         config: &Config,
     ) -> Result<(Evidence, Verdict), String> {
         let evidence = self.search.run(seeds(snapshot).as_deref()).await;
         let (findings, verdict) = rule::judge(self.record.findings, evidence);
+
         self.record.findings = findings;
-        self.store(self.record.clone(), config)
-            .await
-            .map(|()| (evidence, verdict))
+        self.store(self.record.clone(), config).await?;
+        Ok((evidence, verdict))
     }
 
-    async fn review(&mut self, snapshot: &Snapshot, config: &Config) -> Result<(), String> {
-        match self.look(snapshot, config).await?.1 {
-            Verdict::Moved => return self.resume(config).await,
+    /// Searches again. Resumes if the state turns out to have been moved, and restarts if another lasting verdict applies.
+    async fn review_verdict(&mut self, snapshot: &Snapshot, config: &Config) -> Result<(), String> {
+        let (_, verdict) = self.search_once(snapshot, config).await?;
+
+        match verdict {
+            Verdict::Moved => self.resume(config).await?,
             // These end soon, and a restart would reset their timers.
             Verdict::ListedAlive | Verdict::SeedsUnknown => {}
-            verdict @ (Verdict::Copied
+            Verdict::Copied
             | Verdict::OtherWorkload
             | Verdict::AddressInUse
-            | Verdict::ClusterElsewhere) => {
+            | Verdict::ClusterElsewhere => {
                 self.must_restart = verdict != self.verdict;
             }
         }
         Ok(())
     }
 
+    /// Records this place as the state's home, so that the agent restarts with its stored identity.
     async fn resume(&mut self, config: &Config) -> Result<(), String> {
         self.store(LocationRecord::new(self.search.here.clone(), None), config)
             .await?;
@@ -179,64 +197,98 @@ impl Quarantine {
         Ok(())
     }
 
+    /// Carries out a `clone` command after a new search, or returns the reason for refusing it.
     async fn handle_request(
         &mut self,
         request: CloneRequest,
         snapshot: &Snapshot,
         config: &Config,
     ) -> Result<(), String> {
-        let (evidence, _) = self.look(snapshot, config).await?;
-        let home = &self.record.home;
-        match (request.action, &self.record.step) {
-            (CloneAction::Rejoin, _) => self.set_step(Step::MoveAside, config).await,
-            (CloneAction::Detach, Some(Step::Detach(_))) => Ok(()),
-            _ if self.record.awaits_exec() => {
-                Err("this copy is already becoming a new node".to_owned())
+        let (evidence, _) = self.search_once(snapshot, config).await?;
+
+        match request.action {
+            CloneAction::Rejoin => self.set_step(Step::MoveAside, config).await,
+            CloneAction::Detach => {
+                let is_detaching = matches!(self.record.step, Some(Step::Detach(_)));
+                if is_detaching {
+                    return Ok(());
+                }
+
+                self.check_undecided()?;
+                let step = self.plan_detach(snapshot, config)?;
+                self.set_step(step, config).await
             }
-            (CloneAction::Detach, _) => {
-                self.set_step(self.plan_detach(snapshot, config)?, config)
-                    .await
+            CloneAction::Resume => {
+                self.check_undecided()?;
+                self.check_resume(evidence, request.i_will_lose_data)?;
+                self.resume(config).await
             }
-            _ if evidence.occupant == Occupant::Original || evidence.listed_alive_for.is_some() => {
-                Err(format!(
-                    "the original, {home}, is running, so this state was not moved"
-                ))
-            }
-            _ if self.record.findings.saw_original && !request.i_will_lose_data => Err(format!(
-                "{home} ran after this copy was made, so the copy may lack acknowledged writes: pass --i-will-lose-data \
-                 only if the original can never return"
-            )),
-            (CloneAction::Resume, _) => self.resume(config).await,
         }
     }
 
+    /// Fails if `exec` has already been told to detach the copied data or to move it aside.
+    fn check_undecided(&self) -> Result<(), String> {
+        if self.record.awaits_exec() {
+            return Err("this copy is already becoming a new node".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Checks that this state may continue as the original node.
+    fn check_resume(&self, evidence: Evidence, accepts_data_loss: bool) -> Result<(), String> {
+        let home = &self.record.home;
+
+        let is_original_running =
+            evidence.occupant == Occupant::Original || evidence.listed_alive_for.is_some();
+        if is_original_running {
+            return Err(format!(
+                "the original, {home}, is running, so this state was not moved"
+            ));
+        }
+
+        if self.record.findings.saw_original && !accepts_data_loss {
+            return Err(format!(
+                "{home} ran after this copy was made, so the copy may lack acknowledged writes: \
+                 pass --i-will-lose-data only if the original can never return"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the step that makes a new cluster from the local server's data, or the reason why that is impossible.
     fn plan_detach(&self, snapshot: &Snapshot, config: &Config) -> Result<Step, String> {
         if !can_detach(config) {
-            return Err("this server's data names its members, and the agent can rewrite that only for --server etcd: use \
-                        the server's own backup and restore to fill a new cluster"
-                .to_owned());
+            return Err(
+                "this server's data names its members, and the agent can rewrite that only for \
+                 --server etcd: use the server's own backup and restore to fill a new cluster"
+                    .to_owned(),
+            );
         }
         if config.encrypt_key_file.is_none() {
             return Err(
                 "the other copies follow only if every agent has --encrypt-key-file".to_owned(),
             );
         }
-        if let Some(other) = others(snapshot).find(|it| ReservedTag::Detach.of(&it.tags).is_some())
-        {
+
+        let detaching =
+            other_copies(snapshot).find(|copy| ReservedTag::Detach.of(&copy.tags).is_some());
+        if let Some(other) = detaching {
             return Err(format!(
                 "the copy at {} is already being detached, and this one will follow it",
                 other.addr
             ));
         }
         self.check_separate(snapshot, config)?;
-        let server = snapshot
-            .founding
-            .server
-            .as_ref()
-            .filter(|server| server.report.has_state);
-        let server = server
-            .ok_or("no server with data is waiting here: start it through `chronik-agent exec`")?;
-        Ok(Step::Detach(server.report.server_id.clone()))
+
+        match &snapshot.founding.server {
+            Some(server) if server.report.has_state => {
+                Ok(Step::Detach(server.report.server_id.clone()))
+            }
+            Some(_) | None => Err(
+                "no server with data is waiting here: start it through `chronik-agent exec`"
+                    .to_owned(),
+            ),
+        }
     }
 
     /// Checks that a new node with this configuration would stay out of the original cluster.
@@ -246,62 +298,57 @@ impl Quarantine {
                 "a new cluster is not possible while the agent has --cluster-id {id}"
             ));
         }
+
+        // Agents with different cluster names never merge, so they may share seeds.
         let seeds = seeds(snapshot).ok_or("no provider has listed a seed yet")?;
         let has_same_name =
             self.search.node.founding.cluster_name.as_ref() == Some(&config.cluster);
-        match self.search.shared_seed(&seeds).filter(|_| has_same_name) {
-            Some(seed) => Err(format!(
-                "the seed {seed} belongs to an existing cluster: give the copies their own --retry-join or --cluster"
-            )),
-            None => Ok(()),
+        if has_same_name && let Some(seed) = self.search.shared_seed(&seeds) {
+            return Err(format!(
+                "the seed {seed} belongs to an existing cluster: \
+                 give the copies their own --retry-join or --cluster"
+            ));
         }
+        Ok(())
     }
 
+    /// Has the local data moved aside, so that this node can join the cluster that another copy has made.
     async fn follow_detached_copy(
         &mut self,
         snapshot: &Snapshot,
         config: &Config,
     ) -> Result<(), String> {
-        self.look(snapshot, config).await?;
+        self.search_once(snapshot, config).await?;
         self.check_separate(snapshot, config)?;
         self.set_step(Step::MoveAside, config).await
     }
 
     /// Restarts as a new node once `exec` reports that the copied data is out of the way.
     async fn follow_exec(&mut self, handle: &Handle, config: &Config) -> Result<(), String> {
-        let Some(server) = handle
-            .snapshot()
-            .founding
-            .server
-            .clone()
-            .map(|it| it.report)
-        else {
+        let Some(server) = handle.snapshot().founding.server.clone() else {
             return Ok(());
         };
-        let adopt = match &self.record.step {
-            Some(Step::Detach(copied)) => {
-                let cluster = |server| ClusterId::of_server_data(&config.cluster, server);
-                let new = cluster(&server.server_id)
-                    .filter(|id| server.has_state && Some(*id) != cluster(copied));
-                handle.channels.detach.send_replace(Some(if new.is_some() {
-                    READY
-                } else {
-                    "preparing"
-                }));
-                if new.is_none() {
-                    return Ok(());
-                }
-                timeout(
-                    FOLLOW_TIMEOUT,
-                    handle.wait_for(|it| others(it).next().is_none()),
-                )
-                .await
-                .ok();
-                new
+        let report = server.report;
+
+        let adopt = if let Some(Step::Detach(copied_server)) = &self.record.step {
+            let Some(new_cluster) = detached_cluster(&report, copied_server, config) else {
+                handle.channels.detach.send_replace(Some("preparing"));
+                return Ok(());
+            };
+
+            // Stay until the other copies have seen the tag and left to follow.
+            handle.channels.detach.send_replace(Some(READY));
+            let all_have_left = handle.wait_for(|snapshot| other_copies(snapshot).next().is_none());
+            timeout(FOLLOW_TIMEOUT, all_have_left).await.ok();
+            Some(new_cluster)
+        } else {
+            let is_moved_aside = !report.has_state;
+            if !is_moved_aside {
+                return Ok(());
             }
-            _ if server.has_state => return Ok(()),
-            _ => None,
+            None
         };
+
         self.set_step(Step::Renew { adopt }, config).await?;
         tracing::info!(copy_of = %self.record.home, "this copy continues as a new node");
         self.must_restart = true;
@@ -314,17 +361,38 @@ impl Quarantine {
         self.store(record, config).await
     }
 
+    /// Writes `record` on a blocking thread, and makes it the current one only if that succeeds.
     async fn store(&mut self, record: LocationRecord, config: &Config) -> Result<(), String> {
         let dir = config.state_dir.clone();
-        let written =
-            tokio::task::spawn_blocking(move || record.write(&dir).map(|()| record)).await;
-        let written = written.unwrap_or_else(|error| Err(error.into()));
+        let write = tokio::task::spawn_blocking(move || record.write(&dir).map(|()| record));
+        let written = write.await.unwrap_or_else(|error| Err(error.into()));
+
         self.record = written
             .map_err(|error| format!("cannot write to {} ({error})", config.state_dir.display()))?;
         Ok(())
     }
 }
 
+/// Returns the id of the cluster that `exec` has made from the data of `copied_server`, or `None` until it has.
+fn detached_cluster(
+    report: &ServerReport,
+    copied_server: &ServerId,
+    config: &Config,
+) -> Option<ClusterId> {
+    let current = ClusterId::of_server_data(&config.cluster, &report.server_id)?;
+    let copied = ClusterId::of_server_data(&config.cluster, copied_server);
+
+    let is_new = report.has_state && Some(current) != copied;
+    is_new.then_some(current)
+}
+
+/// Returns true if another copy announces that it has made a new cluster. That is believed only with a gossip key.
+fn is_other_copy_detached(snapshot: &Snapshot, config: &Config) -> bool {
+    config.encrypt_key_file.is_some()
+        && other_copies(snapshot).any(|copy| ReservedTag::Detach.of(&copy.tags) == Some(READY))
+}
+
+/// Returns true if the agent can make a new cluster from the data of this kind of server.
 fn can_detach(config: &Config) -> bool {
     config
         .server
@@ -332,18 +400,22 @@ fn can_detach(config: &Config) -> bool {
         .is_some_and(|server| server.kind().properties().detach.is_some())
 }
 
-/// Returns `None` if there are providers, but none lists a seed.
+/// Returns the seeds of all providers, or `None` if there are providers, but none lists a seed.
 fn seeds(snapshot: &Snapshot) -> Option<Vec<SocketAddr>> {
     let providers = &snapshot.discovery.providers;
     let seeds: Vec<_> = providers
         .iter()
         .flat_map(|report| report.addrs.iter().copied())
         .collect();
-    (providers.is_empty() || !seeds.is_empty()).then_some(seeds)
+
+    if !providers.is_empty() && seeds.is_empty() {
+        return None;
+    }
+    Some(seeds)
 }
 
-/// Returns the other copies.
-fn others(snapshot: &Snapshot) -> impl Iterator<Item = &Member> {
+/// Returns the other live members. Under the derived cluster name, all of them are copies.
+fn other_copies(snapshot: &Snapshot) -> impl Iterator<Item = &Member> {
     snapshot
         .membership
         .active()

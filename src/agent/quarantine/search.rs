@@ -31,56 +31,65 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The search for the original of one node.
 #[derive(Debug)]
 pub(super) struct Search {
+    /// The stored state, which may be a copy.
     pub(super) node: NodeRecord,
+    /// The place in which that state was last used.
     pub(super) home: Location,
     pub(super) here: Location,
     pub(super) own_ips: Vec<IpAddr>,
+    /// The address from which to connect.
     pub(super) bound: IpAddr,
+    /// The members' addresses that the original has cached.
     pub(super) peers: Vec<SocketAddr>,
     pub(super) query: MemberQuery,
     /// The answers to the last search.
     pub(super) answers: BTreeMap<SocketAddr, QueryAnswer>,
+    /// The time since which every search has found this node listed as alive at another address.
     pub(super) listed_alive_since: Option<Instant>,
 }
 
 impl Search {
     /// Searches once. `seeds` is `None` if no provider has listed any yet.
     pub(super) async fn run(&mut self, seeds: Option<&[SocketAddr]>) -> Evidence {
-        let others = self
-            .peers
-            .iter()
-            .take(MAX_ASKED)
-            .chain(seeds.into_iter().flatten().take(MAX_ASKED));
-        let asked = others.copied().chain([self.home.addr]).collect();
-        let (home, ports) = (self.home.addr, self.server_ports());
-        let ((), agent_listens, server_listens) = tokio::join!(
-            self.ask(asked),
-            listens(home),
-            join_all(ports.into_iter().map(listens))
+        let home = self.home.addr;
+        let mut agents = BTreeSet::from([home]);
+        agents.extend(self.peers.iter().take(MAX_ASKED));
+        agents.extend(seeds.unwrap_or_default().iter().take(MAX_ASKED));
+        let server_addrs = self.server_addrs();
+
+        let ((), agent_listens, server_ports_open) = tokio::join!(
+            self.query_agents(agents),
+            is_listening(home),
+            join_all(server_addrs.into_iter().map(is_listening))
         );
-        // A pod's old address says nothing, and the rollback guard deals with its restored volume.
-        let is_same_pod = self.home.is_same_pod(&self.here);
-        let occupant = self.occupant(agent_listens, server_listens.contains(&true));
-        let is_alive = self.entries_elsewhere().any(|(_, is_alive)| *is_alive);
-        self.listed_alive_since = is_alive.then(|| self.listed_alive_since.unwrap_or_else(now));
-        Evidence {
-            occupant: if is_same_pod && occupant != Occupant::Original {
-                Occupant::Other
-            } else {
-                occupant
-            },
-            cluster: if is_same_pod {
-                ClusterSighting::AtSeeds
-            } else {
-                self.cluster(seeds)
-            },
-            has_run_since: !is_same_pod
-                && self
-                    .entries_elsewhere()
-                    .any(|(it, _)| it.epoch() > self.node.epoch),
+        let server_listens = server_ports_open.contains(&true);
+
+        let is_listed_alive = self.entries_elsewhere().any(|(_, is_alive)| *is_alive);
+        if !is_listed_alive {
+            self.listed_alive_since = None;
+        } else if self.listed_alive_since.is_none() {
+            self.listed_alive_since = Some(now());
+        }
+
+        let mut evidence = Evidence {
+            occupant: self.occupant(agent_listens, server_listens),
+            cluster: self.locate_cluster(seeds),
+            has_run_since: self
+                .entries_elsewhere()
+                .any(|(peer, _)| peer.epoch() > self.node.epoch),
             listed_alive_for: self.listed_alive_since.map(|since| since.elapsed()),
             is_other_workload: self.home.is_other_workload(&self.here),
+        };
+
+        // A pod's old address says nothing, and the rollback guard deals with its restored volume.
+        if self.home.is_same_pod(&self.here) {
+            if evidence.occupant != Occupant::Original {
+                evidence.occupant = Occupant::Other;
+            }
+            evidence.cluster = ClusterSighting::AtSeeds;
+            evidence.has_run_since = false;
         }
+        evidence
     }
 
     /// Returns a seed through which a new cluster would mix with another, according to the last search.
@@ -95,134 +104,159 @@ impl Search {
             })
     }
 
-    async fn ask(&mut self, addrs: BTreeSet<SocketAddr>) {
-        addrs.into_iter().for_each(|addr| self.query.ask(addr));
+    /// Asks the agents at `addrs` for their members, all at once, and replaces the answers of the last search.
+    async fn query_agents(&mut self, addrs: BTreeSet<SocketAddr>) {
+        for addr in addrs {
+            self.query.ask(addr);
+        }
         self.answers.clear();
-        let (quotas, mut dials) = (
-            TransportQuotas::new(self.query.gate()),
-            FuturesUnordered::new(),
-        );
+
+        let quotas = TransportQuotas::new(self.query.gate());
+        let mut in_flight = FuturesUnordered::new();
         loop {
+            // A reply may lead to another request, so look for new ones after each.
             while let Some(dial) = self.query.poll_dial() {
-                let (exchange, dialling) = (
-                    dial.exchange,
-                    transport::dial(dial, self.bound, quotas.clone()),
-                );
-                dials.push(async move { (exchange, timeout(ANSWER_TIMEOUT, dialling).await) });
+                let exchange = dial.exchange;
+                let request = transport::dial(dial, self.bound, quotas.clone());
+                in_flight.push(async move { (exchange, timeout(ANSWER_TIMEOUT, request).await) });
             }
-            let Some((exchange, ended)) = dials.next().await else {
+
+            let Some((exchange, result)) = in_flight.next().await else {
                 return;
             };
-            let mut reply = ended.map_or(Err(DialError::Unreached(ANSWER_TIMEOUT)), |ended| {
-                ended.answer
-            });
-            let reply = reply
+            let mut frame = match result {
+                Ok(completed) => completed.answer,
+                Err(_) => Err(DialError::Unreached(ANSWER_TIMEOUT)),
+            };
+            let reply = frame
                 .as_mut()
                 .map(Frame::bytes)
                 .map_err(|error| error.clone());
-            self.answers
-                .extend(self.query.handle_reply(exchange, reply, now()));
+
+            if let Some((addr, answer)) = self.query.handle_reply(exchange, reply, now()) {
+                self.answers.insert(addr, answer);
+            }
         }
     }
 
     /// Returns the addresses at which the original's server would listen. Names are not resolved, because they may
     /// have followed the move.
-    fn server_ports(&self) -> BTreeSet<SocketAddr> {
-        let ports = self.home.endpoints.iter().filter_map(|(name, endpoint)| {
-            let exact = endpoint
-                .parse()
-                .ok()
-                .filter(|_| self.here.endpoints.get(name) != Some(endpoint));
-            exact.or(Some(SocketAddr::new(
-                self.home.addr.ip(),
-                endpoint.rsplit_once(':')?.1.parse().ok()?,
-            )))
-        });
-        ports
-            .filter(|addr| !self.own_ips.contains(&addr.ip()))
-            .collect()
+    fn server_addrs(&self) -> BTreeSet<SocketAddr> {
+        let mut addrs = BTreeSet::new();
+        for (name, endpoint) in &self.home.endpoints {
+            let port = endpoint
+                .rsplit_once(':')
+                .and_then(|(_, port)| port.parse().ok());
+            let Some(port) = port else {
+                continue;
+            };
+
+            // An endpoint that this host announces too does not identify the original, so try its port on that host.
+            let is_announced_here = self.here.endpoints.get(name) == Some(endpoint);
+            let addr = match endpoint.parse::<SocketAddr>() {
+                Ok(addr) if !is_announced_here => addr,
+                Ok(_) | Err(_) => SocketAddr::new(self.home.addr.ip(), port),
+            };
+
+            if !self.own_ips.contains(&addr.ip()) {
+                addrs.insert(addr);
+            }
+        }
+        addrs
     }
 
+    /// Determines what runs at the recorded address. An agent with this node's id counts wherever it has answered.
     fn occupant(&self, agent_listens: bool, server_listens: bool) -> Occupant {
-        match self.answers.get(&self.home.addr) {
-            _ if self
-                .lists()
-                .any(|(_, it)| it.agent.id == self.node.founding.node_id()) =>
-            {
-                Occupant::Original
-            }
+        let own_id = self.node.founding.node_id();
+        let has_original_answered = self.member_lists().any(|(_, list)| list.agent.id == own_id);
+        if has_original_answered {
+            return Occupant::Original;
+        }
+
+        let may_be_original = match self.answers.get(&self.home.addr) {
             // The original's agent may have lost its state.
             Some(QueryAnswer::Members(list)) if list.name.as_ref() == Some(&self.home.name) => {
-                if server_listens {
-                    Occupant::Unidentified
-                } else {
-                    Occupant::Nobody
-                }
+                server_listens
             }
-            Some(QueryAnswer::Members(_) | QueryAnswer::OtherCluster) => Occupant::Other,
-            _ if agent_listens || server_listens => Occupant::Unidentified,
-            _ => Occupant::Nobody,
+            Some(QueryAnswer::Members(_) | QueryAnswer::OtherCluster) => return Occupant::Other,
+            Some(_) | None => agent_listens || server_listens,
+        };
+        if may_be_original {
+            Occupant::Unidentified
+        } else {
+            Occupant::Nobody
         }
     }
 
-    fn cluster(&self, seeds: Option<&[SocketAddr]>) -> ClusterSighting {
-        if self.lists().next().is_none() {
-            let has_other_key =
-                |peer| matches!(self.answers.get(peer), Some(QueryAnswer::Unidentified));
-            let is_locked_out = self.peers.iter().any(has_other_key);
+    /// Determines whether the recorded cluster runs, and whether `seeds` lead to it.
+    fn locate_cluster(&self, seeds: Option<&[SocketAddr]>) -> ClusterSighting {
+        let has_cluster_answered = self.member_lists().next().is_some();
+        if !has_cluster_answered {
+            // A cached peer that cannot be identified may be that cluster under another gossip key.
+            let is_locked_out = self
+                .peers
+                .iter()
+                .any(|peer| matches!(self.answers.get(peer), Some(QueryAnswer::Unidentified)));
             return if is_locked_out {
                 ClusterSighting::OutsideSeeds
             } else {
                 ClusterSighting::Nowhere
             };
         }
-        match seeds {
-            None => ClusterSighting::SeedsUnknown,
-            Some(seeds)
-                if seeds.is_empty() || seeds.iter().any(|seed| self.is_cluster_address(*seed)) =>
-            {
-                ClusterSighting::AtSeeds
-            }
-            Some(_) => ClusterSighting::OutsideSeeds,
+
+        let Some(seeds) = seeds else {
+            return ClusterSighting::SeedsUnknown;
+        };
+        if seeds.is_empty() || seeds.iter().any(|seed| self.is_cluster_address(*seed)) {
+            ClusterSighting::AtSeeds
+        } else {
+            ClusterSighting::OutsideSeeds
         }
     }
 
+    /// Returns true if `addr` belongs to the recorded cluster, according to the stored state or the last search.
     fn is_cluster_address(&self, addr: SocketAddr) -> bool {
-        let is_listed = |list: &RemoteMembers| {
-            list.members
-                .iter()
-                .any(|(it, is_alive)| *is_alive && it.addr() == addr)
-        };
-        addr == self.home.addr
-            || self.peers.contains(&addr)
-            || self
-                .lists()
-                .any(|(from, list)| from == addr || is_listed(list))
-    }
+        if addr == self.home.addr || self.peers.contains(&addr) {
+            return true;
+        }
 
-    /// Returns the member lists of the recorded cluster. A detached copy has its name, but none of its nodes.
-    fn lists(&self) -> impl Iterator<Item = (SocketAddr, &RemoteMembers)> {
-        let state = &self.node.founding;
-        let is_known =
-            |it: &Peer| it.id == state.node_id() || state.knowledge.reports.contains_key(&it.id);
-        self.answers.iter().filter_map(move |(from, answer)| {
-            let QueryAnswer::Members(list) = answer else {
-                return None;
-            };
-            (is_known(&list.agent) || list.members.iter().any(|(it, _)| is_known(it)))
-                .then_some((*from, list))
+        self.member_lists().any(|(responder, list)| {
+            let is_listed_alive = list
+                .members
+                .iter()
+                .any(|(member, is_alive)| *is_alive && member.addr() == addr);
+            responder == addr || is_listed_alive
         })
     }
 
-    /// Returns the peers' entries for this node at another address.
+    /// Returns the member lists of the recorded cluster. A detached copy has its name, but none of its nodes.
+    fn member_lists(&self) -> impl Iterator<Item = (SocketAddr, &RemoteMembers)> {
+        self.answers.iter().filter_map(|(responder, answer)| {
+            let QueryAnswer::Members(list) = answer else {
+                return None;
+            };
+            let has_known_node = self.is_known(&list.agent)
+                || list.members.iter().any(|(member, _)| self.is_known(member));
+            has_known_node.then_some((*responder, list))
+        })
+    }
+
+    /// Returns true if `peer` is the stored node, or one whose report that node has stored.
+    fn is_known(&self, peer: &Peer) -> bool {
+        let stored = &self.node.founding;
+        peer.id == stored.node_id() || stored.knowledge.reports.contains_key(&peer.id)
+    }
+
+    /// Returns the peers' entries for this node at another address, each with whether it is listed as alive.
     fn entries_elsewhere(&self) -> impl Iterator<Item = &(Peer, bool)> {
-        let entries = self.lists().flat_map(|(_, list)| &list.members);
-        entries
-            .filter(|(it, _)| it.id == self.node.founding.node_id() && it.addr() != self.here.addr)
+        let entries = self.member_lists().flat_map(|(_, list)| &list.members);
+        entries.filter(|(peer, _)| {
+            peer.id == self.node.founding.node_id() && peer.addr() != self.here.addr
+        })
     }
 }
 
-async fn listens(addr: SocketAddr) -> bool {
+async fn is_listening(addr: SocketAddr) -> bool {
     matches!(
         timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await,
         Ok(Ok(_))

@@ -63,7 +63,7 @@ pub(crate) async fn get(
 
 /// Reloads the configuration file and returns the changes.
 pub(crate) async fn reload(State(api): State<Api>) -> Result<Response, Problem> {
-    apply_config_update(&api, ConfigUpdate::Reading).await
+    apply_config_update(&api, ConfigUpdate::reload()).await
 }
 
 /// Sets tags and the log level until the agent restarts.
@@ -78,7 +78,9 @@ pub(crate) async fn set(
             Problem::bad_request(format!("tag {key}: invalid value: write {}", error.rule))
         })?;
     }
-    apply_config_update(&api, ConfigUpdate::Saying { tags, log_level }).await
+
+    let update = ConfigUpdate::set_tags_and_log_level(tags, log_level);
+    apply_config_update(&api, update).await
 }
 
 async fn apply_config_update(api: &Api, wanted: ConfigUpdate) -> Result<Response, Problem> {
