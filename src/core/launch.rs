@@ -1,7 +1,7 @@
 //! Decides what a launcher does with the local server and its data.
 //!
 //! Each round begins with empty [`Facts`]. The launcher calls [`decide`] and fills in the fact that it asks for, until
-//! it gets another instruction. The table thus also orders the checks, some of which write or are expensive.
+//! it gets another instruction. The rules thus also order the checks, some of which write or are expensive.
 
 mod answer;
 mod host_history;
@@ -98,132 +98,107 @@ pub enum Instruction {
     Fail,
 }
 
-/// Returns the instruction in the first row that matches.
+/// Returns the next instruction. The rules are tried in order, and the first that applies decides.
 pub fn decide(facts: &Facts) -> Instruction {
-    use Data::{Empty, Inaccessible, Present, Unreadable};
-    use Instruction::{AwaitDecision, Fail, MoveAside, Start};
-    use Permission::{DataIsOld, Resume, Withheld};
+    if facts.is_agent_unusable {
+        return decide_without_agent(facts);
+    }
 
-    let (check, wait) = (Instruction::Check, |it: &Obstacle| {
-        Instruction::Wait(it.clone())
-    });
-    let is_unusable = matches!(
-        facts,
-        Facts {
-            data: Some(Unreadable(_)),
-            ..
-        } | Facts {
-            data: Some(Present),
-            permission: Some(DataIsOld),
-            ..
-        }
-    );
-    match facts {
-        Facts {
-            is_agent_unusable: true,
-            disk: Some(Disk {
-                refusal: Some(it), ..
-            }),
-            ..
-        } => wait(it),
-        Facts {
-            is_agent_unusable: true,
-            record: None,
-            ..
-        } => check(Check::Record),
-        Facts {
-            is_agent_unusable: true,
-            record: Some(it),
-            ..
-        } => it
-            .obstacle()
-            .map_or(Instruction::StartFromRecord, Instruction::Wait),
-        Facts { disk: None, .. } => check(Check::Disk),
-        Facts {
-            disk: Some(Disk {
-                volume: Some(it), ..
-            }),
-            ..
-        } => wait(it),
-        Facts { data: None, .. } => check(Check::Data),
-        Facts {
-            data: Some(Inaccessible),
-            ..
-        } => Fail,
-        Facts {
-            data: Some(Unreadable(_)),
-            disk:
-                Some(Disk {
-                    is_replaceable: false,
-                    ..
-                }),
-            ..
-        } => Fail,
-        Facts { tasks: None, .. } => check(Check::Tasks),
-        Facts {
-            tasks: Some(Err(it)),
-            ..
-        } => wait(it),
-        Facts { old_data: None, .. } if is_unusable => check(Check::OldData),
-        Facts {
-            old_data: Some(Ok(evidence)),
-            ..
-        } if is_unusable => MoveAside(evidence.clone()),
-        Facts {
-            data: Some(Unreadable(it)),
-            ..
-        } => wait(it),
-        Facts {
-            old_data: Some(Err(it)),
-            ..
-        } if is_unusable => wait(it),
-        Facts {
-            permission: None, ..
-        } => check(Check::Permission),
-        Facts {
-            permission: Some(DataIsOld | Withheld),
-            ..
-        } => AwaitDecision,
-        Facts {
-            permission: Some(Resume),
-            sync: None,
-            ..
-        } => check(Check::Sync),
-        Facts {
-            sync: Some(Err(it)),
-            ..
-        } => wait(it),
-        Facts {
-            data: Some(Empty),
-            founders: None,
-            ..
-        } => check(Check::Founders),
-        Facts {
-            founders: Some(Err(it)),
-            ..
-        } => wait(it),
-        Facts {
-            package_data: None, ..
-        } => check(Check::PackageData),
-        Facts {
-            package_data: Some(Err(it)),
-            ..
-        } => wait(it),
-        Facts {
-            disk: Some(Disk {
-                refusal: Some(it), ..
-            }),
-            ..
-        } => wait(it),
-        Facts { peers: None, .. } => check(Check::Peers),
-        Facts {
-            peers: Some(Err(it)),
-            ..
-        } => wait(it),
-        Facts {
-            peers: Some(Ok(())),
-            ..
-        } => Start,
+    // The directory is not touched while its volume is missing.
+    let Some(disk) = &facts.disk else {
+        return Instruction::Check(Check::Disk);
+    };
+    if let Some(obstacle) = &disk.volume {
+        return Instruction::Wait(obstacle.clone());
+    }
+
+    let Some(data) = &facts.data else {
+        return Instruction::Check(Check::Data);
+    };
+    let is_unreadable = matches!(data, Data::Unreadable(_));
+    let is_beyond_repair = is_unreadable && !disk.is_replaceable;
+    if *data == Data::Inaccessible || is_beyond_repair {
+        return Instruction::Fail;
+    }
+
+    if let Some(instruction) = require(Check::Tasks, facts.tasks.as_ref()) {
+        return instruction;
+    }
+
+    let is_old = *data == Data::Present && facts.permission == Some(Permission::DataIsOld);
+    if is_unreadable || is_old {
+        return decide_on_unusable_data(facts, data);
+    }
+
+    match facts.permission {
+        None => Instruction::Check(Check::Permission),
+        Some(Permission::DataIsOld | Permission::Withheld) => Instruction::AwaitDecision,
+        Some(Permission::Start | Permission::Resume) => decide_start(facts, disk),
+    }
+}
+
+/// Decides from the resume record whether the server restarts. A refusal that the agent has given still holds.
+fn decide_without_agent(facts: &Facts) -> Instruction {
+    if let Some(disk) = &facts.disk
+        && let Some(refusal) = &disk.refusal
+    {
+        return Instruction::Wait(refusal.clone());
+    }
+
+    let Some(findings) = facts.record else {
+        return Instruction::Check(Check::Record);
+    };
+    match findings.obstacle() {
+        Some(obstacle) => Instruction::Wait(obstacle),
+        None => Instruction::StartFromRecord,
+    }
+}
+
+/// Decides whether unreadable or old data is moved aside. If it must stay, damage is the obstacle that is reported.
+fn decide_on_unusable_data(facts: &Facts, data: &Data) -> Instruction {
+    let reason_to_keep = match &facts.old_data {
+        None => return Instruction::Check(Check::OldData),
+        Some(Ok(evidence)) => return Instruction::MoveAside(evidence.clone()),
+        Some(Err(obstacle)) => obstacle,
+    };
+
+    if let Data::Unreadable(damage) = data {
+        return Instruction::Wait(damage.clone());
+    }
+    Instruction::Wait(reason_to_keep.clone())
+}
+
+/// Makes the last checks once the bootstrap decision allows a start.
+fn decide_start(facts: &Facts, disk: &Disk) -> Instruction {
+    if facts.permission == Some(Permission::Resume) && facts.sync.is_none() {
+        return Instruction::Check(Check::Sync);
+    }
+    if let Some(Err(obstacle)) = &facts.sync {
+        return Instruction::Wait(obstacle.clone());
+    }
+
+    if facts.data == Some(Data::Empty) && facts.founders.is_none() {
+        return Instruction::Check(Check::Founders);
+    }
+    if let Some(Err(obstacle)) = &facts.founders {
+        return Instruction::Wait(obstacle.clone());
+    }
+
+    if let Some(instruction) = require(Check::PackageData, facts.package_data.as_ref()) {
+        return instruction;
+    }
+    if let Some(refusal) = &disk.refusal {
+        return Instruction::Wait(refusal.clone());
+    }
+    require(Check::Peers, facts.peers.as_ref()).unwrap_or(Instruction::Start)
+}
+
+/// Returns the instruction to make `check`, or to wait for the obstacle that it has found. Returns `None` if it has passed.
+fn require(check: Check, result: Option<&Result<(), Obstacle>>) -> Option<Instruction> {
+    match result {
+        None => Some(Instruction::Check(check)),
+        Some(Err(obstacle)) => Some(Instruction::Wait(obstacle.clone())),
+        Some(Ok(())) => None,
     }
 }
 

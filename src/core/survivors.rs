@@ -77,36 +77,35 @@ pub fn choose<'a>(
         Support::Unranked => false,
         Support::Ranked => true,
     };
-    let cluster = bootstrap
-        .cluster
-        .as_ref()
-        .filter(|it| it.established)
-        .ok_or(Refusal::NoCluster)?;
+
+    let cluster = bootstrap.cluster.as_ref();
+    let Some(cluster) = cluster.filter(|cluster| cluster.established) else {
+        return Err(Refusal::NoCluster);
+    };
     if let Some(majority) = unmanaged.majority(&cluster.voters, membership) {
         return Err(Refusal::Unmanaged(majority));
     }
-    let agents = cluster
+
+    let live_voters: Vec<_> = cluster
         .voters
         .iter()
-        .filter_map(|voter| membership.agent_of(voter));
-    let voters: Vec<_> = agents.filter(|agent| agent.status.is_active()).collect();
-    if quorum.has_quorum()
-        && voters.iter().filter(|voter| has_leader(voter)).count() >= quorum.required
-    {
+        .filter_map(|voter| membership.agent_of(voter))
+        .filter(|agent| agent.status.is_active())
+        .collect();
+    let with_leader = live_voters.iter().filter(|voter| has_leader(voter)).count();
+    if quorum.has_quorum() && with_leader >= quorum.required {
         return Err(Refusal::HasLeader);
     }
-    compare(
-        &voters,
-        named.and_then(|id| membership.members.get(&id)),
-        is_ranked,
-    )
+
+    let named = named.and_then(|id| membership.members.get(&id));
+    compare(&live_voters, named, is_ranked)
 }
 
 /// Returns the servers that still run, with a leader, in a configuration that a recovery has replaced.
 pub fn second_cluster(membership: &Membership) -> Vec<&Member> {
     membership
         .active_servers()
-        .filter(|it| Position::of(it) == Some(Position::SecondCluster))
+        .filter(|member| Position::of(member) == Some(Position::SecondCluster))
         .collect()
 }
 
@@ -115,52 +114,54 @@ pub fn second_cluster(membership: &Membership) -> Vec<&Member> {
 /// Only their reports show that this cluster exists. If they were forgotten, the hosts that have moved their data aside
 /// for it would bootstrap an empty one.
 pub fn lost_successor<'a>(membership: &Membership, bootstrap: &'a Status) -> Option<&'a Cluster> {
-    let cluster = bootstrap
-        .cluster
-        .as_ref()
-        .filter(|it| it.founding.is_none())?;
-    let is_recovered = bootstrap
+    let cluster = bootstrap.cluster.as_ref()?;
+    let has_replaced_cluster = bootstrap
         .words
         .iter()
-        .any(|it| it.replaced_cluster().is_some());
-    (is_recovered && !membership.active().any(|it| cluster.has_voter(it.id))).then_some(cluster)
+        .any(|directive| directive.replaced_cluster().is_some());
+    let is_made_by_recovery = cluster.founding.is_none() && has_replaced_cluster;
+
+    let has_live_voter = membership.active().any(|agent| cluster.has_voter(agent.id));
+    (is_made_by_recovery && !has_live_voter).then_some(cluster)
 }
 
 /// Returns true if gossip shows that the local server's cluster has a successor, so that its writes would be lost.
 pub(crate) fn is_superseded(machine: &Machine) -> bool {
-    let (membership, status) = (machine.membership(), machine.founding());
+    let membership = machine.membership();
+    let status = machine.founding();
+    if status.replaced_data().is_some() {
+        return true;
+    }
+
+    let me = membership.members.get(&machine.me().id);
+    if me.and_then(Position::of) != Some(Position::SecondCluster) {
+        return false;
+    }
+
     // A recovery that keeps the cluster id can be cancelled until the kept server leads.
-    let is_led =
-        |it: &Member| has_leader(it) && status.cluster.as_ref().is_some_and(|c| c.has_voter(it.id));
-    status.replaced_data().is_some()
-        || membership
-            .members
-            .get(&machine.me().id)
-            .and_then(Position::of)
-            == Some(Position::SecondCluster)
-            && membership.active().any(is_led)
+    let Some(cluster) = &status.cluster else {
+        return false;
+    };
+    membership
+        .active()
+        .any(|agent| cluster.has_voter(agent.id) && has_leader(agent))
 }
 
+/// Returns the server to keep, `named` or else the best of the live `voters`, unless another may have better data or is
+/// still running.
 fn compare<'a>(
     voters: &[&'a Member],
     named: Option<&'a Member>,
     is_ranked: bool,
 ) -> Result<&'a Member, Refusal<'a>> {
-    let index = |member: &Member| Position::of(member)?.index();
-    let may_run = |member: &Member| member.founding.server_up != Some(false);
-    let copies = voters
+    let copies: Vec<_> = voters
         .iter()
         .copied()
-        .filter(|it| Position::of(it) != Some(Position::NoData));
-    let best = copies.clone().max_by_key(|it| {
-        (
-            index(it),
-            Position::of(it) == Some(Position::Unread),
-            may_run(it),
-            Reverse((&it.name, it.id)),
-        )
-    });
+        .filter(|voter| Position::of(voter) != Some(Position::NoData))
+        .collect();
+    let best = most_advanced(&copies);
     let keep = named.or(best).ok_or(Refusal::NoData)?;
+
     let is_comparable = match Position::of(keep) {
         None if may_run(keep) => return Err(Refusal::HasLeader),
         Some(Position::SecondCluster) => return Err(Refusal::HasLeader),
@@ -172,21 +173,59 @@ fn compare<'a>(
         Some(Position::Diverged) => false,
         Some(Position::Committed(_) | Position::Unread | Position::Dropped) => is_ranked,
     };
-    let mut rivals = copies.filter(|it| is_comparable && it.id != keep.id);
-    if let Some(best) = best.filter(|best| is_comparable && index(best) > index(keep)) {
-        let is_unread = Position::of(keep) == Some(Position::Unread);
-        return Err(if is_unread {
-            Refusal::Uncompared(keep)
-        } else {
-            Refusal::Behind(best)
-        });
+
+    if is_comparable
+        && let Some(best) = best
+        && is_ahead(best, keep)
+    {
+        if Position::of(keep) == Some(Position::Unread) {
+            return Err(Refusal::Uncompared(keep));
+        }
+        return Err(Refusal::Behind(best));
     }
-    if let Some(other) = voters.iter().find(|it| it.id != keep.id && may_run(it)) {
+
+    if let Some(other) = voters
+        .iter()
+        .find(|voter| voter.id != keep.id && may_run(voter))
+    {
         return Err(Refusal::Running { keep, other });
     }
-    rivals
-        .find(|it| index(it).is_none())
-        .map_or(Ok(keep), |it| Err(Refusal::Uncompared(it)))
+
+    // A copy without an index may be ahead of the kept one.
+    let mut rivals = copies.into_iter().filter(|copy| copy.id != keep.id);
+    let unranked_rival = rivals.find(|rival| committed_index(rival).is_none());
+    if is_comparable && let Some(rival) = unranked_rival {
+        return Err(Refusal::Uncompared(rival));
+    }
+    Ok(keep)
+}
+
+/// Returns the copy with the highest committed index. Among equals, it prefers one that has yet to be read, then one whose
+/// server may be running, and then the first by name.
+fn most_advanced<'a>(copies: &[&'a Member]) -> Option<&'a Member> {
+    copies.iter().copied().max_by_key(|copy| {
+        // `None` and `false` rank lowest.
+        let is_unread = Position::of(copy) == Some(Position::Unread);
+        let name_order = Reverse((&copy.name, copy.id));
+        (committed_index(copy), is_unread, may_run(copy), name_order)
+    })
+}
+
+/// Returns true if `one` announces a committed index, and `other` a lower one or none.
+fn is_ahead(one: &Member, other: &Member) -> bool {
+    let Some(index) = committed_index(one) else {
+        return false;
+    };
+    committed_index(other).is_none_or(|other_index| other_index < index)
+}
+
+fn committed_index(member: &Member) -> Option<u64> {
+    Position::of(member)?.index()
+}
+
+/// Returns true unless the agent says that its server is down.
+fn may_run(member: &Member) -> bool {
+    member.founding.server_up != Some(false)
 }
 
 /// An agent of release 0.3.0 announces no position, so its running server counts as having a leader.

@@ -15,7 +15,10 @@ mod shutdown;
 mod survey;
 pub(super) mod view;
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use rand::{SeedableRng as _, rngs::StdRng};
 
@@ -42,7 +45,7 @@ use super::{
     record::ClusterRecord,
     request::{Plan, Request},
 };
-use crate::bootstrap::TypedReason;
+use crate::bootstrap::{ClusterId, TypedReason};
 
 /// How long the launcher stays alert after a question or a new record, within which the next step normally follows.
 const URGENT_PERIOD: Duration = Duration::from_secs(10);
@@ -102,11 +105,12 @@ impl Controller {
         &self.state
     }
 
+    /// Passes an event to the component that waits for it.
     pub fn handle(&mut self, event: Event, view: &View<'_>) {
         match event {
             Event::Record(head) => {
-                self.records
-                    .handle_head(head.map(|head| *head), view, &mut self.out)
+                let head = head.map(|head| *head);
+                self.records.handle_head(head, view, &mut self.out);
             }
             Event::Saved(result) => self.records.handle_saved(result, view.now),
             Event::Applied(started_cluster, branch) => {
@@ -116,148 +120,187 @@ impl Controller {
             Event::Volumes(volumes) => self.members.handle_volumes(volumes, view.now),
             Event::Surveyed(id, findings) => {
                 self.recovery.handle_survey(id, &findings);
-                self.commands
-                    .iter_mut()
-                    .for_each(|(_, command)| command.handle_survey(id, &findings));
+                for (_, command) in &mut self.commands {
+                    command.handle_survey(id, &findings);
+                }
             }
             Event::Reviewed {
                 backups,
                 data_version,
-            } => self.schedule.handle_review(
-                backups,
-                data_version.as_deref(),
-                self.state.encoding.as_ref(),
-                view,
-            ),
+            } => {
+                let data_version = data_version.as_deref();
+                let encoding = self.state.encoding.as_ref();
+                self.schedule
+                    .handle_review(backups, data_version, encoding, view);
+            }
             Event::BackedUp(result) => self.schedule.handle_backup(result),
-            Event::Verified(id, result) => self
-                .commands
-                .iter_mut()
-                .for_each(|(_, it)| it.handle_verified(id, &result)),
+            Event::Verified(id, result) => {
+                for (_, command) in &mut self.commands {
+                    command.handle_verified(id, &result);
+                }
+            }
             Event::Imported(result) => self.import.handle_imported(result, view.now),
             Event::Launcher(launcher) => self.host.handle_launcher(*launcher, view.now),
             Event::Leaving => self.schedule.handle_leaving(view.now),
             Event::BackupRequested => self.schedule.request(BackupKind::Requested, view.now),
             Event::RestoreRequested(client, request) => self.enqueue(Some(client), Some(request)),
             Event::CancelRequested(client) => self.cancel(client, view.now),
-            Event::Withdrawn(client) => self.commands.retain(|(it, _)| *it != Some(client)),
+            Event::Withdrawn(client) => self.commands.retain(|(owner, _)| *owner != Some(client)),
         }
     }
 
+    /// Advances every component, and returns the actions that they ask for.
     pub fn poll(&mut self, view: &View<'_>) -> Vec<Action> {
         if let Some(request) = self.import.poll(&self.records, view, &mut self.out) {
             self.enqueue(None, Some(request));
         }
-        while let Some(result) = self
-            .commands
-            .first_mut()
-            .and_then(|(_, it)| it.poll(&mut self.records, view, &mut self.out))
-        {
-            self.finish_command(result, view.now);
-        }
+        self.poll_commands(view);
+
         self.members.poll(&mut self.records, view, &mut self.out);
         if view.settings.has_snapshots {
-            let writers = (&mut self.records, &mut self.members);
-            self.recovery
-                .poll(self.host.launcher(view.now), writers, view, &mut self.out);
+            let launcher = self.host.launcher(view.now);
+            self.recovery.poll(
+                launcher,
+                &mut self.records,
+                &mut self.members,
+                view,
+                &mut self.out,
+            );
         }
+
         self.describe_store(view);
         self.direct_host(view);
         if view.settings.has_snapshots {
             self.schedule
                 .poll(&self.records, &self.state, view, &mut self.out);
         }
+
         // Last, so that reads of a slow store leave room for writes.
         self.records.poll(&self.state, view, &mut self.out);
         std::mem::take(&mut self.out.actions)
     }
 
-    fn enqueue(&mut self, client: Option<u64>, request: Option<Request>) {
-        self.commands.push((
-            client,
-            Command::new(request, &mut self.records, &mut self.out),
-        ));
+    /// Carries out the requests in order, until one has to wait.
+    fn poll_commands(&mut self, view: &View<'_>) {
+        while let Some((_, command)) = self.commands.first_mut() {
+            let Some(result) = command.poll(&mut self.records, view, &mut self.out) else {
+                return;
+            };
+            self.finish_command(result, view.now);
+        }
     }
 
+    /// Queues a restore, or a cancellation if `request` is `None`.
+    fn enqueue(&mut self, client: Option<u64>, request: Option<Request>) {
+        let command = Command::new(request, &mut self.records, &mut self.out);
+        self.commands.push((client, command));
+    }
+
+    /// Drops a restore that this agent is still preparing, and queues the cancellation of one that the store records.
     fn cancel(&mut self, client: u64, now: Instant) {
-        if self
+        let is_preparing = self
             .commands
             .first()
-            .is_some_and(|(_, command)| command.is_preparing())
-        {
-            self.finish_command(
-                Err("the restore was cancelled before it stopped any server".to_owned()),
-                now,
-            );
-            if self
+            .is_some_and(|(_, command)| command.is_preparing());
+        if is_preparing {
+            let why = "the restore was cancelled before it stopped any server";
+            self.finish_command(Err(why.to_owned()), now);
+
+            let has_recorded_order = self
                 .records
                 .known()
-                .is_none_or(|record| record.order.is_none())
-            {
-                return self.out.actions.push(Action::Cancelled(client, Ok(())));
+                .is_some_and(|record| record.order.is_some());
+            if !has_recorded_order {
+                self.out.actions.push(Action::Cancelled(client, Ok(())));
+                return;
             }
         }
+
         self.enqueue(Some(client), None);
     }
 
+    /// Removes the first request, and passes its result to its client or to the import.
     fn finish_command(&mut self, result: Result<Option<Plan>, String>, now: Instant) {
-        match self.commands.remove(0) {
-            (None, _) => self.import.finish(result.err(), now),
-            (Some(client), command) if command.is_cancellation() => {
-                self.out
-                    .actions
-                    .push(Action::Cancelled(client, result.map(drop)));
-            }
-            (Some(client), _) => self
-                .out
+        let (client, command) = self.commands.remove(0);
+        let Some(client) = client else {
+            self.import.finish(result.err(), now);
+            return;
+        };
+
+        if command.is_cancellation() {
+            self.out
                 .actions
-                .extend(result.transpose().map(|it| Action::Planned(client, it))),
+                .push(Action::Cancelled(client, result.map(drop)));
+        } else if let Some(plan) = result.transpose() {
+            self.out.actions.push(Action::Planned(client, plan));
         }
     }
 
+    /// Updates what the state says about the store, the backups and the readiness for a recovery.
     fn describe_store(&mut self, view: &View<'_>) {
-        let (state, record, error) = (
-            &mut self.state,
-            self.records.known(),
-            self.records.error(view),
-        );
-        match (&error, &state.store_error) {
+        let store_error = self.records.error(view);
+        match (&store_error, &self.state.store_error) {
             (Some(error), None) => tracing::warn!(error, "cannot use the backup store"),
             (None, Some(_)) => tracing::info!("the backup store works again"),
             _ => {}
         }
-        (state.record, state.store_error) = (record.cloned(), error);
-        state.conflict = self
+        self.state.store_error = store_error;
+        self.state.record = self.records.known().cloned();
+        self.state.conflict = self
             .records
             .conflict(view)
             .or_else(|| findings::other_deployment(&self.records, view));
-        let encoding = encoding::for_upload(record, view);
-        let obstacle = encoding
-            .clone()
-            .err()
-            .filter(|_| view.settings.has_snapshots && state.conflict.is_none());
-        if let (Some(error), true) = (&obstacle, obstacle != state.backup_error) {
-            tracing::warn!(error, "this host cannot take backups");
+
+        self.describe_backups(view);
+        self.describe_recovery(view);
+    }
+
+    /// Updates how this host stores its backups, why it cannot take any, and whether one is overdue.
+    fn describe_backups(&mut self, view: &View<'_>) {
+        let encoding = encoding::for_upload(self.records.known(), view);
+        let should_take_backups = view.settings.has_snapshots && self.state.conflict.is_none();
+
+        if let Err(error) = &encoding
+            && should_take_backups
+        {
+            if self.state.backup_error.as_ref() != Some(error) {
+                tracing::warn!(error, "this host cannot take backups");
+            }
+            self.state.backup_error = Some(error.clone());
+        } else {
+            self.state.backup_error = self.schedule.error().cloned();
         }
-        state.backup_error = obstacle.or_else(|| self.schedule.error().cloned());
-        (state.encoding, state.is_overdue) = (encoding.ok(), self.schedule.is_overdue(view));
+
+        self.state.encoding = encoding.ok();
+        self.state.is_overdue = self.schedule.is_overdue(view);
+    }
+
+    /// Updates whether a recovery is possible, what it waits for, and which hosts are in its way.
+    fn describe_recovery(&mut self, view: &View<'_>) {
+        let state = &mut self.state;
         state.waiting = if state.conflict.is_some() {
             None
         } else {
             self.recovery.progress().waiting.clone()
         };
-        let is_usable =
+
+        let is_store_usable =
             view.settings.has_snapshots && state.store_error.is_none() && state.conflict.is_none();
-        let evidence = || Evidence {
-            backups: self.schedule.backups().to_vec(),
-            ..self.records.evidence(view)
+        state.can_restore = if is_store_usable && !view.quorum.has_quorum() {
+            let evidence = Evidence {
+                backups: self.schedule.backups().to_vec(),
+                ..self.records.evidence(view)
+            };
+            Request::default().decide(&evidence).is_ok()
+        } else {
+            false
         };
-        state.can_restore = is_usable
-            && !view.quorum.has_quorum()
-            && Request::default().decide(&evidence()).is_ok();
-        state.replaced_servers = record
-            .map(|it| findings::replaced_servers(it, view))
-            .unwrap_or_default();
+
+        let record = self.records.known();
+        state.replaced_servers = match record {
+            Some(record) => findings::replaced_servers(record, view),
+            None => Vec::new(),
+        };
         state.unprepared = match record {
             Some(record) if view.settings.has_snapshots => self.readiness.unprepared(record, view),
             Some(_) | None => Vec::new(),
@@ -269,110 +312,144 @@ impl Controller {
         let local = self
             .host
             .observe(&self.records, self.schedule.backups(), view);
-        let (duty, mut report) = (
-            local.duty(self.records.known()),
-            local.report(self.records.known()),
-        );
-        report
-            .data
-            .iter_mut()
-            .for_each(|data| data.branch = self.state.branch);
+        let duty = local.duty(self.records.known());
+        let mut report = local.report(self.records.known());
+        if let Some(data) = &mut report.data {
+            data.branch = self.state.branch;
+        }
+        report.keys = Some(view.own_keys().to_vec());
+        report.is_watching = self.records.is_watching(view);
+
+        // A pending import holds the server back, unless something else already does.
+        self.state.hold = duty.hold;
         report.can_import = Import::is_pending(&self.records, view);
         if report.can_import {
             report.error = report.error.or(self.import.error().cloned());
             self.state.waiting = Import::obstacle(view).or(report.error.clone());
+            self.state.hold.get_or_insert(Hold::Importing);
         }
-        self.state.hold = duty.hold.or(report.can_import.then_some(Hold::Importing));
+
+        // A host that has nothing at stake leaves the polling of the store to a voter.
         let is_idle = report.data.is_none() && self.state.hold.is_none();
         self.state.watcher = if is_idle {
             self.records.watcher(view)
         } else {
             None
         };
-        (report.keys, report.is_watching) = (
-            Some(view.own_keys().to_vec()),
-            self.records.is_watching(view),
-        );
-        let announces_backup = report.is_watching
-            && view
-                .peers
-                .values()
-                .any(|it| it.report.token.is_some() && it.report.data.is_none());
+
         self.instruct_launcher(duty.task, &report, view);
-        report.token.take_if(|_| !self.records.is_durable());
-        report.question = self
-            .commands
-            .first()
-            .and_then(|(_, command)| command.question().cloned());
-        (report.answer, report.is_backing_up) =
-            (self.preparation.answer(), self.schedule.is_running());
-        let hold = self
-            .state
-            .hold
-            .or((!self.host.is_ready()).then_some(Hold::StoreUnread));
-        let explain = |hold| {
-            let restore = findings::restore_command(&self.records, view);
-            findings::explain(
-                hold,
-                &self.state,
-                report.error.as_ref(),
-                view.settings.has_snapshots,
-                &restore,
-            )
-        };
-        // A blank host with a wrong --backup must not tell a working cluster that it has been replaced.
-        let own = self
-            .records
-            .known()
-            .filter(|it| report.generation(it).is_some() && !self.records.is_copy());
-        let replaced = own.map(ClusterRecord::replaced).unwrap_or_default();
+
+        // The token promises that this host obeys the record even after a restart, so the record must be on disk.
+        if !self.records.is_durable() {
+            report.token = None;
+        }
+        let command = self.commands.first();
+        report.question = command.and_then(|(_, command)| command.question().cloned());
+        report.answer = self.preparation.answer();
+        report.is_backing_up = self.schedule.is_running();
+
+        let has_peer_without_data = view
+            .peers
+            .values()
+            .any(|peer| peer.report.token.is_some() && peer.report.data.is_none());
         let update = HostUpdate {
-            hold: hold.map(explain),
-            replaced,
+            hold: self.explain_hold(&report, view),
+            replaced: self.replaced_clusters(&report),
             adopt: duty.adopt,
+            announces_backup: report.is_watching && has_peer_without_data,
             report,
-            announces_backup,
         };
         self.host
             .apply(update, self.records.token(), view.now, &mut self.out);
     }
 
-    fn instruct_launcher(&mut self, task: Option<Task>, report: &HostReport, view: &View<'_>) {
-        let (launcher, progress) = (self.host.launcher(view.now), self.recovery.progress());
-        let prepared = self.preparation.poll(launcher, &mut self.schedule, view);
-        let task = task.or_else(|| prepared.or(progress.restoration.clone()).map(Task::Stage));
-        let last_backup =
-            self.final_backup
-                .poll((launcher, report), &self.records, &mut self.schedule, view);
-        let last_backup = last_backup.or(progress.wants_export.then_some(LastBackup::Export));
-        let is_recovering = matches!(self.state.hold, Some(Hold::Recovering | Hold::Replaced));
-        if self.preparation.is_asked()
-            || is_recovering && self.records.age(view.now) < URGENT_PERIOD
+    /// Returns the reason with which bootstrap must hold the local server back, if there is one.
+    fn explain_hold(&self, report: &HostReport, view: &View<'_>) -> Option<TypedReason> {
+        let hold = match self.state.hold {
+            Some(hold) => hold,
+            None if !self.host.is_ready() => Hold::StoreUnread,
+            None => return None,
+        };
+
+        let restore = findings::restore_command(&self.records, view);
+        let error = report.error.as_ref();
+        let has_snapshots = view.settings.has_snapshots;
+        Some(findings::explain(
+            hold,
+            &self.state,
+            error,
+            has_snapshots,
+            &restore,
+        ))
+    }
+
+    /// Returns the clusters that this host announces as replaced by a recovery.
+    fn replaced_clusters(&self, report: &HostReport) -> BTreeSet<ClusterId> {
+        // A blank host with a wrong --backup must not tell a working cluster that it has been replaced.
+        if let Some(record) = self.records.known()
+            && report.generation(record).is_some()
+            && !self.records.is_copy()
         {
+            return record.replaced();
+        }
+        BTreeSet::new()
+    }
+
+    /// Sets the response to the launcher's reports. `task` is what the record demands, and comes before any staging.
+    fn instruct_launcher(&mut self, task: Option<Task>, report: &HostReport, view: &View<'_>) {
+        let launcher = self.host.launcher(view.now);
+        let progress = self.recovery.progress();
+
+        // The launcher gets no task until bootstrap obeys the same record.
+        let prepared = self.preparation.poll(launcher, &mut self.schedule, view);
+        let to_stage = prepared.or_else(|| progress.restoration.clone());
+        let task = match self.host.obeys_since(&self.records) {
+            Some(_) => task.or(to_stage.map(Task::Stage)),
+            None => None,
+        };
+
+        let mut last_backup =
+            self.final_backup
+                .poll(launcher, report, &self.records, &mut self.schedule, view);
+        if progress.wants_export {
+            last_backup.get_or_insert(LastBackup::Export);
+        }
+
+        let is_recovering = matches!(self.state.hold, Some(Hold::Recovering | Hold::Replaced));
+        let has_new_order = is_recovering && self.records.age(view.now) < URGENT_PERIOD;
+        if self.preparation.is_asked() || has_new_order {
             self.urgent_until = view.now + URGENT_PERIOD;
         }
+
         self.state.instruction = Instruction {
-            task: self.host.obeys_since(&self.records).and(task),
+            task,
             is_urgent: view.now < self.urgent_until,
             last_backup,
         };
-        self.state.export = match (last_backup, self.records.known(), report.data) {
-            (Some(LastBackup::Export), Some(record), Some(data)) => {
-                let id = if report.has_current_data(record) {
-                    Some(record.cluster_id)
-                } else {
-                    data.cluster_id
-                };
-                id.map(|cluster_id| Export {
-                    cluster_id,
-                    index: data.index,
-                    log_end: data.log_end,
-                })
-            }
-            _ => None,
+        self.state.export = if last_backup == Some(LastBackup::Export) {
+            self.describe_export(report)
+        } else {
+            None
         };
-        self.state.is_shutting_down = launcher
-            .and_then(|it| it.shutdown)
-            .is_some_and(|it| it != Shutdown::Finished);
+
+        let shutdown = launcher.and_then(|launcher| launcher.shutdown);
+        self.state.is_shutting_down = matches!(shutdown, Some(Shutdown::Begun | Shutdown::Exited));
+    }
+
+    /// Describes the stopped server's data for an upload. Current data is filed under the record's cluster id.
+    fn describe_export(&self, report: &HostReport) -> Option<Export> {
+        let record = self.records.known()?;
+        let data = report.data?;
+        let cluster_id = if report.has_current_data(record) {
+            record.cluster_id
+        } else {
+            data.cluster_id?
+        };
+
+        Some(Export {
+            cluster_id,
+            index: data.index,
+            log_end: data.log_end,
+        })
     }
 }

@@ -195,6 +195,14 @@ impl HostReport {
         record.generation(self.data?.cluster_id?)
     }
 
+    /// Returns the host's data if it is readable, and the state of its server is known.
+    pub(super) fn readable_data(&self) -> Option<DataCopy> {
+        if self.server == ServerState::Unknown {
+            return None;
+        }
+        self.data.filter(|data| !data.is_unreadable)
+    }
+
     pub fn has_current_data(&self, record: &ClusterRecord) -> bool {
         self.generation(record) == Some(record.generations.len())
     }
@@ -221,14 +229,16 @@ impl HostReport {
 impl Evidence {
     /// Returns the live agent on a member's host.
     pub(super) fn host_of(&self, member: &RecordedMember) -> Option<&Peer> {
-        let is_same_host = |peer: &&Peer| {
-            member.host.is_some()
-                && (&peer.report.host, &peer.instance) == (&member.host, &member.instance)
-        };
-        member
-            .node
-            .and_then(|node| self.peers.get(&node))
-            .or_else(|| self.peers.values().find(is_same_host))
+        if let Some(peer) = member.node.and_then(|node| self.peers.get(&node)) {
+            return Some(peer);
+        }
+
+        // An agent that has lost its state has another id, but reports the same host.
+        let host = member.host.as_ref()?;
+        let mut peers = self.peers.values();
+        peers.find(|peer| {
+            peer.report.host.as_ref() == Some(host) && peer.instance == member.instance
+        })
     }
 
     /// Returns the members that neither report nor are proven to be gone, each with the reason.
@@ -248,25 +258,31 @@ impl Evidence {
     /// Returns the reason why a member may have data that no live host reports.
     pub(super) fn doubt(&self, member: &RecordedMember) -> Option<String> {
         let name = &member.name;
-        if let Some(peer) = self.host_of(member) {
-            if peer.report.server == ServerState::Unknown {
-                return Some(not_reporting(name));
-            }
-            let is_same_place =
-                (&peer.report.paths, &peer.instance) == (&member.paths, &member.instance);
-            return (!is_same_place && !peer.report.has_current_data(&self.record)).then(|| {
-                format!("{name} lacks the data, but may have it in another directory or on another volume")
-            });
+        let Some(peer) = self.host_of(member) else {
+            let why = self.remains_of(member)?;
+            return Some(format!("{name} does not respond, and {why}"));
+        };
+        if peer.report.server == ServerState::Unknown {
+            return Some(not_reporting(name));
         }
-        let remains = member
-            .instance
-            .as_ref()
-            .and_then(|instance| self.census.remains.get(instance));
-        let why = remains.map_or(
-            Some("no cloud confirms that its data is gone"),
-            Option::as_deref,
-        )?;
-        Some(format!("{name} does not respond, and {why}"))
+
+        // A report without the data proves its loss only if it is about the recorded directories and instance.
+        let is_same_place = peer.report.paths == member.paths && peer.instance == member.instance;
+        if is_same_place || peer.report.has_current_data(&self.record) {
+            return None;
+        }
+        Some(format!(
+            "{name} lacks the data, but may have it in another directory or on another volume"
+        ))
+    }
+
+    /// Returns why an absent member's data may still exist, or `None` if the cloud confirms that it is gone.
+    fn remains_of(&self, member: &RecordedMember) -> Option<&str> {
+        let instance = member.instance.as_ref();
+        match instance.and_then(|instance| self.census.remains.get(instance)) {
+            Some(remains) => remains.as_deref(),
+            None => Some("no cloud confirms that its data is gone"),
+        }
     }
 
     /// Returns the recorded members whose hosts have no live agent.
@@ -297,16 +313,17 @@ impl Evidence {
         if self.record.is_placeholder() {
             return Ok(());
         }
-        let behind = self
-            .peers
-            .values()
-            .find(|peer| peer.report.token != Some(self.record.token));
-        behind.map_or(Ok(()), |Peer { name, .. }| {
-            let advice = self.advice("; check that it has the same --backup and can reach it");
-            Err(format!(
-                "{name} has not read the store's latest record yet{advice}"
-            ))
-        })
+
+        let mut peers = self.peers.values();
+        let behind = peers.find(|peer| peer.report.token != Some(self.record.token));
+        let Some(Peer { name, .. }) = behind else {
+            return Ok(());
+        };
+
+        let advice = self.advice("; check that it has the same --backup and can reach it");
+        Err(format!(
+            "{name} has not read the store's latest record yet{advice}"
+        ))
     }
 
     /// Returns `text` once a wait has lasted longer than it normally does.

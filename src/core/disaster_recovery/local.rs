@@ -78,6 +78,16 @@ pub(super) struct Duty {
     pub(super) adopt: Option<ClusterId>,
 }
 
+impl Duty {
+    fn held(hold: Hold, task: Option<Task>) -> Self {
+        Self {
+            hold: Some(hold),
+            task,
+            adopt: None,
+        }
+    }
+}
+
 impl LocalHost {
     /// Returns the report to gossip. Committed data counts as present before it is installed.
     pub(super) fn report(&self, record: Option<&ClusterRecord>) -> HostReport {
@@ -97,80 +107,107 @@ impl LocalHost {
 
     /// Returns what to do under `record`, the last one that this host has read.
     pub(super) fn duty(&self, record: Option<&ClusterRecord>) -> Duty {
+        let mut duty = match record {
+            Some(record) => self.duty_under(record),
+            None => Duty::default(),
+        };
+
         // A known cluster may restart without the store. The rollback guard still holds back a minority of it.
         let needs_store = match self.access {
             StoreAccess::Pending => self.cluster_id.is_none() || !self.report.is_running(),
             StoreAccess::Failed => self.cluster_id.is_none(),
             StoreAccess::Read => false,
         };
-        let duty = record
-            .map(|record| self.duty_under(record))
-            .unwrap_or_default();
-        let stop = (self.is_replaced_in_gossip && self.report.is_running()).then_some(Task::Stop);
-        Duty {
-            hold: duty.hold.or(needs_store.then_some(Hold::StoreUnread)),
-            task: duty.task.or(stop),
-            ..duty
+        if needs_store && duty.hold.is_none() {
+            duty.hold = Some(Hold::StoreUnread);
         }
+
+        if self.is_replaced_in_gossip && duty.task.is_none() {
+            duty.task = self.stop_if_running();
+        }
+        duty
     }
 
+    /// Returns the staged cluster if `record` has made it the current one, unless its data was lost after the installation.
     fn committed(&self, record: Option<&ClusterRecord>) -> Option<&Staged> {
-        let staged = self
-            .staged
-            .as_ref()
-            .filter(|it| !it.is_installed || self.report.data.is_some())?;
-        record?.is_current(staged.cluster_id).then_some(staged)
+        let staged = self.staged.as_ref()?;
+        let is_lost = staged.is_installed && self.report.data.is_none();
+        let is_committed = record?.is_current(staged.cluster_id);
+        (is_committed && !is_lost).then_some(staged)
     }
 
+    /// Returns what `record` demands of this host.
     fn duty_under(&self, record: &ClusterRecord) -> Duty {
-        let held = |hold, task| Duty {
-            hold: Some(hold),
-            task,
-            adopt: None,
-        };
-        let report = self.report(Some(record));
-        match self.committed(Some(record)) {
-            Some(staged) if !staged.is_installed => {
-                return held(Hold::Recovering, Some(Task::Install(staged.cluster_id)));
+        // The host that has restored the data installs it, and then makes the new cluster its own.
+        if let Some(staged) = self.committed(Some(record)) {
+            if !staged.is_installed {
+                return Duty::held(Hold::Recovering, Some(Task::Install(staged.cluster_id)));
             }
-            Some(staged) if self.cluster_id != Some(staged.cluster_id) => {
+            if self.cluster_id != Some(staged.cluster_id) {
                 return Duty {
                     adopt: Some(staged.cluster_id),
-                    ..held(Hold::Recovering, None)
+                    ..Duty::held(Hold::Recovering, None)
                 };
             }
-            Some(_) | None => {}
         }
-        let is_elsewhere = self
+
+        let report = self.report(Some(record));
+        let has_recorded_data = report.generation(record).is_some();
+        let is_blank = report.data.is_none();
+        let knows_other_cluster = self
             .cluster_id
             .is_some_and(|id| record.generation(id).is_none());
-        let is_involved =
-            report.generation(record).is_some() || !is_elsewhere && report.data.is_none();
-        let stop = report.is_running().then_some(Task::Stop);
-        match &record.order {
-            Some(order) if report.is_serving(record) && !order.overrules(self.node) => {
-                Duty::default()
+
+        // An order stops every host of the recorded cluster, except one whose leader refutes it.
+        if let Some(order) = &record.order {
+            if report.is_serving(record) && !order.overrules(self.node) {
+                return Duty::default();
             }
-            Some(_) if is_involved => held(Hold::Recovering, stop),
-            _ if report.generation(record).is_some() && !report.has_current_data(record) => {
-                // That data may have later writes. The rule for old data knows, and bootstrap holds the server back.
-                if record.last_recovery.as_ref().is_some_and(|it| it.is_local)
-                    && self.cluster_id.is_some_and(|id| record.is_current(id))
-                {
-                    return Duty {
-                        task: stop,
-                        ..Duty::default()
-                    };
-                }
-                let may_move = report.server == ServerState::Stopped && self.is_record_served;
-                held(Hold::Replaced, stop.or(may_move.then_some(Task::MoveAside)))
+            let is_involved = has_recorded_data || (is_blank && !knows_other_cluster);
+            if is_involved {
+                return Duty::held(Hold::Recovering, self.stop_if_running());
             }
-            _ if self.cluster_id.is_none_or(|id| record.is_replaced(id))
-                || is_elsewhere && !self.is_cluster_confirmed && report.data.is_none() =>
-            {
-                held(Hold::ClusterExists, None)
-            }
-            Some(_) | None => Duty::default(),
         }
+
+        if has_recorded_data && !report.has_current_data(record) {
+            return self.duty_with_replaced_data(record);
+        }
+
+        // No second cluster may be bootstrapped beside the recorded one.
+        let lacks_cluster = self.cluster_id.is_none_or(|id| record.is_replaced(id));
+        let is_bootstrapping_other = knows_other_cluster && !self.is_cluster_confirmed && is_blank;
+        if lacks_cluster || is_bootstrapping_other {
+            return Duty::held(Hold::ClusterExists, None);
+        }
+        Duty::default()
+    }
+
+    /// Returns what a host must do whose data is from an earlier generation than the record's.
+    fn duty_with_replaced_data(&self, record: &ClusterRecord) -> Duty {
+        // After a recovery without the store, that data may have later writes. The rule for old data knows, and
+        // bootstrap holds the server back.
+        let was_without_store = record
+            .last_recovery
+            .as_ref()
+            .is_some_and(|recovery| recovery.is_local);
+        let knows_new_cluster = self.cluster_id.is_some_and(|id| record.is_current(id));
+        if was_without_store && knows_new_cluster {
+            return Duty {
+                task: self.stop_if_running(),
+                ..Duty::default()
+            };
+        }
+
+        let may_move_data = self.report.server == ServerState::Stopped && self.is_record_served;
+        let task = if may_move_data {
+            Some(Task::MoveAside)
+        } else {
+            self.stop_if_running()
+        };
+        Duty::held(Hold::Replaced, task)
+    }
+
+    fn stop_if_running(&self) -> Option<Task> {
+        self.report.is_running().then_some(Task::Stop)
     }
 }

@@ -33,43 +33,40 @@ pub(super) struct Reader<'a> {
     pub(super) tokens: BTreeSet<u64>,
 }
 
-/// What an agent makes of a store.
+/// What an agent concludes from one read of a store.
 #[derive(Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "it is never stored")]
-pub(super) enum Reading {
+pub(super) enum Interpretation {
+    /// The store has no record that counts, and the agent has none to put back.
     Empty,
-    /// Go by this record, which has this number.
-    Record(u64, ClusterRecord),
-    /// Write the known record again, so that replaced clusters stay replaced.
+    /// The agent obeys this record, which has this number in the store. The number is 0 for a copy.
+    Obey(u64, ClusterRecord),
+    /// The store has lost the known record. The agent writes it again, so that replaced clusters stay replaced.
     Rewrite,
-    /// The store belongs to this other cluster. Keep to the known record.
+    /// The store belongs to this other cluster. The agent keeps the record that it knows.
     Occupied(ClusterId),
 }
 
 impl StoreHead {
     /// Returns the record that describes the store's backups, even if it was written for another store.
     pub fn description(&self) -> Option<ClusterRecord> {
-        let stored = self
-            .earlier
-            .as_ref()
-            .map(|(_, record)| record)
-            .or(self.latest.as_ref());
-        stored
-            .filter(|record| !record.is_placeholder())
-            .cloned()
-            .or_else(|| {
-                let taken = self
-                    .backups
-                    .iter()
-                    .filter(|backup| backup.cluster_id != imported_cluster());
-                let newest = taken.max_by_key(|backup| backup.unix_ms)?;
-                // No store has an empty name.
-                Some(ClusterRecord {
-                    store: [String::new()].into(),
-                    encoding: newest.encoding.clone(),
-                    ..ClusterRecord::new(newest.cluster_id)
-                })
-            })
+        let stored = match &self.earlier {
+            Some((_, record)) => Some(record),
+            None => self.latest.as_ref(),
+        };
+        if let Some(record) = stored
+            && !record.is_placeholder()
+        {
+            return Some(record.clone());
+        }
+
+        // Backups without a record get one that counts in no store, because no store has an empty name.
+        let newest = newest_taken_backup(&self.backups)?;
+        Some(ClusterRecord {
+            store: [String::new()].into(),
+            encoding: newest.encoding.clone(),
+            ..ClusterRecord::new(newest.cluster_id)
+        })
     }
 
     /// Returns the store's cluster if it is not that of a host, which knows the clusters `own`. A blank host knows none,
@@ -80,13 +77,16 @@ impl StoreHead {
         deployment: &Deployment,
     ) -> Option<ClusterId> {
         let record = self.description()?;
+
         let is_other = if own.is_empty() {
-            let differs =
-                |it: &Deployment| !it.shares_seeds(deployment) && !it.shares_key(deployment);
-            record.counts_in(&self.names) && record.deployment.as_ref().is_some_and(differs)
+            let is_other_deployment = record.deployment.as_ref().is_some_and(|recorded| {
+                !recorded.shares_seeds(deployment) && !recorded.shares_key(deployment)
+            });
+            record.counts_in(&self.names) && is_other_deployment
         } else {
-            !own.iter()
-                .any(|id| record.generation(*id).is_some() || self.has_backup(*id))
+            let is_in_store =
+                |id: &ClusterId| record.generation(*id).is_some() || self.has_backup(*id);
+            !own.iter().any(is_in_store)
         };
         is_other.then_some(record.cluster_id)
     }
@@ -98,103 +98,126 @@ impl StoreHead {
     }
 }
 
+/// Returns the newest backup that was taken of a cluster, and not imported.
+fn newest_taken_backup(backups: &[StoredBackup]) -> Option<&StoredBackup> {
+    backups
+        .iter()
+        .filter(|backup| backup.cluster_id != imported_cluster())
+        .max_by_key(|backup| backup.unix_ms)
+}
+
 impl Reader<'_> {
-    pub(super) fn interpret(&self, head: &StoreHead) -> Reading {
-        let described = head.description();
+    /// Decides which record counts: the one in the store, or the one that the agent knew before.
+    pub(super) fn interpret(&self, head: &StoreHead) -> Interpretation {
         let known_here = self.known.filter(|known| known.names(&head.names));
-        let number = head
-            .earlier
-            .as_ref()
-            .map_or(head.number, |(number, _)| *number);
-        let Some(record) = described
-            .clone()
-            .filter(|record| record.counts_in(&head.names))
-        else {
-            return match (known_here, described) {
-                // Another store's records were copied over ours.
-                (Some(known), Some(_)) if head.latest.is_some() => {
-                    Reading::Record(self.number, known.clone())
-                }
-                (_, described) => self.without_record(head, described),
-            };
+        let Some(stored) = head.description() else {
+            return self.without_record(head, None);
         };
-        let is_overwritten = head.earlier.is_some() && number < self.number;
-        match known_here {
-            // The store was rolled back, or a replaced member has recreated its own record.
-            Some(known) if known.is_replaced(record.cluster_id) => Reading::Rewrite,
-            Some(known) if is_overwritten || self.doubts(&record) => {
-                Reading::Record(self.number, known.clone())
+
+        if !stored.counts_in(&head.names) {
+            // Another store's records were copied over ours.
+            if let Some(known) = known_here
+                && head.latest.is_some()
+            {
+                return Interpretation::Obey(self.number, known.clone());
             }
-            None if self.doubts(&record) => Reading::Occupied(record.cluster_id),
-            Some(_) | None => Reading::Record(number, record),
+            return self.without_record(head, Some(stored));
         }
+
+        let number = match &head.earlier {
+            Some((number, _)) => *number,
+            None => head.number,
+        };
+        let Some(known) = known_here else {
+            if self.doubts(&stored) {
+                return Interpretation::Occupied(stored.cluster_id);
+            }
+            return Interpretation::Obey(number, stored);
+        };
+
+        // The store was rolled back, or a replaced member has recreated its own record.
+        if known.is_replaced(stored.cluster_id) {
+            return Interpretation::Rewrite;
+        }
+
+        let is_known_overwritten = head.earlier.is_some() && number < self.number;
+        if is_known_overwritten || self.doubts(&stored) {
+            return Interpretation::Obey(self.number, known.clone());
+        }
+        Interpretation::Obey(number, stored)
     }
 
     /// Interprets a store that is empty, has lost its records, or is a copy.
-    fn without_record(&self, head: &StoreHead, described: Option<ClusterRecord>) -> Reading {
-        let as_copy = |record: ClusterRecord| {
-            let is_known = self.known.is_some_and(|known| *known == record);
-            Reading::Record(
-                0,
-                if is_known {
-                    record
-                } else {
-                    ClusterRecord {
-                        order: None,
-                        ..record
-                    }
-                },
-            )
+    fn without_record(&self, head: &StoreHead, described: Option<ClusterRecord>) -> Interpretation {
+        let Some(own_cluster) = self.cluster_id else {
+            return match described {
+                Some(copy) => self.obey_copy(copy),
+                None => Interpretation::Empty,
+            };
         };
-        let Some(id) = self.cluster_id else {
-            return described.map_or(Reading::Empty, as_copy);
-        };
-        let own = self.known.filter(|known| known.generation(id).is_some());
-        let is_own_store = head.has_backup(id)
-            || own.is_some_and(|it| {
-                it.names(&head.names)
-                    || it
-                        .generations
-                        .iter()
-                        .flatten()
-                        .any(|id| head.has_backup(*id))
+        let own_record = self
+            .known
+            .filter(|known| known.generation(own_cluster).is_some());
+
+        if let Some(described) = described {
+            if head.latest.is_some() && described.is_current(own_cluster) {
+                return self.obey_copy(described);
+            }
+
+            // The store is this cluster's if the known record names it, or if it has a backup of any generation.
+            let fits_own_record = own_record.is_some_and(|record| {
+                let mut cluster_ids = record.generations.iter().flatten();
+                record.names(&head.names) || cluster_ids.any(|id| head.has_backup(*id))
             });
-        match described {
-            Some(copy) if head.latest.is_some() && copy.is_current(id) => as_copy(copy),
-            Some(other) if !is_own_store => Reading::Occupied(other.cluster_id),
-            _ if own.is_some() && !self.is_blank => Reading::Rewrite,
-            Some(_) | None => Reading::Empty,
+            if !head.has_backup(own_cluster) && !fits_own_record {
+                return Interpretation::Occupied(described.cluster_id);
+            }
         }
+
+        if own_record.is_some() && !self.is_blank {
+            Interpretation::Rewrite
+        } else {
+            Interpretation::Empty
+        }
+    }
+
+    /// Obeys a record that was written for another store. Its order does not count, unless the agent knew it before.
+    fn obey_copy(&self, mut copy: ClusterRecord) -> Interpretation {
+        if self.known != Some(&copy) {
+            copy.order = None;
+        }
+        Interpretation::Obey(0, copy)
     }
 
     /// Returns true if `record` would stop or disown this cluster, and nothing shows that it follows the known one.
     fn doubts(&self, record: &ClusterRecord) -> bool {
-        let is_own =
-            |known: &&ClusterRecord| self.cluster_id.is_some_and(|id| known.is_current(id));
-        let Some(known) = self
-            .known
-            .filter(is_own)
-            .filter(|known| !known.store.is_empty())
-        else {
+        // Only a record of the agent's own cluster that names its store gives grounds for doubt.
+        let Some(known) = self.known else {
             return false;
         };
+        let is_own_cluster = self.cluster_id.is_some_and(|id| known.is_current(id));
+        if !is_own_cluster || known.store.is_empty() {
+            return false;
+        }
+
         let is_harmless = record.order.is_none() && record.is_current(known.cluster_id);
+        let is_for_same_store = record.names(&known.store);
+        let is_obeyed_by_peer = self.tokens.contains(&record.token);
+        if is_harmless || is_for_same_store || is_obeyed_by_peer {
+            return false;
+        }
+
+        // Release 0.3.0 names no store. Its record is believed if it involves a known member or ends a known order.
         let is_member = |node| known.members.iter().any(|member| member.node == Some(node));
         let is_by_member = match &record.order {
             Some(order) => order.holders.keys().copied().any(is_member),
             None => {
-                known.order.is_some()
-                    || record
-                        .members
-                        .iter()
-                        .filter_map(|it| it.node)
-                        .any(is_member)
+                let mut agents = record.members.iter().filter_map(|member| member.node);
+                known.order.is_some() || agents.any(is_member)
             }
         };
-        !(is_harmless
-            || record.names(&known.store)
-            || record.store.is_empty() && is_by_member
-            || self.tokens.contains(&record.token))
+        let is_by_earlier_release = record.store.is_empty() && is_by_member;
+        !is_by_earlier_release
     }
 }
 
@@ -210,60 +233,63 @@ impl Deployment {
 
 /// Returns true if these agents have been in contact with the recorded cluster, or run on one of its hosts.
 pub(super) fn has_member(evidence: &Evidence) -> bool {
-    let Evidence {
-        record,
-        peers,
-        voters,
-        ..
-    } = evidence;
-    !voters.is_empty()
-        || peers
-            .values()
-            .any(|peer| peer.report.has_current_data(record))
-        || record
-            .members
-            .iter()
-            .any(|member| evidence.host_of(member).is_some())
+    let record = &evidence.record;
+    let remembers_voters = !evidence.voters.is_empty();
+    let holds_data = evidence
+        .peers
+        .values()
+        .any(|peer| peer.report.has_current_data(record));
+    let runs_on_members_host = record
+        .members
+        .iter()
+        .any(|member| evidence.host_of(member).is_some());
+
+    remembers_voters || holds_data || runs_on_members_host
 }
 
 /// Checks that the recorded cluster is that of the live hosts. Equal settings do not show that, because a twin on another
 /// network has them too. They suffice if no member is left to be stopped, and the key may have been lost with those.
 pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
-    let Evidence {
-        record,
-        deployment,
-        backups,
-        ..
-    } = evidence;
-    let is_destroyed = !record.members.is_empty() && evidence.unaccounted().is_empty();
-    let is_predecessor = evidence
-        .peers
-        .values()
-        .any(|peer| peer.report.generation(record).is_some());
-    // Release 0.3.0 lets a second cluster back up into the store, and these hosts may be that one's.
-    let taken = backups
-        .iter()
-        .filter(|backup| backup.cluster_id != imported_cluster());
-    let is_shared = taken
-        .max_by_key(|it| it.unix_ms)
-        .is_some_and(|it| record.generation(it.cluster_id).is_none());
-    let difference = match &record.deployment {
-        _ if has_member(evidence) => return Ok(()),
-        Some(owner) if !owner.shares_seeds(deployment) => {
-            "it had another --retry-join or namespace"
-        }
-        Some(owner) if !owner.shares_key(deployment) && !is_destroyed => {
-            "it had another gossip key"
-        }
-        None if is_shared => "the newest backup belongs to another cluster",
-        Some(_) if is_predecessor => return Ok(()),
-        _ if !is_destroyed => "none of its members is within reach",
-        Some(_) | None => return Ok(()),
+    if has_member(evidence) {
+        return Ok(());
+    }
+
+    let record = &evidence.record;
+    let refuse = |difference: &str| {
+        Err(format!(
+            "the store's cluster {} may belong to other hosts ({difference})",
+            record.cluster_id
+        ))
     };
-    Err(format!(
-        "the store's cluster {} may belong to other hosts ({difference})",
-        record.cluster_id
-    ))
+    let is_destroyed = !record.members.is_empty() && evidence.unaccounted().is_empty();
+
+    if let Some(owner) = &record.deployment {
+        if !owner.shares_seeds(&evidence.deployment) {
+            return refuse("it had another --retry-join or namespace");
+        }
+        if !owner.shares_key(&evidence.deployment) && !is_destroyed {
+            return refuse("it had another gossip key");
+        }
+
+        let holds_earlier_generation = evidence
+            .peers
+            .values()
+            .any(|peer| peer.report.generation(record).is_some());
+        if holds_earlier_generation {
+            return Ok(());
+        }
+    } else {
+        // Release 0.3.0 lets a second cluster back up into the store, and these hosts may be that one's.
+        let newest = newest_taken_backup(&evidence.backups);
+        if newest.is_some_and(|backup| record.generation(backup.cluster_id).is_none()) {
+            return refuse("the newest backup belongs to another cluster");
+        }
+    }
+
+    if !is_destroyed {
+        return refuse("none of its members is within reach");
+    }
+    Ok(())
 }
 
 /// Checks that the live hosts may finish or cancel a recovery that has begun.

@@ -7,21 +7,29 @@ use super::{
 
 /// Returns true if the live hosts hold the data of a majority. Gossip's list of the voters is newer than the record's.
 pub(super) fn is_majority_intact(evidence: &Evidence) -> bool {
-    let is_intact = |voter: &&RecordedMember| {
-        evidence
-            .host_of(evidence.recorded(voter).unwrap_or(voter))
-            .is_some_and(|Peer { report, .. }| {
-                report.has_current_data(&evidence.record)
-                    && report.data.is_some_and(|data| !data.is_unreadable)
-            })
-    };
     let members = if evidence.voters.is_empty() {
         &evidence.record.members
     } else {
         &evidence.voters
     };
-    let voters = members.iter().filter(|member| member.votes);
-    voters.clone().filter(is_intact).count() > voters.count() / 2
+
+    let voters: Vec<_> = members.iter().filter(|member| member.votes).collect();
+    let intact = voters
+        .iter()
+        .filter(|voter| has_intact_data(evidence, voter));
+    intact.count() > voters.len() / 2
+}
+
+/// Returns true if a live agent on the voter's host reports readable data of the current generation.
+fn has_intact_data(evidence: &Evidence, voter: &RecordedMember) -> bool {
+    // Only the record's entry identifies the host of an agent that has lost its state.
+    let voter = evidence.recorded(voter).unwrap_or(voter);
+    let Some(Peer { report, .. }) = evidence.host_of(voter) else {
+        return false;
+    };
+
+    let is_readable = report.data.is_some_and(|data| !data.is_unreadable);
+    is_readable && report.has_current_data(&evidence.record)
 }
 
 /// Returns true if a member is accounted for only by a look-alike. A pod that was deleted by force may still be running.
@@ -53,9 +61,13 @@ pub(super) fn check_all_copies_known(evidence: &Evidence) -> Result<(), String> 
         return Err("the store does not list the members".to_owned());
     }
     evidence.check_acknowledged()?;
+
+    // Every member must report, or be proven to be gone.
     if let Some(doubt) = evidence.unaccounted().into_iter().next() {
         return Err(doubt);
     }
+
+    // Every live host must say what it holds, and that must be comparable.
     for Peer { name, report, .. } in peers.values() {
         if report.server == ServerState::Unknown {
             return Err(not_reporting(name));
@@ -66,7 +78,10 @@ pub(super) fn check_all_copies_known(evidence: &Evidence) -> Result<(), String> 
             ));
         }
     }
-    if let Some(host) = census.silent.clone()?.first() {
+
+    // No provider may list a host that could have joined unrecorded.
+    let silent_hosts = census.silent.clone()?;
+    if let Some(host) = silent_hosts.first() {
         return Err(format!(
             "a provider lists {host}, which does not respond and may have become a member"
         ));

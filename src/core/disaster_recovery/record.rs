@@ -194,25 +194,40 @@ impl ClusterRecord {
         abandoned: &BTreeSet<ClusterId>,
         members: Vec<RecordedMember>,
     ) -> Option<Self> {
-        let ids: BTreeSet<_> = derived_id.into_iter().chain([cluster_id]).collect();
-        match previous {
-            Some(previous) if ids.iter().any(|id| previous.is_replaced(*id)) => None,
-            Some(previous) if ids.iter().any(|id| previous.is_current(*id)) => {
+        let mut ids = BTreeSet::from([cluster_id]);
+        if let Some(derived_id) = derived_id {
+            ids.insert(derived_id);
+        }
+
+        if let Some(previous) = previous {
+            if ids.iter().any(|id| previous.is_replaced(*id)) {
+                return None;
+            }
+
+            // The same cluster keeps its history, and may have gained a second id.
+            if ids.iter().any(|id| previous.is_current(*id)) {
+                if previous.order.is_some() {
+                    return None;
+                }
                 let mut next = Self {
                     cluster_id,
                     members,
                     ..previous.clone()
                 };
                 next.generations.last_mut()?.extend(ids);
-                next.order.is_none().then_some(next)
+                return Some(next);
             }
-            Some(previous) if !abandoned.contains(&previous.cluster_id) => None,
-            Some(_) | None => Some(Self {
-                generations: vec![ids],
-                members,
-                ..Self::new(cluster_id)
-            }),
+
+            if !abandoned.contains(&previous.cluster_id) {
+                return None;
+            }
         }
+
+        Some(Self {
+            generations: vec![ids],
+            members,
+            ..Self::new(cluster_id)
+        })
     }
 
     /// Returns the generation of a cluster, counted from 1; `None` if it is unrelated.
@@ -260,11 +275,17 @@ impl Encoding {
 impl Order {
     /// Returns true if the operator knew that this node's server has a leader. Otherwise a leader refutes the order.
     pub(super) fn overrules(&self, node: NodeId) -> bool {
-        self.reinstated().is_some() || self.backup.is_some() && self.holders.contains_key(&node)
+        let goes_back_to_backup = self.backup.is_some() && self.holders.contains_key(&node);
+        self.reinstated().is_some() || goes_back_to_backup
     }
 
     pub(super) fn needs_undo(&self) -> bool {
-        self.request.is_some_and(|it| it.needs_undo)
+        self.request.is_some_and(|request| request.needs_undo)
+    }
+
+    /// Returns true if the new cluster replaces none, because its data comes from another store.
+    pub(super) fn is_unrelated(&self) -> bool {
+        self.request.is_some_and(|request| request.is_unrelated)
     }
 
     pub(super) fn reinstated(&self) -> Option<ClusterId> {

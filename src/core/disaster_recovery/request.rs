@@ -2,7 +2,7 @@
 
 use super::{
     choice::{Source, best_source},
-    evidence::{Evidence, Peer, ServerState, StoredBackup},
+    evidence::{Evidence, HostReport, Peer, StoredBackup},
     ownership, proof,
     record::{ClusterRecord, Encoding, Order, OrderDetails, imported_cluster},
 };
@@ -64,23 +64,27 @@ pub(super) struct Accepted<'a> {
 impl Request {
     /// Adds the snapshot that is about to be imported to the backups, under an empty id.
     pub(super) fn anticipate_import(&self, evidence: &mut Evidence) {
-        evidence
-            .backups
-            .extend((self.wanted == Wanted::Import).then(|| StoredBackup {
-                id: String::new(),
-                cluster_id: imported_cluster(),
-                number: 0,
-                unix_ms: evidence.unix_ms,
-                index: None,
-                bytes: 0,
-                data_version: None,
-                is_final: false,
-                branch: None,
-                log_end: None,
-                encoding: Encoding::Plain,
-            }));
+        if self.wanted != Wanted::Import {
+            return;
+        }
+
+        evidence.backups.push(StoredBackup {
+            id: String::new(),
+            cluster_id: imported_cluster(),
+            number: 0,
+            unix_ms: evidence.unix_ms,
+            index: None,
+            bytes: 0,
+            data_version: None,
+            is_final: false,
+            branch: None,
+            log_end: None,
+            encoding: Encoding::Plain,
+        });
     }
 
+    /// Returns the record that would begin the recovery, the copy that it would restore, and the plan to show.
+    ///
     /// # Errors
     /// Returns the reason for a refusal.
     pub(super) fn decide<'a>(&self, evidence: &'a Evidence) -> Result<Accepted<'a>, String> {
@@ -90,49 +94,38 @@ impl Request {
         } else {
             None
         };
-        let is_unrelated = record.is_placeholder()
-            || evidence.is_copy
-                && self.replace.is_none()
-                && ownership::check_own(evidence).is_err();
+
+        // A restore into an empty store, or from a copy of another cluster's store, replaces no cluster.
+        let is_foreign_copy =
+            evidence.is_copy && self.replace.is_none() && ownership::check_own(evidence).is_err();
+        let is_unrelated = record.is_placeholder() || is_foreign_copy;
         if !is_unrelated {
             self.check_authority(evidence)?;
         }
-        if evidence.is_served() && !proof::is_majority_intact(evidence) {
-            return Err(
-                "most voters run without an agent that could stop them: start their agents"
-                    .to_owned(),
-            );
-        }
-        let backup = match &self.wanted {
-            Wanted::MostAdvanced if evidence.is_served() => {
-                return Err("the cluster has a leader, and needs no recovery; only if you want to go back to a backup, name its id".to_owned());
-            }
-            Wanted::MostAdvanced => None,
-            Wanted::Backup(id) => Some(id.clone()),
-            Wanted::Import => Some(String::new()),
-            Wanted::Replaced => Some(NO_BACKUP.to_owned()),
-        };
+        self.check_can_stop_cluster(evidence)?;
         evidence.check_acknowledged()?;
-        let order = self.order(evidence, backup, reinstate, is_unrelated);
+
+        let order = self.order(evidence, reinstate, is_unrelated);
         let source = best_source(evidence, &order)?;
-        if let Peer { name, report, .. } = &peers[&source.node]
-            && reinstate.is_some()
-            && !report.can_prepare
-        {
+        let Peer { name, report, .. } = &peers[&source.node];
+        if reinstate.is_some() && !report.can_prepare {
             return Err(format!(
                 "{name} has the best copy, but cannot reinstate it: upgrade its agent and `exec`"
             ));
         }
-        let mut plan = plan(evidence, &source, warnings(evidence, &order, &source)?);
+
+        let mut warnings = warnings(evidence, &order, &source)?;
         if evidence.is_served() && !self.skip_backup && !order.needs_undo() {
-            plan.warnings.push(
-                "not every host can back up a stopped server, so an undo lacks the last writes unless the clients are stopped"
-                    .to_owned(),
-            );
+            let warning = "not every host can back up a stopped server, so an undo lacks the last \
+                           writes unless the clients are stopped";
+            warnings.push(warning.to_owned());
         }
+        let plan = plan(evidence, &source, warnings);
+
         let mut closed = record.with_order(Some(order));
         if is_unrelated {
-            (closed.members, closed.deployment) = (Vec::new(), Some(evidence.deployment.clone()));
+            closed.members = Vec::new();
+            closed.deployment = Some(evidence.deployment.clone());
         }
         Ok(Accepted {
             closed,
@@ -141,49 +134,74 @@ impl Request {
         })
     }
 
+    /// If the cluster still has a leader, checks that the agents can stop it and that the request is meant to.
+    fn check_can_stop_cluster(&self, evidence: &Evidence) -> Result<(), String> {
+        if !evidence.is_served() {
+            return Ok(());
+        }
+
+        if !proof::is_majority_intact(evidence) {
+            let why = "most voters run without an agent that could stop them: start their agents";
+            return Err(why.to_owned());
+        }
+        if self.wanted == Wanted::MostAdvanced {
+            let why = "the cluster has a leader, and needs no recovery; only if you want to go \
+                       back to a backup, name its id";
+            return Err(why.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Returns the order that this request writes into the record.
     fn order(
         &self,
         evidence: &Evidence,
-        backup: Option<String>,
         reinstate: Option<ClusterId>,
         is_unrelated: bool,
     ) -> Order {
         let Evidence {
             record, peers, me, ..
         } = evidence;
-        let mut holders = evidence.clone();
-        holders.peers.retain(|_, Peer { report, .. }| {
-            report.server != ServerState::Unknown
-                && report.generation(record).is_some()
-                && report.data.is_some_and(|data| !data.is_unreadable)
-        });
-        let can_export = |Peer { report, .. }: &Peer| match report.can_export {
-            Some(can) if report.has_current_data(record) => {
-                can && report.can_read(&record.encoding)
-            }
-            can => can.is_some(),
+        let backup = match &self.wanted {
+            Wanted::MostAdvanced => None,
+            Wanted::Backup(id) => Some(id.clone()),
+            Wanted::Import => Some(String::new()),
+            Wanted::Replaced => Some(NO_BACKUP.to_owned()),
         };
-        let previous = record.order.as_ref().and_then(|it| it.request);
-        let has_undo = evidence.is_served() && peers.values().all(can_export)
-            || previous.is_some_and(|it| it.needs_undo);
+
+        // The holders are the hosts that report readable data of any generation.
+        let mut holders = evidence.clone();
+        holders.peers.retain(|_, peer| {
+            peer.report.readable_data().is_some() && peer.report.generation(record).is_some()
+        });
+        let stops_majority = holders.is_served() && proof::is_majority_intact(&holders);
+
+        // An order that replaces another inherits its need for an undo backup, and its being unrelated.
+        let previous = record.order.as_ref();
+        let can_undo_now = evidence.is_served()
+            && peers
+                .values()
+                .all(|peer| supports_undo(&peer.report, record));
+        let can_undo = can_undo_now || previous.is_some_and(Order::needs_undo);
+        let details = OrderDetails {
+            node: *me,
+            is_unrelated: is_unrelated || previous.is_some_and(Order::is_unrelated),
+            stops_majority,
+            reinstate,
+            needs_undo: can_undo && backup.is_some() && !self.skip_backup,
+        };
+
+        let own_name = peers
+            .get(me)
+            .map_or_else(|| me.to_string(), |me| me.name.clone());
         Order {
-            requested_at: Some(
-                peers
-                    .get(me)
-                    .map_or_else(|| me.to_string(), |me| me.name.clone()),
-            ),
+            requested_at: Some(own_name),
             holders: holders
                 .peers
-                .iter()
-                .map(|(node, peer)| (*node, peer.name.clone()))
+                .into_iter()
+                .map(|(node, peer)| (node, peer.name))
                 .collect(),
-            request: Some(OrderDetails {
-                node: *me,
-                is_unrelated: is_unrelated || previous.is_some_and(|it| it.is_unrelated),
-                stops_majority: holders.is_served() && proof::is_majority_intact(&holders),
-                reinstate,
-                needs_undo: has_undo && backup.is_some() && !self.skip_backup,
-            }),
+            request: Some(details),
             backup,
         }
     }
@@ -191,68 +209,93 @@ impl Request {
     /// Checks that the recorded cluster may be stopped and replaced.
     fn check_authority(&self, evidence: &Evidence) -> Result<(), String> {
         let id = evidence.record.cluster_id;
-        match (self.replace, &self.wanted) {
-            (Some(named), _) if !evidence.record.is_current(named) => {
-                return Err(format!("--replace names {named}, but the store's cluster is {id}: check --backup"));
+        let reinstates = self.wanted == Wanted::Replaced;
+
+        // The operator must name the cluster, unless it is known to be that of these hosts.
+        if let Some(named) = self.replace {
+            if !evidence.record.is_current(named) {
+                return Err(format!(
+                    "--replace names {named}, but the store's cluster is {id}: check --backup"
+                ));
             }
-            (Some(_), Wanted::Replaced) => return Ok(()),
-            (Some(_), _) => {}
-            (None, Wanted::Replaced) => {
-                return Err(format!("this stops the cluster {id}, which has replaced this one: add --replace {id}"));
-            }
-            (None, _) => ownership::check_own(evidence).map_err(|why| {
-                format!(
-                    "{why}. To restore a copy of it, give these agents their own --backup URL, and use --from. \
-                     To stop that cluster permanently and take its place, add --replace {id}"
-                )
-            })?,
-        }
-        let mut running = evidence.absent_members();
-        running.retain(|it| {
-            it.votes
-                && it
-                    .instance
-                    .as_ref()
-                    .is_some_and(|it| evidence.census.running.contains(it))
-        });
-        if running.len() > evidence.record.members.iter().filter(|it| it.votes).count() / 2
-            && !self.force
-        {
-            let names: Vec<_> = running.into_iter().map(|member| member.name).collect();
+        } else if reinstates {
             return Err(format!(
-                "the cloud lists a majority of the cluster as running ({}), so it may still accept writes: stop those \
-                 instances, or if their servers are certainly down, add --replace {id} --force",
-                names.join(", ")
+                "this stops the cluster {id}, which has replaced this one: add --replace {id}"
+            ));
+        } else if let Err(why) = ownership::check_own(evidence) {
+            return Err(format!(
+                "{why}. To restore a copy of it, give these agents their own --backup URL, and use \
+                 --from. To stop that cluster permanently and take its place, add --replace {id}"
             ));
         }
-        Ok(())
+
+        if reinstates || self.force {
+            return Ok(());
+        }
+        check_no_running_majority(evidence)
     }
 }
 
-fn replaced_cluster(
-    Evidence {
-        record, peers, me, ..
-    }: &Evidence,
-) -> Result<ClusterId, String> {
-    let own = peers.get(me).and_then(|me| me.report.data?.cluster_id);
-    own.filter(|id| record.is_replaced(*id)).ok_or_else(|| {
-        "this host has no data of a replaced cluster: run this on one that waits with `cluster_replaced`, or restore a backup"
-            .to_owned()
-    })
+/// Checks that the cloud does not list a majority of the voters as running while their agents are absent.
+fn check_no_running_majority(evidence: &Evidence) -> Result<(), String> {
+    let mut running_voters = Vec::new();
+    for member in evidence.absent_members() {
+        let instance = member.instance.as_ref();
+        let is_running =
+            instance.is_some_and(|instance| evidence.census.running.contains(instance));
+        if member.votes && is_running {
+            running_voters.push(member.name);
+        }
+    }
+
+    let voters = evidence.record.members.iter().filter(|member| member.votes);
+    if running_voters.len() <= voters.count() / 2 {
+        return Ok(());
+    }
+
+    let id = evidence.record.cluster_id;
+    Err(format!(
+        "the cloud lists a majority of the cluster as running ({}), so it may still accept writes: \
+         stop those instances, or if their servers are certainly down, add --replace {id} --force",
+        running_voters.join(", ")
+    ))
 }
 
+/// Returns true if a host's release waits for an undo backup and, if it has the current data, it could take that backup.
+fn supports_undo(report: &HostReport, record: &ClusterRecord) -> bool {
+    let Some(can_export) = report.can_export else {
+        return false;
+    };
+    !report.has_current_data(record) || (can_export && report.can_read(&record.encoding))
+}
+
+/// Returns the replaced cluster whose data this host has.
+fn replaced_cluster(evidence: &Evidence) -> Result<ClusterId, String> {
+    let me = evidence.peers.get(&evidence.me);
+    if let Some(id) = me.and_then(|me| me.report.data?.cluster_id)
+        && evidence.record.is_replaced(id)
+    {
+        return Ok(id);
+    }
+
+    let why = "this host has no data of a replaced cluster: run this on one that waits with \
+               `cluster_replaced`, or restore a backup";
+    Err(why.to_owned())
+}
+
+/// Describes to the operator what would be restored from `source`, and which copies the live hosts have.
 fn plan(evidence: &Evidence, source: &Source<'_>, warnings: Vec<String>) -> Plan {
-    let copies = evidence
-        .peers
-        .values()
-        .filter_map(|Peer { name, report, .. }| {
-            Some(
-                report
-                    .data?
-                    .index
-                    .map_or_else(|| name.clone(), |index| format!("{name} (index {index})")),
-            )
-        });
+    let mut copies = Vec::new();
+    for Peer { name, report, .. } in evidence.peers.values() {
+        let Some(data) = report.data else {
+            continue;
+        };
+        match data.index {
+            Some(index) => copies.push(format!("{name} (index {index})")),
+            None => copies.push(name.clone()),
+        }
+    }
+
     Plan {
         cluster_id: evidence.record.cluster_id,
         backup: source
@@ -260,7 +303,7 @@ fn plan(evidence: &Evidence, source: &Source<'_>, warnings: Vec<String>) -> Plan
             .map(|backup| (backup.id.clone(), backup.unix_ms)),
         host: evidence.peers[&source.node].name.clone(),
         index: source.index,
-        copies: copies.collect(),
+        copies,
         warnings,
         undo_backup: None,
     }
@@ -272,78 +315,95 @@ fn warnings(
     order: &Order,
     source: &Source<'_>,
 ) -> Result<Vec<String>, String> {
-    let (record, mut warnings) = (&evidence.record, Vec::new());
+    let mut warnings = warnings_about_old_cluster(evidence, order);
+    for peer in evidence.peers.values() {
+        warnings.extend(warnings_about_host(peer, &evidence.record)?);
+    }
+    warnings.extend(warnings_about_source(evidence, source));
+
+    if evidence.record.order.is_some() {
+        warnings.push("this replaces a recovery that has begun".to_owned());
+    }
+    Ok(warnings)
+}
+
+/// Returns what the order means for the recorded cluster, and for those of its members that do not report.
+fn warnings_about_old_cluster(evidence: &Evidence, order: &Order) -> Vec<String> {
+    let id = evidence.record.cluster_id;
     if order.reinstated().is_some() {
-        warnings.push(format!(
-            "the cluster {} stops, and its writes are not carried over",
-            record.cluster_id
-        ));
-        warnings.push(
+        return vec![
+            format!("the cluster {id} stops, and its writes are not carried over"),
             "only the disks of the listed hosts are compared, so start all that you have"
                 .to_owned(),
-        );
-    } else if !order.request.is_some_and(|it| it.is_unrelated) {
-        let absent = evidence.unaccounted().into_iter();
-        warnings.extend(absent.map(|why| {
-            format!("{why}. It may have newer data, and its server must not be running")
-        }));
-    } else if record.cluster_id != imported_cluster() {
-        let id = record.cluster_id;
-        warnings.push(format!(
+        ];
+    }
+
+    if order.is_unrelated() {
+        if id == imported_cluster() {
+            return Vec::new();
+        }
+        return vec![format!(
             "this store is a copy, so the new cluster is unrelated to {id} and does not stop it"
+        )];
+    }
+
+    let unaccounted = evidence.unaccounted().into_iter();
+    unaccounted
+        .map(|why| format!("{why}. It may have newer data, and its server must not be running"))
+        .collect()
+}
+
+/// Returns what is wrong with one host. Fails if that host is serving, and is not ready for a recovery.
+fn warnings_about_host(peer: &Peer, record: &ClusterRecord) -> Result<Vec<String>, String> {
+    let Peer { name, report, .. } = peer;
+    let mut warnings = Vec::new();
+
+    if let Some(error) = &report.error {
+        let obstacle = format!("{name} is not ready for a recovery: {error}");
+        if report.is_serving(record) {
+            return Err(obstacle);
+        }
+        warnings.push(obstacle);
+    }
+
+    if report.data.is_some_and(|data| data.is_unreadable) {
+        warnings.push(format!(
+            "the data on {name} is unreadable, and is passed over although it may be newer"
         ));
     }
-    for Peer { name, report, .. } in evidence.peers.values() {
-        match report
-            .error
-            .as_ref()
-            .map(|error| format!("{name} is not ready for a recovery: {error}"))
-        {
-            Some(obstacle) if report.is_serving(record) => return Err(obstacle),
-            obstacle => warnings.extend(obstacle),
-        }
-        if report.data.is_some_and(|data| data.is_unreadable) {
-            warnings.push(format!(
-                "the data on {name} is unreadable, and is passed over although it may be newer"
-            ));
-        }
-        if report.is_serving(record) && !report.can_prepare {
-            warnings.push(format!(
-                "{name} has an earlier agent or `exec`, so it checks nothing before it stops"
-            ));
-        }
+    if report.is_serving(record) && !report.can_prepare {
+        warnings.push(format!(
+            "{name} has an earlier agent or `exec`, so it checks nothing before it stops"
+        ));
     }
-    if let Some(StoredBackup {
-        cluster_id,
-        unix_ms,
-        ..
-    }) = source.backup
-    {
-        if source.generation == 0 && *cluster_id != imported_cluster() {
+    Ok(warnings)
+}
+
+/// Returns what may be unexpected about the copy that would be restored.
+fn warnings_about_source(evidence: &Evidence, source: &Source<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+
+    if let Some(backup) = source.backup {
+        let cluster_id = backup.cluster_id;
+        if source.generation == 0 && cluster_id != imported_cluster() {
             warnings.push(format!("the backup is from another cluster, {cluster_id}"));
         }
-        if *unix_ms > evidence.unix_ms + MAX_CLOCK_SKEW_MS {
-            warnings.push(
-                "the backup is dated in the future, so more may be lost than its time suggests"
-                    .to_owned(),
-            );
+        if backup.unix_ms > evidence.unix_ms + MAX_CLOCK_SKEW_MS {
+            let warning =
+                "the backup is dated in the future, so more may be lost than its time suggests";
+            warnings.push(warning.to_owned());
         }
     }
-    if source.backup.is_none()
-        && source.index.is_none()
-        && evidence.backups.iter().any(|it| it.index.is_some())
-    {
-        warnings.push(
-            "the copies are compared once the servers have stopped, and a newer one is used instead"
-                .to_owned(),
-        );
+
+    let is_uncompared = source.backup.is_none() && source.index.is_none();
+    if is_uncompared && evidence.backups.iter().any(|backup| backup.index.is_some()) {
+        let warning = "the copies are compared once the servers have stopped, and a newer one is \
+                       used instead";
+        warnings.push(warning.to_owned());
     }
-    warnings.extend(source.check_undisputed(evidence).err());
-    warnings.extend(
-        record
-            .order
-            .as_ref()
-            .map(|_| "this replaces a recovery that has begun".to_owned()),
-    );
-    Ok(warnings)
+
+    if let Err(dispute) = source.check_undisputed(evidence) {
+        warnings.push(dispute);
+    }
+    warnings
 }

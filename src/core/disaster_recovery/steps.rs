@@ -47,7 +47,10 @@ pub(super) enum Step {
 impl Evidence {
     /// Returns false if the next step is [`Step::Idle`], whatever the backups and the census are.
     pub(super) fn may_need_recovery(&self) -> bool {
-        self.record.order.is_some() || !self.is_served() && !proof::is_majority_intact(self)
+        if self.record.order.is_some() {
+            return true;
+        }
+        !self.is_served() && !proof::is_majority_intact(self)
     }
 
     /// Returns true if the recovery that has begun is refuted by a leader, by a majority that runs without agents or, if
@@ -59,49 +62,74 @@ impl Evidence {
         let Some(order) = &self.record.order else {
             return false;
         };
+
         // A host that gossip does not reach would take servers that are about to stop for unmanaged ones.
         let is_involved = order.holders.contains_key(&self.me)
-            || order.request.is_none_or(|it| it.node == self.me);
+            || order.request.is_none_or(|request| request.node == self.me);
         if self.unmanaged.is_some() && is_involved {
             return true;
         }
 
         let mut fresh = self.clone();
         fresh.peers.retain(|node, peer| {
-            *node == self.me
-                || self.heard.contains(node)
-                || peer.report.token == Some(self.record.token)
+            let has_read_record = peer.report.token == Some(self.record.token);
+            *node == self.me || self.heard.contains(node) || has_read_record
         });
-        fresh
+
+        let has_unexpected_leader = fresh
             .peers
             .iter()
-            .any(|(node, peer)| peer.report.is_serving(&self.record) && !order.overrules(*node))
-            || order.requested_at.is_none() && proof::is_majority_intact(&fresh)
+            .any(|(node, peer)| peer.report.is_serving(&self.record) && !order.overrules(*node));
+        if has_unexpected_leader {
+            return true;
+        }
+
+        let is_automatic = order.requested_at.is_none();
+        is_automatic && proof::is_majority_intact(&fresh)
     }
 
     /// Returns this agent's next step. `staged` is what its launcher has staged.
     pub(super) fn next_step(&self, staged: Option<&Staged>) -> Step {
+        if !self.may_need_recovery() {
+            return Step::Idle;
+        }
+        if self.is_refuted() {
+            return Step::End(self.record.with_order(None));
+        }
+        if let Some(majority) = &self.unmanaged {
+            return Step::Wait(majority.to_string());
+        }
+
         let step = match &self.record.order {
-            _ if !self.may_need_recovery() => Ok(Step::Idle),
-            _ if self.is_refuted() => Ok(Step::End(self.record.with_order(None))),
-            _ if let Some(majority) = &self.unmanaged => Err(majority.to_string()),
             Some(order) => self.continue_recovery(order, staged),
-            None if self.is_copy => {
-                Err("the store has backups, but no record that was written for it".to_owned())
-            }
-            None => proof::check_all_copies_known(self)
-                .and_then(|()| ownership::check_own(self))
-                .and_then(|()| best_source(self, &Order::default()))
-                .and_then(|source| source.check_undisputed(self))
-                .and_then(|()| self.check_pause_is_over())
-                .map(|()| Step::Close(self.record.with_order(Some(Order::default())))),
+            None => self.begin_automatic_recovery(),
         };
         step.unwrap_or_else(Step::Wait)
     }
 
+    /// Returns the step that closes the cluster if its loss is proven, or else the reason to wait.
+    fn begin_automatic_recovery(&self) -> Result<Step, String> {
+        if self.is_copy {
+            return Err("the store has backups, but no record that was written for it".to_owned());
+        }
+        proof::check_all_copies_known(self)?;
+        ownership::check_own(self)?;
+
+        let order = Order::default();
+        let source = best_source(self, &order)?;
+        source.check_undisputed(self)?;
+        self.check_pause_is_over()?;
+
+        Ok(Step::Close(self.record.with_order(Some(order))))
+    }
+
     /// Returns the record that cancels a recovery which cannot go on, unless that is not up to these hosts.
     pub(super) fn give_up(&self, why: &str) -> Option<ClusterRecord> {
-        ownership::check_own_order(self, self.record.order.as_ref()?).ok()?;
+        let order = self.record.order.as_ref()?;
+        if ownership::check_own_order(self, order).is_err() {
+            return None;
+        }
+
         Some(ClusterRecord {
             given_up: Some((self.unix_ms, why.to_owned())),
             ..self.record.with_order(None)
@@ -119,124 +147,176 @@ impl Evidence {
         }
     }
 
+    /// Returns this host's next step under `order`, or else the reason to wait.
     fn continue_recovery(&self, order: &Order, staged: Option<&Staged>) -> Result<Step, String> {
+        // An operator may accept a missing proof and a disputed copy. An automatic recovery may not.
+        let is_automatic = order.requested_at.is_none();
         self.check_stopped(order)?;
         let proof = proof::check_all_copies_known(self);
-        if order.requested_at.is_none() {
+        if is_automatic {
             proof.clone()?;
         }
         ownership::check_own_order(self, order)?;
         let source = best_source(self, order)?;
-        if order.requested_at.is_none() {
+        if is_automatic {
             source.check_undisputed(self)?;
         }
-        let can_export = self
-            .peers
-            .get(&self.me)
-            .is_some_and(|me| me.report.can_export == Some(true));
-        let undo_backup = match if order.needs_undo() {
-            self.final_backup()
-        } else {
-            Ok(None)
-        } {
-            Ok(id) => id,
-            Err(node) if node == self.me && can_export => return Ok(Step::Export),
-            Err(node) if node == self.me => {
-                let name = &self.peers[&node].name;
-                let why = format!(
-                    "{name} cannot back up the present data, as its server's log explains; to restore without that, add --skip-backup"
-                );
-                return self.give_up(&why).map(Step::End).ok_or(why);
+
+        let mut undo_backup = None;
+        if order.needs_undo() {
+            match self.final_backup() {
+                Ok(id) => undo_backup = id,
+                Err(node) => return self.await_undo_backup(node),
             }
-            Err(node) => return Err(self.peers[&node].describe_export()),
-        };
-        let restorer = &self.peers[&source.node];
-        if source.node != self.me {
-            let is_earlier =
-                restorer.report.can_export.is_none() && restorer.report.error.is_none();
-            let step = if is_earlier && self.record_age < PROXY_LIMIT {
-                Step::Proxy
-            } else {
-                Step::Wait
-            };
-            return Ok(step(restorer.describe_progress()));
         }
-        if source.backup.is_none() && can_export && needs_older_restorer(self, self.me) {
+
+        if source.node != self.me {
+            return Ok(self.await_restorer(source.node));
+        }
+
+        // A host with an older server restores this host's data from a backup of it.
+        if source.backup.is_none() && self.can_export() && needs_older_restorer(self, self.me) {
             return Ok(Step::Export);
         }
+
         let restoration = source.restoration(&self.record, self.record.token);
+        let Some(staged) = staged.filter(|staged| staged.restoration == restoration) else {
+            return Ok(Step::Stage(restoration));
+        };
+
+        let is_proven = proof.is_ok() && !proof::rests_on_host_identity(self);
+        let is_certain = is_proven || self.rules_out_other_majority(order);
+        if !is_certain && self.record_age < OBJECTION_PERIOD {
+            let why =
+                "the members that do not respond have a few seconds to object through the store";
+            return Err(why.to_owned());
+        }
+        Ok(Step::End(self.commit(order, &source, staged, undo_backup)))
+    }
+
+    /// Returns true if the local launcher can back up its stopped server, and has not tried that yet.
+    fn can_export(&self) -> bool {
+        let me = self.peers.get(&self.me);
+        me.is_some_and(|me| me.report.can_export == Some(true))
+    }
+
+    /// Returns the step while the host `node` has yet to back up the stopped cluster. If that is this host and it cannot,
+    /// the recovery is cancelled.
+    fn await_undo_backup(&self, node: NodeId) -> Result<Step, String> {
+        let host = &self.peers[&node];
+        if node != self.me {
+            return Err(host.describe_export());
+        }
+        if self.can_export() {
+            return Ok(Step::Export);
+        }
+
+        let name = &host.name;
+        let why = format!(
+            "{name} cannot back up the present data, as its server's log explains; to restore \
+             without that, add --skip-backup"
+        );
+        match self.give_up(&why) {
+            Some(record) => Ok(Step::End(record)),
+            None => Err(why),
+        }
+    }
+
+    /// Returns the step while another host restores the data. An agent of an earlier release does not renew the order.
+    fn await_restorer(&self, node: NodeId) -> Step {
+        let restorer = &self.peers[&node];
+        let is_earlier_release = restorer.report.can_export.is_none();
+        let may_be_working = restorer.report.error.is_none() && self.record_age < PROXY_LIMIT;
+
+        if is_earlier_release && may_be_working {
+            Step::Proxy(restorer.describe_progress())
+        } else {
+            Step::Wait(restorer.describe_progress())
+        }
+    }
+
+    /// Returns true if the order replaces no cluster, or has stopped a majority whose hosts are all still in contact.
+    fn rules_out_other_majority(&self, order: &Order) -> bool {
+        let stops_majority = order.request.is_some_and(|request| request.stops_majority);
         let has_all_holders = order
             .holders
             .keys()
             .all(|node| self.peers.contains_key(node));
-        let is_certain = proof.is_ok() && !proof::rests_on_host_identity(self)
-            || order
-                .request
-                .is_some_and(|it| it.is_unrelated || it.stops_majority && has_all_holders);
-        match staged.filter(|staged| staged.restoration == restoration) {
-            None => Ok(Step::Stage(restoration)),
-            Some(_) if !is_certain && self.record_age < OBJECTION_PERIOD => Err(
-                "the members that do not respond have a few seconds to object through the store"
-                    .to_owned(),
-            ),
-            Some(staged) => Ok(Step::End(self.commit(order, &source, staged, undo_backup))),
-        }
+        order.is_unrelated() || (stops_majority && has_all_holders)
     }
 
+    /// Checks that every live host has read the order and stopped its server, and that no promised copy is missing.
     fn check_stopped(&self, order: &Order) -> Result<(), String> {
         self.check_acknowledged()?;
-        let runs =
-            |peer: &&Peer| peer.report.is_running() && !peer.report.has_foreign_data(&self.record);
-        if let Some(Peer { name, .. }) = self.peers.values().find(runs) {
-            let advice = self.advice("; if it was started before --backup was set, restart it");
-            return Err(format!("the server of {name} has not stopped yet{advice}"));
+
+        for Peer { name, report, .. } in self.peers.values() {
+            if report.is_running() && !report.has_foreign_data(&self.record) {
+                let advice = self.advice("; if it was started before --backup was set, restart it");
+                return Err(format!("the server of {name} has not stopped yet{advice}"));
+            }
         }
-        order
-            .holders
-            .iter()
-            .try_for_each(|(node, name)| self.check_holder(order, *node, name))
+
+        for (node, name) in &order.holders {
+            self.check_holder(order, *node, name)?;
+        }
+        Ok(())
     }
 
     /// Checks that a copy that the operator was shown is either reported, or proven to be gone.
     fn check_holder(&self, order: &Order, node: NodeId, name: &str) -> Result<(), String> {
-        let report = self
-            .peers
-            .get(&node)
-            .map(|it| &it.report)
-            .filter(|it| it.server == ServerState::Stopped);
-        let is_compared = order.backup.is_none() || order.reinstated().is_some();
-        let member = self.record.members.iter().find(|it| it.node == Some(node));
-        match (report.map(|it| it.data), member) {
-            (Some(Some(data)), _) if data.is_unreadable && is_compared => {
-                Err(format!("the data on {name} has become unreadable"))
+        let report = self.peers.get(&node).map(|peer| &peer.report);
+        let stopped_report = report.filter(|report| report.server == ServerState::Stopped);
+
+        // Unreadable data does not matter if the operator has chosen a backup.
+        if let Some(data) = stopped_report.and_then(|report| report.data) {
+            let is_compared = order.backup.is_none() || order.reinstated().is_some();
+            if data.is_unreadable && is_compared {
+                return Err(format!("the data on {name} has become unreadable"));
             }
-            (Some(Some(_)), _) | (Some(None), None) => Ok(()),
-            (_, Some(member)) => self.doubt(member).map_or(Ok(()), Err),
-            (None, None) => Err(format!("{name} has not reported its data yet")),
+            return Ok(());
         }
+
+        // The copy is not reported. A member's must be proven to be gone, and any other host need only report.
+        let mut members = self.record.members.iter();
+        if let Some(member) = members.find(|member| member.node == Some(node)) {
+            return match self.doubt(member) {
+                Some(doubt) => Err(doubt),
+                None => Ok(()),
+            };
+        }
+        if stopped_report.is_none() {
+            return Err(format!("{name} has not reported its data yet"));
+        }
+        Ok(())
     }
 
     /// Returns the backup of the most advanced stopped server, if any has data; or else the host that must take it.
     fn final_backup(&self) -> Result<Option<String>, NodeId> {
-        let on_hosts = Self {
+        let hosts_only = Self {
             backups: Vec::new(),
             ..self.clone()
         };
-        let best = best_source(&on_hosts, &Order::default()).ok();
-        let Some(Source { node, .. }) =
-            best.filter(|it| it.generation == self.record.generations.len())
-        else {
+        let Ok(best) = best_source(&hosts_only, &Order::default()) else {
             return Ok(None);
         };
-        let data = self.peers[&node].report.data.unwrap_or_default();
-        let mut backups = self
+        let is_current_generation = best.generation == self.record.generations.len();
+        if !is_current_generation {
+            return Ok(None);
+        }
+
+        let data = self.peers[&best.node].report.data.unwrap_or_default();
+        let backup = self
             .backups
             .iter()
-            .filter(|it| it.is_final && self.record.is_current(it.cluster_id));
-        let backup = backups.find(|it| (it.index, it.log_end) == (data.index, data.log_end));
-        backup.map(|it| Some(it.id.clone())).ok_or(node)
+            .filter(|backup| backup.is_final && self.record.is_current(backup.cluster_id))
+            .find(|backup| backup.index == data.index && backup.log_end == data.log_end);
+        match backup {
+            Some(backup) => Ok(Some(backup.id.clone())),
+            None => Err(best.node),
+        }
     }
 
+    /// Returns the record that makes the staged cluster the current generation, with this host as its only member.
     fn commit(
         &self,
         order: &Order,
@@ -249,16 +329,19 @@ impl Evidence {
             instance,
             report,
         } = self.peers[&self.me].clone();
+
         let mut generations = self.record.generations.clone();
-        if order.request.is_some_and(|it| it.is_unrelated) {
+        if order.is_unrelated() {
             generations.clear();
         } else if let Some(reinstated) =
             order.reinstated().and_then(|id| self.record.generation(id))
         {
             // If the new cluster is lost before it has a backup, this data must outrank the one that had replaced it.
-            generations[reinstated - 1..].rotate_left(1);
+            let ids = generations.remove(reinstated - 1);
+            generations.push(ids);
         }
         generations.push([staged.cluster_id].into());
+
         let last_recovery = Some(Recovered {
             unix_ms: self.unix_ms,
             requested_at: order.requested_at.clone(),
@@ -279,9 +362,9 @@ impl Evidence {
             instance,
             volumes: None,
         };
-        let cluster_id = staged.cluster_id;
+
         ClusterRecord {
-            cluster_id,
+            cluster_id: staged.cluster_id,
             generations,
             members: vec![me],
             order: None,

@@ -1,15 +1,20 @@
-//! Directs the launcher in a recovery that the store does not arbitrate, and stops a server that gossip shows to be replaced.
+//! Directs the launcher in a `voters recover` without a backup store, and stops a server whose cluster gossip shows to
+//! be replaced.
 //!
-//! The steps are those of any recovery. The pending `voters recover` request takes the place of the order, and the
-//! launcher's journal that of the committing record. Gossip then carries the replacement to the other hosts, and they carry
-//! it to any store.
+//! As in any recovery, the launcher stages a new cluster and then installs it. Without a store, the pending
+//! `voters recover` request serves as the order, and the launcher's journal as the record of the commit. Gossip then tells
+//! the other hosts that their cluster has been replaced, and they write that to the store if they have one.
 
-use std::time::Instant;
+use std::{collections::BTreeSet, time::Instant};
 
 use super::{controller::messages::Launcher, local::Task, record::Restoration};
-use crate::{bootstrap::Author, machine::Machine, survivors};
+use crate::{
+    bootstrap::{Author, Cluster, ClusterId},
+    machine::Machine,
+    survivors,
+};
 
-/// The tokens of the store's records are all lower.
+/// The lowest id of an order that is given without the store. The store's tokens have 32 bits, so they are all lower.
 const FIRST_LOCAL_ORDER: u64 = 1 << 32;
 
 impl Restoration {
@@ -19,64 +24,79 @@ impl Restoration {
     }
 }
 
-/// Returns the launcher's task. Once it has installed the new cluster, makes that replace the old one.
+/// Returns the launcher's next task. Once the launcher has installed the new cluster, this also records in the agent that
+/// it replaces the old one.
 ///
-/// A launcher that must stage its own data stops its server first. After a stop task, it must not start the server.
+/// The launcher stops its server before it stages its own data. While its task is [`Task::Stop`], it must not start the
+/// server.
 pub fn direct_launcher(
     machine: &mut Machine,
     launcher: &Launcher,
     by: &Author,
     now: Instant,
 ) -> Option<Task> {
-    let (staged, is_running) = (
-        launcher
-            .staged
-            .as_ref()
-            .filter(|it| it.restoration.is_local()),
-        launcher.is_running,
-    );
     let cluster = machine.founding().cluster.clone()?;
-    let held = launcher
-        .server_id
+    let staged = launcher
+        .staged
         .as_ref()
-        .and_then(|id| machine.bootstrap().cluster_of(id));
-    if let Some(new) = staged
-        .map(|it| it.cluster_id)
-        .filter(|id| held == Some(*id) && *id != cluster.id)
+        .filter(|staged| staged.restoration.is_local());
+
+    // The new cluster is installed if the data directory belongs to it. The server waits until the agent has adopted it.
+    let server_id = launcher.server_id.as_ref();
+    let cluster_on_disk = server_id.and_then(|id| machine.bootstrap().cluster_of(id));
+    if let Some(staged) = staged
+        && cluster_on_disk == Some(staged.cluster_id)
+        && staged.cluster_id != cluster.id
     {
-        // The request itself may have been lost in a crash. Had it been cancelled, the other voters would count again.
-        if cluster.voters.len() == 1 && cluster.has_voter(machine.me().id) {
-            // The old servers' data may name the cluster by another id than the agents do.
-            let holders = machine.founding().holders.clone();
-            let ids = holders
-                .keys()
-                .filter_map(|id| machine.bootstrap().cluster_of(id));
-            let replaced = ids.filter(|id| *id != new).chain([cluster.id]).collect();
-            machine
-                .bootstrap()
-                .replace_clusters(&replaced, Some(new), by, now);
-            machine.finish_input(now);
-        }
-        let is_adopted = machine.bootstrap().started_cluster() == Some(new);
-        return (!is_adopted).then_some(Task::Stop);
+        adopt(machine, &cluster, staged.cluster_id, by, now);
+        let is_adopted = machine.bootstrap().started_cluster() == Some(staged.cluster_id);
+        return if is_adopted { None } else { Some(Task::Stop) };
     }
-    let Some((number, is_held)) = machine.bootstrap().recovery_under_new_id() else {
-        return (is_running && survivors::is_superseded(machine)).then_some(Task::Stop);
+
+    let Some((request_number, is_held)) = machine.bootstrap().recovery_under_new_id() else {
+        let must_stop = launcher.is_running && survivors::is_superseded(machine);
+        return must_stop.then_some(Task::Stop);
     };
-    let order = FIRST_LOCAL_ORDER + number;
-    match staged.filter(|it| it.restoration.order == order) {
-        Some(staged) if !is_held && !is_running => {
-            machine.bootstrap().note_recovery_begun();
-            Some(Task::Install(staged.cluster_id))
-        }
-        Some(staged) => Some(Task::Stage(staged.restoration.clone())),
-        None => {
-            let generations = 1 + u32::from(machine.founding().replaced_data().is_some());
-            Some(Task::Stage(Restoration {
-                order,
-                backup: None,
-                generations,
-            }))
+
+    let order = FIRST_LOCAL_ORDER + request_number;
+    let Some(staged) = staged.filter(|staged| staged.restoration.order == order) else {
+        // Data of a cluster that has already been replaced is one generation further back.
+        let is_replaced = machine.founding().replaced_data().is_some();
+        return Some(Task::Stage(Restoration {
+            order,
+            backup: None,
+            generations: if is_replaced { 2 } else { 1 },
+        }));
+    };
+
+    if is_held || launcher.is_running {
+        return Some(Task::Stage(staged.restoration.clone()));
+    }
+    machine.bootstrap().note_recovery_begun();
+    Some(Task::Install(staged.cluster_id))
+}
+
+/// Records that the installed cluster `new` replaces `old`, unless the recovery has been cancelled.
+fn adopt(machine: &mut Machine, old: &Cluster, new: ClusterId, by: &Author, now: Instant) {
+    // The request itself may have been lost in a crash. Had it been cancelled, the other voters would count again.
+    let is_only_voter = old.voters.len() == 1 && old.has_voter(machine.me().id);
+    if !is_only_voter {
+        return;
+    }
+
+    // The old servers' data may name the cluster by another id than the agents do.
+    let mut replaced = BTreeSet::from([old.id]);
+    let holders = machine.founding().holders.clone();
+    for server_id in holders.keys() {
+        if let Some(cluster_id) = machine.bootstrap().cluster_of(server_id)
+            && cluster_id != new
+        {
+            replaced.insert(cluster_id);
         }
     }
+
+    machine
+        .bootstrap()
+        .replace_clusters(&replaced, Some(new), by, now);
+    machine.finish_input(now);
 }

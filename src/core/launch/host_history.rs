@@ -126,61 +126,74 @@ impl Disk {
 impl HostHistory {
     /// Records a report from `exec` and the agent's current check of the disk. Returns the response to `exec`.
     pub fn handle_report(&mut self, mut report: Report, mut disk: Disk, now: Instant) -> Disk {
-        let recent = self
-            .refused
-            .take()
-            .filter(|(at, _)| now - *at < REFUSAL_TTL);
-        self.refused = disk.refusal.map(|it| (now, it)).or(recent);
-        disk.refusal = self.refused.clone().map(|(_, it)| it);
+        disk.refusal = self.prolong_refusal(disk.refusal, now);
+
         if report.is_exiting {
-            self.exit = report.obstacle.take().map(|it| (it, None));
+            self.exit = report.obstacle.take().map(|error| (error, None));
         } else if let Some((_, retried)) = &mut self.exit {
             retried.get_or_insert(now);
         }
+
         if disk.volume.is_some() {
-            (report, self.restarts) = (
-                Report {
-                    obstacle: disk.volume.clone(),
-                    ..Report::default()
-                },
-                None,
-            );
-        } else if disk.refusal.is_some() {
-            let own = if report.stage.is_starting() {
-                None
-            } else {
-                report.obstacle
-            };
+            // Without the volume, whatever `exec` has found is about the wrong directory.
             report = Report {
-                stage: LaunchStage::Waiting,
-                obstacle: own.or(disk.refusal.clone()),
-                ..report
+                obstacle: disk.volume.clone(),
+                ..Report::default()
             };
+            self.restarts = None;
+        } else if disk.refusal.is_some() {
+            // The refusal prevents the start. Only an `exec` that was already waiting keeps its own obstacle.
+            if report.stage.is_starting() || report.obstacle.is_none() {
+                report.obstacle.clone_from(&disk.refusal);
+            }
+            report.stage = LaunchStage::Waiting;
         } else if report.stage == LaunchStage::Unreadable {
             // An earlier `exec` sends no detail.
-            report.obstacle.get_or_insert(
-                ObstacleKind::DataUnreadable.because("cannot read the server's data"),
-            );
+            let fallback = ObstacleKind::DataUnreadable.because("cannot read the server's data");
+            report.obstacle.get_or_insert(fallback);
             self.restarts = None;
         } else if report.stage.is_starting() {
-            let earlier = self
-                .failed_starts(now)
-                .filter(|it| it.report.stage == report.stage);
-            let (count, interval) =
-                earlier.map_or((1, Duration::ZERO), |it| (it.count + 1, now - it.last));
-            self.restarts = Some(Restarts {
-                count,
-                last: now,
-                interval,
-                report: report.clone(),
-                retried: None,
-            });
+            // What was observed at a start counts only if the server then fails.
+            self.count_start(&report, now);
             report.obstacle = None;
-        } else if let Some(starts) = &mut self.restarts {
-            starts.retried.get_or_insert(now);
+        } else if let Some(restarts) = &mut self.restarts {
+            restarts.retried.get_or_insert(now);
         }
+
         self.report = Some((now, report));
         disk
+    }
+
+    /// Returns the present refusal to start, or else one whose cause has only just ended.
+    fn prolong_refusal(&mut self, refusal: Option<Obstacle>, now: Instant) -> Option<Obstacle> {
+        if let Some(refusal) = refusal {
+            self.refused = Some((now, refusal));
+        } else if self
+            .refused
+            .as_ref()
+            .is_some_and(|(at, _)| now - *at >= REFUSAL_TTL)
+        {
+            self.refused = None;
+        }
+        self.refused.as_ref().map(|(_, refusal)| refusal.clone())
+    }
+
+    /// Counts a start. It continues a series of failed starts of the same kind, or begins a new one.
+    fn count_start(&mut self, report: &Report, now: Instant) {
+        let mut restarts = Restarts {
+            count: 1,
+            last: now,
+            interval: Duration::ZERO,
+            report: report.clone(),
+            retried: None,
+        };
+        if let Some(earlier) = self.failed_starts(now)
+            && earlier.report.stage == report.stage
+        {
+            restarts.count = earlier.count + 1;
+            restarts.interval = now - earlier.last;
+        }
+        self.restarts = Some(restarts);
     }
 
     /// Records whether the server responds. Call this at least whenever that changes.
@@ -188,11 +201,14 @@ impl HostHistory {
         if !self.has_start_failed(now) {
             self.restarts = None;
         }
+
+        self.is_polled = true;
         if is_up {
             self.exit = None;
+            self.up_since.get_or_insert(now);
+        } else {
+            self.up_since = None;
         }
-        self.is_polled = true;
-        self.up_since = is_up.then(|| self.up_since.unwrap_or(now));
     }
 
     /// Returns true if the server was recently started, and has not stayed up.
@@ -204,54 +220,71 @@ impl HostHistory {
     pub fn is_broken(&self, now: Instant) -> bool {
         use ObstacleKind::{DataUnreadable, IncompatibleVersion, Refused};
         self.crash_loop(now).is_some()
-            || self
-                .obstacle(now)
-                .is_some_and(|it| matches!(it.kind, DataUnreadable | IncompatibleVersion | Refused))
+            || self.obstacle(now).is_some_and(|obstacle| {
+                matches!(
+                    obstacle.kind,
+                    DataUnreadable | IncompatibleVersion | Refused
+                )
+            })
     }
 
     /// Returns true if `exec` is waiting on data that it cannot read.
     pub fn is_data_unreadable(&self, now: Instant) -> bool {
         self.launcher(now)
-            .is_some_and(|it| it.stage == LaunchStage::Unreadable)
+            .is_some_and(|report| report.stage == LaunchStage::Unreadable)
     }
 
     /// Returns the reason why `exec` does not run the server, unless that is the bootstrap decision.
     pub fn obstacle(&self, now: Instant) -> Option<Obstacle> {
-        // Without polls, nothing else would end the obstacle of a server that is started in another way.
-        let is_outdated = !self.is_polled && now - self.report.as_ref()?.0 >= MAX_RESTART_INTERVAL;
-        if self.up_since.is_some() || is_outdated {
+        if self.up_since.is_some() {
             return None;
         }
-        let exit = self
-            .exit
-            .as_ref()
-            .filter(|(_, retried)| retried.is_none_or(|at| now - at < RETRY_TIME));
-        let waiting = self.launcher(now).and_then(|it| it.obstacle.as_ref());
-        let version = self
-            .mismatch(now)
-            .map(|it| ObstacleKind::IncompatibleVersion.because(it.to_string()));
-        exit.map(|(it, _)| it)
-            .or(version.as_ref())
-            .or(waiting)
-            .cloned()
-            .or_else(|| self.start_failure(now))
+
+        // Without polls, nothing else would end the obstacle of a server that is started in another way.
+        if !self.is_polled {
+            let (reported_at, _) = self.report.as_ref()?;
+            if now - *reported_at >= MAX_RESTART_INTERVAL {
+                return None;
+            }
+        }
+
+        if let Some((error, retried)) = &self.exit
+            && retried.is_none_or(|at| now - at < RETRY_TIME)
+        {
+            return Some(error.clone());
+        }
+        if let Some(mismatch) = self.mismatch(now) {
+            return Some(ObstacleKind::IncompatibleVersion.because(mismatch.to_string()));
+        }
+
+        let reported = self
+            .launcher(now)
+            .and_then(|report| report.obstacle.clone());
+        reported.or_else(|| self.start_failure(now))
     }
 
+    /// Returns what repair must know about this host.
     pub fn facts(&self, now: Instant) -> HostFacts {
         let launcher = self.launcher(now);
-        let can_move = |report: &Report, stage| {
-            report.stage == stage && report.can_move_data && self.mismatch(now).is_none()
-        };
+        let obstacle = launcher.and_then(|report| report.obstacle.as_ref());
+
+        // A rebuild helps if the data is the trouble, and the installed version could join again.
+        let crashes_on_movable_data = self.crash_loop(now).is_some_and(|restarts| {
+            restarts.report.stage == LaunchStage::StartingOnData && restarts.report.can_move_data
+        });
+        let waits_on_movable_data = launcher
+            .is_some_and(|report| report.stage == LaunchStage::Unreadable && report.can_move_data);
+        let can_rebuild =
+            (crashes_on_movable_data || waits_on_movable_data) && self.mismatch(now).is_none();
+
         HostFacts {
-            free_bytes: launcher.and_then(|it| it.free_bytes),
-            is_volume_missing: launcher
-                .and_then(|it| it.obstacle.as_ref())
-                .is_some_and(|it| it.kind == ObstacleKind::VolumeMissing),
-            can_rebuild: self
-                .crash_loop(now)
-                .is_some_and(|it| can_move(&it.report, LaunchStage::StartingOnData))
-                || launcher.is_some_and(|it| can_move(it, LaunchStage::Unreadable)),
-            installed_version: self.attempt(now).and_then(|it| it.installed_version),
+            free_bytes: launcher.and_then(|report| report.free_bytes),
+            is_volume_missing: obstacle
+                .is_some_and(|obstacle| obstacle.kind == ObstacleKind::VolumeMissing),
+            can_rebuild,
+            installed_version: self
+                .attempt(now)
+                .and_then(|report| report.installed_version),
             deadline: self.deadline,
         }
     }
@@ -259,8 +292,8 @@ impl HostHistory {
     /// Returns the version that `exec` is trying to run, if the cluster does not accept it. That explains a failure, but
     /// prevents no start: a downgrade may have been allowed in the server's own settings.
     pub fn mismatch(&self, now: Instant) -> Option<Mismatch> {
-        self.attempt(now)
-            .and_then(|it| Mismatch::of(it.installed_version, it.cluster_version))
+        let report = self.attempt(now)?;
+        Mismatch::of(report.installed_version, report.cluster_version)
     }
 
     /// Returns the current report or, between the starts of a failing server, that of the last start.
@@ -269,19 +302,30 @@ impl HostHistory {
             .or_else(|| Some(&self.failed_starts(now)?.report))
     }
 
+    /// Returns the likely reason why the server has not stayed up after its last start.
     fn start_failure(&self, now: Instant) -> Option<Obstacle> {
-        let starts = self.failed_starts(now)?;
-        match (&starts.report.obstacle, self.crash_loop(now)) {
-            // An `exec` that takes longer is waiting for the bootstrap decision.
-            _ if !self.is_polled || starts.retried.is_some_and(|at| now - at >= RETRY_TIME) => None,
-            (Some(observed), Some(_)) => Some(observed.clone()),
-            (None, Some(_)) => Some(ObstacleKind::CrashLoop.because("it exits after each start")),
-            // A server that is short of space may be running, and silent for another reason.
-            (observed, None) => observed.clone().filter(|it| {
-                matches!(it.kind, ObstacleKind::DiskFailing | ObstacleKind::Refused)
-                    && now - starts.last >= STAY_UP_TIME
-            }),
+        let restarts = self.failed_starts(now)?;
+
+        // An `exec` that takes longer is waiting for the bootstrap decision.
+        let is_waiting_again = restarts.retried.is_some_and(|at| now - at >= RETRY_TIME);
+        if !self.is_polled || is_waiting_again {
+            return None;
         }
+
+        let observed = restarts.report.obstacle.clone();
+        if self.crash_loop(now).is_some() {
+            let unexplained = ObstacleKind::CrashLoop.because("it exits after each start");
+            return Some(observed.unwrap_or(unexplained));
+        }
+
+        // A server that is short of space may be running, and silent for another reason.
+        let observed = observed?;
+        let is_fatal = matches!(
+            observed.kind,
+            ObstacleKind::DiskFailing | ObstacleKind::Refused
+        );
+        let has_had_time = now - restarts.last >= STAY_UP_TIME;
+        (is_fatal && has_had_time).then_some(observed)
     }
 
     fn launcher(&self, now: Instant) -> Option<&Report> {
@@ -300,11 +344,12 @@ impl HostHistory {
             .filter(|restarts| !has_stayed_up && now - restarts.last < MAX_RESTART_INTERVAL)
     }
 
-    /// An overdue start means that somebody has stopped the server.
+    /// Returns the failed starts if there are enough in a row, and the next is still expected. An overdue start means
+    /// that somebody has stopped the server.
     fn crash_loop(&self, now: Instant) -> Option<&Restarts> {
-        self.failed_starts(now).filter(|it| {
-            it.count >= CRASH_LOOP_STARTS && now - it.last < 2 * it.interval + RESTART_SLACK
-        })
+        let restarts = self.failed_starts(now)?;
+        let is_next_expected = now - restarts.last < 2 * restarts.interval + RESTART_SLACK;
+        (restarts.count >= CRASH_LOOP_STARTS && is_next_expected).then_some(restarts)
     }
 }
 
@@ -321,7 +366,8 @@ mod tests {
         holds: impl Fn(&HostHistory, Instant) -> bool,
     ) -> Vec<u64> {
         #[expect(clippy::disallowed_methods, reason = "an arbitrary origin")]
-        let (origin, mut history) = (Instant::now(), HostHistory::default());
+        let origin = Instant::now();
+        let mut history = HostHistory::default();
         let step = |second: &u64| {
             let now = origin + Duration::from_secs(*second);
             history.handle_poll(is_up(*second), now);
@@ -357,7 +403,8 @@ mod tests {
 
     #[test]
     fn error_is_shown_until_the_server_responds_or_a_retry_gets_past_it() {
-        let (kind, retry) = (ObstacleKind::Refused, Report::default());
+        let kind = ObstacleKind::Refused;
+        let retry = Report::default();
         let exit = Report {
             obstacle: Some(kind.because("")),
             is_exiting: true,

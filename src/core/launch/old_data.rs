@@ -88,69 +88,65 @@ impl Local {
     /// # Errors
     /// Returns the reason why the data must stay.
     pub fn check(self, status: &Status, me: NodeId) -> Result<(OldData, &Cluster), Obstacle> {
-        let found = match (
-            status.decision.reasons(),
-            status.cluster.as_ref().filter(|it| it.established),
-        ) {
-            _ if self.lacks_driver => return Err(Refused.because("the agent has no --server")),
-            // The decision does not cover data that `exec` cannot identify. The leader must still confirm the removal.
-            (_, Some(cluster)) if self.is_unreadable && self.allows_rebuild(status, me) => {
-                (OldData::Removed, cluster)
-            }
-            ([Reason::RemovedVoter { .. }], Some(cluster)) => (OldData::Removed, cluster),
-            (_, Some(cluster)) if status.replaced_data().is_some() => (OldData::Removed, cluster),
-            ([Reason::ServerBehind { known, .. }], Some(cluster)) => (
-                OldData::RolledBack {
-                    reached: self.has_log_index.then_some(*known),
-                },
-                cluster,
-            ),
-            _ => {
-                let why = "the server was not removed from the cluster, and its data is not from a backup";
-                return Err(Delayed.because(why));
-            }
-        };
-        self.veto(status.fault.is_some()).map_or(Ok(found), Err)
+        if self.lacks_driver {
+            return Err(Refused.because("the agent has no --server"));
+        }
+
+        if let Some(cluster) = &status.cluster
+            && cluster.established
+            && let Some(old_data) = self.classify(status, me)
+        {
+            return match self.veto(status.fault.is_some()) {
+                Some(obstacle) => Err(obstacle),
+                None => Ok((old_data, cluster)),
+            };
+        }
+
+        let why = "the server was not removed from the cluster, and its data is not from a backup";
+        Err(Delayed.because(why))
     }
 
+    /// Returns why the server cannot start on its data, if that is a removal or a rollback.
+    fn classify(self, status: &Status, me: NodeId) -> Option<OldData> {
+        // The decision does not cover data that `exec` cannot identify. The leader must still confirm the removal.
+        if self.is_unreadable && self.allows_rebuild(status, me) {
+            return Some(OldData::Removed);
+        }
+        if status.replaced_data().is_some() {
+            return Some(OldData::Removed);
+        }
+
+        match status.decision.reasons() {
+            [Reason::RemovedVoter { .. }] => Some(OldData::Removed),
+            [Reason::ServerBehind { known, .. }] => Some(OldData::RolledBack {
+                reached: self.has_log_index.then_some(*known),
+            }),
+            _ => None,
+        }
+    }
+
+    /// Returns the first local reason why the data must stay, whatever the other agents report.
     pub(super) fn veto(self, has_state_fault: bool) -> Option<Obstacle> {
-        let vetoes = [
-            (
-                self.has_diverged,
-                Refused,
-                "it may have acknowledged writes that the recovered cluster lacks",
-            ),
-            (
-                self.is_incompatible,
-                Refused,
-                "the cluster does not accept the installed server's version",
-            ),
-            (
-                self.lacks_key,
-                Refused,
-                "the agent has no --encrypt-key-file",
-            ),
-            (self.is_repair_off, Refused, "--replace-failed is never"),
-            (self.is_in_maintenance, Delayed, "maintenance mode is on"),
-            (
-                has_state_fault,
-                Refused,
-                "the agent cannot use its state directory",
-            ),
-            (
-                self.is_kept_out,
-                Refused,
-                "the server was removed on request while it was running",
-            ),
-            (
-                self.may_be_running,
-                Delayed,
-                "a server may still be using that data",
-            ),
-        ];
-        vetoes
-            .into_iter()
-            .find_map(|(applies, kind, why)| applies.then(|| kind.because(why)))
+        let obstacle = if self.has_diverged {
+            Refused.because("it may have acknowledged writes that the recovered cluster lacks")
+        } else if self.is_incompatible {
+            Refused.because("the cluster does not accept the installed server's version")
+        } else if self.lacks_key {
+            Refused.because("the agent has no --encrypt-key-file")
+        } else if self.is_repair_off {
+            Refused.because("--replace-failed is never")
+        } else if self.is_in_maintenance {
+            Delayed.because("maintenance mode is on")
+        } else if has_state_fault {
+            Refused.because("the agent cannot use its state directory")
+        } else if self.is_kept_out {
+            Refused.because("the server was removed on request while it was running")
+        } else if self.may_be_running {
+            Delayed.because("a server may still be using that data")
+        } else {
+            return None;
+        };
+        Some(obstacle)
     }
 }
 
@@ -165,30 +161,30 @@ impl Evidence {
         has_index: bool,
     ) -> Self {
         let holds_data = |id: NodeId| status.holders.values().any(|holder| *holder == id);
-        let is_running = |it: &&VoterResponse<'_>| {
+
+        let mut running = Vec::new();
+        for response in responses {
             let is_up = if has_index {
-                it.applied.is_some()
+                response.applied.is_some()
             } else {
-                it.member.founding.server_up == Some(true)
+                response.member.founding.server_up == Some(true)
             };
-            it.has_begun && is_up && holds_data(it.member.id)
-        };
+            if response.has_begun && is_up && holds_data(response.member.id) {
+                running.push(response.member.name.to_string());
+            }
+        }
+
+        // The leader counts only if its agent is among those that have responded.
         let leader = leader.and_then(|(id, lists_server)| {
-            let VoterResponse {
-                member, applied, ..
-            } = *responses.iter().find(|it| it.member.id == id)?;
+            let response = responses.iter().find(|response| response.member.id == id)?;
             Some(LeaderEvidence {
-                name: member.name.to_string(),
+                name: response.member.name.to_string(),
                 is_same_cluster: holds_data(id),
                 lists_server,
-                applied,
+                applied: response.applied,
             })
         });
-        let running = responses
-            .iter()
-            .filter(is_running)
-            .map(|it| it.member.name.to_string())
-            .collect();
+
         Self {
             data,
             leader,
@@ -203,35 +199,42 @@ impl Evidence {
     /// Returns the reason why the data must stay.
     pub fn check(&self) -> Result<String, Obstacle> {
         let Some(leader) = self.leader.as_ref().filter(|leader| leader.is_same_cluster) else {
-            return Err(Delayed
-                .because("no leader has confirmed that the cluster can do without this server"));
+            let why = "no leader has confirmed that the cluster can do without this server";
+            return Err(Delayed.because(why));
         };
-        let name = &leader.name;
-        if self.running.len() <= self.voters / 2 {
-            return Err(Delayed.because(format!(
-                "no majority of the {} voters is running without this server",
-                self.voters
-            )));
+
+        let voters = self.voters;
+        if self.running.len() <= voters / 2 {
+            let why = format!("no majority of the {voters} voters is running without this server");
+            return Err(Delayed.because(why));
         }
+
+        let name = &leader.name;
         let finding = match self.data {
-            OldData::Removed if leader.lists_server => {
-                return Err(Delayed.because(format!(
-                    "the leader, {name}, still lists this server as a member"
-                )));
+            OldData::Removed => {
+                if leader.lists_server {
+                    let why = format!("the leader, {name}, still lists this server as a member");
+                    return Err(Delayed.because(why));
+                }
+                "the server was removed from the cluster"
             }
-            OldData::RolledBack { reached } if leader.lists_server && leader.applied < reached => {
-                return Err(Delayed.because(format!(
-                    "the leader, {name}, is also missing the writes that this server lost"
-                )));
+            OldData::RolledBack { reached } => {
+                let may_lack_writes = reached
+                    .is_some_and(|reached| leader.applied.is_none_or(|applied| applied < reached));
+                if leader.lists_server && may_lack_writes {
+                    return Err(Delayed.because(format!(
+                        "the leader, {name}, is also missing the writes that this server lost"
+                    )));
+                }
+                "the data is from a backup"
             }
-            OldData::Removed => "the server was removed from the cluster",
-            OldData::RolledBack { .. } => "the data is from a backup",
         };
-        let (running, voters) = (&self.running, self.voters);
+
         Ok(format!(
-            "{finding}, {name} is the leader, and {} of {voters} voters are running with their data ({})",
-            running.len(),
-            running.join(", ")
+            "{finding}, {name} is the leader, and {} of {voters} voters are running with their \
+             data ({})",
+            self.running.len(),
+            self.running.join(", ")
         ))
     }
 }

@@ -28,24 +28,25 @@ impl Resume {
         needs_contact: bool,
     ) -> Option<Self> {
         let group = status.decision.group().filter(|group| group.established)?;
-        let agents = if needs_contact {
-            group.voters.as_slice()
+
+        // With no voters to count, `refusal` asks for no contact.
+        let agents: Vec<_> = if needs_contact {
+            group.voters.iter().filter_map(|voter| voter.id).collect()
         } else {
-            &[]
-        }
-        .iter()
-        .filter_map(|voter| voter.id);
-        let is_in_contact = |id: &NodeId| {
-            let is_alive = membership
+            Vec::new()
+        };
+
+        let is_in_contact = |id: NodeId| {
+            let is_active = membership
                 .members
-                .get(id)
-                .is_some_and(|it| it.status.is_active());
-            *id == me || is_alive && !quorum.stale
+                .get(&id)
+                .is_some_and(|agent| agent.status.is_active());
+            id == me || (is_active && !quorum.stale)
         };
         Some(Self {
             is_superseded,
-            voters: agents.clone().count(),
-            in_contact: agents.filter(is_in_contact).count(),
+            voters: agents.len(),
+            in_contact: agents.iter().filter(|id| is_in_contact(**id)).count(),
         })
     }
 
@@ -53,18 +54,22 @@ impl Resume {
     pub fn refusal(self, server_id: &str, file: &Path) -> Option<Obstacle> {
         if self.is_superseded {
             return Some(ObstacleKind::Refused.because(format!(
-                "the data directory belongs to the server {server_id}, which has been replaced and would erase it: move it \
-                 aside or unmount it, or delete the agent's {} to start on it anyway",
+                "the data directory belongs to the server {server_id}, which has been replaced and \
+                 would erase it: move it aside or unmount it, or delete the agent's {} to start on \
+                 it anyway",
                 file.display()
             )));
         }
+
         // A majority has made any removal, so every other majority includes an agent that knows of it.
-        (self.voters > 0 && self.in_contact <= self.voters / 2).then(|| {
-            ObstacleKind::Delayed.because(
-                "cannot tell whether this server has been removed, in which case it would erase its data: \
-                 start the agents of a majority of the voters, and check the network",
-            )
-        })
+        let reaches_majority = self.in_contact > self.voters / 2;
+        if self.voters == 0 || reaches_majority {
+            return None;
+        }
+        Some(ObstacleKind::Delayed.because(
+            "cannot tell whether this server has been removed, in which case it would erase its \
+             data: start the agents of a majority of the voters, and check the network",
+        ))
     }
 }
 

@@ -26,24 +26,21 @@ impl Successors {
     /// `agreeing` are the voters whose agents are in contact with the local one, while that allows the start. They would
     /// have reported a recovery.
     pub fn observe(&mut self, answers: &[VoterAnswer], agreeing: &BTreeSet<String>) {
-        let is_refuted = |it: &VoterAnswer| {
-            it.answer.is_own_cluster()
-                || it.answer != Answer::Successor && agreeing.contains(&it.name)
-        };
         // The voters were seen together. If one is in this cluster after all, as after a rotation, so are the others.
-        if answers
-            .iter()
-            .any(|it| self.0.contains(&it.name) && is_refuted(it))
-        {
+        let mut remembered = answers.iter().filter(|voter| self.0.contains(&voter.name));
+        let is_refuted = remembered.any(|voter| {
+            let does_agent_agree =
+                voter.answer != Answer::Successor && agreeing.contains(&voter.name);
+            voter.answer.is_own_cluster() || does_agent_agree
+        });
+        if is_refuted {
             self.0.clear();
         }
 
-        let is_successor =
-            |it: &&VoterAnswer| it.answer == Answer::Successor || self.0.contains(&it.name);
         self.0 = answers
             .iter()
-            .filter(is_successor)
-            .map(|it| it.name.clone())
+            .filter(|voter| voter.answer == Answer::Successor || self.0.contains(&voter.name))
+            .map(|voter| voter.name.clone())
             .collect();
     }
 
@@ -83,31 +80,40 @@ impl Lookout {
 
     /// Takes the answers of all other voters. Returns a voter that serves a newer cluster, for which the server must stop.
     pub fn observe(&mut self, answers: &[VoterAnswer], is_supervised: bool) -> Option<String> {
-        let is_watched = |it: &VoterAnswer| !is_supervised || !self.seen.contains(&it.name);
+        // A voter that has been seen in this cluster is left to the agent, while that supervises the server.
         let successor = answers
             .iter()
-            .find(|it| it.answer == Answer::Successor && is_watched(it));
-        let successor = successor.map(|it| it.name.clone());
+            .filter(|voter| !is_supervised || !self.seen.contains(&voter.name))
+            .find(|voter| voter.answer == Answer::Successor)
+            .map(|voter| voter.name.clone());
 
-        let not_listing = answers.iter().filter(|it| it.answer != Answer::ListsServer);
-        let absent: BTreeSet<String> = not_listing.map(|it| it.name.clone()).collect();
+        let absent: BTreeSet<String> = answers
+            .iter()
+            .filter(|voter| voter.answer != Answer::ListsServer)
+            .map(|voter| voter.name.clone())
+            .collect();
         let has_majority = is_majority_with_local(answers.len() - absent.len(), answers.len());
 
         // One check is not enough, because servers that are stopped together do not stop at the same moment.
         self.outlived.retain(|name| absent.contains(name));
-        if let Some(before) = &self.absent
+        if let Some(absent_before) = &self.absent
             && has_majority
             && !is_supervised
         {
-            self.outlived.extend(before.intersection(&absent).cloned());
-        }
-        // Another voter may have found the newer cluster first, and stopped.
-        if has_majority || self.absent.is_some() {
-            self.outlived.extend(successor.clone());
+            self.outlived
+                .extend(absent_before.intersection(&absent).cloned());
         }
 
-        let peers = answers.iter().filter(|it| it.answer.is_own_cluster());
-        self.seen.extend(peers.map(|it| it.name.clone()));
+        // Another voter may have found the newer cluster first, and stopped.
+        let had_majority = self.absent.is_some();
+        if let Some(name) = &successor
+            && (has_majority || had_majority)
+        {
+            self.outlived.insert(name.clone());
+        }
+
+        let peers = answers.iter().filter(|voter| voter.answer.is_own_cluster());
+        self.seen.extend(peers.map(|voter| voter.name.clone()));
         self.absent = has_majority.then_some(absent);
         successor
     }

@@ -74,14 +74,17 @@ impl VolumeRecord {
         dirs: &BTreeMap<String, DirLocation>,
         file: &Path,
     ) -> Option<Obstacle> {
-        let (dir, volume) = self
-            .dirs
-            .iter()
-            .find(|(dir, volume)| dirs.get(*dir).is_some_and(|now| volume.is_missing(now)))?;
-        let (mount_point, file) = (volume.mount_point.display(), file.display());
+        let (dir, volume) = self.dirs.iter().find(|(dir, volume)| {
+            let location = dirs.get(*dir);
+            location.is_some_and(|location| volume.is_missing(location))
+        })?;
+
+        let mount_point = volume.mount_point.display();
+        let file = file.display();
         Some(ObstacleKind::VolumeMissing.because(format!(
-            "the volume that held {dir} is not mounted at {mount_point}: mount it; only if it is permanently lost, mount a new one, or delete the agent's \
-             {file} to use the directory as it is"
+            "the volume that held {dir} is not mounted at {mount_point}: mount it; only if it is \
+             permanently lost, mount a new one, or delete the agent's {file} to use the directory \
+             as it is"
         )))
     }
 
@@ -100,52 +103,69 @@ impl VolumeRecord {
     ) -> Self {
         let volumes = dirs
             .iter()
-            .filter_map(|(dir, at)| Some((dir.clone(), Volume::of(at, own_device)?)));
+            .filter_map(|(dir, location)| Some((dir.clone(), Volume::of(location, own_device)?)));
         let mut record = Self {
             dirs: volumes.collect(),
             ..self.clone()
         };
+
         if let Some((id, has_data)) = server {
-            record.version = VERSION_WITH_SERVERS;
-            record.superseded.retain(|old| *old != id);
-            record.superseded.extend(
-                record
-                    .server_id
-                    .replace(id.clone())
-                    .filter(|old| *old != id && !has_data),
-            );
-            record
-                .superseded
-                .drain(..record.superseded.len().saturating_sub(MAX_SUPERSEDED));
+            record.note_server(id, has_data);
         }
         record
+    }
+
+    /// Records the server that starts. If it starts empty under a new id, it supersedes the one before it.
+    fn note_server(&mut self, id: String, has_data: bool) {
+        self.version = VERSION_WITH_SERVERS;
+        self.superseded.retain(|old| *old != id);
+
+        if let Some(previous) = &self.server_id
+            && *previous != id
+            && !has_data
+        {
+            self.superseded.push(previous.clone());
+        }
+        self.server_id = Some(id);
+
+        let excess = self.superseded.len().saturating_sub(MAX_SUPERSEDED);
+        self.superseded.drain(..excess);
     }
 }
 
 impl Volume {
     /// Returns `None` for the root file system, which is never missing.
     fn of(location: &DirLocation, own_device: Option<&str>) -> Option<Self> {
-        location.mount_point.parent()?;
+        let is_root = location.mount_point.parent().is_none();
+        if is_root {
+            return None;
+        }
+
+        let path_in_volume = if own_device == Some(&location.device) {
+            None
+        } else {
+            Some(location.path_in_volume.clone())
+        };
         Some(Self {
             mount_point: location.mount_point.clone(),
-            path_in_volume: (own_device != Some(&location.device))
-                .then(|| location.path_in_volume.clone()),
+            path_in_volume,
         })
     }
 
     /// Returns true if `now` is the directory that this volume would hide.
     fn is_missing(&self, now: &DirLocation) -> bool {
+        // Without the volume, the directory falls to a mount further up.
         if now.mount_point != self.mount_point {
             return self.mount_point.starts_with(&now.mount_point);
         }
+
         // A bind mount, as into a container, exists even if the volume under its source does not. The path in the file
         // system then gains that volume's mount point as a prefix.
-        self.path_in_volume.as_ref().is_some_and(|before| {
-            *before != now.path_in_volume
-                && now
-                    .path_in_volume
-                    .ends_with(before.strip_prefix("/").unwrap_or(before))
-        })
+        let Some(before) = &self.path_in_volume else {
+            return false;
+        };
+        let relative_before = before.strip_prefix("/").unwrap_or(before);
+        *before != now.path_in_volume && now.path_in_volume.ends_with(relative_before)
     }
 }
 
@@ -155,29 +175,32 @@ pub fn locate_in(table: &str, dir: &Path) -> Option<DirLocation> {
         .lines()
         .filter_map(|line| Mount::above(line, dir))
         .collect();
-    let depth = |mount: &&Mount<'_>| mount.location.mount_point.components().count();
-    let is_child =
-        |child: &Mount<'_>, parent: &Mount<'_>| child.parent == parent.id && child.id != parent.id;
     let root = mounts
         .iter()
-        .filter(|it| !mounts.iter().any(|other| is_child(it, other)))
-        .min_by_key(depth);
-    // Of two mounts on the same parent, the one nearer to the root hides the other.
-    let crossed = std::iter::successors(root, |parent| {
-        mounts
-            .iter()
-            .filter(|child| is_child(child, parent))
-            .min_by_key(depth)
-    });
-    let crossed: Vec<_> = crossed
-        .take(mounts.len())
-        .map(|mount| &mount.location)
-        .collect();
-    let last = *crossed.last()?;
+        .filter(|mount| !mounts.iter().any(|other| mount.is_child_of(other)))
+        .min_by_key(|mount| mount.depth());
+
+    // Follow the mounts from the root down to `dir`. The limit on their number ends a cycle in the table.
+    let mut crossed = Vec::new();
+    let mut next = root;
+    while let Some(mount) = next
+        && crossed.len() < mounts.len()
+    {
+        crossed.push(&mount.location);
+
+        // Of two mounts on the same parent, the one nearer to the root hides the other.
+        let children = mounts.iter().filter(|child| child.is_child_of(mount));
+        next = children.min_by_key(|child| child.depth());
+    }
+
     // systemd binds a `StateDirectory` onto itself, which does not make it a volume.
+    let innermost = *crossed.last()?;
     crossed
         .into_iter()
-        .find(|it| it.device == last.device && it.path_in_volume == last.path_in_volume)
+        .find(|location| {
+            location.device == innermost.device
+                && location.path_in_volume == innermost.path_in_volume
+        })
         .cloned()
 }
 
@@ -191,12 +214,16 @@ struct Mount<'a> {
 impl<'a> Mount<'a> {
     /// Parses a line of the mount table, if it describes a mount at or above `dir`.
     fn above(line: &'a str, dir: &Path) -> Option<Self> {
-        let [id, parent, device, root, mount_point, ..] = line.split(' ').collect::<Vec<_>>()[..]
-        else {
+        let fields: Vec<_> = line.split(' ').collect();
+        let [id, parent, device, root, mount_point, ..] = fields[..] else {
             return None;
         };
-        let (mut path_in_volume, mount_point) = (unescape(root), unescape(mount_point));
-        path_in_volume.extend(dir.strip_prefix(&mount_point).ok()?);
+
+        let mount_point = unescape(mount_point);
+        let below_mount_point = dir.strip_prefix(&mount_point).ok()?;
+        let mut path_in_volume = unescape(root);
+        path_in_volume.extend(below_mount_point);
+
         Some(Self {
             id,
             parent,
@@ -206,6 +233,14 @@ impl<'a> Mount<'a> {
                 device: device.to_owned(),
             },
         })
+    }
+
+    fn is_child_of(&self, other: &Self) -> bool {
+        self.parent == other.id && self.id != other.id
+    }
+
+    fn depth(&self) -> usize {
+        self.location.mount_point.components().count()
     }
 }
 

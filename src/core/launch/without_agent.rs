@@ -72,7 +72,7 @@ pub struct Findings {
 impl Assessment {
     /// Interprets a decision to wait by the causes of its reasons. One of a later release counts as an objection.
     pub fn of_wait(causes: &[&str], knows_cluster: bool) -> Self {
-        let has_any = |codes: &[&str]| causes.iter().any(|it| codes.contains(it));
+        let has_any = |codes: &[&str]| causes.iter().any(|cause| codes.contains(cause));
         if has_any(&["server_state_old", WaitCause::STATE_COPIED.code]) {
             Self::Unsafe
         } else if has_any(&EVIDENCE) {
@@ -94,7 +94,12 @@ impl Assessment {
 impl Findings {
     /// Interprets the answers of all other voters.
     pub fn of_voters(answers: &[VoterAnswer]) -> Self {
-        let count = |wanted: Answer| answers.iter().filter(|it| it.answer == wanted).count();
+        let count = |wanted: Answer| {
+            answers
+                .iter()
+                .filter(|voter| voter.answer == wanted)
+                .count()
+        };
         let reachable = answers.len() - count(Answer::Silent);
 
         Self {
@@ -113,30 +118,37 @@ impl Findings {
 
     /// Returns the reason why the server must not start without the agent's decision.
     pub fn obstacle(self) -> Option<Obstacle> {
-        let evidence = [
-            (
-                self.is_other_data,
-                "its data is missing, unreadable or a copy",
-            ),
-            (
-                self.is_other_host,
-                "its data was last used on another machine or address",
-            ),
-            (self.is_running, "another process listens on its ports"),
-            (
-                self.is_replaced,
-                "a voter's address has shown another cluster or newer certificates, as after a recovery",
-            ),
-            (self.is_removed, "the other voters no longer list it"),
-            (self.is_isolated, "most voters' hosts are out of reach"),
-        ];
-        let detail = match evidence.into_iter().find(|(applies, _)| *applies) {
-            Some((_, why)) => {
-                format!("the server does not restart without the agent, because {why}")
-            }
-            None if self.is_due => return None,
-            None => "an intact voter restarts without the agent after --agent-timeout".to_owned(),
-        };
-        Some(ObstacleKind::Delayed.because(detail))
+        if let Some(why) = self.objection() {
+            let detail = format!("the server does not restart without the agent, because {why}");
+            return Some(ObstacleKind::Delayed.because(detail));
+        }
+
+        if !self.is_due {
+            let detail = "an intact voter restarts without the agent after --agent-timeout";
+            return Some(ObstacleKind::Delayed.because(detail));
+        }
+        None
+    }
+
+    /// Describes the first finding that speaks against a restart.
+    fn objection(self) -> Option<&'static str> {
+        if self.is_other_data {
+            Some("its data is missing, unreadable or a copy")
+        } else if self.is_other_host {
+            Some("its data was last used on another machine or address")
+        } else if self.is_running {
+            Some("another process listens on its ports")
+        } else if self.is_replaced {
+            Some(
+                "a voter's address has shown another cluster or newer certificates, as after a \
+                 recovery",
+            )
+        } else if self.is_removed {
+            Some("the other voters no longer list it")
+        } else if self.is_isolated {
+            Some("most voters' hosts are out of reach")
+        } else {
+            None
+        }
     }
 }

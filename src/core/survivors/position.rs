@@ -46,7 +46,7 @@ pub struct LocalServer<'a> {
 }
 
 impl Position {
-    const WORDS: [(Self, &str); 7] = [
+    const NAMES: [(Self, &str); 7] = [
         (Self::Unread, "unread"),
         (Self::Unmounted, "unmounted"),
         (Self::Unchecked, "unchecked"),
@@ -59,20 +59,20 @@ impl Position {
     /// Returns the position that a member announces. A value of a later release counts as unread.
     pub fn of(member: &Member) -> Option<Self> {
         let value = ReservedTag::Position.of(&member.tags)?;
-        let named = Self::WORDS
-            .iter()
-            .find(|(_, word)| *word == value)
-            .map_or(Self::Unread, |(it, _)| *it);
-        Some(value.parse().map_or(named, Self::Committed))
+        if let Ok(index) = value.parse() {
+            return Some(Self::Committed(index));
+        }
+
+        let named = Self::NAMES.iter().find(|(_, name)| *name == value);
+        Some(named.map_or(Self::Unread, |(position, _)| *position))
     }
 
     /// Returns the value of the tag.
     pub fn encode(self) -> String {
-        let named = Self::WORDS.iter().find(|(it, _)| *it == self);
-        named.map_or_else(
-            || self.index().unwrap_or_default().to_string(),
-            |(_, word)| (*word).to_owned(),
-        )
+        match Self::NAMES.iter().find(|(position, _)| *position == self) {
+            Some((_, name)) => (*name).to_owned(),
+            None => self.index().unwrap_or_default().to_string(),
+        }
     }
 
     pub fn index(self) -> Option<u64> {
@@ -96,28 +96,44 @@ impl Position {
             .as_ref()
             .filter(|cluster| cluster.established)?;
         let dropped = machine.dropped_by_recovery();
+
+        // A server with a leader has a position only if a recovery has gone on without both of them.
         if server.has_leader {
-            let is_apart = !server
+            let follows_voter = server
                 .leader
                 .is_some_and(|leader| cluster.has_voter(leader));
-            return (is_apart && dropped.is_some()).then_some(Self::SecondCluster);
+            let is_second_cluster = dropped.is_some() && !follows_voter;
+            return is_second_cluster.then_some(Self::SecondCluster);
         }
+
         let is_empty = machine.gossip().own_metadata().founding.attestation == Attestation::Blank;
+        if is_empty && !cluster.has_voter(machine.me().id) {
+            return None;
+        }
+
+        let may_start = status.decision.group().is_some();
+        if let Some((kept, was_peer)) = dropped
+            && !may_start
+        {
+            return Some(server.outlived.after_recovery(kept, was_peer));
+        }
+
+        if !server.is_checked {
+            return Some(Self::Unchecked);
+        }
+        if server.obstacle == Some(ObstacleKind::VolumeMissing) {
+            return Some(Self::Unmounted);
+        }
+
+        let is_unreadable = server.obstacle == Some(ObstacleKind::DataUnreadable);
         let is_foreign = matches!(
             status.decision.reasons(),
             [Reason::ServerDisagrees { .. } | Reason::ClusterGivenUp { .. }]
         );
-        Some(match (dropped, server.obstacle) {
-            _ if is_empty && !cluster.has_voter(machine.me().id) => return None,
-            (Some((kept, was_peer)), _) if status.decision.group().is_none() => {
-                server.outlived.after_recovery(kept, was_peer)
-            }
-            _ if !server.is_checked => Self::Unchecked,
-            (_, Some(ObstacleKind::VolumeMissing)) => Self::Unmounted,
-            (_, Some(ObstacleKind::DataUnreadable)) => Self::NoData,
-            _ if is_empty || is_foreign => Self::NoData,
-            _ => server.committed.map_or(Self::Unread, Self::Committed),
-        })
+        if is_empty || is_unreadable || is_foreign {
+            return Some(Self::NoData);
+        }
+        Some(server.committed.map_or(Self::Unread, Self::Committed))
     }
 }
 
@@ -132,19 +148,27 @@ impl Outlived {
         let voters = cluster.voters.iter().filter_map(|voter| voter.id);
         if Position::of(me) == Some(Position::SecondCluster) {
             self.0.extend(voters);
-        } else if cluster.has_voter(me.id) {
-            // Contact returns before the news of a recovery arrives, so the replicated state must match too.
-            let is_outlived = |id: &NodeId| {
-                let agent = membership
-                    .members
-                    .get(id)
-                    .filter(|agent| agent.status.is_active());
-                agent.is_none_or(|it| {
-                    self.0.contains(id) && it.founding.knowledge != me.founding.knowledge
-                })
-            };
-            self.0 = voters.filter(is_outlived).collect();
+            return;
         }
+        if !cluster.has_voter(me.id) {
+            return;
+        }
+
+        let mut outlived = BTreeSet::new();
+        for id in voters {
+            let agent = membership.members.get(&id);
+            let is_outlived = match agent.filter(|agent| agent.status.is_active()) {
+                None => true,
+                // Contact returns before the news of a recovery arrives, so the replicated state must match too.
+                Some(agent) => {
+                    self.0.contains(&id) && agent.founding.knowledge != me.founding.knowledge
+                }
+            };
+            if is_outlived {
+                outlived.insert(id);
+            }
+        }
+        self.0 = outlived;
     }
 
     /// `was_peer` is true if the local server last listed `kept` as a voter.

@@ -19,6 +19,7 @@ pub struct MajorityWatch {
 }
 
 impl MajorityWatch {
+    /// Cancels the pending recovery if most voters run without an agent, or if a majority that was missing is back.
     pub fn review(&mut self, machine: &mut Machine, unmanaged: &Unmanaged, now: Instant) {
         let Some(request) = machine.pending_recovery() else {
             return;

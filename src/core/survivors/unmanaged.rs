@@ -53,8 +53,8 @@ impl Unmanaged {
         let mut majority = UnmanagedMajority::default();
         for voter in voters {
             let agent = membership.agent_of(voter);
-            let name = agent.map_or_else(|| voter.to_string(), |it| it.name.to_string());
-            let id = agent.map(|it| it.id).or(voter.id);
+            let name = agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string());
+            let id = agent.map(|agent| agent.id).or(voter.id);
             if id.is_some_and(|id| self.is_ejected(id, membership)) {
                 majority.ejected.push(name);
             } else if self.is_running(voter, membership) {
@@ -150,19 +150,18 @@ impl Ejected {
 
     /// Returns the tag that tells the agents which are being ejected that this set, which is on disk, includes them.
     pub fn acknowledgement(&self, membership: &Membership) -> Option<String> {
-        let is_waiting = |id: &&NodeId| {
-            membership
-                .members
-                .get(id)
-                .is_some_and(|it| it.status.is_active())
-        };
-        let waiting: Vec<String> = self
-            .0
-            .iter()
-            .filter(is_waiting)
-            .map(ToString::to_string)
-            .collect();
-        (!waiting.is_empty()).then(|| waiting.join(","))
+        let mut waiting = Vec::new();
+        for id in &self.0 {
+            let agent = membership.members.get(id);
+            if agent.is_some_and(|agent| agent.status.is_active()) {
+                waiting.push(id.to_string());
+            }
+        }
+
+        if waiting.is_empty() {
+            return None;
+        }
+        Some(waiting.join(","))
     }
 
     /// Returns the names of the hosts that could begin a recovery, and have not stored the ejection of `me`.
@@ -185,6 +184,8 @@ impl Ejected {
                 unaware.insert(member.name.to_string());
             }
         }
+
+        // A voter whose agent is absent cannot have stored it, and may return.
         for voter in voters {
             let is_ejected = voter.id.is_some_and(|id| id == me || self.0.contains(&id));
             if !is_ejected && !has_live_agent(voter, membership) {
@@ -195,6 +196,7 @@ impl Ejected {
     }
 }
 
+/// Returns false once a member has its agent again or, if gossip has forgotten it, is no longer a voter.
 fn is_still_ejected(id: NodeId, membership: &Membership, status: &Status) -> bool {
     if let Some(member) = membership.members.get(&id) {
         let has_agent_again = member.status == MemberStatus::Alive
@@ -218,20 +220,23 @@ impl fmt::Display for UnmanagedMajority {
         if self.is_presumed {
             return write!(
                 f,
-                "a server answers at {running} without an agent in contact, so the cluster may be running, and a recovery \
-                 would make a second one: start the agents on its hosts, or stop its servers and keep them stopped"
+                "a server answers at {running} without an agent in contact, so the cluster may be \
+                 running, and a recovery would make a second one: start the agents on its hosts, \
+                 or stop its servers and keep them stopped"
             );
         }
         if running.is_empty() {
             return write!(
                 f,
-                "most voters are ejected ({ejected}), and would start again as a second cluster: {see_manual}"
+                "most voters are ejected ({ejected}), and would start again as a second cluster: \
+                 {see_manual}"
             );
         }
         write!(
             f,
-            "most voters run without an agent that could stop them, so a recovery would make a second cluster: start \
-             the agents of {running}, or stop their servers and keep them stopped"
+            "most voters run without an agent that could stop them, so a recovery would make a \
+             second cluster: start the agents of {running}, or stop their servers and keep them \
+             stopped"
         )?;
         if !ejected.is_empty() {
             write!(f, "; for {ejected}, {see_manual}")?;

@@ -91,6 +91,7 @@ enum Stage {
     Lingering,
 }
 
+/// What has been restarted since the turn was granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Restarted {
     Nothing,
@@ -106,15 +107,11 @@ impl HostTurn {
         is_reboot_pending: bool,
         now: Instant,
     ) -> Self {
+        // A turn that was taken for a reboot is released, unless that reboot has yet to happen.
         let held = held.filter(|(_, ask)| ask.until != Until::Reboot || is_reboot_pending);
-        let stage = Stage::Running(Restarted::Agent);
-        let claim = held.map(|(id, ask)| Claim {
-            ask,
-            id,
-            stage,
-            since: now,
-            renewed_at: now,
-        });
+        let claim =
+            held.map(|(id, ask)| Claim::new(ask, id, Stage::Running(Restarted::Agent), now));
+
         Self {
             claim,
             last_id: first_id,
@@ -135,44 +132,44 @@ impl HostTurn {
     /// If the quorum now depends on this server, a grant that the owner has not been told of is given back.
     pub fn request(&mut self, ask: Ask, is_server_needed: bool, now: Instant) {
         self.expire(now);
-        self.claim
-            .take_if(|claim| is_server_needed && claim.stage == Stage::Draining);
-        match &mut self.claim {
-            None => {
-                self.last_id = self.last_id.wrapping_add(1);
-                let stage = Stage::Waiting { offered_at: None };
-                self.claim = Some(Claim {
-                    ask,
-                    id: self.last_id,
-                    stage,
-                    since: now,
-                    renewed_at: now,
-                });
-            }
-            Some(claim) if claim.ask.owner == ask.owner => {
-                (claim.ask.until, claim.renewed_at) = (ask.until, now);
-                if claim.stage == Stage::Draining
-                    && now >= claim.since + self.drain_time.unwrap_or(DEFAULT_DRAIN_TIME)
-                {
-                    claim.enter(Stage::Running(Restarted::Nothing), now);
-                }
-            }
-            // A restart can wait for long, as in a stopped rollout, while the database fills.
-            Some(claim)
-                if claim.stage == (Stage::Waiting { offered_at: None })
-                    && ask.purpose > claim.ask.purpose =>
-            {
+
+        if let Some(claim) = &self.claim {
+            let must_give_back = is_server_needed && claim.stage == Stage::Draining;
+
+            // A more urgent request displaces one that has no offer yet. A restart can wait for long, as in a stopped
+            // rollout, while the database fills.
+            let has_no_offer = claim.stage == Stage::Waiting { offered_at: None };
+            let is_displaced =
+                has_no_offer && claim.ask.owner != ask.owner && ask.purpose > claim.ask.purpose;
+
+            if must_give_back || is_displaced {
                 self.claim = None;
-                self.request(ask, is_server_needed, now);
             }
-            Some(_) => {}
+        }
+
+        let Some(claim) = &mut self.claim else {
+            self.last_id = self.last_id.wrapping_add(1);
+            let stage = Stage::Waiting { offered_at: None };
+            self.claim = Some(Claim::new(ask, self.last_id, stage, now));
+            return;
+        };
+        if claim.ask.owner != ask.owner {
+            return;
+        }
+
+        claim.ask.until = ask.until;
+        claim.renewed_at = now;
+
+        let drain_time = self.drain_time.unwrap_or(DEFAULT_DRAIN_TIME);
+        if claim.stage == Stage::Draining && now >= claim.since + drain_time {
+            claim.enter(Stage::Running(Restarted::Nothing), now);
         }
     }
 
     pub fn is_granted(&self, owner: &str) -> bool {
-        self.claim
-            .as_ref()
-            .is_some_and(|it| it.ask.owner == owner && matches!(it.stage, Stage::Running(_)))
+        self.claim.as_ref().is_some_and(|claim| {
+            claim.ask.owner == owner && matches!(claim.stage, Stage::Running(_))
+        })
     }
 
     /// Records that the command of `owner` has failed.
@@ -184,9 +181,14 @@ impl HostTurn {
 
     /// Gives up the turn or the request of `owner`, if it has one.
     pub fn release(&mut self, owner: &str, now: Instant) {
-        let Some(claim) = self.claim.as_mut().filter(|it| it.ask.owner == owner) else {
+        let Some(claim) = &mut self.claim else {
             return;
         };
+        if claim.ask.owner != owner {
+            return;
+        }
+
+        // A command may have ordered a restart that has yet to stop the server.
         let is_command = claim.ask.purpose == Purpose::Restart && claim.ask.until == Until::Exit;
         match claim.stage {
             Stage::Running(Restarted::Nothing) if is_command => claim.enter(Stage::Lingering, now),
@@ -198,13 +200,11 @@ impl HostTurn {
     /// Stops waiting for the host `name`. A host that still uses its turn gets it back from the planner.
     pub fn dismiss(&mut self, name: &str) {
         let is_kept = |turn: &Turn| turn.name != name;
-        let Ledger {
-            turn, unfinished, ..
-        } = self.ledger.clone();
-        self.ledger = self.ledger.next(
-            turn.filter(is_kept),
-            unfinished.into_iter().filter(is_kept).collect(),
-        );
+        let turn = self.ledger.turn.clone().filter(is_kept);
+        let mut unfinished = self.ledger.unfinished.clone();
+        unfinished.retain(is_kept);
+
+        self.ledger = self.ledger.next(turn, unfinished);
     }
 
     /// Takes the latest ledger, and whether the server has answered its poll.
@@ -212,101 +212,102 @@ impl HostTurn {
         self.ledger.merge(ledger);
         self.expire(now);
         let Some(claim) = &mut self.claim else { return };
-        let own = self
-            .ledger
-            .turn
-            .as_ref()
-            .filter(|it| it.node == me && it.request.id == claim.id);
-        match (claim.stage, own.map(|turn| turn.is_granted)) {
-            (
-                Stage::Waiting {
-                    offered_at: Some(at),
-                },
-                Some(true),
-            ) if now < at + GRANT_WINDOW => {
-                claim.enter(Stage::Draining, now);
-            }
-            (Stage::Waiting { .. }, Some(true)) => self.claim = None,
-            (Stage::Waiting { offered_at }, offer) => {
-                claim.stage = Stage::Waiting {
-                    offered_at: offer.map(|_| offered_at.unwrap_or(now)),
+
+        match claim.stage {
+            Stage::Waiting { offered_at } => {
+                let turn = self.ledger.turn.as_ref();
+                let Some(own_turn) =
+                    turn.filter(|turn| turn.node == me && turn.request.id == claim.id)
+                else {
+                    claim.stage = Stage::Waiting { offered_at: None };
+                    return;
                 };
+
+                // A grant counts only if this host saw its offer, and not too long ago.
+                if !own_turn.is_granted {
+                    let offered_at = Some(offered_at.unwrap_or(now));
+                    claim.stage = Stage::Waiting { offered_at };
+                } else if offered_at.is_some_and(|at| now < at + GRANT_WINDOW) {
+                    claim.enter(Stage::Draining, now);
+                } else {
+                    self.claim = None;
+                }
             }
-            (Stage::Running(Restarted::Nothing), _)
+            Stage::Running(Restarted::Nothing)
                 if !is_server_up && claim.ask.purpose == Purpose::Restart =>
             {
                 claim.stage = Stage::Running(Restarted::Server);
             }
-            (Stage::Lingering, _) if !is_server_up => self.claim = None,
-            (Stage::Draining | Stage::Running(_) | Stage::Lingering, _) => {}
+            Stage::Lingering if !is_server_up => self.claim = None,
+            Stage::Draining | Stage::Running(_) | Stage::Lingering => {}
         }
     }
 
     /// Marks this host's turn as failed until it ends, if the server is broken, or is down after a failed command.
     pub fn observe_outcome(&mut self, me: NodeId, is_server_up: bool, is_broken: bool) {
-        let own = self
-            .ledger
-            .turn
-            .as_ref()
-            .filter(|it| it.node == me && it.is_granted && it.was_member);
-        let id = own
-            .filter(|it| it.request.purpose == Purpose::Restart)
-            .map(|it| it.request.id);
-        if is_broken || !is_server_up && id == self.failed_command {
+        let own_restart = self.ledger.turn.as_ref().filter(|turn| {
+            let is_own_grant = turn.node == me && turn.is_granted;
+            is_own_grant && turn.was_member && turn.request.purpose == Purpose::Restart
+        });
+        let id = own_restart.map(|turn| turn.request.id);
+
+        // Outside such a turn, `id` is `None`, and so the mark can only be cleared.
+        let is_down_after_failed_command = !is_server_up && id == self.failed_command;
+        if is_broken || is_down_after_failed_command {
             self.failed = id;
         }
     }
 
+    /// Returns what this host tells the others: its ledger, and its request as either waiting or active.
     pub fn report(&self, now: Instant) -> Report {
-        let claim = |is_waiting| {
-            self.claim
-                .as_ref()
-                .filter(|it| it.is_waiting() == is_waiting)
-        };
-        Report {
+        let mut report = Report {
             ledger: self.ledger.clone(),
-            waiting: claim(true).map(|it| {
-                (
-                    it.request(),
-                    now.saturating_duration_since(it.since).as_secs(),
-                )
-            }),
+            waiting: None,
+            active: None,
             failed: self.failed,
-            active: claim(false).map(Claim::request),
+        };
+
+        if let Some(claim) = &self.claim {
+            if claim.is_waiting() {
+                let age = now.saturating_duration_since(claim.since);
+                report.waiting = Some((claim.request(), age.as_secs()));
+            } else {
+                report.active = Some(claim.request());
+            }
         }
+        report
     }
 
     /// Returns the state of an operator's open request.
     pub fn request_state(&self) -> Option<State> {
-        Some(
-            match self
-                .claim
-                .as_ref()
-                .filter(|it| it.ask.purpose == Purpose::Restart)?
-                .stage
-            {
-                Stage::Waiting { .. } | Stage::Draining => State::Waiting,
-                Stage::Running(_) => State::Granted,
-                Stage::Lingering => State::Recovering,
-            },
-        )
+        let claim = self.claim.as_ref()?;
+        if claim.ask.purpose != Purpose::Restart {
+            return None;
+        }
+
+        let state = match claim.stage {
+            Stage::Waiting { .. } | Stage::Draining => State::Waiting,
+            Stage::Running(_) => State::Granted,
+            Stage::Lingering => State::Recovering,
+        };
+        Some(state)
     }
 
     /// Returns the state of a released turn that has not ended, or else that of the open request.
     pub fn state(&self, me: NodeId) -> State {
-        let is_released = |Turn {
-                               node,
-                               request,
-                               is_granted,
-                               ..
-                           }: &Turn| {
-            let is_open = self.claim.as_ref().is_some_and(|it| it.id == request.id);
-            *node == me && *is_granted && request.purpose == Purpose::Restart && !is_open
-        };
-        match self.ledger.turns().any(is_released) {
-            true if self.ledger.holder() == Some(me) => State::Recovering,
-            true => State::Overdue,
-            false => self.request_state().unwrap_or(State::Idle),
+        let open_request = self.claim.as_ref().map(|claim| claim.id);
+        let has_released_turn = self.ledger.turns().any(|turn| {
+            let is_own_restart =
+                turn.node == me && turn.is_granted && turn.request.purpose == Purpose::Restart;
+            is_own_restart && Some(turn.request.id) != open_request
+        });
+
+        if !has_released_turn {
+            self.request_state().unwrap_or(State::Idle)
+        } else if self.ledger.holder() == Some(me) {
+            State::Recovering
+        } else {
+            State::Overdue
         }
     }
 
@@ -324,40 +325,62 @@ impl HostTurn {
         let claim = self
             .claim
             .as_ref()
-            .filter(|it| it.ask.purpose == Purpose::Restart && !it.is_waiting())?;
+            .filter(|claim| claim.ask.purpose == Purpose::Restart && !claim.is_waiting())?;
         Some((claim.id, claim.ask.clone()))
     }
 
     /// Returns true if clients should avoid the server, because it is about to go out of service.
     pub fn is_draining(&self, now: Instant) -> bool {
-        self.claim.as_ref().is_some_and(|it| {
-            matches!(
-                it.stage,
-                Stage::Draining | Stage::Running(Restarted::Nothing) | Stage::Lingering
-            ) && now < it.since + it.ask.timeout
-        })
+        let Some(claim) = &self.claim else {
+            return false;
+        };
+
+        let is_stop_ahead = matches!(
+            claim.stage,
+            Stage::Draining | Stage::Running(Restarted::Nothing) | Stage::Lingering
+        );
+        is_stop_ahead && now < claim.since + claim.ask.timeout
     }
 
     fn expire(&mut self, now: Instant) {
-        self.claim.take_if(|claim| {
-            let is_abandoned = now >= claim.renewed_at + LEASE;
-            match claim.stage {
-                Stage::Waiting { .. } | Stage::Draining => is_abandoned,
-                // The action can outlive an owner that was killed, unless a reboot killed it.
-                Stage::Running(restarted) => {
-                    let is_over =
-                        restarted == Restarted::Agent || now >= claim.since + claim.ask.timeout;
-                    claim.ask.until == Until::Exit && is_abandoned && is_over
-                }
-                Stage::Lingering => now >= claim.since + STOP_GRACE,
-            }
-        });
+        if self
+            .claim
+            .as_ref()
+            .is_some_and(|claim| claim.has_expired(now))
+        {
+            self.claim = None;
+        }
     }
 }
 
 impl Claim {
+    fn new(ask: Ask, id: u64, stage: Stage, now: Instant) -> Self {
+        Self {
+            ask,
+            id,
+            stage,
+            since: now,
+            renewed_at: now,
+        }
+    }
+
     fn enter(&mut self, stage: Stage, now: Instant) {
-        (self.stage, self.since) = (stage, now);
+        self.stage = stage;
+        self.since = now;
+    }
+
+    /// Returns true if the owner has stopped renewing a claim that ends with it, or a released one has lingered enough.
+    fn has_expired(&self, now: Instant) -> bool {
+        let is_abandoned = now >= self.renewed_at + LEASE;
+        match self.stage {
+            Stage::Waiting { .. } | Stage::Draining => is_abandoned,
+            // The action can outlive an owner that was killed, unless a reboot killed it.
+            Stage::Running(restarted) => {
+                let is_over = restarted == Restarted::Agent || now >= self.since + self.ask.timeout;
+                self.ask.until == Until::Exit && is_abandoned && is_over
+            }
+            Stage::Lingering => now >= self.since + STOP_GRACE,
+        }
     }
 
     fn is_waiting(&self) -> bool {

@@ -48,36 +48,40 @@ impl HostTurn {
         facts: RestartFacts,
         now: Instant,
     ) -> RestartResponse {
-        let is_repeated = self.is_granted(&ask.owner);
-        if !is_repeated && facts.is_rollout_stopped {
+        // A client that has been granted the turn may already be acting on it, so only other requests are refused.
+        let was_granted = self.is_granted(&ask.owner);
+        if !was_granted && facts.is_rollout_stopped {
             return self.cancel(ask, RestartRefusal::RolloutStopped, now);
         }
-        if !is_repeated && facts.risks_data {
+        if !was_granted && facts.risks_data {
             return self.cancel(ask, RestartRefusal::RisksData, now);
         }
+
         self.request(ask.clone(), facts.is_server_needed, now);
+        if self.ask().is_some_and(|open| open.owner != ask.owner) {
+            return RestartResponse::OtherOwner;
+        }
+
         let may_cost_quorum =
             !facts.is_server_down && (facts.lacks_verdict || facts.is_server_needed);
-        if self.ask().is_some_and(|open| open.owner != ask.owner) {
-            RestartResponse::OtherOwner
-        } else if is_repeated && ask.until == Until::Released && may_cost_quorum {
-            RestartResponse::Suspended
-        } else if facts.is_refused
-            && self
-                .request_state()
-                .is_none_or(|state| state == State::Waiting)
-        {
-            self.cancel(ask, RestartRefusal::ByPlanner, now)
-        } else {
-            RestartResponse::Open
+        if was_granted && ask.until == Until::Released && may_cost_quorum {
+            return RestartResponse::Suspended;
         }
+
+        let is_waiting = self
+            .request_state()
+            .is_none_or(|state| state == State::Waiting);
+        if facts.is_refused && is_waiting {
+            return self.cancel(ask, RestartRefusal::ByPlanner, now);
+        }
+        RestartResponse::Open
     }
 
     /// Releases the turn of `owner`, or else that of any client. The agent's own work is not affected.
     pub fn release_restart(&mut self, owner: Option<&str>, now: Instant) {
         if let Some(ask) = self
             .ask()
-            .filter(|it| it.purpose == Purpose::Restart)
+            .filter(|ask| ask.purpose == Purpose::Restart)
             .cloned()
         {
             self.release(owner.unwrap_or(&ask.owner), now);

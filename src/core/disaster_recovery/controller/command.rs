@@ -17,8 +17,10 @@ use crate::{
         evidence::{Evidence, Job, Peer, Question},
         local::StoreAccess,
         ownership,
+        record::ClusterRecord,
         request::{Accepted, Plan, Request, Wanted},
     },
+    node::NodeId,
 };
 
 /// The time for which a recovery is not replaced, because a second request is more likely a colleague's than a correction.
@@ -47,10 +49,15 @@ pub(super) struct Command {
 
 #[derive(Debug)]
 enum Phase {
+    /// Waits for the store's record. Every preparatory step returns here.
     Reading,
+    /// Waits for the list of backups and the cloud's answers.
     Surveying(Box<Survey>),
+    /// Waits to hear whether the backup with this id is intact.
     Verifying(String, Option<Result<bool, String>>),
+    /// Waits, since this time, for the hosts to answer the question.
     Asking(Instant),
+    /// Waits for the write of the record that begins or cancels the recovery.
     Writing(Option<Box<Plan>>),
     Done(Option<Box<Plan>>),
 }
@@ -58,11 +65,10 @@ enum Phase {
 impl Command {
     pub(super) fn new(request: Option<Request>, records: &mut Records, out: &mut Outbox) -> Self {
         records.read_again();
-        let (token, phase) = (out.token(), Phase::Reading);
         Self {
             request,
-            token,
-            phase,
+            token: out.token(),
+            phase: Phase::Reading,
             cluster_id: None,
             checked: None,
             undo_backup: None,
@@ -90,7 +96,9 @@ impl Command {
     }
 
     pub(super) fn handle_verified(&mut self, id: u64, is_intact: &Result<bool, String>) {
-        if let (Phase::Verifying(_, result), true) = (&mut self.phase, id == self.token) {
+        if id == self.token
+            && let Phase::Verifying(_, result) = &mut self.phase
+        {
             *result = Some(is_intact.clone());
         }
     }
@@ -103,9 +111,10 @@ impl Command {
         out: &mut Outbox,
     ) -> Option<Result<Option<Plan>, String>> {
         loop {
-            match self.advance(records, view, out).transpose()? {
-                Ok(Phase::Done(plan)) => return Some(Ok(plan.map(|plan| *plan))),
-                Ok(next) => self.phase = next,
+            match self.advance(records, view, out) {
+                Ok(None) => return None,
+                Ok(Some(Phase::Done(plan))) => return Some(Ok(plan.map(|plan| *plan))),
+                Ok(Some(next)) => self.phase = next,
                 Err(why) => return Some(Err(why)),
             }
         }
@@ -121,43 +130,53 @@ impl Command {
         if !records.is_settled() {
             return Ok(None);
         }
-        let store_error = || {
-            records
-                .request_error()
-                .cloned()
-                .unwrap_or_else(|| RECORD_CHANGED.to_owned())
-        };
         if let Some(other) = records.conflict(view) {
             return Err(describe_conflict(other));
         }
+
+        // The hosts answer through gossip, so only that phase can do without the store.
+        let needs_store = !matches!(self.phase, Phase::Asking(_));
+        if needs_store && records.access() != StoreAccess::Read {
+            return Err(store_error(records));
+        }
+
         match &self.phase {
-            Phase::Asking(since) => self.collect_answers(*since, records, view),
-            _ if records.access() != StoreAccess::Read => Err(store_error()),
             Phase::Reading => self.begin_survey(records, view, out),
-            Phase::Surveying(survey) => match survey.result().transpose()? {
-                Some(it) if it.record.token != records.token().unwrap_or(0) => {
-                    Ok(Some(Phase::Reading))
+            Phase::Surveying(survey) => {
+                let Some(result) = survey.result() else {
+                    return Ok(None);
+                };
+                let evidence = result?;
+
+                let is_outdated = evidence.record.token != records.token().unwrap_or(0);
+                if is_outdated {
+                    return Ok(Some(Phase::Reading));
                 }
-                Some(evidence) if records.can_write(view) => {
-                    self.judge(evidence, records, view, out).map(Some)
+                if !records.can_write(view) {
+                    return Ok(None);
                 }
-                Some(_) | None => Ok(None),
-            },
-            Phase::Verifying(id, Some(is_intact)) => {
-                self.checked = is_intact.clone()?.then(|| id.clone());
+                self.judge(evidence, records, view, out).map(Some)
+            }
+            Phase::Verifying(id, Some(result)) => {
+                let is_intact = result.clone()?;
+                self.checked = is_intact.then(|| id.clone());
                 Ok(Some(Phase::Reading))
             }
-            Phase::Writing(plan)
-                if records.token() == Some(self.token)
-                    || plan.is_none() && records.known().is_none() =>
-            {
+            Phase::Asking(since) => self.collect_answers(*since, records, view),
+            Phase::Writing(plan) => {
+                // Cancelling a recovery in a store that was empty before leaves no record to read back.
+                let has_won = records.token() == Some(self.token);
+                let has_emptied_store = plan.is_none() && records.known().is_none();
+                if !has_won && !has_emptied_store {
+                    return Err(store_error(records));
+                }
                 Ok(Some(Phase::Done(plan.clone())))
             }
-            Phase::Writing(_) => Err(store_error()),
             Phase::Verifying(_, None) | Phase::Done(_) => Ok(None),
         }
     }
 
+    /// Checks that nothing else is under way in the recorded cluster, and starts to collect the evidence.
     fn begin_survey(
         &mut self,
         records: &Records,
@@ -166,47 +185,50 @@ impl Command {
     ) -> Result<Option<Phase>, String> {
         let evidence = records.evidence(view);
         let wanted = self.request.as_ref().map(|request| &request.wanted);
+
+        // Only a named snapshot can create the first cluster of an empty store.
         let may_be_empty = view.cluster_id().is_none()
             && matches!(wanted, Some(Wanted::Import | Wanted::Backup(_)));
         if records.known().is_none() && !may_be_empty {
-            return Err(
-                "the store records no cluster of this name: check --backup and --cluster"
-                    .to_owned(),
-            );
+            let why = "the store records no cluster of this name: check --backup and --cluster";
+            return Err(why.to_owned());
         }
-        if *self.cluster_id.get_or_insert(evidence.record.cluster_id) != evidence.record.cluster_id
-        {
+
+        let original_cluster = *self.cluster_id.get_or_insert(evidence.record.cluster_id);
+        if evidence.record.cluster_id != original_cluster {
             return Err(RECORD_CHANGED.to_owned());
         }
+
         // Of two that began together, the one that the hosts answer goes on.
-        let first = view
+        let has_order = evidence.record.order.is_some();
+        let first_to_ask = view
             .peers
             .iter()
             .find(|(_, peer)| peer.report.question.is_some());
-        if let Some((_, Peer { name, .. })) = first.filter(|(node, _)| **node != view.me)
-            && evidence.record.order.is_none()
+        if let Some((node, Peer { name, .. })) = first_to_ask
+            && *node != view.me
+            && !has_order
         {
             return Err(format!(
                 "{name} is preparing a restore: wait for it, or cancel it on that host"
             ));
         }
-        if wanted.is_some()
-            && evidence.record.order.is_some()
-            && evidence.record_age < REPLACE_DELAY
-        {
-            return Err("a recovery has just begun: wait for it, or cancel it".to_owned());
+
+        if !self.is_cancellation() {
+            if has_order && evidence.record_age < REPLACE_DELAY {
+                return Err("a recovery has just begun: wait for it, or cancel it".to_owned());
+            }
+            if evidence.check_acknowledged().is_err() && evidence.record_age < ACKNOWLEDGEMENT_TIME
+            {
+                return Ok(None);
+            }
         }
-        if wanted.is_some()
-            && evidence.check_acknowledged().is_err()
-            && evidence.record_age < ACKNOWLEDGEMENT_TIME
-        {
-            return Ok(None);
-        }
-        Ok(Some(Phase::Surveying(Box::new(Survey::begin(
-            evidence, out,
-        )))))
+
+        let survey = Survey::begin(evidence, out);
+        Ok(Some(Phase::Surveying(Box::new(survey))))
     }
 
+    /// Decides the request on fresh evidence. Begins the next preparatory step or, if none is left, closes the cluster.
     fn judge(
         &mut self,
         mut evidence: Evidence,
@@ -215,26 +237,19 @@ impl Command {
         out: &mut Outbox,
     ) -> Result<Phase, String> {
         let Some(request) = self.request.clone() else {
-            let order = evidence
-                .record
-                .order
-                .as_ref()
-                .ok_or("no recovery is waiting to be committed")?;
-            ownership::check_own_order(&evidence, order)?;
-            records.write(evidence.record.with_order(None), self.token, view, out);
-            return Ok(Phase::Writing(None));
+            return self.cancel_order(&evidence, records, view, out);
         };
         if let Some(majority) = view.unmanaged_majority(&evidence.record) {
             return Err(majority.to_string());
         }
+
         request.anticipate_import(&mut evidence);
+        let decision = request.decide(&evidence);
         let Accepted {
             closed,
             source,
             plan,
-        } = request
-            .decide(&evidence)
-            .map_err(|why| lost_contact(view).unwrap_or(why))?;
+        } = decision.map_err(|why| lost_contact(view).unwrap_or(why))?;
         let plan = Box::new(Plan {
             undo_backup: self.undo_backup.clone(),
             ..plan
@@ -242,9 +257,10 @@ impl Command {
         if request.wanted == Wanted::Import {
             return Ok(Phase::Done(Some(plan)));
         }
-        if let Some(backup) = source
-            .backup
-            .filter(|backup| Some(&backup.id) != self.checked.as_ref())
+
+        // A backup must prove usable before any server is stopped for it: it is staged if possible, and otherwise read.
+        if let Some(backup) = source.backup
+            && self.checked.as_ref() != Some(&backup.id)
         {
             // Without a name, the copy is chosen only once the servers have stopped.
             let is_chosen = request.is_confirmed && matches!(request.wanted, Wanted::Backup(_));
@@ -253,93 +269,170 @@ impl Command {
                     restoration: source.restoration(&closed, self.token),
                     bytes: backup.bytes,
                 };
-                self.question = Some(Question {
-                    id: out.token(),
-                    node: source.node,
-                    job,
-                });
-                return Ok(Phase::Asking(view.now));
+                return Ok(self.ask(source.node, job, view, out));
             }
+
             out.actions
                 .push(Action::Verify(self.token, backup.id.clone()));
             return Ok(Phase::Verifying(backup.id.clone(), None));
         }
+
         if !request.is_confirmed {
             return Ok(Phase::Done(Some(plan)));
         }
-        let able = evidence.peers.iter().filter(|(node, Peer { report, .. })| {
-            report.is_serving(&closed) && (report.can_prepare || **node == view.me)
-        });
-        let leader = view.server.as_ref().and_then(|server| server.leader);
-        if let Some(node) = able
-            .map(|(node, _)| *node)
-            .max_by_key(|node| Some(*node) == leader)
-            && !request.skip_backup
-            && self.undo_backup.is_none()
-        {
-            self.question = Some(Question {
-                id: out.token(),
-                node,
-                job: Job::Backup,
-            });
-            return Ok(Phase::Asking(view.now));
+
+        // A cluster that still works is backed up first, so that the restore can be undone.
+        let needs_undo_backup = !request.skip_backup && self.undo_backup.is_none();
+        if needs_undo_backup && let Some(node) = undo_backup_host(&evidence, &closed, view) {
+            return Ok(self.ask(node, Job::Backup, view, out));
         }
+
         records.write(closed, self.token, view, out);
         Ok(Phase::Writing(Some(plan)))
     }
 
+    /// Writes the record that cancels the recovery in progress, if that is up to these hosts.
+    fn cancel_order(
+        &self,
+        evidence: &Evidence,
+        records: &mut Records,
+        view: &View<'_>,
+        out: &mut Outbox,
+    ) -> Result<Phase, String> {
+        let Some(order) = &evidence.record.order else {
+            return Err("no recovery is waiting to be committed".to_owned());
+        };
+        ownership::check_own_order(evidence, order)?;
+
+        records.write(evidence.record.with_order(None), self.token, view, out);
+        Ok(Phase::Writing(None))
+    }
+
+    /// Gives `job` to the host `node` through gossip, and returns the phase that waits for the answers.
+    fn ask(&mut self, node: NodeId, job: Job, view: &View<'_>, out: &mut Outbox) -> Phase {
+        let id = out.token();
+        self.question = Some(Question { id, node, job });
+        Phase::Asking(view.now)
+    }
+
+    /// Returns the next phase once the question that was asked at `since` has all its answers. Fails on any obstacle.
     fn collect_answers(
         &mut self,
         since: Instant,
         records: &Records,
         view: &View<'_>,
     ) -> Result<Option<Phase>, String> {
-        let Some(Question { id, node, job }) = &self.question else {
+        let Some(question) = &self.question else {
             return Ok(Some(Phase::Reading));
         };
-        let answer = |peer: &Peer| {
-            peer.report
-                .answer
-                .clone()
-                .filter(|(it, _)| it == id)
-                .map(|(_, answer)| answer)
+        let Some(worker) = view.peers.get(&question.node) else {
+            return Err("the host that prepares the restore has failed: try again".to_owned());
         };
-        let worker = view
-            .peers
-            .get(node)
-            .ok_or("the host that prepares the restore has failed: try again")?;
-        let Job::Stage { restoration, .. } = job else {
-            let taken = answer(worker).transpose().map_err(|why| {
-                format!("no server was stopped, because {} cannot back up the present data ({why}); to restore without that, add --skip-backup", worker.name)
-            })?;
-            self.undo_backup = taken.flatten();
-            return Ok(self.undo_backup.as_ref().map(|_| Phase::Reading));
-        };
-        let serves = |it: &&Peer| {
-            it.report.can_prepare
-                && records
-                    .known()
-                    .is_some_and(|record| it.report.is_serving(record))
-        };
-        let mut is_complete = true;
-        for peer in view.peers.values().filter(serves).chain([worker]) {
-            let is_late = peer != worker && view.now > since + CHECK_TIMEOUT;
-            let answer = answer(peer)
-                .or_else(|| is_late.then(|| Err("it does not answer".to_owned())))
-                .transpose();
-            let refuse = |why| {
-                format!(
-                    "no server was stopped, because {} is not ready for this restore: {why}",
-                    peer.name
-                )
-            };
-            is_complete &= answer.map_err(refuse)?.is_some();
+
+        match &question.job {
+            Job::Backup => {
+                self.undo_backup = taken_backup(question, worker)?;
+                if self.undo_backup.is_none() {
+                    return Ok(None);
+                }
+            }
+            Job::Stage { restoration, .. } => {
+                if !are_hosts_ready(question, worker, since, records, view)? {
+                    return Ok(None);
+                }
+                self.checked.clone_from(&restoration.backup);
+            }
         }
-        if is_complete {
-            self.checked.clone_from(&restoration.backup);
-        }
-        Ok(is_complete.then_some(Phase::Reading))
+        Ok(Some(Phase::Reading))
     }
+}
+
+/// Returns why the last read or write of the record has not had the intended result.
+fn store_error(records: &Records) -> String {
+    match records.request_error() {
+        Some(error) => error.clone(),
+        None => RECORD_CHANGED.to_owned(),
+    }
+}
+
+/// Returns a serving host that can back up the present data, preferably the leader's.
+fn undo_backup_host(
+    evidence: &Evidence,
+    record: &ClusterRecord,
+    view: &View<'_>,
+) -> Option<NodeId> {
+    let mut able = Vec::new();
+    for (&node, peer) in &evidence.peers {
+        let answers_questions = peer.report.can_prepare || node == view.me;
+        if peer.report.is_serving(record) && answers_questions {
+            able.push(node);
+        }
+    }
+
+    let leader = view.server.as_ref().and_then(|server| server.leader);
+    leader
+        .filter(|leader| able.contains(leader))
+        .or(able.last().copied())
+}
+
+/// Returns a host's answer to `question`, once it has given one.
+fn answer_to<'a>(
+    question: &Question,
+    peer: &'a Peer,
+) -> Option<&'a Result<Option<String>, String>> {
+    let (id, answer) = peer.report.answer.as_ref()?;
+    (*id == question.id).then_some(answer)
+}
+
+/// Returns the id of the backup that `worker` has taken for `question`, or `None` while it is still at work.
+fn taken_backup(question: &Question, worker: &Peer) -> Result<Option<String>, String> {
+    match answer_to(question, worker) {
+        None => Ok(None),
+        Some(Ok(id)) => Ok(id.clone()),
+        Some(Err(why)) => Err(format!(
+            "no server was stopped, because {} cannot back up the present data ({why}); to restore \
+             without that, add --skip-backup",
+            worker.name
+        )),
+    }
+}
+
+/// Returns true once `worker` has staged the backup, and every serving host has confirmed that it could join. Fails if a
+/// host reports an obstacle, or if one other than `worker` takes too long.
+fn are_hosts_ready(
+    question: &Question,
+    worker: &Peer,
+    since: Instant,
+    records: &Records,
+    view: &View<'_>,
+) -> Result<bool, String> {
+    let must_answer = |peer: &&Peer| {
+        let is_serving = records
+            .known()
+            .is_some_and(|record| peer.report.is_serving(record));
+        is_serving && peer.report.can_prepare
+    };
+    let mut hosts: Vec<_> = view.peers.values().filter(must_answer).collect();
+    hosts.push(worker);
+
+    let mut are_all_ready = true;
+    for peer in hosts {
+        let is_late = peer != worker && view.now > since + CHECK_TIMEOUT;
+        let why = match answer_to(question, peer) {
+            Some(Ok(_)) => continue,
+            Some(Err(why)) => why.as_str(),
+            None if is_late => "it does not answer",
+            None => {
+                are_all_ready = false;
+                continue;
+            }
+        };
+        return Err(format!(
+            "no server was stopped, because {} is not ready for this restore: {why}",
+            peer.name
+        ));
+    }
+    Ok(are_all_ready)
 }
 
 /// Returns the reason for a refusal that may rest on the last report of a failed host.

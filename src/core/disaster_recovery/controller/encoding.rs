@@ -1,6 +1,8 @@
 //! Decides how backups are stored. All hosts go by the record, so that one host's settings can neither expose the data nor
 //! lock the others out.
 
+use std::collections::BTreeMap;
+
 use super::view::View;
 use crate::{
     disaster_recovery::record::{ClusterRecord, Encoding},
@@ -12,39 +14,58 @@ pub(super) fn next(previous: Option<&Encoding>, view: &View<'_>) -> Encoding {
     if !view.settings.has_snapshots {
         return previous.cloned().unwrap_or_default();
     }
-    match (previous, preferred_key(view)) {
-        (Some(Encoding::Encrypted(old)), Some((new, is_majority))) => {
-            let mut lists = view
-                .peers
-                .values()
-                .filter_map(|peer| peer.report.keys.as_ref());
-            // Hosts that lack the old key more likely have a wrong file than a new key.
-            // This host's gossiped list may be older than its file.
-            let has_both = [old, new].iter().all(|key| view.own_keys().contains(key));
-            let is_rotated = is_majority && has_both && lists.all(|keys| keys.contains(new));
-            Encoding::Encrypted(if is_rotated { new } else { old }.clone())
-        }
-        (_, Some((key, _))) => Encoding::Encrypted(key.clone()),
-        // Scripts and agents of release 0.3.0 may read a store that has always been plain.
-        (None | Some(Encoding::Plain), None) => {
-            let compresses = view.settings.compresses.unwrap_or(previous.is_none());
-            if compresses && !has_earlier_agent(view) {
-                Encoding::Compressed
-            } else {
-                Encoding::Plain
+
+    if let Some((preferred, is_majority)) = preferred_key(view) {
+        let key = match previous {
+            Some(Encoding::Encrypted(old)) if !is_majority || !can_rotate(old, preferred, view) => {
+                old
             }
-        }
-        (Some(previous), None) => previous.clone(),
+            Some(_) | None => preferred,
+        };
+        return Encoding::Encrypted(key.clone());
     }
+
+    if let Some(previous) = previous
+        && !previous.is_plain()
+    {
+        return previous.clone();
+    }
+
+    // Scripts and agents of release 0.3.0 may read a store that has always been plain.
+    let is_new_store = previous.is_none();
+    let compresses = view.settings.compresses.unwrap_or(is_new_store);
+    if compresses && !has_earlier_agent(view) {
+        Encoding::Compressed
+    } else {
+        Encoding::Plain
+    }
+}
+
+/// Returns true if this host has both keys, and every host that lists its keys has the new one.
+fn can_rotate(old: &String, new: &String, view: &View<'_>) -> bool {
+    // Hosts that lack the old key more likely have a wrong file than a new key.
+    // This host's gossiped list may be older than its file.
+    let has_both = view.own_keys().contains(old) && view.own_keys().contains(new);
+
+    let mut key_lists = view
+        .peers
+        .values()
+        .filter_map(|peer| peer.report.keys.as_ref());
+    has_both && key_lists.all(|keys| keys.contains(new))
 }
 
 /// Returns the encoding after a move to an empty store, which is the only way back to a weaker one.
 pub(super) fn after_move(previous: &Encoding, view: &View<'_>) -> Encoding {
-    match view.own_keys().first() {
-        _ if previous.is_plain() || view.settings.backup_keys.is_err() => previous.clone(),
-        Some(key) => Encoding::Encrypted(key.clone()),
-        None if view.settings.compresses == Some(false) => Encoding::Plain,
-        None => Encoding::Compressed,
+    if previous.is_plain() || view.settings.backup_keys.is_err() {
+        return previous.clone();
+    }
+
+    if let Some(key) = view.own_keys().first() {
+        Encoding::Encrypted(key.clone())
+    } else if view.settings.compresses == Some(false) {
+        Encoding::Plain
+    } else {
+        Encoding::Compressed
     }
 }
 
@@ -53,17 +74,30 @@ pub(super) fn for_upload(
     record: Option<&ClusterRecord>,
     view: &View<'_>,
 ) -> Result<Encoding, String> {
-    let own = view.settings.backup_keys.as_ref().map_err(String::clone)?;
-    match record.map_or_else(|| next(None, view), |record| record.encoding.clone()) {
-        Encoding::Encrypted(key) if !own.contains(&key) => Err(format!("this host {}", lacks(&key))),
-        encrypted @ Encoding::Encrypted(_) => Ok(encrypted),
-        _ if !own.is_empty() || preferred_key(view).is_some() => {
-            Err("the store records no backup key yet: upgrade all agents, and give them the same --backup-key-file"
-                .to_owned())
+    let own_keys = view.settings.backup_keys.as_ref().map_err(String::clone)?;
+    let encoding = match record {
+        Some(record) => record.encoding.clone(),
+        None => next(None, view),
+    };
+
+    if let Encoding::Encrypted(key) = &encoding {
+        if !own_keys.contains(key) {
+            return Err(format!("this host {}", lacks(key)));
         }
-        _ if view.settings.compresses == Some(false) => Ok(Encoding::Plain),
-        recorded @ (Encoding::Plain | Encoding::Compressed) => Ok(recorded),
+        return Ok(encoding);
     }
+
+    // Once this host or any voter has a key, an unencrypted upload would expose the data.
+    if !own_keys.is_empty() || preferred_key(view).is_some() {
+        let why = "the store records no backup key yet: upgrade all agents, and give them the same \
+                   --backup-key-file";
+        return Err(why.to_owned());
+    }
+
+    if view.settings.compresses == Some(false) {
+        return Ok(Encoding::Plain);
+    }
+    Ok(encoding)
 }
 
 pub(super) fn lacks(key: &str) -> String {
@@ -73,27 +107,32 @@ pub(super) fn lacks(key: &str) -> String {
 /// Returns the key that comes first on the most voters, and whether they are a majority.
 fn preferred_key<'a>(view: &'a View<'_>) -> Option<(&'a String, bool)> {
     let voters = view.voters();
-    let others = voters
+    let other_voters = voters
         .iter()
         .filter_map(|voter| voter.node)
         .filter(|node| *node != view.me);
-    let firsts = others.filter_map(|node| view.peers.get(&node)?.report.keys.as_ref()?.first());
-    let firsts: Vec<_> = firsts.chain(view.own_keys().first()).collect();
-    let (count, key) = firsts
-        .iter()
-        .map(|key| (firsts.iter().filter(|it| *it == key).count(), *key))
-        .max()?;
+    let mut first_keys: Vec<_> = other_voters
+        .filter_map(|node| view.peers.get(&node)?.report.keys.as_ref()?.first())
+        .collect();
+    if let Some(own) = view.own_keys().first() {
+        first_keys.push(own);
+    }
+
+    let mut votes = BTreeMap::<&String, usize>::new();
+    for key in first_keys {
+        *votes.entry(key).or_default() += 1;
+    }
+
+    // Of keys with equally many votes, the last in order wins.
+    let (key, count) = votes.into_iter().max_by_key(|(_, count)| *count)?;
     Some((key, count > voters.len() / 2))
 }
 
+/// Returns true if a live agent with `--backup` is of release 0.3.0, which sends no list of keys.
 fn has_earlier_agent(view: &View<'_>) -> bool {
-    let mut with_store = view
-        .membership
+    view.membership
         .active()
-        .filter(|it| ReservedTag::Recovery.of(&it.tags).is_some());
-    with_store.any(|member| {
-        view.peers
-            .get(&member.id)
-            .is_some_and(|peer| peer.report.keys.is_none())
-    })
+        .filter(|member| ReservedTag::Recovery.of(&member.tags).is_some())
+        .filter_map(|member| view.peers.get(&member.id))
+        .any(|peer| peer.report.keys.is_none())
 }

@@ -6,7 +6,8 @@ use super::{encoding, messages::ControllerState, records::Records, view::View};
 use crate::{
     bootstrap::{ClusterId, TypedReason, WaitCause},
     disaster_recovery::{
-        evidence::Peer, local::Hold, ownership, record::ClusterRecord, steps::RECORD_POLL_INTERVAL,
+        evidence::HostReport, local::Hold, ownership, record::ClusterRecord,
+        steps::RECORD_POLL_INTERVAL,
     },
     escape::shown,
     node::NodeId,
@@ -23,63 +24,81 @@ impl Readiness {
         record: &ClusterRecord,
         view: &View<'_>,
     ) -> Vec<(String, String)> {
-        let differing = view
-            .responsive_peers()
-            .filter(|(_, peer)| peer.report.token != Some(record.token));
-        self.0 = differing
-            .map(|(node, _)| (*node, self.0.get(node).copied().unwrap_or(view.now)))
-            .collect();
-        let describe = |(node, Peer { name, report, .. }): (&NodeId, &Peer)| {
-            let why = match &report.error {
-                _ if self.0.get(node).is_some_and(|since| view.now - *since > RECORD_POLL_INTERVAL) => {
-                    "it has not read the same record as this host; all agents must reach the same --backup"
-                        .into()
-                }
-                _ if !report.can_read(&record.encoding) => {
-                    format!("it {}", encoding::lacks(record.encoding.key()?)).into()
-                }
-                Some(error) if report.is_running() => shown(error),
-                Some(_) | None => return None,
-            };
-            Some((name.clone(), why.into_owned()))
-        };
-        view.responsive_peers().filter_map(describe).collect()
+        let mut differing_since = BTreeMap::new();
+        for (node, peer) in view.responsive_peers() {
+            if peer.report.token != Some(record.token) {
+                let since = self.0.get(node).copied().unwrap_or(view.now);
+                differing_since.insert(*node, since);
+            }
+        }
+        self.0 = differing_since;
+
+        view.responsive_peers()
+            .filter_map(|(node, peer)| {
+                let why = self.obstacle(*node, &peer.report, record, view.now)?;
+                Some((peer.name.clone(), why))
+            })
+            .collect()
+    }
+
+    /// Returns why the host `node` would hold up a recovery.
+    fn obstacle(
+        &self,
+        node: NodeId,
+        report: &HostReport,
+        record: &ClusterRecord,
+        now: Instant,
+    ) -> Option<String> {
+        // Any agent may take one poll to read a new record.
+        let has_other_record = self
+            .0
+            .get(&node)
+            .is_some_and(|since| now - *since > RECORD_POLL_INTERVAL);
+        if has_other_record {
+            let why = "it has not read the same record as this host; all agents must reach the \
+                       same --backup";
+            return Some(why.to_owned());
+        }
+
+        if !report.can_read(&record.encoding) {
+            return Some(format!("it {}", encoding::lacks(record.encoding.key()?)));
+        }
+
+        let error = report.error.as_ref()?;
+        report.is_running().then(|| shown(error).into_owned())
     }
 }
 
 /// Returns the names of the hosts whose servers still run in a replaced cluster.
 pub(super) fn replaced_servers(record: &ClusterRecord, view: &View<'_>) -> Vec<String> {
-    let runs_replaced = |Peer { report, .. }: &&Peer| {
-        report.is_running()
-            && report
-                .data
-                .and_then(|data| data.cluster_id)
-                .is_some_and(|id| record.is_replaced(id))
-    };
-    view.responsive_peers()
-        .map(|(_, peer)| peer)
-        .filter(runs_replaced)
-        .map(|peer| peer.name.clone())
-        .collect()
+    let mut names = Vec::new();
+    for (_, peer) in view.responsive_peers() {
+        let cluster_id = peer.report.data.and_then(|data| data.cluster_id);
+        if peer.report.is_running() && cluster_id.is_some_and(|id| record.is_replaced(id)) {
+            names.push(peer.name.clone());
+        }
+    }
+    names
 }
 
 /// Returns the store's cluster if this agent has none, and belongs to another deployment.
 pub(super) fn other_deployment(records: &Records, view: &View<'_>) -> Option<ClusterId> {
     let record = records.known()?;
-    let is_requested_here = record
-        .order
-        .as_ref()
-        .and_then(|it| it.request)
-        .is_some_and(|it| view.peers.contains_key(&it.node));
-    let is_other = !record
+    let shares_seeds = record
         .deployment
         .as_ref()?
-        .shares_seeds(&view.settings.deployment)
-        && view.cluster_id().is_none()
-        && !records.is_copy()
-        && !is_requested_here
-        && !ownership::has_member(&records.evidence(view));
-    is_other.then_some(record.cluster_id)
+        .shares_seeds(&view.settings.deployment);
+    if shares_seeds || view.cluster_id().is_some() || records.is_copy() {
+        return None;
+    }
+
+    // Despite other seeds, these hosts act for the cluster if one has ordered its recovery or has been a member.
+    let request = record.order.as_ref().and_then(|order| order.request);
+    let is_requested_here = request.is_some_and(|request| view.peers.contains_key(&request.node));
+    if is_requested_here || ownership::has_member(&records.evidence(view)) {
+        return None;
+    }
+    Some(record.cluster_id)
 }
 
 /// Returns the command with which these hosts take the place of the recorded cluster.
@@ -102,50 +121,68 @@ pub(super) fn explain(
     has_snapshots: bool,
     restore: &str,
 ) -> TypedReason {
-    let detail = |text: Option<&String>| {
-        text.map(|text| format!(" ({})", shown(text)))
-            .unwrap_or_default()
+    let store_error = state.store_error.as_ref();
+    let waiting = state.waiting.as_ref();
+    let has_conflict = state.conflict.is_some();
+    let recorded_cluster = match &state.record {
+        Some(record) => record.cluster_id.to_string(),
+        None => String::new(),
     };
-    let recorded = state
-        .record
-        .as_ref()
-        .map(|record| record.cluster_id.to_string())
-        .unwrap_or_default();
+
     match hold {
-        Hold::StoreUnread => WaitCause::STORE_UNREAD
-            .typed_reason(&detail(state.store_error.as_ref()), "make sure that this host can read the --backup URL"),
-        Hold::ClusterExists if !has_snapshots => WaitCause::CLUSTER_EXISTS
-            .typed_reason(&recorded, "bring its members back; to start again, use another --backup URL"),
-        Hold::ClusterExists | Hold::Recovering if state.conflict.is_some() => WaitCause::CLUSTER_EXISTS.typed_reason(
-            &recorded,
-            &format!(
-                "it had another --retry-join or namespace: use another --backup URL, and for a copy of its data, \
-                 --restore-from; if these hosts are its successors, {restore}"
-            ),
-        ),
-        Hold::ClusterExists => WaitCause::CLUSTER_EXISTS.typed_reason(
-            &recorded,
-            &format!("wait for its members, or if they are lost, {restore}; to start empty, use another --backup URL"),
-        ),
-        Hold::Importing => WaitCause::RECOVERING.typed_reason(
-            &detail(state.waiting.as_ref()),
-            "wait, or correct any error and restart the agents; to start empty, remove --restore-from",
-        ),
-        Hold::Recovering => WaitCause::RECOVERING.typed_reason(
-            &detail(state.store_error.as_ref().or(state.waiting.as_ref()).or(error)),
-            "correct any error, or else wait; if it cannot finish, see \"A recovery that cannot finish\" in runbook.md",
-        ),
-        Hold::Replaced if state.conflict.is_some() => WaitCause::CLUSTER_REPLACED.typed_reason(
-            &detail(error),
-            "the new cluster has another --retry-join or namespace; if it has replaced this one by mistake, run \
-             `chronik-agent backup reinstate`",
-        ),
-        Hold::Replaced => WaitCause::CLUSTER_REPLACED.typed_reason(
-            &detail(error),
-            &format!(
-                "run the server through `exec`, which moves the data aside once it reaches the new cluster; if that is \
-                 lost, {restore}; if the recovery was a mistake, see \"Reinstate a cluster\" in runbook.md"
-            ),
-        ),
+        Hold::StoreUnread => {
+            let fix = "make sure that this host can read the --backup URL";
+            WaitCause::STORE_UNREAD.typed_reason(&in_parentheses(store_error), fix)
+        }
+        Hold::ClusterExists if !has_snapshots => {
+            let fix = "bring its members back; to start again, use another --backup URL";
+            WaitCause::CLUSTER_EXISTS.typed_reason(&recorded_cluster, fix)
+        }
+        Hold::ClusterExists | Hold::Recovering if has_conflict => {
+            let fix = format!(
+                "it had another --retry-join or namespace: use another --backup URL, and for a \
+                 copy of its data, --restore-from; if these hosts are its successors, {restore}"
+            );
+            WaitCause::CLUSTER_EXISTS.typed_reason(&recorded_cluster, &fix)
+        }
+        Hold::ClusterExists => {
+            let fix = format!(
+                "wait for its members, or if they are lost, {restore}; to start empty, use another \
+                 --backup URL"
+            );
+            WaitCause::CLUSTER_EXISTS.typed_reason(&recorded_cluster, &fix)
+        }
+        Hold::Importing => {
+            let fix = "wait, or correct any error and restart the agents; to start empty, remove \
+                       --restore-from";
+            WaitCause::RECOVERING.typed_reason(&in_parentheses(waiting), fix)
+        }
+        Hold::Recovering => {
+            let detail = in_parentheses(store_error.or(waiting).or(error));
+            let fix = "correct any error, or else wait; if it cannot finish, see \"A recovery that \
+                       cannot finish\" in runbook.md";
+            WaitCause::RECOVERING.typed_reason(&detail, fix)
+        }
+        Hold::Replaced if has_conflict => {
+            let fix = "the new cluster has another --retry-join or namespace; if it has replaced \
+                       this one by mistake, run `chronik-agent backup reinstate`";
+            WaitCause::CLUSTER_REPLACED.typed_reason(&in_parentheses(error), fix)
+        }
+        Hold::Replaced => {
+            let fix = format!(
+                "run the server through `exec`, which moves the data aside once it reaches the new \
+                 cluster; if that is lost, {restore}; if the recovery was a mistake, see \
+                 \"Reinstate a cluster\" in runbook.md"
+            );
+            WaitCause::CLUSTER_REPLACED.typed_reason(&in_parentheses(error), &fix)
+        }
+    }
+}
+
+/// Formats a detail to follow a sentence, or returns an empty text if there is none.
+fn in_parentheses(detail: Option<&String>) -> String {
+    match detail {
+        Some(detail) => format!(" ({})", shown(detail)),
+        None => String::new(),
     }
 }

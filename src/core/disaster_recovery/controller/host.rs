@@ -13,7 +13,6 @@ use crate::{
         choice::latest_backup,
         evidence::{DataCopy, HostReport, ServerState, StoredBackup},
         local::{LocalHost, StoreAccess},
-        record::ClusterRecord,
     },
 };
 
@@ -59,6 +58,7 @@ impl Host {
             .map(|(_, report)| report)
     }
 
+    /// Has the agent apply `update`, which follows from the record with `token`, if it is new or due to be repeated.
     pub(super) fn apply(
         &mut self,
         update: HostUpdate,
@@ -66,22 +66,30 @@ impl Host {
         now: Instant,
         out: &mut Outbox,
     ) {
-        let is_due = self.sent.as_ref().is_none_or(|(last, at, last_token)| {
-            (last, *last_token) != (&update, token) || now >= *at + REPEAT_INTERVAL
-        });
-        if is_due && !self.is_applying {
-            (self.sent, self.is_applying) = (Some((update.clone(), now, token)), true);
-            out.actions.push(Action::Apply(update));
+        if self.is_applying {
+            return;
         }
+        if let Some((last_update, sent_at, last_token)) = &self.sent {
+            let is_unchanged = *last_update == update && *last_token == token;
+            if is_unchanged && now < *sent_at + REPEAT_INTERVAL {
+                return;
+            }
+        }
+
+        self.sent = Some((update.clone(), now, token));
+        self.is_applying = true;
+        out.actions.push(Action::Apply(update));
     }
 
     pub(super) fn handle_applied(&mut self, started_cluster: Option<ClusterId>, now: Instant) {
         let token = self.sent.as_ref().and_then(|(.., token)| *token);
-        self.applied = self
-            .applied
-            .filter(|(known, _)| *known == token)
-            .or(Some((token, now)));
-        (self.started_cluster, self.is_applying) = (started_cluster, false);
+        let is_same_record = self.applied.is_some_and(|(obeyed, _)| obeyed == token);
+        if !is_same_record {
+            self.applied = Some((token, now));
+        }
+
+        self.started_cluster = started_cluster;
+        self.is_applying = false;
     }
 
     /// Returns false until the cluster of the last start is known. The data may be mistaken for another's before that.
@@ -96,135 +104,194 @@ impl Host {
             .map(|(_, since)| since)
     }
 
+    /// Returns the state of this host, as the rules for its duty and its report need it.
     pub(super) fn observe(
         &self,
         records: &Records,
         backups: &[StoredBackup],
         view: &View<'_>,
     ) -> LocalHost {
-        let (launcher, last) = (
-            self.launcher(view.now),
-            self.launcher.as_ref().map(|(_, last)| last),
-        );
-        let facts = view.server.clone().unwrap_or_default();
-        let server = self.server_state(records, &facts, view);
-        let data = self.data(server, &facts, view);
-        // A new launcher can report an empty directory before its paths. The previous one's must not stand in for them.
-        let has_paths = data.is_some() || launcher.is_some_and(|it| !it.is_running);
-        let error = match launcher {
-            _ if !view.settings.has_snapshots => None,
-            None if facts.responds
-                && last.is_none()
-                && view.now - self.started > 2 * REPORT_TTL =>
-            {
-                Some(
-                    "the server cannot be stopped until it has been restarted through `exec`"
-                        .to_owned(),
-                )
-            }
-            // A copy that could not be staged for another order says nothing about this host.
-            Some(it) if it.failed_order.is_none() || it.failed_order == records.token() => {
-                it.error.clone()
-            }
-            Some(_) | None => None,
+        let is_cluster_confirmed = view.bootstrap.cluster.as_ref().is_some_and(|cluster| {
+            let founding = cluster.founding.as_ref();
+            let is_ordered = founding.is_some_and(|founding| founding.operator().is_some());
+            cluster.established || is_ordered
+        });
+
+        let is_record_served = records.known().is_some_and(|record| {
+            let is_backed_up = latest_backup(backups, record.cluster_id).is_some();
+            let has_had_time = records.age(view.now) > FIRST_BACKUP_TIMEOUT;
+            let is_served = view
+                .peers
+                .values()
+                .any(|peer| peer.report.is_serving(record));
+            is_served && (is_backed_up || has_had_time)
+        });
+
+        // An empty store that the other hosts do not share is no better than one that cannot be read.
+        let access = if records.unshared_with(view).is_some() {
+            StoreAccess::Failed
+        } else {
+            records.access()
         };
-        let is_served = |record: &ClusterRecord| {
-            (latest_backup(backups, record.cluster_id).is_some()
-                || records.age(view.now) > FIRST_BACKUP_TIMEOUT)
-                && view
-                    .peers
-                    .values()
-                    .any(|peer| peer.report.is_serving(record))
-        };
+
         LocalHost {
             node: view.me,
             cluster_id: view.cluster_id(),
-            is_cluster_confirmed: view.bootstrap.cluster.as_ref().is_some_and(|cluster| {
-                cluster.established
-                    || cluster
-                        .founding
-                        .as_ref()
-                        .is_some_and(|it| it.operator().is_some())
-            }),
-            report: HostReport {
-                host: last.and_then(|it| it.host.clone()),
-                paths: if has_paths {
-                    last.map(|it| it.paths.clone())
-                } else {
-                    None
-                },
-                server,
-                data,
-                error,
-                version: last.and_then(|it| it.version),
-                can_prepare: last.is_some_and(|it| it.can_prepare),
-                can_export: Some(last.is_some_and(|it| it.can_export)),
-                has_odd_data: data.is_some() && view.odd_voters.contains(&view.me),
-                ..HostReport::default()
-            },
-            staged: launcher.and_then(|it| it.staged.clone()),
-            access: records
-                .unshared_with(view)
-                .map_or(records.access(), |_| StoreAccess::Failed),
-            is_record_served: records.known().is_some_and(is_served),
+            is_cluster_confirmed,
+            report: self.report(records, view),
+            staged: self
+                .launcher(view.now)
+                .and_then(|launcher| launcher.staged.clone()),
+            access,
+            is_record_served,
             is_replaced_in_gossip: view.bootstrap.replaced_data().is_some(),
         }
     }
 
-    fn server_state(&self, records: &Records, facts: &ServerFacts, view: &View<'_>) -> ServerState {
-        // A launcher that reported before the record took effect may have started its server since.
-        let is_fenced = self
-            .obeys_since(records)
-            .zip(self.launcher.as_ref())
-            .is_some_and(|(since, (at, _))| since < *at);
-        match self.launcher(view.now) {
-            // The hosts that stop next must not count on this one.
-            Some(it) if it.shutdown.is_some() => ServerState::Running,
-            _ if view.is_serving() => ServerState::Serving,
-            _ if facts.responds => ServerState::Running,
-            Some(it) if it.is_running => ServerState::Running,
-            // A server that is about to start empty has lost nothing.
-            Some(it)
-                if it.server_id.is_none()
-                    && !it.is_unreadable
-                    && view.bootstrap.decision.group().is_some() =>
-            {
-                ServerState::Unknown
-            }
-            Some(_) if is_fenced && facts.is_down => ServerState::Stopped,
-            Some(_) | None => ServerState::Unknown,
+    /// Returns the part of this host's report that describes its server, its data and its launcher.
+    fn report(&self, records: &Records, view: &View<'_>) -> HostReport {
+        let facts = view.server.clone().unwrap_or_default();
+        let server = self.server_state(records, &facts, view);
+        let data = self.data(server, &facts, view);
+
+        // What the launcher says about the host and about itself outlasts its report.
+        let last_report = self.launcher.as_ref().map(|(_, launcher)| launcher);
+
+        // A new launcher can report an empty directory before its paths. The previous one's must not stand in for them.
+        let is_launcher_waiting = self
+            .launcher(view.now)
+            .is_some_and(|launcher| !launcher.is_running);
+        let paths = if data.is_some() || is_launcher_waiting {
+            last_report.map(|launcher| launcher.paths.clone())
+        } else {
+            None
+        };
+
+        HostReport {
+            host: last_report.and_then(|launcher| launcher.host.clone()),
+            paths,
+            server,
+            data,
+            error: self.restore_error(records, &facts, view),
+            version: last_report.and_then(|launcher| launcher.version),
+            can_prepare: last_report.is_some_and(|launcher| launcher.can_prepare),
+            can_export: Some(last_report.is_some_and(|launcher| launcher.can_export)),
+            has_odd_data: data.is_some() && view.odd_voters.contains(&view.me),
+            ..HostReport::default()
         }
     }
 
-    fn data(&self, server: ServerState, facts: &ServerFacts, view: &View<'_>) -> Option<DataCopy> {
-        let copy = |id: Option<&ServerId>, index| {
-            let derived = id.and_then(|id| ClusterId::of_server_data(&view.settings.cluster, id));
-            DataCopy {
-                cluster_id: derived.or(self.started_cluster),
-                index,
-                ..DataCopy::default()
-            }
+    /// Returns the reason why this host has failed to restore a copy, or could not take part in a recovery.
+    fn restore_error(
+        &self,
+        records: &Records,
+        facts: &ServerFacts,
+        view: &View<'_>,
+    ) -> Option<String> {
+        if !view.settings.has_snapshots {
+            return None;
+        }
+
+        let has_never_reported =
+            self.launcher.is_none() && view.now - self.started > 2 * REPORT_TTL;
+        if has_never_reported && facts.responds {
+            let why = "the server cannot be stopped until it has been restarted through `exec`";
+            return Some(why.to_owned());
+        }
+
+        // A copy that could not be staged for another order says nothing about this host.
+        let launcher = self.launcher(view.now)?;
+        let is_about_other_order =
+            launcher.failed_order.is_some() && launcher.failed_order != records.token();
+        if is_about_other_order {
+            return None;
+        }
+        launcher.error.clone()
+    }
+
+    /// Returns the state of the local server. It counts as stopped only if both the launcher and the driver say so.
+    fn server_state(&self, records: &Records, facts: &ServerFacts, view: &View<'_>) -> ServerState {
+        // A server that is shutting down is not serving, because the hosts that stop next must not count on it.
+        let launcher = self.launcher(view.now);
+        if launcher.is_some_and(|launcher| launcher.shutdown.is_some()) {
+            return ServerState::Running;
+        }
+        if view.is_serving() {
+            return ServerState::Serving;
+        }
+        if facts.responds {
+            return ServerState::Running;
+        }
+
+        let Some(launcher) = launcher else {
+            return ServerState::Unknown;
         };
-        if let Some(it) = self
-            .launcher(view.now)
-            .filter(|it| !it.is_running || it.server_id.is_some())
+        if launcher.is_running {
+            return ServerState::Running;
+        }
+
+        // A server that is about to start empty has lost nothing.
+        let is_empty = launcher.server_id.is_none() && !launcher.is_unreadable;
+        if is_empty && view.bootstrap.decision.group().is_some() {
+            return ServerState::Unknown;
+        }
+
+        // A launcher that reported before the record took effect may have started its server since.
+        let is_fenced = match (self.obeys_since(records), &self.launcher) {
+            (Some(obeyed_since), Some((reported_at, _))) => obeyed_since < *reported_at,
+            _ => false,
+        };
+        if is_fenced && facts.is_down {
+            ServerState::Stopped
+        } else {
+            ServerState::Unknown
+        }
+    }
+
+    /// Describes the local data: from the launcher's inspection if there is one, and otherwise from what the agent knows.
+    fn data(&self, server: ServerState, facts: &ServerFacts, view: &View<'_>) -> Option<DataCopy> {
+        if let Some(launcher) = self.launcher(view.now)
+            && (!launcher.is_running || launcher.server_id.is_some())
         {
-            return (it.server_id.is_some() || it.is_unreadable).then(|| DataCopy {
-                log_end: it.log_end,
-                is_unreadable: it.is_unreadable,
-                ..copy(it.server_id.as_ref(), it.index)
+            let is_empty = launcher.server_id.is_none() && !launcher.is_unreadable;
+            if is_empty {
+                return None;
+            }
+            return Some(DataCopy {
+                cluster_id: self.cluster_of(launcher.server_id.as_ref(), view),
+                index: launcher.index,
+                log_end: launcher.log_end,
+                is_unreadable: launcher.is_unreadable,
+                branch: None,
             });
         }
-        let is_leaderless =
-            facts.responds && !view.quorum.has_quorum() && server == ServerState::Running;
+
         let me = view.membership.members.get(&view.me);
         let is_blank = me.is_some_and(|me| me.founding.attestation == Attestation::Blank);
-        let id = view
+        let server_id = view
             .bootstrap
             .server
             .as_ref()
-            .map(|it| &it.report.server_id);
-        (!is_blank && (id.is_some() || self.started_cluster.is_some()))
-            .then(|| copy(id, if is_leaderless { facts.applied } else { None }))
+            .map(|known| &known.report.server_id);
+        let has_been_started = server_id.is_some() || self.started_cluster.is_some();
+        if is_blank || !has_been_started {
+            return None;
+        }
+
+        // A server that is still receiving writes reports no index.
+        let is_leaderless =
+            facts.responds && !view.quorum.has_quorum() && server == ServerState::Running;
+        Some(DataCopy {
+            cluster_id: self.cluster_of(server_id, view),
+            index: if is_leaderless { facts.applied } else { None },
+            ..DataCopy::default()
+        })
+    }
+
+    /// Returns the cluster that the data of `server_id` names, or else the one in which the server was last started.
+    fn cluster_of(&self, server_id: Option<&ServerId>, view: &View<'_>) -> Option<ClusterId> {
+        let derived =
+            server_id.and_then(|id| ClusterId::of_server_data(&view.settings.cluster, id));
+        derived.or(self.started_cluster)
     }
 }

@@ -38,22 +38,27 @@ impl Import {
 
     /// Returns what a pending import is waiting for; `None` if it is up to this host.
     pub(super) fn obstacle(view: &View<'_>) -> Option<String> {
-        let ready = view
+        let ready: Vec<_> = view
             .peers
             .iter()
-            .filter(|(_, it)| it.report.can_import && it.report.server == ServerState::Stopped);
-        let (count, needed) = (
-            ready.clone().count(),
-            view.settings.import_quorum.unwrap_or(1),
-        );
-        match ready.clone().next() {
-            Some((node, first)) if count >= needed => {
-                (*node != view.me).then(|| first.describe_progress())
-            }
-            Some(_) | None => Some(format!(
+            .filter(|(_, peer)| {
+                peer.report.can_import && peer.report.server == ServerState::Stopped
+            })
+            .collect();
+        let count = ready.len();
+        let needed = view.settings.import_quorum.unwrap_or(1);
+        if count == 0 || count < needed {
+            return Some(format!(
                 "{count} of {needed} hosts have --restore-from and a waiting `exec`"
-            )),
+            ));
         }
+
+        // The ready host with the lowest id does the import.
+        let (importer, peer) = ready[0];
+        if *importer == view.me {
+            return None;
+        }
+        Some(peer.describe_progress())
     }
 
     /// Returns the request to make, whose result goes to [`Self::finish`].
@@ -63,24 +68,25 @@ impl Import {
         view: &View<'_>,
         out: &mut Outbox,
     ) -> Option<Request> {
-        let is_due = !self.is_busy
-            && self
-                .failure
-                .as_ref()
-                .is_none_or(|(at, _)| view.now >= *at + RETRY_INTERVAL);
-        if !is_due
-            || records.access() != StoreAccess::Read
-            || !Self::is_pending(records, view)
-            || Self::obstacle(view).is_some()
-        {
+        let has_just_failed = self
+            .failure
+            .as_ref()
+            .is_some_and(|(at, _)| view.now < *at + RETRY_INTERVAL);
+        if self.is_busy || has_just_failed || records.access() != StoreAccess::Read {
             return None;
         }
-        self.is_busy = true;
-        if self.backup.is_none() {
-            out.actions.push(Action::Import);
+        if !Self::is_pending(records, view) || Self::obstacle(view).is_some() {
+            return None;
         }
+
+        // The source is first copied into the store. A later poll then restores it like any backup.
+        self.is_busy = true;
+        let Some(backup) = &self.backup else {
+            out.actions.push(Action::Import);
+            return None;
+        };
         Some(Request {
-            wanted: Wanted::Backup(self.backup.clone()?),
+            wanted: Wanted::Backup(backup.clone()),
             is_confirmed: true,
             ..Request::default()
         })
@@ -92,6 +98,7 @@ impl Import {
     }
 
     pub(super) fn finish(&mut self, error: Option<String>, now: Instant) {
-        (self.is_busy, self.failure) = (false, error.map(|error| (now, error)));
+        self.is_busy = false;
+        self.failure = error.map(|error| (now, error));
     }
 }

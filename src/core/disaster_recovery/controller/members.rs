@@ -23,69 +23,40 @@ const VOLUME_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct MemberRecorder {
     outdated_since: Option<Instant>,
     /// The instances of the last lookup, and the time of its result.
-    asked: Vec<String>,
+    looked_up: Vec<String>,
     answered_at: Option<Instant>,
-    is_asking: bool,
+    is_looking_up: bool,
     volumes: BTreeMap<String, Vec<String>>,
 }
 
 impl MemberRecorder {
+    /// Writes a new record if the stored one no longer describes the running cluster, and it is this agent's turn.
     pub(super) fn poll(&mut self, records: &mut Records, view: &View<'_>, out: &mut Outbox) {
         // Any host does this at once, because the old voters may reach nothing but the store.
         if records.lacks_recovery(view) {
-            if let Some(next) = records
-                .known()
-                .filter(|_| records.can_write(view))
-                .and_then(|it| successor(it, view))
+            if records.can_write(view)
+                && let Some(record) = records.known()
+                && let Some(next) = successor(record, view)
             {
                 records.write(next, out.token(), view, out);
             }
             return;
         }
-        let runs = |is_established| match view.server {
-            Some(_) if view.settings.has_snapshots => is_established && view.is_serving(),
-            Some(_) => is_established,
-            // Without a driver, nothing may ever report that the cluster has formed.
-            None => true,
-        };
-        let Some(cluster) = view
-            .bootstrap
-            .cluster
-            .as_ref()
-            .filter(|it| runs(it.established))
-        else {
+
+        let Some(mut next) = describe_running_cluster(records, view) else {
             return;
         };
-        let previous = records.known();
-        let members = if view.settings.has_snapshots {
-            list(view, previous)
-        } else {
-            Vec::new()
-        };
-        let ids = (cluster.id, view.derived_id());
-        let Some(mut next) =
-            ClusterRecord::of_running_cluster(previous, ids, &view.abandoned(), members)
-        else {
+        let is_in_turn = self.is_in_turn(records.known(), &next, view);
+        if !is_in_turn || !records.can_write(view) {
             return;
-        };
-        // Hosts may have different seeds, and those without a leader could each think that it is their turn.
-        if view.settings.has_snapshots
-            || next
-                .deployment
-                .as_ref()
-                .is_none_or(|it| !it.shares_key(&view.settings.deployment))
-        {
-            next.deployment = Some(view.settings.deployment.clone());
         }
-        if previous.is_none() && !view.replaced().is_empty() {
-            next.generations.insert(0, view.replaced());
+        let has_volumes = self.add_volumes(&mut next.members, view.now, out);
+        if !has_volumes {
+            return;
         }
-        next.encoding = encoding::next(records.encoding().as_ref(), view);
-        if self.is_in_turn(previous, &next, view)
-            && records.can_write(view)
-            && self.add_volumes(&mut next.members, view.now, out)
-            && (previous != Some(&next) || !records.is_on_top())
-        {
+
+        let is_recorded = records.known() == Some(&next) && records.is_on_top();
+        if !is_recorded {
             records.write(next, out.token(), view, out);
         }
     }
@@ -97,15 +68,20 @@ impl MemberRecorder {
         next: &ClusterRecord,
         view: &View<'_>,
     ) -> bool {
-        let mut nodes = next.members.iter().filter(|member| member.node.is_some());
-        if previous
-            .is_some_and(|it| nodes.all(|new| it.members.iter().any(|old| old.node == new.node)))
-        {
+        let lists_all_agents = previous.is_some_and(|previous| {
+            let mut agents = next.members.iter().filter_map(|member| member.node);
+            agents.all(|node| previous.members.iter().any(|old| old.node == Some(node)))
+        });
+        if lists_all_agents {
             self.outdated_since = None;
         }
-        let waited = view.now - *self.outdated_since.get_or_insert(view.now);
-        view.rank()
-            .is_some_and(|rank| waited >= 2 * RECORD_POLL_INTERVAL * rank)
+        let outdated_since = *self.outdated_since.get_or_insert(view.now);
+
+        // Each agent before this one in line gets two polls of the record to write it.
+        let Some(rank) = view.rank() else {
+            return false;
+        };
+        view.now - outdated_since >= 2 * RECORD_POLL_INTERVAL * rank
     }
 
     /// Updates the members' volumes, or returns false while the cloud is being asked. Those of an instance that no provider
@@ -120,25 +96,26 @@ impl MemberRecorder {
             .iter()
             .filter_map(|member| member.instance.clone())
             .collect();
-        let is_recent = !self.is_asking
+        let has_recent_answer = !self.is_looking_up
             && self
                 .answered_at
                 .is_some_and(|at| now < at + VOLUME_INTERVAL);
-        if !instances
+        let needs_lookup = instances
             .iter()
-            .all(|instance| is_recent && self.asked.contains(instance))
-        {
-            if !std::mem::replace(&mut self.is_asking, true) {
-                self.asked.clone_from(&instances);
+            .any(|instance| !has_recent_answer || !self.looked_up.contains(instance));
+
+        if needs_lookup {
+            if !self.is_looking_up {
+                self.is_looking_up = true;
+                self.looked_up.clone_from(&instances);
                 out.actions.push(Action::FindVolumes(instances));
             }
             return false;
         }
+
         for member in members {
-            if let Some(volumes) = member
-                .instance
-                .as_ref()
-                .and_then(|instance| self.volumes.get(instance))
+            if let Some(instance) = &member.instance
+                && let Some(volumes) = self.volumes.get(instance)
             {
                 member.volumes = Some(volumes.clone());
             }
@@ -147,35 +124,77 @@ impl MemberRecorder {
     }
 
     pub(super) fn handle_volumes(&mut self, volumes: BTreeMap<String, Vec<String>>, now: Instant) {
-        (self.volumes, self.answered_at, self.is_asking) = (volumes, Some(now), false);
+        self.volumes = volumes;
+        self.answered_at = Some(now);
+        self.is_looking_up = false;
     }
+}
+
+/// Returns the record that describes this agent's cluster, if that is running and may follow the known record.
+fn describe_running_cluster(records: &Records, view: &View<'_>) -> Option<ClusterRecord> {
+    let cluster = view.bootstrap.cluster.as_ref()?;
+    let has_snapshots = view.settings.has_snapshots;
+    let is_running = match view.server {
+        Some(_) if has_snapshots => cluster.established && view.is_serving(),
+        Some(_) => cluster.established,
+        // Without a driver, nothing may ever report that the cluster has formed.
+        None => true,
+    };
+    if !is_running {
+        return None;
+    }
+
+    let previous = records.known();
+    let members = if has_snapshots {
+        list(view, previous)
+    } else {
+        Vec::new()
+    };
+    let ids = (cluster.id, view.derived_id());
+    let mut next = ClusterRecord::of_running_cluster(previous, ids, &view.abandoned(), members)?;
+
+    // Hosts may have different seeds, and those without a leader could each think that it is their turn.
+    let deployment = &view.settings.deployment;
+    let has_same_key = next
+        .deployment
+        .as_ref()
+        .is_some_and(|recorded| recorded.shares_key(deployment));
+    if has_snapshots || !has_same_key {
+        next.deployment = Some(deployment.clone());
+    }
+
+    // A store's first record also names the clusters that gossip knows to be replaced.
+    if previous.is_none() && !view.replaced().is_empty() {
+        next.generations.insert(0, view.replaced());
+    }
+
+    next.encoding = encoding::next(records.encoding().as_ref(), view);
+    Some(next)
 }
 
 /// Returns the record that commits a recovery which was made without the store.
 fn successor(record: &ClusterRecord, view: &View<'_>) -> Option<ClusterRecord> {
     let cluster_id = view.cluster_id()?;
-    let latest = view
-        .bootstrap
-        .words
-        .iter()
-        .filter(|it| it.replaced_cluster().is_some())
-        .max_by_key(|it| it.by.at_ms)?;
-    let host = view
-        .membership
-        .members
-        .get(&latest.node)
-        .map_or_else(|| latest.node.to_string(), |it| it.name.to_string());
+    let directives = view.bootstrap.words.iter();
+    let last_recovery = directives
+        .filter(|directive| directive.replaced_cluster().is_some())
+        .max_by_key(|directive| directive.by.at_ms)?;
+    let host = match view.membership.members.get(&last_recovery.node) {
+        Some(agent) => agent.name.to_string(),
+        None => last_recovery.node.to_string(),
+    };
+
     // The store may have missed several recoveries.
-    let missed: BTreeSet<_> = view
-        .replaced()
-        .into_iter()
-        .filter(|id| record.generation(*id).is_none())
-        .collect();
-    let added = [missed, [cluster_id].into()]
-        .into_iter()
-        .filter(|ids| !ids.is_empty());
+    let mut generations = record.generations.clone();
+    let mut missed = view.replaced();
+    missed.retain(|id| record.generation(*id).is_none());
+    if !missed.is_empty() {
+        generations.push(missed);
+    }
+    generations.push(BTreeSet::from([cluster_id]));
+
     let recovered = Recovered {
-        unix_ms: latest.by.at_ms,
+        unix_ms: last_recovery.by.at_ms,
         requested_at: Some(host.clone()),
         host,
         backup: None,
@@ -185,7 +204,7 @@ fn successor(record: &ClusterRecord, view: &View<'_>) -> Option<ClusterRecord> {
     };
     Some(ClusterRecord {
         cluster_id,
-        generations: record.generations.iter().cloned().chain(added).collect(),
+        generations,
         members: list(view, Some(record)),
         last_recovery: Some(recovered),
         ..record.with_order(None)
@@ -194,49 +213,69 @@ fn successor(record: &ClusterRecord, view: &View<'_>) -> Option<ClusterRecord> {
 
 /// Returns the voters and learners. What gossip no longer says about one is taken from the `previous` record.
 fn list(view: &View<'_>, previous: Option<&ClusterRecord>) -> Vec<RecordedMember> {
-    let listed = view
-        .server
-        .as_ref()
-        .filter(|_| view.is_serving())
-        .map(|server| server.members.clone());
-    let mut members = listed
-        .filter(|listed| !listed.is_empty())
-        .unwrap_or_else(|| view.voters());
+    // The server's own list is used only while it is a working voter. Gossip knows no learners.
+    let mut members = match &view.server {
+        Some(server) if view.is_serving() && !server.members.is_empty() => server.members.clone(),
+        Some(_) | None => view.voters(),
+    };
+
     for member in &mut members {
-        // A restarted agent cannot name the agent of a learner that is down.
-        let is_same = |it: &&RecordedMember| {
-            if member.node.is_some() {
-                it.node == member.node
-            } else {
-                it.name == member.name
-            }
-        };
-        if let Some(known) = previous.iter().flat_map(|it| &it.members).find(is_same) {
+        if let Some(recorded) = previous.and_then(|record| recorded_entry(member, record)) {
             *member = RecordedMember {
                 votes: member.votes,
-                ..known.clone()
+                ..recorded.clone()
             };
         }
-        let Some(agent) = member
-            .node
-            .and_then(|node| view.membership.members.get(&node))
-        else {
-            continue;
-        };
-        member.name = agent.name.to_string();
-        if let Some(instance) =
-            instance_of(agent).filter(|it| Some(*it) != member.instance.as_deref())
-        {
-            (member.instance, member.volumes) = (Some(instance.to_owned()), None);
-        }
-        let Some(report) = view.peers.get(&agent.id).map(|peer| peer.report.clone()) else {
-            continue;
-        };
-        if report.data.is_some() || member.paths.is_none() {
-            member.paths = report.paths.or(member.paths.take());
-        }
-        member.host = report.host.or(member.host.take());
+        update_from_gossip(member, view);
     }
-    members.sort_by(|one, other| (&one.name, one.node).cmp(&(&other.name, other.node)));
+
+    members.sort_by(|one, other| one.name.cmp(&other.name).then(one.node.cmp(&other.node)));
     members
+}
+
+/// Returns the entry for the same member in `record`.
+fn recorded_entry<'a>(
+    member: &RecordedMember,
+    record: &'a ClusterRecord,
+) -> Option<&'a RecordedMember> {
+    let mut entries = record.members.iter();
+    if member.node.is_some() {
+        entries.find(|entry| entry.node == member.node)
+    } else {
+        // A restarted agent cannot name the agent of a learner that is down.
+        entries.find(|entry| entry.name == member.name)
+    }
+}
+
+/// Updates a member's name, instance, paths and host with what its agent gossips.
+fn update_from_gossip(member: &mut RecordedMember, view: &View<'_>) {
+    let Some(agent) = member
+        .node
+        .and_then(|node| view.membership.members.get(&node))
+    else {
+        return;
+    };
+    member.name = agent.name.to_string();
+
+    // The recorded volumes belong to the old instance.
+    if let Some(instance) = instance_of(agent)
+        && member.instance.as_deref() != Some(instance)
+    {
+        member.instance = Some(instance.to_owned());
+        member.volumes = None;
+    }
+
+    let Some(peer) = view.peers.get(&agent.id) else {
+        return;
+    };
+    let report = &peer.report;
+    if report.host.is_some() {
+        member.host.clone_from(&report.host);
+    }
+
+    // The paths of an empty directory must not replace those in which the data may still be.
+    let may_replace_paths = report.data.is_some() || member.paths.is_none();
+    if may_replace_paths && report.paths.is_some() {
+        member.paths.clone_from(&report.paths);
+    }
 }

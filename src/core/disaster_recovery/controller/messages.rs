@@ -18,30 +18,31 @@ use crate::{
     node::NodeId,
 };
 
-/// Work for the caller. Actions run concurrently, and each one that names an event must end with it.
+/// Work for the caller. Actions run concurrently. If an action "ends with" an event, the caller must pass that event to
+/// the controller when the work is over, whether or not it has succeeded.
 #[derive(Debug)]
 pub enum Action {
-    /// Ends with [`Event::Record`].
+    /// Read the store's latest record. Ends with [`Event::Record`].
     ReadRecord,
     /// Create the record with this number unless it exists, and then read the store. Ends with [`Event::Record`].
     WriteRecord(u64, ClusterRecord),
-    /// Replace the copy in the state directory. Ends with [`Event::Saved`].
+    /// Replace the record's copy in the state directory. Ends with [`Event::Saved`].
     SaveRecord(Option<ClusterRecord>),
-    /// Ends with [`Event::Applied`].
+    /// Apply this update to bootstrap and gossip. Ends with [`Event::Applied`].
     Apply(HostUpdate),
-    /// Ask the cloud about these instances. Ends with [`Event::Volumes`].
+    /// Ask the cloud for the volumes of these instances. Ends with [`Event::Volumes`].
     FindVolumes(Vec<String>),
-    /// Take a census of these absent members, and list the backups. Ends with [`Event::Surveyed`] and the same id.
+    /// Ask the providers what is left of these absent members, and list the backups. Ends with [`Event::Surveyed`] and the same id.
     Survey(u64, Vec<RecordedMember>),
     /// List the backups and, if set, ask the server for its data version. Ends with [`Event::Reviewed`].
     Review { with_version: bool },
     /// Back up the running server, read the backup back, and expire old ones. Ends with [`Event::BackedUp`].
     BackUp(ClusterId, BackupKind),
-    /// Read this backup. Ends with [`Event::Verified`] and the same id.
+    /// Read this backup, to check that it is intact. Ends with [`Event::Verified`] and the same id.
     Verify(u64, String),
     /// Copy the source of `--restore-from` into the store. Ends with [`Event::Imported`].
     Import,
-    /// The response to [`Event::BackupRequested`], in place of a requested backup.
+    /// Answer [`Event::BackupRequested`] with this reason why no backup is taken.
     RefuseBackup(String),
     /// The response to [`Event::RestoreRequested`] with this id.
     Planned(u64, Result<Plan, String>),
@@ -49,22 +50,31 @@ pub enum Action {
     Cancelled(u64, Result<(), String>),
 }
 
+/// The reason why a backup is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BackupKind {
     Scheduled,
+    /// An operator has asked for it, or a restore needs it in order to be undone.
     Requested,
+    /// The server is stopping, and no majority keeps serving.
     Final,
 }
 
+/// The result of an [`Action`], a report or a client's request.
 #[derive(Debug)]
 pub enum Event {
+    /// Holds what a read of the store has found.
     Record(Result<Box<StoreHead>, String>),
+    /// The record's copy in the state directory has been written, or that has failed.
     Saved(Result<(), String>),
     /// Holds the cluster in which the local server was last started, and the branch of its data.
     Applied(Option<ClusterId>, Option<u64>),
+    /// Holds the volumes of each instance that a provider describes.
     Volumes(BTreeMap<String, Vec<String>>),
+    /// Holds the survey's id, the providers' answers and the stored backups.
     Surveyed(u64, Result<(Census, Vec<StoredBackup>), String>),
     Reviewed {
+        /// `None` if the backups could not be listed.
         backups: Option<Vec<StoredBackup>>,
         data_version: Option<String>,
     },
@@ -72,12 +82,15 @@ pub enum Event {
     BackedUp(Result<(String, Option<String>), String>),
     /// Holds false if the backup is corrupt.
     Verified(u64, Result<bool, String>),
+    /// Holds the id under which the imported snapshot is stored.
     Imported(Result<String, String>),
     Launcher(Box<Launcher>),
     /// The local server has asked to leave its cluster.
     Leaving,
     BackupRequested,
+    /// Holds an id for the response, and the request.
     RestoreRequested(u64, Request),
+    /// Holds an id for the response.
     CancelRequested(u64),
     /// The client of the request with this id has gone.
     Withdrawn(u64),
@@ -86,9 +99,13 @@ pub enum Event {
 /// What the agent must apply to bootstrap and gossip, all at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostUpdate {
+    /// The reason why the local server must not start.
     pub hold: Option<TypedReason>,
+    /// The clusters that recoveries have replaced, and that must never run again.
     pub replaced: BTreeSet<ClusterId>,
+    /// The restored cluster, if the agent must now declare its server the only voter.
     pub adopt: Option<ClusterId>,
+    /// The report to gossip.
     pub report: HostReport,
     /// True if the latest backup is gossiped too, for the hosts that do not list the store.
     pub announces_backup: bool,
@@ -99,8 +116,9 @@ pub struct HostUpdate {
 pub struct Launcher {
     /// True from the server's start until `exec` ends or waits again.
     pub is_running: bool,
-    /// As in [`RecordedMember`].
+    /// A digest that identifies the host even after its agent has lost its state.
     pub host: Option<String>,
+    /// A digest of the paths of the data and log directories.
     pub paths: String,
     /// `None` if the stopped server has no readable data.
     pub server_id: Option<ServerId>,
@@ -109,14 +127,14 @@ pub struct Launcher {
     pub log_end: Option<LogEnd>,
     pub staged: Option<Staged>,
     pub error: Option<String>,
-    /// The order for which staging has failed with `error`.
+    /// The token of the order for which staging has failed, if `error` is about that.
     pub failed_order: Option<u64>,
     pub version: Option<(u32, u32)>,
     /// True if it stages a backup while the server runs.
     pub can_prepare: bool,
     /// True if it can upload the stopped server's data, and has not tried that yet.
     pub can_export: bool,
-    /// The room for a copy of the data. It is measured only on [`Instruction::is_urgent`].
+    /// The free space for a copy of the data. The launcher measures it only while [`Instruction::is_urgent`] is set.
     pub free_bytes: Option<u64>,
     pub shutdown: Option<Shutdown>,
 }
@@ -205,7 +223,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Returns a new token or id, which JSON represents exactly.
+    /// Returns a random token or id. It has only 32 bits, so that JSON numbers represent it exactly.
     pub(super) fn token(&mut self) -> u64 {
         self.rng.random::<u32>().into()
     }

@@ -7,7 +7,10 @@ use super::{
     schedule::Schedule,
     view::View,
 };
-use crate::disaster_recovery::{evidence::Job, record::Restoration};
+use crate::disaster_recovery::{
+    evidence::{Job, Question},
+    record::Restoration,
+};
 
 /// The downloaded, the intermediate and the restored copy.
 const RESTORER_COPIES: u64 = 3;
@@ -17,7 +20,9 @@ const MIB: u64 = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Preparation {
+    /// The id of the question to which all other fields refer.
     question: Option<u64>,
+    /// True once this host has started the backup or the staging.
     has_begun: bool,
     /// The last time at which the launcher was known to be staging.
     staging_at: Option<Instant>,
@@ -40,77 +45,109 @@ impl Preparation {
         schedule: &mut Schedule,
         view: &View<'_>,
     ) -> Option<Restoration> {
-        // Without a key, anyone could ask.
-        let is_trusted = !view.settings.deployment.keys.is_empty();
-        let question = if is_trusted {
-            view.peers
-                .values()
-                .find_map(|it| it.report.question.as_ref())
-        } else {
-            None
-        };
-        if self.question != question.map(|it| it.id) {
+        let question = open_question(view);
+        let id = question.map(|question| question.id);
+        if self.question != id {
             *self = Self {
-                question: question.map(|it| it.id),
+                question: id,
                 ..Self::default()
             };
         }
-        let (Some(question), None) = (question, &self.answer) else {
+
+        let question = question?;
+        if self.answer.is_some() {
             return None;
-        };
+        }
+
         let is_mine = question.node == view.me;
-        self.answer = match (&question.job, launcher) {
-            (Job::Backup, _) if is_mine => {
-                if !std::mem::replace(&mut self.has_begun, true) {
-                    schedule.request(BackupKind::Requested, view.now);
-                }
-                schedule.result().map(|result| result.clone().map(Some))
-            }
-            (Job::Backup, _) => None,
-            (Job::Stage { .. }, None)
-                if self
-                    .staging_at
-                    .is_some_and(|at| view.now < at + MAX_SILENCE) =>
-            {
+        match &question.job {
+            Job::Backup if is_mine => {
+                self.back_up(schedule, view.now);
                 None
             }
-            (Job::Stage { .. }, None) => Some(Err("its `exec` does not respond".to_owned())),
-            (Job::Stage { restoration, bytes }, Some(launcher)) => {
-                let needed = if is_mine {
-                    bytes.saturating_mul(RESTORER_COPIES)
-                } else {
-                    *bytes
-                };
-                let free = launcher.free_bytes?;
-                match &launcher.error {
-                    Some(error)
-                        if launcher
-                            .failed_order
-                            .is_none_or(|it| it == restoration.order) =>
-                    {
-                        Some(Err(error.clone()))
-                    }
-                    // Where no server runs, an attempt does no harm.
-                    _ if !self.has_begun && launcher.is_running && free < needed => {
-                        Some(Err(format!(
-                            "its data volume needs more free space: room for {} MiB of data, where it has {} MiB",
-                            needed.div_ceil(MIB),
-                            free / MIB
-                        )))
-                    }
-                    _ if is_mine
-                        && launcher
-                            .staged
-                            .as_ref()
-                            .is_none_or(|it| it.restoration != *restoration) =>
-                    {
-                        (self.has_begun, self.staging_at) = (true, Some(view.now));
-                        return Some(restoration.clone());
-                    }
-                    Some(_) | None => Some(Ok(None)),
-                }
+            Job::Backup => None,
+            Job::Stage { restoration, bytes } => {
+                self.stage(restoration, *bytes, is_mine, launcher, view.now)
             }
+        }
+    }
+
+    /// Requests one backup, and answers with its result once there is one.
+    fn back_up(&mut self, schedule: &mut Schedule, now: Instant) {
+        if !self.has_begun {
+            self.has_begun = true;
+            schedule.request(BackupKind::Requested, now);
+        }
+        if let Some(result) = schedule.result() {
+            self.answer = Some(result.clone().map(Some));
+        }
+    }
+
+    /// Answers whether this host is ready to restore a backup of `bytes`. The restorer must first stage it, so until its
+    /// launcher has done that, this returns what to stage.
+    fn stage(
+        &mut self,
+        restoration: &Restoration,
+        bytes: u64,
+        is_restorer: bool,
+        launcher: Option<&Launcher>,
+        now: Instant,
+    ) -> Option<Restoration> {
+        let Some(launcher) = launcher else {
+            let may_be_staging = self.staging_at.is_some_and(|at| now < at + MAX_SILENCE);
+            if !may_be_staging {
+                self.answer = Some(Err("its `exec` does not respond".to_owned()));
+            }
+            return None;
         };
+
+        // The launcher measures its free space only once it has been told that the matter is urgent.
+        let free = launcher.free_bytes?;
+
+        if let Some(error) = &launcher.error
+            && launcher
+                .failed_order
+                .is_none_or(|order| order == restoration.order)
+        {
+            self.answer = Some(Err(error.clone()));
+            return None;
+        }
+
+        // Where no server runs, an attempt does no harm.
+        let copies = if is_restorer { RESTORER_COPIES } else { 1 };
+        let needed = bytes.saturating_mul(copies);
+        if !self.has_begun && launcher.is_running && free < needed {
+            self.answer = Some(Err(format!(
+                "its data volume needs more free space: room for {} MiB of data, where it has {} \
+                 MiB",
+                needed.div_ceil(MIB),
+                free / MIB
+            )));
+            return None;
+        }
+
+        let is_staged = launcher
+            .staged
+            .as_ref()
+            .is_some_and(|staged| staged.restoration == *restoration);
+        if is_restorer && !is_staged {
+            self.has_begun = true;
+            self.staging_at = Some(now);
+            return Some(restoration.clone());
+        }
+
+        self.answer = Some(Ok(None));
         None
     }
+}
+
+/// Returns the question that the hosts answer: that of the agent with the lowest id, if several ask.
+fn open_question<'a>(view: &'a View<'_>) -> Option<&'a Question> {
+    // Without a key, anyone could ask.
+    if view.settings.deployment.keys.is_empty() {
+        return None;
+    }
+    view.peers
+        .values()
+        .find_map(|peer| peer.report.question.as_ref())
 }

@@ -15,7 +15,7 @@ use crate::{
     disaster_recovery::{
         evidence::{Census, Evidence},
         local::StoreAccess,
-        ownership::{Reader, Reading, StoreHead},
+        ownership::{Interpretation, Reader, StoreHead},
         record::{ClusterRecord, Encoding, imported_cluster},
         steps::RECORD_POLL_INTERVAL,
     },
@@ -39,9 +39,11 @@ pub(super) struct Records {
     number: u64,
     head: StoreHead,
     access: StoreAccess,
+    /// The other cluster to which the last read showed the store to belong.
     occupant: Option<ClusterId>,
-    pending: Option<(Operation, Occasion)>,
-    last: Option<Occasion>,
+    /// The operation that is under way, and the last one that has ended.
+    pending: Option<(Operation, OperationStart)>,
+    last: Option<OperationStart>,
     /// The duration of the last successful operation, and of the longest one since `known` was first read.
     latency: Duration,
     max_latency: Duration,
@@ -55,12 +57,13 @@ pub(super) struct Records {
 enum Operation {
     Read,
     Write,
+    /// A write that restores the known record after the store has lost it.
     Rewrite,
 }
 
 /// What the agent knew when a read began. News about either is a reason to read again.
 #[derive(Debug)]
-struct Occasion {
+struct OperationStart {
     at: Instant,
     tokens: BTreeSet<u64>,
     cluster_id: Option<ClusterId>,
@@ -124,9 +127,10 @@ impl Records {
 
     /// Returns the store's encoding, unless it is empty.
     pub(super) fn encoding(&self) -> Option<Encoding> {
-        self.known()
-            .map(|it| it.encoding.clone())
-            .or_else(|| Some(self.head.description()?.encoding))
+        match self.known() {
+            Some(record) => Some(record.encoding.clone()),
+            None => Some(self.head.description()?.encoding),
+        }
     }
 
     /// Returns true if other hosts may rely on this one's reads. It turns false early enough for them to read the record
@@ -137,27 +141,30 @@ impl Records {
         } else {
             view.is_voter()
         };
-        is_working
-            && self.access == StoreAccess::Read
-            && self
-                .last
-                .as_ref()
-                .is_some_and(|it| view.now < it.at + RECORD_POLL_INTERVAL + RETRY_INTERVAL)
+        let has_read_on_time = self
+            .last
+            .as_ref()
+            .is_some_and(|last| view.now < last.at + RECORD_POLL_INTERVAL + RETRY_INTERVAL);
+
+        is_working && self.access == StoreAccess::Read && has_read_on_time
     }
 
     /// Returns a voter that would gossip the successor of the known record.
     pub(super) fn watcher(&self, view: &View<'_>) -> Option<NodeId> {
-        let token = self
-            .token()
-            .filter(|_| self.access == StoreAccess::Read && !view.is_voter())?;
-        let mut peers = view
+        let token = self.token()?;
+        if self.access != StoreAccess::Read || view.is_voter() {
+            return None;
+        }
+
+        let mut others = view
             .responsive_peers()
             .filter(|(node, _)| **node != view.me);
-        peers
-            .find(|(_, it)| it.report.is_watching && it.report.token == Some(token))
-            .map(|(node, _)| *node)
+        let (node, _) =
+            others.find(|(_, peer)| peer.report.is_watching && peer.report.token == Some(token))?;
+        Some(*node)
     }
 
+    /// Returns true if the known record is saved in the state directory.
     pub(super) fn is_durable(&self) -> bool {
         self.copy.record == self.known && !self.copy.is_saving && self.copy.error.is_none()
     }
@@ -193,69 +200,84 @@ impl Records {
             .or(self.write_error.as_ref().map(|(_, error)| error))
     }
 
+    /// Returns the reason why the record cannot be read, written or saved, or is not the one that the others have.
     pub(super) fn error(&self, view: &View<'_>) -> Option<String> {
-        let unsaved = self.copy.error.as_ref();
-        let unsaved = unsaved
-            .map(|(_, error)| format!("cannot keep the store's record in --state-dir: {error}"));
-        let unshared = self.unshared_with(view).map(|peer| {
-            format!(
-                "the store lacks the record that {peer} has read: all hosts must share one store"
-            )
-        });
-        self.request_error().cloned().or(unsaved).or(unshared)
+        if let Some(error) = self.request_error() {
+            return Some(error.clone());
+        }
+        if let Some((_, error)) = &self.copy.error {
+            return Some(format!(
+                "cannot keep the store's record in --state-dir: {error}"
+            ));
+        }
+
+        let peer = self.unshared_with(view)?;
+        Some(format!(
+            "the store lacks the record that {peer} has read: all hosts must share one store"
+        ))
     }
 
     /// Returns the name of a peer that obeys a record, if this agent's store was empty even after that.
     pub(super) fn unshared_with<'a>(&self, view: &'a View<'_>) -> Option<&'a str> {
-        let (Some(last), None, None) = (&self.last, &self.known, self.occupant) else {
+        let last = self.last.as_ref()?;
+        if self.known.is_some() || self.occupant.is_some() {
             return None;
-        };
+        }
+
+        let was_gossiped_before_read = |token| last.tokens.contains(&token);
         let peer = view
             .peers
             .values()
-            .find(|it| it.report.token.is_some_and(|it| last.tokens.contains(&it)));
-        peer.map(|peer| peer.name.as_str())
+            .find(|peer| peer.report.token.is_some_and(was_gossiped_before_read))?;
+        Some(peer.name.as_str())
     }
 
     /// Returns the store's cluster, if this agent has another one.
     pub(super) fn conflict(&self, view: &View<'_>) -> Option<ClusterId> {
         // The successor of a cluster can be known from gossip before its record has been read.
-        let id = view.cluster_id().filter(|id| {
-            self.last
-                .as_ref()
-                .is_some_and(|it| it.cluster_id == Some(*id))
-        })?;
-        let is_other = |record: &&ClusterRecord| {
-            view.derived_id()
-                .into_iter()
-                .chain([id])
-                .all(|id| record.generation(id).is_none())
-        };
-        let recorded = self
-            .known()
-            .filter(is_other)
-            .map(|record| record.cluster_id);
+        let own = view.cluster_id()?;
+        let has_read_since = self
+            .last
+            .as_ref()
+            .is_some_and(|last| last.cluster_id == Some(own));
+        if !has_read_since || self.access != StoreAccess::Read {
+            return None;
+        }
+
         let other = self
             .occupant
-            .or(recorded)
-            .filter(|other| !view.abandoned().contains(other));
-        let other = other.filter(|_| !self.lacks_recovery(view));
-        if self.access == StoreAccess::Read {
-            other
-        } else {
-            None
+            .or_else(|| self.unrelated_cluster(own, view))?;
+
+        // This agent's cluster may take the place of one that an operator has given up, or a recovery has replaced.
+        if view.abandoned().contains(&other) || self.lacks_recovery(view) {
+            return None;
         }
+        Some(other)
+    }
+
+    /// Returns the known record's cluster, unless one of its generations is the cluster `own` or the local data's.
+    fn unrelated_cluster(&self, own: ClusterId, view: &View<'_>) -> Option<ClusterId> {
+        let record = self.known()?;
+        let is_recorded = |id| record.generation(id).is_some();
+        if is_recorded(own) || view.derived_id().is_some_and(is_recorded) {
+            return None;
+        }
+        Some(record.cluster_id)
     }
 
     /// Returns true if a recovery without the store has replaced the recorded cluster by this agent's.
     pub(super) fn lacks_recovery(&self, view: &View<'_>) -> bool {
-        let is_replaced = |(record, own): (&ClusterRecord, _)| {
-            record.generation(own).is_none()
-                && view.replaced().iter().any(|id| record.is_current(*id))
+        if self.occupant.is_some() || self.is_copy() {
+            return false;
+        }
+        let Some(record) = self.known() else {
+            return false;
         };
-        self.occupant.is_none()
-            && !self.is_copy()
-            && self.known().zip(view.cluster_id()).is_some_and(is_replaced)
+
+        let is_own_unrecorded = view
+            .cluster_id()
+            .is_some_and(|own| record.generation(own).is_none());
+        is_own_unrecorded && view.replaced().iter().any(|id| record.is_current(*id))
     }
 
     /// Checks that the store is the place for the backups of `cluster_id`, and that this host can encode them.
@@ -264,34 +286,45 @@ impl Records {
         cluster_id: ClusterId,
         view: &View<'_>,
     ) -> Result<(), String> {
+        if let Some(other) = self.conflict(view) {
+            return Err(describe_conflict(other));
+        }
+
         let is_own = match self.known() {
             Some(record) => record.is_current(cluster_id) && !self.is_copy(),
             // A store that cannot hold a record still gets backups.
             None => self.write_error.is_some(),
         };
-        match (self.conflict(view), &self.read_error) {
-            (Some(other), _) => Err(describe_conflict(other)),
-            // Backups go on while the records are unreadable, once they have shown the owner.
-            _ if is_own && self.occupant.is_none() && !self.head.names.is_empty() => {
-                encoding::for_upload(self.known(), view).map(drop)
-            }
-            (None, Some(error)) => Err(error.clone()),
-            (None, None) => Err("the store does not record this cluster yet: try again".to_owned()),
+
+        // Backups go on while the records are unreadable, once they have shown the owner.
+        let has_been_read = !self.head.names.is_empty();
+        if is_own && has_been_read && self.occupant.is_none() {
+            encoding::for_upload(self.known(), view)?;
+            return Ok(());
+        }
+
+        match &self.read_error {
+            Some(error) => Err(error.clone()),
+            None => Err("the store does not record this cluster yet: try again".to_owned()),
         }
     }
 
+    /// Returns true if the known record is fresh and not another cluster's, and no write has just failed.
     pub(super) fn can_write(&self, view: &View<'_>) -> bool {
+        let has_read_for_this_cluster = self
+            .last
+            .as_ref()
+            .is_some_and(|last| last.cluster_id == view.cluster_id());
+        let has_just_failed = self
+            .write_error
+            .as_ref()
+            .is_some_and(|(at, _)| view.now < *at + RETRY_INTERVAL);
+
         self.is_settled()
             && self.access == StoreAccess::Read
-            && self
-                .last
-                .as_ref()
-                .is_some_and(|last| last.cluster_id == view.cluster_id())
+            && has_read_for_this_cluster
             && self.conflict(view).is_none()
-            && self
-                .write_error
-                .as_ref()
-                .is_none_or(|(at, _)| view.now >= *at + RETRY_INTERVAL)
+            && !has_just_failed
     }
 
     /// Writes the successor of the known record. Requires [`Self::can_write`]. It has won if `token` is known afterwards.
@@ -312,30 +345,56 @@ impl Records {
         self.begin(Operation::Write, view);
     }
 
+    /// Saves the known record if it has changed, times out a slow read, and starts the next read when it is due.
     pub(super) fn poll(&mut self, state: &ControllerState, view: &View<'_>, out: &mut Outbox) {
-        let is_retry_due = self
-            .copy
-            .error
-            .as_ref()
-            .map(|(at, _)| view.now >= *at + RETRY_INTERVAL);
-        if !self.copy.is_saving && is_retry_due.unwrap_or(self.copy.record != self.known) {
-            (self.copy.record, self.copy.is_saving) = (self.known.clone(), true);
-            out.actions.push(Action::SaveRecord(self.known.clone()));
-        }
-        if let Some((operation, Occasion { at, .. })) = &self.pending {
-            if *operation == Operation::Read && view.now >= *at + PATIENCE + 2 * self.latency {
+        self.save_copy(view.now, out);
+
+        if let Some((operation, start)) = &self.pending {
+            let is_late = view.now >= start.at + PATIENCE + 2 * self.latency;
+            if *operation == Operation::Read && is_late {
                 let late =
                     "the store has not responded yet: check that this host can reach the store";
-                self.fail(
-                    self.read_error.clone().unwrap_or_else(|| late.to_owned()),
-                    view.now,
-                );
+                let error = self.read_error.clone().unwrap_or_else(|| late.to_owned());
+                self.fail(error, view.now);
             }
             return;
         }
+
         // A write that is still needed has been repeated by now.
-        self.write_error
-            .take_if(|(at, _)| view.now > *at + RECORD_POLL_INTERVAL);
+        let is_write_error_stale = self
+            .write_error
+            .as_ref()
+            .is_some_and(|(at, _)| view.now > *at + RECORD_POLL_INTERVAL);
+        if is_write_error_stale {
+            self.write_error = None;
+        }
+
+        if self.is_read_wanted || self.is_read_due(state, view) {
+            self.is_read_wanted = false;
+            out.actions.push(Action::ReadRecord);
+            self.begin(Operation::Read, view);
+        }
+    }
+
+    /// Saves the known record in the state directory if the copy there differs, or retries after an error.
+    fn save_copy(&mut self, now: Instant, out: &mut Outbox) {
+        let is_due = match &self.copy.error {
+            Some((failed_at, _)) => now >= *failed_at + RETRY_INTERVAL,
+            None => self.copy.record != self.known,
+        };
+        if is_due && !self.copy.is_saving {
+            self.copy.record.clone_from(&self.known);
+            self.copy.is_saving = true;
+            out.actions.push(Action::SaveRecord(self.known.clone()));
+        }
+    }
+
+    /// Returns true if the poll interval has passed, or gossip suggests that the record has changed since the last read.
+    fn is_read_due(&self, state: &ControllerState, view: &View<'_>) -> bool {
+        let Some(last) = &self.last else {
+            return true;
+        };
+
         let is_urgent =
             state.hold.is_some() || self.access != StoreAccess::Read || view.cluster_id().is_none();
         let interval = if is_urgent {
@@ -343,89 +402,122 @@ impl Records {
         } else {
             RECORD_POLL_INTERVAL
         };
-        let is_due = self.last.as_ref().is_none_or(|last| {
-            let is_news =
-                |token: &u64| !last.tokens.contains(token) && Some(*token) != self.token();
-            state.watcher.is_none() && view.now >= last.at + interval
-                || last.cluster_id != view.cluster_id()
-                || view.tokens().iter().any(is_news)
-        });
-        if std::mem::take(&mut self.is_read_wanted) || is_due {
-            out.actions.push(Action::ReadRecord);
-            self.begin(Operation::Read, view);
-        }
+        let is_poll_due = state.watcher.is_none() && view.now >= last.at + interval;
+
+        let is_new_token =
+            |token: &u64| !last.tokens.contains(token) && Some(*token) != self.token();
+        is_poll_due
+            || last.cluster_id != view.cluster_id()
+            || view.tokens().iter().any(is_new_token)
     }
 
     fn begin(&mut self, operation: Operation, view: &View<'_>) {
-        self.pending = Some((
-            operation,
-            Occasion {
-                at: view.now,
-                tokens: view.tokens(),
-                cluster_id: view.cluster_id(),
-            },
-        ));
+        let start = OperationStart {
+            at: view.now,
+            tokens: view.tokens(),
+            cluster_id: view.cluster_id(),
+        };
+        self.pending = Some((operation, start));
     }
 
     pub(super) fn handle_saved(&mut self, result: Result<(), String>, now: Instant) {
-        (self.copy.is_saving, self.copy.error) = (false, result.err().map(|error| (now, error)));
+        self.copy.is_saving = false;
+        self.copy.error = result.err().map(|error| (now, error));
     }
 
+    /// Takes what the pending read or write has found in the store.
     pub(super) fn handle_head(
         &mut self,
         head: Result<StoreHead, String>,
         view: &View<'_>,
         out: &mut Outbox,
     ) {
-        let Some((operation, occasion)) = self.pending.take() else {
+        let Some((operation, start)) = self.pending.take() else {
             return;
         };
-        let took = view.now - occasion.at;
-        (self.last, self.max_latency) = (Some(occasion), self.max_latency.max(took));
-        if operation == Operation::Write {
-            self.write_error = head.as_ref().err().map(|error| (view.now, error.clone()));
-        }
-        self.head = match head {
-            Ok(head) => head,
+        let took = view.now - start.at;
+        self.last = Some(start);
+        self.max_latency = self.max_latency.max(took);
+
+        match head {
+            Ok(head) => {
+                if operation == Operation::Write {
+                    self.write_error = None;
+                }
+                self.head = head;
+                self.latency = took;
+                self.follow_head(operation, view, out);
+            }
             // The record may have been written although the response was lost.
-            Err(_) if operation == Operation::Write => return self.read_again(),
-            Err(error) => return self.fail(error, view.now),
-        };
-        self.latency = took;
+            Err(error) if operation == Operation::Write => {
+                self.write_error = Some((view.now, error));
+                self.read_again();
+            }
+            Err(error) => self.fail(error, view.now),
+        }
+    }
+
+    /// Decides which record counts after `operation` has read the store, and restores the known one if that was lost.
+    fn follow_head(&mut self, operation: Operation, view: &View<'_>, out: &mut Outbox) {
+        let server = view.bootstrap.server.as_ref();
         let reader = Reader {
             known: self.known.as_ref(),
             number: self.number,
             cluster_id: view.cluster_id(),
-            is_blank: view
-                .bootstrap
-                .server
-                .as_ref()
-                .is_some_and(|server| !server.report.has_state),
+            is_blank: server.is_some_and(|server| !server.report.has_state),
             tokens: view.tokens(),
         };
-        let (number, record, occupant) = match (reader.interpret(&self.head), self.known.clone()) {
-            (Reading::Rewrite, _) if operation == Operation::Rewrite => {
-                return self.fail(
-                    "the store has lost a record that was just written".to_owned(),
-                    view.now,
-                );
+
+        match reader.interpret(&self.head) {
+            Interpretation::Empty => self.accept(None, 0, None, view.now),
+            Interpretation::Obey(number, record) => {
+                self.accept(Some(record), number, None, view.now)
             }
-            (Reading::Rewrite, Some(mut known)) => {
-                if self.head.description().is_none() && !known.names(&self.head.names) {
-                    known.encoding = encoding::after_move(&known.encoding, view);
-                }
-                self.write(known, out.token(), view, out);
-                return self.begin(Operation::Rewrite, view);
+            Interpretation::Occupied(other) => {
+                self.accept(self.known.clone(), 0, Some(other), view.now)
             }
-            (Reading::Empty | Reading::Rewrite, _) => (0, None, None),
-            (Reading::Record(number, record), _) => (number, Some(record), None),
-            (Reading::Occupied(other), known) => (0, known, Some(other)),
-        };
-        if record != self.known {
-            (self.known, self.since, self.max_latency) = (record, view.now, took);
+            Interpretation::Rewrite if operation == Operation::Rewrite => {
+                let error = "the store has lost a record that was just written";
+                self.fail(error.to_owned(), view.now);
+            }
+            Interpretation::Rewrite => match self.known.clone() {
+                Some(known) => self.rewrite(known, view, out),
+                None => self.accept(None, 0, None, view.now),
+            },
         }
-        (self.number, self.occupant, self.access, self.read_error) =
-            (number, occupant, StoreAccess::Read, None);
+    }
+
+    /// Concludes a successful read: `record`, under `number`, is the known one from now on.
+    fn accept(
+        &mut self,
+        record: Option<ClusterRecord>,
+        number: u64,
+        occupant: Option<ClusterId>,
+        now: Instant,
+    ) {
+        if record != self.known {
+            self.known = record;
+            self.since = now;
+            self.max_latency = self.latency;
+        }
+
+        self.number = number;
+        self.occupant = occupant;
+        self.access = StoreAccess::Read;
+        self.read_error = None;
+    }
+
+    /// Writes the known record to a store that lacks it.
+    fn rewrite(&mut self, mut known: ClusterRecord, view: &View<'_>, out: &mut Outbox) {
+        let has_moved_to_empty_store =
+            self.head.description().is_none() && !known.names(&self.head.names);
+        if has_moved_to_empty_store {
+            known.encoding = encoding::after_move(&known.encoding, view);
+        }
+
+        // The operation is marked as a rewrite, so that a store which loses the record again causes no endless loop.
+        self.write(known, out.token(), view, out);
+        self.begin(Operation::Rewrite, view);
     }
 
     fn fail(&mut self, error: String, now: Instant) {
@@ -444,11 +536,20 @@ impl Records {
             encoding: encoding::next(None, view),
             ..ClusterRecord::new(imported_cluster())
         });
-        let is_current = view.cluster_id().is_some_and(|id| record.is_current(id));
+
+        let is_own_cluster = view.cluster_id().is_some_and(|id| record.is_current(id));
+        let voters = if is_own_cluster {
+            view.voters()
+        } else {
+            Vec::new()
+        };
         let heard = view
             .membership
             .active()
-            .filter(|member| member.last_heard > Some(self.since));
+            .filter(|member| member.last_heard.is_some_and(|at| at > self.since))
+            .map(|member| member.id)
+            .collect();
+
         Evidence {
             unmanaged: view.unmanaged_majority(&record),
             record,
@@ -458,13 +559,9 @@ impl Records {
             record_age: self.age(view.now).saturating_sub(self.slack()),
             me: view.me,
             peers: view.peers.clone(),
-            heard: heard.map(|member| member.id).collect(),
+            heard,
             contacts: view.membership.members.keys().copied().collect(),
-            voters: if is_current {
-                view.voters()
-            } else {
-                Vec::new()
-            },
+            voters,
             backups: Vec::new(),
             census: Census {
                 remains: BTreeMap::new(),

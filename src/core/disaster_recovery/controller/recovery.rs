@@ -12,7 +12,7 @@ use super::{
 use crate::disaster_recovery::{
     evidence::{Evidence, Peer},
     local::{Staged, StoreAccess},
-    record::Restoration,
+    record::{ClusterRecord, Restoration},
     steps::{ORDER_LIFETIME, RECORD_POLL_INTERVAL, RENEWAL_INTERVAL, Step},
 };
 
@@ -23,11 +23,19 @@ pub(super) struct Recovery {
     /// The record to which all other fields refer.
     token: Option<u64>,
     survey: Option<Survey>,
-    /// What the last survey began with, since when that has not changed, and when to repeat it anyway.
-    last: Option<(Reports, Instant, Instant)>,
+    last_survey: Option<LastSurvey>,
     /// The number under which the store last had the record, and since when. A renewal writes it again.
     lease: Option<(u64, Instant)>,
     progress: Progress,
+}
+
+#[derive(Debug)]
+struct LastSurvey {
+    /// What the survey began with, and since when that has not changed.
+    reports: Reports,
+    unchanged_since: Instant,
+    /// The time at which it is repeated even so.
+    repeat_at: Instant,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,25 +59,21 @@ impl Recovery {
     }
 
     pub(super) fn handle_survey(&mut self, id: u64, findings: &Findings) {
-        self.survey
-            .iter_mut()
-            .for_each(|survey| survey.handle(id, findings));
+        if let Some(survey) = &mut self.survey {
+            survey.handle(id, findings);
+        }
     }
 
+    /// While a recovery is needed or has begun, surveys the hosts and the cloud, and takes the step that follows.
     pub(super) fn poll(
         &mut self,
         launcher: Option<&Launcher>,
-        (records, members): (&mut Records, &mut MemberRecorder),
+        records: &mut Records,
+        members: &mut MemberRecorder,
         view: &View<'_>,
         out: &mut Outbox,
     ) {
-        let may_act = records
-            .known()
-            .is_some_and(|it| it.order.is_some() || view.settings.auto_recover)
-            && records.conflict(view).is_none();
-        let evidence = may_act
-            .then(|| records.evidence(view))
-            .filter(Evidence::may_need_recovery);
+        let evidence = evidence_of_need(records, view);
         if evidence.is_none() || self.token != records.token() {
             *self = Self {
                 token: records.token(),
@@ -77,40 +81,43 @@ impl Recovery {
             };
         }
         let Some(evidence) = evidence else { return };
-        let lease = self.lease.filter(|(number, _)| *number == records.number());
-        let (_, renewed_at) = *self
-            .lease
-            .insert(lease.unwrap_or((records.number(), view.now)));
+        let renewed_at = self.track_lease(records.number(), view.now);
+
         // This agent's own report follows a new record within a second.
         let is_reported = view
             .peers
             .get(&view.me)
             .is_some_and(|me| me.report.token == self.token);
-        if records.access() != StoreAccess::Read
-            || !is_reported && evidence.record_age < RETRY_INTERVAL
-        {
+        let awaits_own_report = !is_reported && evidence.record_age < RETRY_INTERVAL;
+        if records.access() != StoreAccess::Read || awaits_own_report {
             self.survey = None;
             return;
         }
         if !records.can_write(view) {
             return;
         }
+
         if evidence.is_refuted() {
             tracing::warn!("cancelling the recovery, because a majority of the voters is back");
-            return records.write(evidence.record.with_order(None), out.token(), view, out);
+            records.write(evidence.record.with_order(None), out.token(), view, out);
+            return;
         }
-        let staged = launcher.and_then(|it| it.staged.clone());
-        if let Some(mut result) = self.survey.as_ref().and_then(Survey::result) {
-            // The ports may have opened since the survey began.
-            if let Ok(surveyed) = &mut result {
-                surveyed.unmanaged.clone_from(&evidence.unmanaged);
-            }
-            let (surveyed, step) = match &result {
-                Ok(surveyed) => (surveyed, surveyed.next_step(staged.as_ref())),
-                Err(error) => (&evidence, Step::Wait(error.clone())),
+
+        // Act on a survey that has ended.
+        let staged = launcher.and_then(|launcher| launcher.staged.clone());
+        if let Some(result) = self.survey.as_ref().and_then(Survey::result) {
+            let (surveyed, step) = match result {
+                Ok(mut surveyed) => {
+                    // The ports may have opened since the survey began.
+                    surveyed.unmanaged.clone_from(&evidence.unmanaged);
+                    let step = surveyed.next_step(staged.as_ref());
+                    (surveyed, step)
+                }
+                Err(error) => (evidence.clone(), Step::Wait(error)),
             };
+
             let idle = view.now - renewed_at;
-            let Some(progress) = take_step(step, surveyed, idle, (records, members), view, out)
+            let Some(progress) = take_step(step, &surveyed, idle, records, members, view, out)
             else {
                 return;
             };
@@ -119,56 +126,102 @@ impl Recovery {
             {
                 tracing::info!(reason, "the recovery is waiting");
             }
-            (self.survey, self.progress) = (None, progress);
+            self.survey = None;
+            self.progress = progress;
         }
-        let peers = view.peers.values().cloned().collect();
-        let reports = Reports { peers, staged };
-        if self.survey.is_none() && records.is_settled() && self.is_survey_due(reports, view.now) {
-            self.survey = Some(Survey::begin(evidence, out));
+
+        if self.survey.is_none() && records.is_settled() {
+            let peers = view.peers.values().cloned().collect();
+            self.begin_survey_if_due(Reports { peers, staged }, evidence, view.now, out);
         }
     }
 
-    /// Returns true if the reports have changed, or if it is time to ask the cloud again. That gets rarer as a wait lasts.
-    fn is_survey_due(&mut self, reports: Reports, now: Instant) -> bool {
-        let since = match &self.last {
-            Some((known, _, due)) if *known == reports && now < *due => return false,
-            Some((known, since, _)) if *known == reports => *since,
-            Some(_) | None => now,
-        };
-        self.last = Some((
+    /// Returns the time since which the store has had the record under `number`, which is that of the last renewal.
+    fn track_lease(&mut self, number: u64, now: Instant) -> Instant {
+        if let Some((known_number, since)) = self.lease
+            && known_number == number
+        {
+            return since;
+        }
+
+        self.lease = Some((number, now));
+        now
+    }
+
+    /// Begins a survey if the reports have changed, or if it is time to ask the cloud again. That gets rarer as a wait lasts.
+    fn begin_survey_if_due(
+        &mut self,
+        reports: Reports,
+        evidence: Evidence,
+        now: Instant,
+        out: &mut Outbox,
+    ) {
+        let mut unchanged_since = now;
+        if let Some(last) = &self.last_survey
+            && last.reports == reports
+        {
+            if now < last.repeat_at {
+                return;
+            }
+            unchanged_since = last.unchanged_since;
+        }
+
+        let waited = now - unchanged_since;
+        let interval = (waited / 8).clamp(MIN_INTERVAL, RECORD_POLL_INTERVAL);
+        self.last_survey = Some(LastSurvey {
             reports,
-            since,
-            now + ((now - since) / 8).clamp(MIN_INTERVAL, RECORD_POLL_INTERVAL),
-        ));
-        true
+            unchanged_since,
+            repeat_at: now + interval,
+        });
+        self.survey = Some(Survey::begin(evidence, out));
     }
 }
 
+/// Returns the evidence if a recovery has begun, or if an automatic one is allowed and may be needed.
+fn evidence_of_need(records: &Records, view: &View<'_>) -> Option<Evidence> {
+    let may_recover = records.known()?.order.is_some() || view.settings.auto_recover;
+    if !may_recover || records.conflict(view).is_some() {
+        return None;
+    }
+
+    let evidence = records.evidence(view);
+    evidence.may_need_recovery().then_some(evidence)
+}
+
+/// Carries out `step`, and renews the order or gives it up when that is due.
+///
 /// Returns `None` if the step must be tried again with the same evidence. `idle` is the time since the last renewal.
 fn take_step(
     step: Step,
     evidence: &Evidence,
     idle: Duration,
-    (records, members): (&mut Records, &mut MemberRecorder),
+    records: &mut Records,
+    members: &mut MemberRecorder,
     view: &View<'_>,
     out: &mut Outbox,
 ) -> Option<Progress> {
-    let (mut progress, me) = (Progress::default(), evidence.peers.get(&view.me));
-    let mut is_working = true;
+    let me = evidence.peers.get(&view.me);
+    let mut progress = Progress::default();
+    let mut is_working = false;
     match step {
         Step::Idle => return Some(progress),
-        Step::Wait(why) => (progress.waiting, is_working) = (Some(why), false),
-        Step::Proxy(why) => progress.waiting = Some(why),
+        Step::Wait(why) => progress.waiting = Some(why),
+        Step::Proxy(why) => {
+            progress.waiting = Some(why);
+            is_working = true;
+        }
         Step::Export => {
-            (progress.waiting, progress.wants_export) = (me.map(Peer::describe_export), true)
+            progress.waiting = me.map(Peer::describe_export);
+            progress.wants_export = true;
+            is_working = true;
         }
         Step::Stage(restoration) => {
-            (progress.waiting, progress.restoration) =
-                (me.map(Peer::describe_progress), Some(restoration));
+            progress.waiting = me.map(Peer::describe_progress);
+            progress.restoration = Some(restoration);
             is_working = me.is_some_and(|me| me.report.error.is_none());
         }
         Step::Close(_) if view.is_in_maintenance => {
-            (progress.waiting, is_working) = (Some("maintenance mode is on".to_owned()), false);
+            progress.waiting = Some("maintenance mode is on".to_owned());
         }
         Step::Close(record) => {
             tracing::warn!(
@@ -177,32 +230,42 @@ fn take_step(
             records.write(record, out.token(), view, out);
             return Some(progress);
         }
-        Step::End(mut record) => {
-            if let Some((_, reason)) = &record.given_up {
-                tracing::warn!(reason, "cancelling the recovery, which cannot go on");
-            } else if !members.add_volumes(&mut record.members, view.now, out) {
-                return None;
-            }
-            records.write(record, out.token(), view, out);
-            return Some(progress);
-        }
+        Step::End(record) => return end_recovery(record, records, members, view, out),
     }
+
+    // The order is a lease. A host that works on it renews it by writing the same record again.
     if is_working && idle >= RENEWAL_INTERVAL {
         records.write(evidence.record.clone(), evidence.record.token, view, out);
-    } else if idle >= ORDER_LIFETIME + records.slack()
-        && let Some(record) = progress
-            .waiting
-            .as_ref()
-            .and_then(|why| evidence.give_up(why))
+        return Some(progress);
+    }
+
+    let has_lapsed = idle >= ORDER_LIFETIME + records.slack();
+    if has_lapsed
+        && let Some(why) = &progress.waiting
+        && let Some(record) = evidence.give_up(why)
     {
-        return take_step(
-            Step::End(record),
-            evidence,
-            idle,
-            (records, members),
-            view,
-            out,
-        );
+        return end_recovery(record, records, members, view, out);
     }
     Some(progress)
+}
+
+/// Writes the record that commits or cancels the recovery. Returns `None` while the members' volumes are looked up.
+fn end_recovery(
+    mut record: ClusterRecord,
+    records: &mut Records,
+    members: &mut MemberRecorder,
+    view: &View<'_>,
+    out: &mut Outbox,
+) -> Option<Progress> {
+    if let Some((_, reason)) = &record.given_up {
+        tracing::warn!(reason, "cancelling the recovery, which cannot go on");
+    } else {
+        let has_volumes = members.add_volumes(&mut record.members, view.now, out);
+        if !has_volumes {
+            return None;
+        }
+    }
+
+    records.write(record, out.token(), view, out);
+    Some(Progress::default())
 }

@@ -1,7 +1,10 @@
 //! Decides when the running server is backed up: on schedule, on request, and continually while the last voter waits for its
 //! termination. While one host takes a backup, the others wait.
 
-use std::time::{Duration, Instant};
+use std::{
+    ops::Range,
+    time::{Duration, Instant},
+};
 
 use super::{
     messages::{Action, BackupKind, ControllerState, Outbox},
@@ -56,8 +59,8 @@ pub(super) struct Schedule {
     leaving_at: Option<Instant>,
     /// The last time at which the agent knew whether its server is up.
     known_at: Instant,
-    /// The first and the last time at which the latest backup of any host was seen running.
-    busy: (Instant, Instant),
+    /// From the first to the last time at which the latest backup of any host was seen running.
+    busy: Range<Instant>,
     is_busy: bool,
     /// True if that backup was this host's.
     was_own: bool,
@@ -79,7 +82,7 @@ impl Schedule {
             error: None,
             leaving_at: None,
             known_at: now,
-            busy: (now, now),
+            busy: now..now,
             is_busy: false,
             was_own: false,
         }
@@ -108,10 +111,11 @@ impl Schedule {
 
     /// Asks for a backup that begins after this call.
     pub(super) fn request(&mut self, kind: BackupKind, now: Instant) {
-        self.requested = self
-            .requested
-            .filter(|(it, _)| *it == BackupKind::Requested)
-            .or(Some((kind, now)));
+        // A request that is still waiting keeps its kind and its time.
+        let is_request_waiting = matches!(self.requested, Some((BackupKind::Requested, _)));
+        if !is_request_waiting {
+            self.requested = Some((kind, now));
+        }
         self.result = None;
     }
 
@@ -128,6 +132,7 @@ impl Schedule {
         self.reviewed_at.is_some()
     }
 
+    /// Begins a backup that is requested or due, and has the backups listed when the last review is out of date.
     pub(super) fn poll(
         &mut self,
         records: &Records,
@@ -135,48 +140,20 @@ impl Schedule {
         view: &View<'_>,
         out: &mut Outbox,
     ) {
-        if view
+        let is_server_state_known = view
             .server
             .as_ref()
-            .is_some_and(|server| server.is_up || server.is_down)
-        {
+            .is_some_and(|server| server.is_up || server.is_down);
+        if is_server_state_known {
             self.known_at = view.now;
         }
         self.observe_backups(view);
-        // A refusal need not wait.
-        let may_begin =
-            |kind| !view.is_serving() || self.turn(kind, view).is_some_and(|at| at <= view.now);
-        if self.running.is_none()
-            && self
-                .requested
-                .map_or(self.is_due, |(kind, _)| may_begin(kind))
-        {
+
+        if self.should_begin_backup(view) {
             self.begin_backup(records, view, out);
         }
-        let is_first = self
-            .latest
-            .as_ref()
-            .is_some_and(|(_, backup)| backup.is_none())
-            && view.now - self.covered_at < CHECK_INTERVAL;
-        // The local server then waits for another host's backup.
-        let is_awaited = state.hold == Some(Hold::Replaced);
-        let pause = self.interval(view).min(if is_first || is_awaited {
-            FIRST_CHECK_INTERVAL
-        } else {
-            CHECK_INTERVAL
-        });
-        let is_stale = |at| {
-            state.watcher.is_none() && view.now >= at + pause
-                || self
-                    .due_at(view)
-                    .is_some_and(|due| at < due && due <= view.now)
-                || self.watched_cluster(view) != self.latest.as_ref().map(|(id, _)| *id)
-        };
-        if !self.is_reviewing
-            && self
-                .reviewed_at
-                .is_none_or(|at| self.running.is_none() && is_stale(at))
-        {
+
+        if !self.is_reviewing && self.is_review_due(state, view) {
             self.is_reviewing = true;
             out.actions.push(Action::Review {
                 with_version: view.is_serving(),
@@ -184,86 +161,160 @@ impl Schedule {
         }
     }
 
-    fn observe_backups(&mut self, view: &View<'_>) {
-        let is_voter = |node| {
-            view.bootstrap
-                .cluster
-                .as_ref()
-                .is_some_and(|it| it.has_voter(node))
-        };
-        let mut others = view
-            .peers
-            .iter()
-            .filter(|(node, _)| **node != view.me && is_voter(**node));
-        let is_busy = self.running.is_some() || others.any(|(_, peer)| peer.report.is_backing_up);
-        if is_busy {
-            self.busy = (if self.is_busy { self.busy.0 } else { view.now }, view.now);
-            self.was_own = self.running.is_some();
-            self.is_due = false;
+    fn should_begin_backup(&self, view: &View<'_>) -> bool {
+        if self.running.is_some() {
+            return false;
         }
-        self.is_busy = is_busy;
+        let Some((kind, _)) = self.requested else {
+            return self.is_due;
+        };
+
+        // A request to a server that is not serving is refused, which need not wait for this host's turn.
+        !view.is_serving() || self.turn(kind, view).is_some_and(|at| at <= view.now)
+    }
+
+    /// Returns true if the last review is old, or if a backup has become due or the cluster has changed since.
+    fn is_review_due(&self, state: &ControllerState, view: &View<'_>) -> bool {
+        let Some(reviewed_at) = self.reviewed_at else {
+            return true;
+        };
+        if self.running.is_some() {
+            return false;
+        }
+
+        let has_no_backup = matches!(self.latest, Some((_, None)));
+        let expects_first_backup = has_no_backup && view.now - self.covered_at < CHECK_INTERVAL;
+        // The local server then waits for another host's backup.
+        let is_backup_awaited = state.hold == Some(Hold::Replaced);
+        let check_interval = if expects_first_backup || is_backup_awaited {
+            FIRST_CHECK_INTERVAL
+        } else {
+            CHECK_INTERVAL
+        };
+        let pause = check_interval.min(self.interval(view));
+        let is_old = state.watcher.is_none() && view.now >= reviewed_at + pause;
+
+        let has_become_due = self
+            .due_at(view)
+            .is_some_and(|due| reviewed_at < due && due <= view.now);
+        let reviewed_cluster = self.latest.as_ref().map(|(id, _)| *id);
+        is_old || has_become_due || self.watched_cluster(view) != reviewed_cluster
+    }
+
+    /// Tracks the period in which this host or another voter is taking a backup.
+    fn observe_backups(&mut self, view: &View<'_>) {
+        let cluster = view.bootstrap.cluster.as_ref();
+        let is_other_voter_busy = view.peers.iter().any(|(&node, peer)| {
+            let is_voter = cluster.is_some_and(|cluster| cluster.has_voter(node));
+            node != view.me && is_voter && peer.report.is_backing_up
+        });
+
+        let was_busy = self.is_busy;
+        self.is_busy = self.running.is_some() || is_other_voter_busy;
+        if !self.is_busy {
+            return;
+        }
+
+        if !was_busy {
+            self.busy.start = view.now;
+        }
+        self.busy.end = view.now;
+        self.was_own = self.running.is_some();
+        self.is_due = false;
     }
 
     /// Returns the earliest time at which a backup of this kind overlaps no other; `None` while one is running.
     ///
     /// Requests go first. A host whose last backup failed goes last, because its attempts would otherwise keep out the others.
     fn turn(&self, kind: BackupKind, view: &View<'_>) -> Option<Instant> {
+        let is_retry = kind == BackupKind::Scheduled && self.error.is_some();
         let round = match kind {
             // A server that is stopping cannot wait.
             BackupKind::Final => return Some(view.now),
             BackupKind::Requested => 0,
-            BackupKind::Scheduled => 1 + u32::from(self.error.is_some()),
+            BackupKind::Scheduled if is_retry => 2,
+            BackupKind::Scheduled => 1,
         };
-        let (voters, (begin, end)) = (u32::try_from(view.voters().len()).ok()?, self.busy);
-        let place = round * voters + view.rank().unwrap_or(0);
-
-        let mut stagger = STAGGER.min(end - begin);
-        if kind == BackupKind::Scheduled && self.error.is_some() && !self.was_own {
-            stagger = stagger.max(MIN_RETRY_STAGGER);
+        if self.is_busy {
+            return None;
         }
-        (!self.is_busy).then(|| end + stagger * place)
+
+        // Each round has a slot for every voter, counted from the end of the last backup.
+        let voters = u32::try_from(view.voters().len()).ok()?;
+        let slot = round * voters + view.rank().unwrap_or(0);
+
+        let mut slot_length = STAGGER.min(self.busy.end - self.busy.start);
+        if is_retry && !self.was_own {
+            slot_length = slot_length.max(MIN_RETRY_STAGGER);
+        }
+        Some(self.busy.end + slot_length * slot)
     }
 
+    /// Starts the backup if the server and the store allow it. Otherwise a request is refused, or waits for a while.
     fn begin_backup(&mut self, records: &Records, view: &View<'_>, out: &mut Outbox) {
-        let serving = match view.bootstrap.decision.group() {
-            Some(group) if view.is_serving() => Ok(group.cluster_id),
-            _ if self.known_at < view.now => {
-                Err("the agent cannot query the local server: `chronik-agent status` says why")
-            }
-            Some(_) | None => {
-                Err("the local server is not a voter with a leader: run the command on one that is")
+        let cluster_id = match self.served_cluster(view) {
+            Ok(cluster_id) => cluster_id,
+            Err(why) => {
+                self.refuse_request(why.to_owned(), out);
+                return;
             }
         };
-        let may_pass = serving.is_ok() && records.conflict(view).is_none();
-        let allowed = serving
-            .map_err(str::to_owned)
-            .and_then(|id| records.check_upload(id, view).map(|()| id));
-        match (allowed, self.requested) {
-            (Ok(cluster_id), requested) => {
-                let kind = requested.map_or(BackupKind::Scheduled, |(kind, _)| kind);
-                (self.running, self.requested, self.is_due) = (Some(kind), None, false);
-                out.actions.push(Action::BackUp(cluster_id, kind));
+
+        if let Err(why) = records.check_upload(cluster_id, view) {
+            // The store may be about to record a new cluster, unless it belongs to another.
+            let has_waited = self
+                .requested
+                .is_some_and(|(_, since)| view.now >= since + REQUEST_PATIENCE);
+            if has_waited || records.conflict(view).is_some() {
+                self.refuse_request(why, out);
             }
-            (Err(why), Some((_, since))) if !may_pass || view.now >= since + REQUEST_PATIENCE => {
-                (self.requested, self.result) = (None, Some(Err(why.clone())));
-                out.actions.push(Action::RefuseBackup(why));
-            }
-            (Err(_), _) => {}
+            return;
         }
+
+        let kind = self
+            .requested
+            .map_or(BackupKind::Scheduled, |(kind, _)| kind);
+        self.running = Some(kind);
+        self.requested = None;
+        self.is_due = false;
+        out.actions.push(Action::BackUp(cluster_id, kind));
+    }
+
+    /// Returns the cluster that the local server is serving, or the reason why that server cannot be backed up.
+    fn served_cluster(&self, view: &View<'_>) -> Result<ClusterId, &'static str> {
+        if let Some(group) = view.bootstrap.decision.group()
+            && view.is_serving()
+        {
+            return Ok(group.cluster_id);
+        }
+
+        if self.known_at < view.now {
+            Err("the agent cannot query the local server: `chronik-agent status` says why")
+        } else {
+            Err("the local server is not a voter with a leader: run the command on one that is")
+        }
+    }
+
+    /// Refuses the waiting request, if there is one.
+    fn refuse_request(&mut self, why: String, out: &mut Outbox) {
+        if self.requested.is_none() {
+            return;
+        }
+
+        self.requested = None;
+        self.result = Some(Err(why.clone()));
+        out.actions.push(Action::RefuseBackup(why));
     }
 
     /// Returns the cluster whose backups this agent answers for. A voter that it cannot query may still be accepting writes.
     fn watched_cluster(&self, view: &View<'_>) -> Option<ClusterId> {
-        let may_serve =
-            view.is_serving() || view.is_voter() && view.now > self.known_at + CHECK_INTERVAL;
-        if may_serve {
-            view.bootstrap
-                .decision
-                .group()
-                .map(|group| group.cluster_id)
-        } else {
-            None
+        let is_unchecked_voter = view.is_voter() && view.now > self.known_at + CHECK_INTERVAL;
+        if !view.is_serving() && !is_unchecked_voter {
+            return None;
         }
+
+        let group = view.bootstrap.decision.group()?;
+        Some(group.cluster_id)
     }
 
     fn interval(&self, view: &View<'_>) -> Duration {
@@ -280,12 +331,13 @@ impl Schedule {
 
     /// Returns the time at which this agent should take the next backup.
     fn due_at(&self, view: &View<'_>) -> Option<Instant> {
-        let interval = self
-            .latest
-            .as_ref()?
-            .1
-            .as_ref()
-            .map_or(Duration::ZERO, |_| self.interval(view));
+        // A cluster's first backup is due at once.
+        let (_, latest_id) = self.latest.as_ref()?;
+        let interval = match latest_id {
+            Some(_) => self.interval(view),
+            None => Duration::ZERO,
+        };
+
         let due = self.covered_at + interval + TAKEOVER_DELAY * view.rank()?;
         Some(due.max(self.turn(BackupKind::Scheduled, view)?))
     }
@@ -301,41 +353,61 @@ impl Schedule {
         if let Some(backups) = backups {
             self.backups = backups;
         }
-        let (cluster_id, has_just_tried) = (
-            self.watched_cluster(view),
-            std::mem::take(&mut self.has_just_tried),
-        );
+        let has_just_tried = std::mem::take(&mut self.has_just_tried);
+
+        let cluster_id = self.watched_cluster(view);
         let backup = cluster_id.and_then(|id| latest_backup(&self.backups, id));
+        let age_ms = backup.map_or(0, |backup| view.unix_ms.saturating_sub(backup.unix_ms));
+        let age = Duration::from_millis(age_ms);
+
+        // A new backup had all writes when it was taken. If it is another host's, it also settles this host's failure.
         let latest = cluster_id.map(|id| (id, backup.map(|backup| backup.id.clone())));
-        let age =
-            Duration::from_millis(backup.map_or(0, |it| view.unix_ms.saturating_sub(it.unix_ms)));
         if self.latest != latest {
-            (self.latest, self.covered_at) =
-                (latest, view.now.checked_sub(age).unwrap_or(view.now));
-            self.error.take_if(|_| !has_just_tried);
+            self.latest = latest;
+            self.covered_at = view.now.checked_sub(age).unwrap_or(view.now);
+            if !has_just_tried {
+                self.error = None;
+            }
         }
-        if age < MAX_AGE
-            && version.is_some()
-            && backup.is_some_and(|it| it.data_version.as_deref() == version)
+
+        if let Some(backup) = backup {
+            let is_data_unchanged = version.is_some() && backup.data_version.as_deref() == version;
             // A new key calls for a new backup.
-            && backup.zip(encoding).is_none_or(|(it, encoding)| it.encoding.key() == encoding.key())
-        {
-            self.covered_at = view.now;
+            let is_key_unchanged =
+                encoding.is_none_or(|encoding| backup.encoding.key() == encoding.key());
+            if is_data_unchanged && is_key_unchanged && age < MAX_AGE {
+                self.covered_at = view.now;
+            }
         }
-        (self.reviewed_at, self.is_reviewing) = (Some(view.now), false);
+
+        self.reviewed_at = Some(view.now);
+        self.is_reviewing = false;
         self.is_due = !has_just_tried
             && self.running.is_none()
             && self.due_at(view).is_some_and(|due| due <= view.now);
     }
 
+    /// Takes the result of a backup: its id and any reason why old ones were not deleted, or else its error.
     pub(super) fn handle_backup(&mut self, result: Result<(String, Option<String>), String>) {
-        let error = result.clone().map_or_else(Some, |(_, error)| error);
-        if let (Some(error), None) = (&error, &self.error) {
+        let error = match &result {
+            Ok((_, expiry_error)) => expiry_error.clone(),
+            Err(error) => Some(error.clone()),
+        };
+        if let Some(error) = &error
+            && self.error.is_none()
+        {
             tracing::warn!(error, "the backup failed, and will be retried");
         }
-        if self.running.take() != Some(BackupKind::Scheduled) && self.requested.is_none() {
+
+        // A request that arrived during this backup waits for the next one.
+        let was_scheduled = self.running == Some(BackupKind::Scheduled);
+        if !was_scheduled && self.requested.is_none() {
             self.result = Some(result.map(|(id, _)| id));
         }
-        (self.error, self.has_just_tried, self.reviewed_at) = (error, true, None);
+
+        self.running = None;
+        self.error = error;
+        self.has_just_tried = true;
+        self.reviewed_at = None;
     }
 }

@@ -25,12 +25,17 @@ impl Survey {
     }
 
     pub(super) fn handle(&mut self, id: u64, findings: &Findings) {
-        if id == self.id {
-            self.result = Some(
-                findings
-                    .clone()
-                    .map(|found| (self.evidence.census, self.evidence.backups) = found),
-            );
+        if id != self.id {
+            return;
+        }
+
+        match findings.clone() {
+            Ok((census, backups)) => {
+                self.evidence.census = census;
+                self.evidence.backups = backups;
+                self.result = Some(Ok(()));
+            }
+            Err(error) => self.result = Some(Err(error)),
         }
     }
 

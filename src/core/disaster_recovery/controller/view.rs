@@ -77,26 +77,28 @@ pub fn peers(
     membership: &Membership,
     decode: fn(&str) -> Option<HostReport>,
 ) -> BTreeMap<NodeId, Peer> {
-    let has_server = |member: &&Member| {
-        ReservedTag::Recovery.of(&member.tags).is_some()
+    let mut peers = BTreeMap::new();
+    for member in membership.active() {
+        let tag = ReservedTag::Recovery.of(&member.tags);
+
+        // A member is named after its id until its metadata has arrived, and may turn out to have a server.
+        let lacks_metadata = member.name.as_str() == member.id.to_string();
+        let may_have_server = tag.is_some()
             || !member.endpoints.is_empty()
             || member.founding.attestation != Attestation::Silent
-            // The placeholder for metadata that has not arrived.
-            || member.name.as_str() == member.id.to_string()
-    };
-    let peer = |member: &Member| Peer {
-        name: member.name.to_string(),
-        instance: instance_of(member).map(str::to_owned),
-        report: ReservedTag::Recovery
-            .of(&member.tags)
-            .and_then(decode)
-            .unwrap_or_default(),
-    };
-    membership
-        .active()
-        .filter(has_server)
-        .map(|member| (member.id, peer(member)))
-        .collect()
+            || lacks_metadata;
+        if !may_have_server {
+            continue;
+        }
+
+        let peer = Peer {
+            name: member.name.to_string(),
+            instance: instance_of(member).map(str::to_owned),
+            report: tag.and_then(decode).unwrap_or_default(),
+        };
+        peers.insert(member.id, peer);
+    }
+    peers
 }
 
 pub fn instance_of(member: &Member) -> Option<&str> {
@@ -140,42 +142,45 @@ impl View<'_> {
 
     /// Returns the voters according to gossip.
     pub(super) fn voters(&self) -> Vec<RecordedMember> {
-        let voters = self
-            .bootstrap
-            .cluster
-            .iter()
-            .flat_map(|cluster| &cluster.voters);
-        voters
-            .map(|it| RecordedMember {
-                node: it.id,
-                name: it.to_string(),
-                votes: true,
-                ..RecordedMember::default()
-            })
-            .collect()
+        let Some(cluster) = &self.bootstrap.cluster else {
+            return Vec::new();
+        };
+
+        let voters = cluster.voters.iter().map(|voter| RecordedMember {
+            node: voter.id,
+            name: voter.to_string(),
+            votes: true,
+            ..RecordedMember::default()
+        });
+        voters.collect()
     }
 
     /// Returns true if the local server is a working voter. A learner does not count, because it keeps naming a leader that
     /// has failed.
     pub(super) fn is_serving(&self) -> bool {
-        // So does a voter whose disk hangs.
-        let is_refuted = self.is_writable == Some(false) && !self.quorum.has_quorum();
-        self.is_voter()
-            && self.server.as_ref().is_some_and(|it| {
-                it.is_up
-                    && (it.has_leader && !is_refuted
-                        || it.is_leader_optional && self.is_writable == Some(true))
-            })
+        let Some(server) = &self.server else {
+            return false;
+        };
+        if !self.is_voter() || !server.is_up {
+            return false;
+        }
+
+        // A voter whose disk hangs also keeps naming a leader that has failed.
+        let is_leader_refuted = self.is_writable == Some(false) && !self.quorum.has_quorum();
+        let has_leader = server.has_leader && !is_leader_refuted;
+        let works_without_leader = server.is_leader_optional && self.is_writable == Some(true);
+        has_leader || works_without_leader
     }
 
     /// Returns false for a peer that may just have failed.
     pub(super) fn is_responsive(&self, node: NodeId) -> bool {
-        let is_alive = self
-            .membership
-            .members
-            .get(&node)
-            .is_some_and(|it| it.status == MemberStatus::Alive);
-        node == self.me || is_alive && !self.quorum.stale
+        if node == self.me {
+            return true;
+        }
+
+        let member = self.membership.members.get(&node);
+        let is_alive = member.is_some_and(|member| member.status == MemberStatus::Alive);
+        is_alive && !self.quorum.stale
     }
 
     pub(super) fn responsive_peers(&self) -> impl Iterator<Item = (&NodeId, &Peer)> {
@@ -189,45 +194,47 @@ impl View<'_> {
         self.peers
             .iter()
             .filter(|(node, _)| **node != self.me)
-            .filter_map(|(_, it)| it.report.token)
+            .filter_map(|(_, peer)| peer.report.token)
             .collect()
     }
 
     /// Returns this agent's place in the line of the voters' agents that have `--backup`. The leader's comes first.
     pub(super) fn rank(&self) -> Option<u32> {
-        let cluster = self.bootstrap.cluster.as_ref()?;
-        let leader = self.server.as_ref().and_then(|server| server.leader);
-        let is_able = |member: &&Member| {
-            let may_vote = cluster.voters.is_empty()
-                || cluster
-                    .voters
+        let voters = &self.bootstrap.cluster.as_ref()?.voters;
+
+        let mut line = Vec::new();
+        for member in self.membership.active() {
+            let may_be_voter = voters.is_empty()
+                || voters
                     .iter()
-                    .any(|it| it.is(member.id, &member.endpoints));
+                    .any(|voter| voter.is(member.id, &member.endpoints));
             let has_store =
                 member.id == self.me || ReservedTag::Recovery.of(&member.tags).is_some();
-            may_vote
-                && has_store
-                && member.founding.server_up != Some(false)
-                && !self.odd_voters.contains(&member.id)
-        };
-        let mut line: Vec<_> = self
-            .membership
-            .active()
-            .filter(is_able)
-            .map(|member| member.id)
-            .collect();
+            let is_fit =
+                member.founding.server_up != Some(false) && !self.odd_voters.contains(&member.id);
+            if may_be_voter && has_store && is_fit {
+                line.push(member.id);
+            }
+        }
+
+        // `false` sorts first, and the others stay in the order of their ids.
+        let leader = self.server.as_ref().and_then(|server| server.leader);
         line.sort_by_key(|id| Some(*id) != leader);
-        line.iter().position(|id| *id == self.me)?.try_into().ok()
+
+        let position = line.iter().position(|id| *id == self.me)?;
+        position.try_into().ok()
     }
 
     /// Returns the clusters that an operator has given up in favour of the known one.
     pub(super) fn abandoned(&self) -> BTreeSet<ClusterId> {
-        let operator = self
-            .bootstrap
-            .cluster
-            .as_ref()
-            .and_then(|it| it.founding.as_ref()?.operator());
-        let mut ids = operator.map(|it| it.overrides.clone()).unwrap_or_default();
+        let mut ids = BTreeSet::new();
+        if let Some(cluster) = &self.bootstrap.cluster
+            && let Some(founding) = &cluster.founding
+            && let Some(operator) = founding.operator()
+        {
+            ids.clone_from(&operator.overrides);
+        }
+
         for directive in &self.bootstrap.words {
             if let DirectiveAction::Keep { given_up, .. } = &directive.said {
                 ids.extend(given_up);
